@@ -51,6 +51,7 @@ pub mod kvnode;
 mod latency;
 mod lua;
 pub mod machine;
+mod memory;
 #[doc(hidden)]
 pub mod net;
 pub mod node;

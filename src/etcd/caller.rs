@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::call::Sink;
 use super::large_reads;
-use super::load::{Load, Loads, Permit};
+use super::load::Loads;
 use super::pb;
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
@@ -17,6 +17,7 @@ use crate::grpc::{Code, Status};
 use crate::kv::Reply;
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::memory::{Claim, Pool};
 use crate::net::Replies;
 use crate::net::requests::{self, Protocol};
 use crate::users::Principal;
@@ -49,7 +50,7 @@ pub(super) type Started = Result<Option<Box<dyn Send>>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 /// A request's room on its connection and on the node.
-pub(super) type Permits = (Option<Permit>, Permit);
+pub(super) type Permits = (Option<Claim>, Claim);
 
 pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let malformed = |why| status::other(Code::InvalidArgument, format!("raftkv: {why}"));
@@ -61,8 +62,8 @@ pub(super) fn encode(message: &impl Message) -> Bytes {
 }
 
 impl Caller {
-    pub fn admit(&self, kind: fn(&Loads) -> &Arc<Load>, bytes: usize) -> Result<Permits, Status> {
-        let admit = |loads| kind(loads).admit(bytes).ok_or(status::TOO_MANY_REQUESTS);
+    pub fn admit(&self, kind: fn(&Loads) -> &Pool, bytes: usize) -> Result<Permits, Status> {
+        let admit = |loads| kind(loads).claim(bytes).ok_or(status::TOO_MANY_REQUESTS);
         let own = self.sink.connection().map(|it| admit(&it.loads));
         Ok((own.transpose()?, admit(&self.server.loads)?))
     }

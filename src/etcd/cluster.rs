@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::caller::{Caller, Started, decode};
 use super::{VERSION, pb, status};
 use crate::frontend::forwarder::REQUEST_TIMEOUT;
-use crate::frontend::workers::{Claim, Kind};
+use crate::frontend::workers::{Kind, Owner};
 use crate::grpc::{Code, Status};
 use crate::net::ReplyTo;
 use crate::users::{ConnectionIdentity, Principal};
@@ -132,18 +132,17 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
         caller.sink.finish(match answer {
             Answer::Transferring => {
                 let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
-                let claim = Claim {
+                let owner = Owner {
                     user,
                     client: None,
                     kind: Kind::Wait,
-                    bytes: 0,
                 };
                 caller
                     .server
                     .clone()
                     .frontend
                     .workers
-                    .submit(claim, move || {
+                    .submit(owner, move || {
                         match await_leader(&caller, target_id, deadline) {
                             Ok(response) => caller.respond(&response),
                             Err(status) => caller.sink.finish(status),

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::caller::{Caller, Permits};
-use super::load::MAX_READS;
 use super::status::{self, status_of};
 use crate::frontend::local_state::{self, BUDGET_PARTS, NoState, Position};
-use crate::frontend::workers::{Claim, Kind};
+use crate::frontend::workers::{Kind, Owner};
 use crate::grpc::Status;
 use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{Refusal, Response};
 use crate::kv::policy::budget;
+use crate::memory::Claim;
 use crate::net::Replies;
 
 /// How long a read waits for a thread, for its client, and for the node to catch up.
@@ -29,18 +29,14 @@ struct Read {
     body: Bytes,
     position: Position,
     deadline: Instant,
-    permits: Permits,
+    permits: (Claim, Permits),
     then: Then,
 }
 
 pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then) {
-    let user = caller.principal.user();
-    // Each claim has one byte, so this is a number of reads.
-    let (own, _) = caller.server.frontend.workers.bytes(&[Kind::Read], user);
-    let permits = match user {
-        Some(_) if own >= MAX_READS / 2 => Err(status::TOO_MANY_REQUESTS),
-        _ => caller.admit(|it| &it.reads, body.len()),
-    };
+    let slot = (caller.server.large_reads).claim_for(caller.principal.user(), 1);
+    let permits = (slot.ok_or(status::TOO_MANY_REQUESTS))
+        .and_then(|slot| Ok((slot, caller.admit(|it| &it.reads, body.len())?)));
     match permits {
         Ok(permits) => Read {
             caller,
@@ -57,14 +53,13 @@ pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then)
 
 impl Read {
     fn queue(self) {
-        let claim = Claim {
+        let owner = Owner {
             user: self.caller.principal.user(),
             client: self.caller.sink.connection().map(|it| it.client.address()),
             kind: Kind::Read,
-            bytes: 1,
         };
         let workers = self.caller.server.frontend.workers.clone();
-        workers.submit(claim, move || self.take_turn());
+        workers.submit(owner, move || self.take_turn());
     }
 
     fn take_turn(self) {

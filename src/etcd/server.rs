@@ -5,10 +5,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::headers::Headers;
-use super::load::Loads;
+use super::load::{Loads, MAX_READS};
 use super::token::Tokens;
 use super::watch::Hub;
 use crate::frontend::Frontend;
+use crate::memory::Pool;
 use crate::net::{NodeContext, Service};
 
 /// Serves the calls of any transport.
@@ -21,6 +22,8 @@ pub(crate) struct Shared {
     pub(super) headers: Arc<Headers>,
     pub(super) hub: Arc<Hub>,
     pub(super) loads: Loads,
+    /// Divides the number of large reads among users.
+    pub(super) large_reads: Pool,
     pub(super) tokens: Tokens,
 }
 
@@ -42,11 +45,12 @@ impl Server {
             Arc::new(move |revision| named.at(revision)),
         )?;
         Ok(Self(Arc::new(Shared {
+            loads: Loads::of_node(|purpose| frontend.forwarder.pool(purpose)),
             context,
             frontend,
             headers,
             hub,
-            loads: Loads::of_node(),
+            large_reads: Pool::fixed(MAX_READS),
             tokens: Tokens::default(),
         })))
     }

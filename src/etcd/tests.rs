@@ -219,7 +219,7 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
         requests: Arc::default(),
-        memory_limit: None,
+        memory: Arc::default(),
     });
     assert_eq!(front.keys(), Err(status::STOPPED));
     assert_eq!(Vec::from_iter(asked.try_iter()), [front.node.last_index()]);
@@ -241,7 +241,7 @@ impl FrontEnd {
             is_stalled: Arc::new(|| false),
             identity: Arc::new(|| None),
             requests: Arc::default(),
-            memory_limit: None,
+            memory: Arc::default(),
         });
     }
 }

@@ -22,6 +22,7 @@ use crate::client::{
     Routes, Step,
 };
 use crate::kv::Reply;
+use crate::memory::{Plan, Pool, Purpose};
 use crate::net::{DialAddress, LocalNode, NodeContext, Replies, ReplyTo, Service};
 use crate::users::Principal;
 use crate::wire::client::{Ask, Request};
@@ -47,6 +48,8 @@ pub struct Forwarder {
     context: NodeContext,
     pub dial_address: OnceLock<DialAddress>,
     node: OnceLock<LocalNode>,
+    /// The front ends' pools, until the node adopts them.
+    pools: Mutex<Vec<Pool>>,
     dispatcher: Mutex<Dispatcher<Pending>>,
     /// Locked after the dispatcher.
     policy: Mutex<Policy>,
@@ -106,6 +109,7 @@ impl Forwarder {
             policy: Mutex::default(),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
+            pools: Mutex::default(),
             clock,
             inbox: Mutex::default(),
             outbox: Mutex::default(),
@@ -156,6 +160,20 @@ impl Forwarder {
         self.node.get()
     }
 
+    /// A new pool in the node's memory plan.
+    pub fn pool(&self, purpose: Purpose) -> Pool {
+        let (pool, mut waiting) = (Pool::of(purpose), self.pools.lock());
+        match self.node() {
+            Some(node) => node.memory.adopt(&pool),
+            None => waiting.push(pool.clone()),
+        }
+        pool
+    }
+
+    pub fn memory_plan(&self) -> Plan {
+        (self.node()).map_or_else(Plan::default, |node| node.memory.plan())
+    }
+
     /// Whether the node leads, or hears a leader.
     pub fn has_leader(&self) -> bool {
         self.node().is_some_and(|node| (node.has_leader)())
@@ -173,6 +191,8 @@ impl Forwarder {
         if self.node.get().is_none()
             && let Some(local) = node.local_node()
         {
+            let mut pools = self.pools.lock();
+            pools.drain(..).for_each(|pool| local.memory.adopt(&pool));
             self.node.get_or_init(|| local);
         }
         let mut replies = Replies::new();

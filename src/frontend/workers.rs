@@ -29,81 +29,65 @@ pub enum Kind {
     Wait,
 }
 
-/// What a piece of work takes until it has finished.
+/// Whose turn a piece of work takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Claim {
+pub struct Owner {
     pub user: Option<UserId>,
     /// The address of the connection. Its work starts in order.
     pub client: Option<SocketAddr>,
     pub kind: Kind,
-    pub bytes: usize,
 }
 
 /// The waiting work of one kind and client. Never empty.
 struct Queue {
-    /// Its `bytes` are the sum over the queued work.
-    claim: Claim,
-    work: VecDeque<(usize, Work)>,
+    owner: Owner,
+    work: VecDeque<Work>,
 }
 
 #[derive(Default)]
 struct State {
     /// In the order of their turns.
     queues: VecDeque<Queue>,
-    running: Vec<Claim>,
+    running: Vec<Owner>,
 }
 
 impl State {
     /// A user leaves one thread of each kind to the others.
-    fn may_start(&self, claim: Claim) -> bool {
-        let alike = (self.running.iter()).filter(|it| it.kind == claim.kind);
+    fn may_start(&self, owner: Owner) -> bool {
+        let alike = (self.running.iter()).filter(|it| it.kind == owner.kind);
         let own = alike
             .clone()
-            .filter(|it| it.user.is_some() && it.user == claim.user);
+            .filter(|it| it.user.is_some() && it.user == owner.user);
         alike.count() < MAX_THREADS && own.count() < MAX_THREADS - 1
     }
 
-    fn finish(&mut self, claim: Claim) {
-        if let Some(place) = self.running.iter().position(|it| *it == claim) {
+    fn finish(&mut self, owner: Owner) {
+        if let Some(place) = self.running.iter().position(|it| *it == owner) {
             self.running.swap_remove(place);
         }
     }
 
-    fn push(&mut self, claim: Claim, work: Work) {
-        let key = |it: &Claim| (it.kind, it.user, it.client);
-        let entry = (claim.bytes, work);
-        match self
-            .queues
-            .iter_mut()
-            .find(|it| key(&it.claim) == key(&claim))
-        {
-            Some(queue) => {
-                queue.claim.bytes += claim.bytes;
-                queue.work.push_back(entry);
-            }
+    fn push(&mut self, owner: Owner, work: Work) {
+        match self.queues.iter_mut().find(|it| it.owner == owner) {
+            Some(queue) => queue.work.push_back(work),
             None => self.queues.push_back(Queue {
-                claim,
-                work: [entry].into(),
+                owner,
+                work: [work].into(),
             }),
         }
     }
 
-    fn start_next(&mut self) -> Option<(Claim, Work)> {
-        let place = self.queues.iter().position(|it| self.may_start(it.claim))?;
+    fn start_next(&mut self) -> Option<(Owner, Work)> {
+        let place = self.queues.iter().position(|it| self.may_start(it.owner))?;
         let mut queue = self.queues.remove(place)?;
-        let (bytes, work) = queue.work.pop_front()?;
-        let claim = Claim {
-            bytes,
-            ..queue.claim
-        };
-        queue.claim.bytes -= bytes;
+        let (owner, work) = (queue.owner, queue.work.pop_front()?);
         if !queue.work.is_empty() {
             self.queues.push_back(queue);
         }
         // The sort is stable, so it only moves this user's queues to the end.
-        (self.queues.make_contiguous()).sort_by_key(|it| it.claim.user == claim.user);
-        self.running.push(claim);
-        Some((claim, work))
+        (self.queues.make_contiguous()).sort_by_key(|it| it.owner.user == owner.user);
+        self.running.push(owner);
+        Some((owner, work))
     }
 }
 
@@ -122,22 +106,9 @@ impl Workers {
         self.whole_budget.lock()
     }
 
-    /// The bytes that the unfinished work of these kinds holds: that of this user, and all of it.
-    pub fn bytes(&self, kinds: &[Kind], user: Option<UserId>) -> (usize, usize) {
-        let state = self.state.lock();
-        let all = state
-            .queues
-            .iter()
-            .map(|it| &it.claim)
-            .chain(&state.running);
-        let all = all.filter(|it| kinds.contains(&it.kind));
-        let own = all.clone().filter(|it| it.user == user);
-        (own.map(|it| it.bytes).sum(), all.map(|it| it.bytes).sum())
-    }
-
     /// Whether work of this kind waits for a thread.
     pub fn has_waiting(&self, kind: Kind) -> bool {
-        (self.state.lock().queues.iter()).any(|it| it.claim.kind == kind)
+        (self.state.lock().queues.iter()).any(|it| it.owner.kind == kind)
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -146,23 +117,23 @@ impl Workers {
 
     /// Starts or queues work, and returns whether it has to wait. The work is dropped if its thread
     /// cannot be created.
-    pub fn submit(&self, claim: Claim, work: impl FnOnce() + Send + 'static) -> bool {
+    pub fn submit(&self, owner: Owner, work: impl FnOnce() + Send + 'static) -> bool {
         let mut state = self.state.lock();
         // Checked under the lock: after the stop, nothing would drop the work.
         if self.is_stopping() {
             return false;
         }
-        if !state.may_start(claim) {
-            state.push(claim, Box::new(work));
+        if !state.may_start(owner) {
+            state.push(owner, Box::new(work));
             return true;
         }
-        state.running.push(claim);
+        state.running.push(owner);
         drop(state);
         let (shared, thread) = (
             self.state.clone(),
             thread::Builder::new().name("large".into()),
         );
-        match thread.spawn(move || run(&shared, claim, Box::new(work))) {
+        match thread.spawn(move || run(&shared, owner, Box::new(work))) {
             Ok(thread) => {
                 let mut threads = self.threads.lock();
                 threads.retain(|it| !it.is_finished());
@@ -170,7 +141,7 @@ impl Workers {
             }
             Err(error) => {
                 log::error!("cannot start a thread for a large request: {error}");
-                self.state.lock().finish(claim);
+                self.state.lock().finish(owner);
             }
         }
         false
@@ -193,12 +164,12 @@ impl Workers {
     }
 }
 
-fn run(shared: &Mutex<State>, claim: Claim, work: Work) {
-    let mut next = Some((claim, work));
-    while let Some((claim, work)) = next {
+fn run(shared: &Mutex<State>, owner: Owner, work: Work) {
+    let mut next = Some((owner, work));
+    while let Some((owner, work)) = next {
         work();
         let mut state = shared.lock();
-        state.finish(claim);
+        state.finish(owner);
         next = state.start_next();
     }
 }
@@ -215,13 +186,12 @@ mod tests {
         let (closed, (sender, finished)) = (gate.lock(), mpsc::sync_channel(7));
         let has_to_wait = |user, kind| {
             let (gate, sender) = (gate.clone(), sender.clone());
-            let claim = Claim {
+            let owner = Owner {
                 user: Some(user),
                 client: None,
                 kind,
-                bytes: 1,
             };
-            workers.submit(claim, move || {
+            workers.submit(owner, move || {
                 drop(gate.lock());
                 sender.send(()).unwrap();
             })
@@ -229,29 +199,26 @@ mod tests {
         let streams = [1, 1, 1, 1, 2, 2].map(|user| has_to_wait(user, Kind::Stream));
         assert_eq!(streams, [false, false, false, true, false, true]);
         assert!(!has_to_wait(1, Kind::Wait));
-        assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (5, 7));
         drop(closed);
         assert_eq!(finished.iter().take(7).count(), 7);
         workers.stop();
-        assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (0, 0));
     }
 
     /// The order in which the work of these users and ports starts.
     fn turns(clients: &[(UserId, u16)]) -> Vec<u16> {
         let mut state = State::default();
         for (user, port) in clients {
-            let claim = Claim {
+            let owner = Owner {
                 user: Some(*user),
                 client: Some(([127, 0, 0, 1], *port).into()),
                 kind: Kind::Stream,
-                bytes: 1,
             };
-            state.push(claim, Box::new(|| {}));
+            state.push(owner, Box::new(|| {}));
         }
         let next = || {
-            let (claim, _) = state.start_next()?;
-            state.finish(claim);
-            Some(claim.client?.port())
+            let (owner, _) = state.start_next()?;
+            state.finish(owner);
+            Some(owner.client?.port())
         };
         std::iter::from_fn(next).collect()
     }

@@ -6,8 +6,9 @@ use std::fmt::{Display, Write};
 
 use super::process;
 use crate::health::{Health, State};
+use crate::memory::pool::PoolUsage;
 use crate::net::requests::{OUTCOMES, Requests};
-use crate::net::{Buckets, Overview};
+use crate::net::{Buckets, LocalNode, Overview};
 use crate::raft::RoleName;
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -26,14 +27,14 @@ pub fn text(overview: &Overview) -> String {
     text_with(overview, None)
 }
 
-/// As [`text`]. With `requests`, the request metrics have a label for the protocol.
-pub(super) fn text_with(overview: &Overview, requests: Option<&Requests>) -> String {
+/// As [`text`]. A `node` adds its pools, and a label for the protocol to the request metrics.
+pub(super) fn text_with(overview: &Overview, node: Option<&LocalNode>) -> String {
     let mut page = Page(String::with_capacity(32 << 10));
     page.node(overview);
     page.raft(overview);
     page.health(overview);
     page.members(overview);
-    page.requests(overview, requests);
+    page.requests(overview, node.map(|it| &*it.requests));
     page.disk(overview);
     page.access(overview);
     page.audit();
@@ -41,6 +42,7 @@ pub(super) fn text_with(overview: &Overview, requests: Option<&Requests>) -> Str
     page.backups(overview);
     page.store(overview);
     page.databases(&overview.status);
+    page.pools(&node.map_or_else(Vec::new, |it| it.memory.usage()));
     page.process();
     page.0
 }
@@ -229,6 +231,15 @@ impl Page {
             ("raftkv_follower_silent_seconds", "follower", help),
             members.map(|it| (it.id, it.silent_ms as f64 / MS)),
         );
+    }
+
+    fn pools(&mut self, pools: &[PoolUsage]) {
+        let help = "Memory that clients hold, by pool.";
+        let used = pools.iter().map(|it| (it.name, it.used));
+        self.each(("raftkv_memory_pool_bytes", "pool", help), used);
+        let help = "The most that each pool can hold beside the store and the other pools.";
+        let limits = pools.iter().map(|it| (it.name, it.limit));
+        self.each(("raftkv_memory_pool_limit_bytes", "pool", help), limits);
     }
 
     fn requests(&mut self, overview: &Overview, requests: Option<&Requests>) {

@@ -351,14 +351,9 @@ impl Batch<'_> {
                 return self.ready.push((verbosity, exchange));
             }
             Route::Metrics => {
-                let requests = self
-                    .worker
-                    .frontend
-                    .forwarder
-                    .node()
-                    .map(|it| &*it.requests);
-                let text = (self.metrics)
-                    .get_or_insert_with(|| metrics::text_with(overview, requests).into());
+                let node = self.worker.frontend.forwarder.node();
+                let text =
+                    (self.metrics).get_or_insert_with(|| metrics::text_with(overview, node).into());
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }
             Route::Status => json(

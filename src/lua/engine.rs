@@ -15,13 +15,9 @@ use super::convert::{self, Replier};
 use super::formats::{self, JsonSettings};
 use super::{CHECK_ACCESS, Flags, Host, Input, MAX_SCRIPT, Program, Registered, Script};
 use super::{compiler, messages, patterns, structs};
+use crate::memory::Plan;
 use crate::resp::{Value, Version};
 
-/// The memory limit of an engine: the running script's data plus all compiled scripts.
-pub(super) const MAX_MEMORY: usize = 128 << 20;
-/// On a small node, the limit is this fraction of the process's memory.
-const MEMORY_SHARE: u64 = 6;
-const MIN_MEMORY: usize = 16 << 20;
 /// An engine that uses more than this fraction of its limit after a script is replaced. That also
 /// bounds its cache of compiled scripts.
 const IDLE_SHARE: usize = 4;
@@ -41,11 +37,9 @@ pub fn fit_scripts_into(process_memory: u64) {
     PROCESS_MEMORY.get_or_init(|| process_memory);
 }
 
+/// The memory limit of an engine: the running script's data plus all compiled scripts.
 pub(super) fn memory_limit() -> usize {
-    let share = PROCESS_MEMORY
-        .get()
-        .map_or(u64::MAX, |it| it / MEMORY_SHARE);
-    share.clamp(MIN_MEMORY as u64, MAX_MEMORY as u64) as usize
+    Plan::new(PROCESS_MEMORY.get().copied()).script()
 }
 
 /// Scripts read the clock every few instructions, so its cost matters more than its resolution.

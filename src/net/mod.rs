@@ -126,7 +126,12 @@ impl Net {
     /// Limits the memory of all clients' buffers together. Above it, clients are disconnected.
     pub fn limit_client_buffers(&mut self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.event_loop.buffers.set_limit(bytes);
+        self.event_loop.buffers.pool.set_maximum(bytes);
+    }
+
+    /// Counts the clients' buffers in a node's memory plan, which then limits them.
+    pub(crate) fn join(&self, memory: &Arc<crate::memory::Memory>) {
+        memory.adopt(&self.event_loop.buffers.pool);
     }
 
     /// A function that tells, from any thread, how many clients are connected.

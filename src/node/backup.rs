@@ -98,7 +98,7 @@ impl<S: StateMachine> Handle<S> {
         let (input, output) = pipe(|| pace() == Pace::GiveUp);
         let (meta, state) = (copy.meta, copy.state);
         let encode = || {
-            let mut input = Throttled::new(input, shared.clock(), pace);
+            let mut input = Throttled::new(input, shared.clock(), |_| pace());
             let written = S::write_snapshot(&state, &mut input);
             drop(state);
             written.and_then(|()| input.into_inner().finish())

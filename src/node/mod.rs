@@ -57,6 +57,7 @@ mod ticker;
 mod transport;
 mod watch;
 
+pub use crate::memory::process::memory_limit;
 pub use apply_loop::validation::{InadmissibleFromLeader, InadmissibleInLog};
 pub use config::{Config, Danger, Timing};
 pub use error::{NodeError, StartError};
@@ -64,7 +65,6 @@ pub use handle::Handle;
 pub use membership::parse::{check_address, parse_members};
 pub use outcome::{Outcome, Pending};
 pub use replica::output::End;
-pub use runtime::memory::memory_limit;
 pub use startup::Node;
 pub use transport::{ProbeCallback, Transport};
 

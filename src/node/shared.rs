@@ -39,6 +39,7 @@ use super::watch::inbox::Inbox;
 use super::watch::stall::Stall;
 use super::{NodeError, Transport, evaluator};
 use crate::machine::StateMachine;
+use crate::memory::{Memory, Purpose};
 use crate::net::Replies;
 use crate::raft::{
     ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Raft, Write,
@@ -77,6 +78,7 @@ pub struct Shared<S: StateMachine> {
     /// Held from taking messages until they are sent. Otherwise threads could reorder appends,
     /// which a follower rejects as if the earlier ones were lost.
     sending: Mutex<()>,
+    pub(super) memory: Arc<Memory>,
     pub(super) membership: Membership,
     pub(super) history: History,
     /// The identity of the state machine.
@@ -118,6 +120,8 @@ impl<S: StateMachine> Shared<S> {
         Self {
             membership: Membership::new(replica.raft(), &config),
             auditor: Auditor::new(replica.raft().last()),
+            watches: Inbox::new(replica.memory.pool(Purpose::NativeWatches)),
+            memory: replica.memory.clone(),
             history,
             identity,
             slow_log: SlowLog::new(config.slow_request),
@@ -134,7 +138,6 @@ impl<S: StateMachine> Shared<S> {
             files,
             backup_status: Mutex::new(None),
             copied: Mutex::new(None),
-            watches: Inbox::new(),
             verification: Verification::new(),
             evaluator: evaluator::Signal::default(),
             stages: Stages::new(sync::now()),

@@ -9,11 +9,11 @@ use super::auth::confirmer;
 use super::config::Timing;
 use super::nudge::Task;
 use super::replica::resources::Space;
-use super::runtime::memory::resident_bytes;
 use super::runtime::starvation::Starvation;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
+use crate::memory::process::resident_bytes;
 
 /// Feeds ticks to the replica.
 pub struct Ticker {

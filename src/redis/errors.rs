@@ -7,6 +7,14 @@ use crate::kv::NOT_UPGRADED;
 use crate::kv::redis::NEEDS_V6;
 use crate::resp::{Failure, Value};
 
+/// The error when the pool for subscriptions refuses a claim.
+pub const NO_MEMORY: &str = "ERR subscriptions, tracked keys and blocked commands take too much \
+    memory on this node: unsubscribe, wait for fewer keys, or use another node";
+
+pub fn no_memory() -> Value {
+    Value::error(NO_MEMORY)
+}
+
 /// Clients match this text to detect features.
 pub fn unknown_command(args: &[Bytes]) -> Value {
     const SHOWN: usize = 128;

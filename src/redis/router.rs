@@ -35,6 +35,7 @@ use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V6, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, RESPONSE_LOST, Reply, Revision, SessionId};
+use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{NodeContext, Replies};
 use crate::resp::{Failure, Value};
@@ -115,6 +116,8 @@ pub struct Router {
     /// Likewise, the expensive reads.
     local: Mutex<Vec<(LocalRead, Task)>>,
     workers: Arc<Workers>,
+    /// The large tasks that the workers have not finished.
+    large_requests: Pool,
     pub version: KnownVersion,
     /// Set once the cluster is known to be at cluster version 5.
     is_upgraded: AtomicBool,
@@ -234,6 +237,7 @@ impl Router {
             local: Mutex::default(),
             version: KnownVersion::default(),
             workers: frontend.workers.clone(),
+            large_requests: frontend.forwarder.pool(Purpose::RedisLargeRequests),
             is_upgraded: AtomicBool::new(false),
             last_revision: AtomicU64::new(0),
         }

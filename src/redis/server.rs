@@ -22,6 +22,7 @@ use super::router::Router;
 use super::saves::Saves;
 use super::upkeep::Upkeep;
 use crate::frontend::Frontend;
+use crate::memory::Purpose;
 use crate::net::{ConnectionHandle, NodeContext};
 
 pub struct Server {
@@ -53,7 +54,10 @@ impl Server {
         let (records, feed) = (Arc::new(records), notifier.clone());
         let legacy = legacy::State::new(move |job| feed.submit(|_, replies| job(replies)));
         let router = Router::new(&frontend, records.clone(), legacy);
+        let pool = |purpose| frontend.forwarder.pool(purpose);
         Self {
+            word_budget: Arc::new(WordBudget::new(pool(Purpose::RedisCommands))),
+            tracked_keys: Arc::new(TrackedKeys::new(pool(Purpose::RedisTrackedKeys))),
             context: frontend.context.clone(),
             frontend,
             notifier,
@@ -67,9 +71,7 @@ impl Server {
             has_open_sentinel: false,
             coordinator: Coordinator::default(),
             monitors: Arc::default(),
-            word_budget: Arc::default(),
             pause: Pause::default(),
-            tracked_keys: Arc::default(),
             id_base: OnceLock::new(),
             clients: Mutex::default(),
             last_client_id: AtomicU64::new(0),

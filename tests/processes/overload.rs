@@ -41,7 +41,7 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
         (1..=3).for_each(|id| cluster.give(id, &["--election-ms", "1000"]));
     });
     cluster.await_that("the quota", || {
-        gauge(&cluster, 1, "quota_bytes") == 64 << 20
+        gauge(&cluster, 1, "quota_bytes") == 112_742_891
     });
     let grow = |key| format!("SETRANGE k{key} 8388607 x\r\n");
     let sent: Vec<_> = (0..60)
@@ -53,7 +53,7 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
         clerk.get("k").unwrap();
         gauge(&cluster, cluster.leader(), "keys")
     };
-    assert!(stored() <= 7, "{answers:?}");
+    assert!(stored() <= 13, "{answers:?}");
     // On a busy machine, some of those commands may have timed out.
     for key in 60.. {
         let answer = line(send(&cluster, 1, grow(key).as_bytes()));
@@ -62,7 +62,7 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
             break;
         }
     }
-    assert_eq!(stored(), 7);
+    assert_eq!(stored(), 13);
 
     assert!(
         clerk
@@ -70,13 +70,17 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
             .unwrap_err()
             .is_store_full()
     );
-    assert!(cluster.doctor().contains("of its memory quota of 64.0 MiB"));
+    assert!(
+        cluster
+            .doctor()
+            .contains("of its memory quota of 107.5 MiB")
+    );
 
     cluster.kill(1..=3).unwrap();
     cluster.restart(1..=3).unwrap();
     let lowered = cluster.run(&["quota", "1MiB"]);
     assert!(
-        text(&lowered.stdout).contains("quota=1048576 automatic=67108864"),
+        text(&lowered.stdout).contains("quota=1048576 automatic=112742891"),
         "{lowered:?}"
     );
     assert!(clerk.put("small", "1").unwrap_err().is_store_full());

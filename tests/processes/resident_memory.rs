@@ -1,5 +1,8 @@
 //! A node's resident memory beside its limit.
 
+use std::collections::BTreeMap;
+
+use crate::common::http;
 use crate::common::processes::Cluster;
 use crate::common::resp::bulk;
 
@@ -53,4 +56,31 @@ fn a_node_at_its_memory_limit_refuses_growth_until_keys_are_deleted() {
     });
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
     client.wait_for("SET k v", "+OK");
+}
+
+#[test]
+fn the_pools_of_all_protocols_share_the_memory_that_the_store_leaves() {
+    let cluster = node();
+    let mut client = cluster.redis(1);
+    let samples = |metric: &str| {
+        let page = http::ask(cluster.address(1), "GET /metrics", &[], "").text();
+        let lines = page.lines().filter_map(|it| it.strip_prefix(metric));
+        let pairs = lines.filter_map(|it| it.strip_prefix("{pool=\"")?.split_once("\"} "));
+        let pairs = pairs.map(|(pool, bytes)| (pool.to_string(), bytes.parse().unwrap()));
+        pairs.collect::<BTreeMap<String, u64>>()
+    };
+    let limits = || samples("raftkv_memory_pool_limit_bytes");
+    assert_eq!(client.ask("SET k v"), "+OK\r\n");
+    let before = limits();
+    assert_eq!(before.len(), 17, "{before:?}");
+    assert!(before.values().all(|it| *it < 130 << 20), "{before:?}");
+
+    let name = "c".repeat(600_000);
+    let mut subscribers: Vec<_> = (0..5).map(|_| cluster.redis(1)).collect();
+    for (number, subscriber) in subscribers.iter_mut().enumerate() {
+        let confirmation = subscriber.ask(&format!("SUBSCRIBE {name}{number}"));
+        assert!(confirmation.starts_with("*3"));
+    }
+    assert!(samples("raftkv_memory_pool_bytes")["redis_subscriptions"] > 3_000_000);
+    assert!(limits()["etcd_requests"] < before["etcd_requests"] - 900_000);
 }

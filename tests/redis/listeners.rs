@@ -175,11 +175,15 @@ fn blocked_keys_and_tracked_prefixes_count_as_memory() {
     );
     let keys: String = (0..2000).map(|it| format!("a/{it} ")).collect();
     let wait = format!("BLPOP {keys}0.01");
-    assert!(
-        logged_in(&nodes, "ann")
-            .ask(&wait)
-            .contains("too much memory")
-    );
+    let mut probe = logged_in(&nodes, "ann");
+    assert_eq!(probe.ask(&wait), "*-1\r\n", "prefixes keep out a worker");
+    let is_refused = (0..200).any(|_| {
+        let mut client = logged_in(&nodes, "ann");
+        client.write(format!("BLPOP {keys}0\r\n").as_bytes());
+        clients.push(client);
+        probe.ask(&wait).contains("too much memory")
+    });
+    assert!(is_refused, "400,000 blocked keys were accepted");
     assert_eq!(logged_in(&nodes, "admin").ask(&wait), "*-1\r\n");
 }
 

@@ -13,16 +13,28 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("health", &["raft", "wire"]),
     ("users", &["input"]),
     ("audit", &["users"]),
+    ("memory", &["users"]),
     ("machine", &["raft", "users", "audit"]),
     ("resp", &["users"]),
-    ("lua", &["resp"]),
+    ("lua", &["resp", "memory::Plan"]),
     (
         "kv",
-        &["machine", "wire::codec", "users", "resp", "lua", "audit"],
+        &[
+            "machine",
+            "wire::codec",
+            "users",
+            "resp",
+            "lua",
+            "audit",
+            "memory::replicated",
+        ],
     ),
     ("storage", &["raft", "wire::codec"]),
     ("tls", &["input"]),
-    ("net", &["dial", "wire", "raft", "tls", "users", "audit"]),
+    (
+        "net",
+        &["dial", "wire", "raft", "tls", "users", "audit", "memory"],
+    ),
     ("grpc", &["net"]),
     (
         "client",
@@ -34,14 +46,18 @@ const ARROWS: &[(&str, &[&str])] = &[
         "node",
         &[
             "health", "net", "storage", "kv", "machine", "wire", "raft", "tls", "users", "input",
-            "dial", "latency", "audit",
+            "dial", "latency", "audit", "memory",
         ],
     ),
-    ("frontend", &["client", "net", "kv", "wire", "users"]),
+    (
+        "frontend",
+        &["client", "net", "kv", "wire", "users", "memory"],
+    ),
     // The names are what the status of a node is made of.
     (
         "redis",
         &[
+            "memory",
             "audit",
             "frontend",
             "machine",
@@ -59,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "http",
         &[
+            "memory",
             "frontend",
             "health",
             "audit",
@@ -77,6 +94,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "etcd",
         &[
+            "memory",
             "audit",
             "grpc",
             "http",
@@ -93,7 +111,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvnode",
         &[
             "audit", "node", "etcd", "http", "redis", "storage", "kv", "machine", "wire", "raft",
-            "tls", "users", "input", "frontend", "net",
+            "tls", "users", "input", "frontend", "net", "memory",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.

@@ -1,18 +1,16 @@
 //! The queue into the `etcd-watch` thread, and the bound on unanswered requests.
 
 use std::mem;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::engine::Input;
 use crate::grpc::{Code, Status};
+use crate::memory::{Claim, Pool};
 
 /// The most bytes of unanswered requests on a stream. A client may create all its watches at once.
-const STREAM_BYTES: usize = 16 << 20;
-const NODE_BYTES: usize = 64 << 20;
+pub(super) const STREAM_BYTES: usize = 16 << 20;
 /// A stream may queue this much although others have used up the node's bytes.
 const RESERVED_BYTES: usize = 8 << 10;
 
@@ -65,25 +63,26 @@ impl Inbox {
 
 /// Counts a request against its stream and the node until it is dropped.
 pub(super) struct Charge {
-    bytes: usize,
-    counters: [Arc<AtomicUsize>; 2],
+    _claims: [Claim; 2],
 }
 
 impl Charge {
     /// `None` if there is no room.
-    pub fn new(bytes: usize, stream: &Arc<AtomicUsize>, node: &Arc<AtomicUsize>) -> Option<Self> {
-        let counters = [stream.clone(), node.clone()];
-        let add = |counter: &AtomicUsize| counter.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let (stream, node) = (add(stream), add(node));
-        let fits = stream <= RESERVED_BYTES || (stream <= STREAM_BYTES && node <= NODE_BYTES);
-        fits.then_some(Self { bytes, counters })
+    pub fn new(bytes: usize, stream: &Pool, node: &Pool) -> Option<Self> {
+        let own = stream.claim(bytes)?;
+        let shared = match stream.used() {
+            ..=RESERVED_BYTES => node.charge(bytes),
+            _ => node.claim(bytes)?,
+        };
+        Some(Self {
+            _claims: [own, shared],
+        })
     }
-}
 
-impl Drop for Charge {
-    fn drop(&mut self) {
-        for counter in &self.counters {
-            counter.fetch_sub(self.bytes, Ordering::Relaxed);
+    /// For a request that bypasses the inbox.
+    pub fn none() -> Self {
+        Self {
+            _claims: [(); 2].map(|()| Pool::fixed(0).charge(0)),
         }
     }
 }

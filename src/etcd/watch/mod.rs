@@ -17,7 +17,7 @@ pub(crate) mod stepped;
 mod tests;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
@@ -28,6 +28,7 @@ use super::call::Sink;
 use super::{pb, status};
 use crate::kv::etcd::request::Keys;
 use crate::kv::{Events, Revision};
+use crate::memory::{Pool, Purpose};
 use crate::net::LocalNode;
 use crate::users::Principal;
 use engine::{Engine, Input};
@@ -47,13 +48,12 @@ pub(crate) struct Hub {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-#[derive(Default)]
 struct Shared {
     inbox: Inbox,
     node: OnceLock<LocalNode>,
     last_id: Arc<AtomicU64>,
     /// The bytes of the unanswered requests of all streams.
-    queued: Arc<AtomicUsize>,
+    queued: Pool,
 }
 
 /// One call of `Watch`. Dropping it cancels its watches.
@@ -62,7 +62,7 @@ pub(crate) struct Stream {
     shared: Arc<Shared>,
     sink: Arc<dyn Sink>,
     /// The bytes of its unanswered requests.
-    queued: Arc<AtomicUsize>,
+    queued: Pool,
 }
 
 /// A wait for a change. Dropping it cancels the wait, unless the callback is about to run.
@@ -73,7 +73,12 @@ pub(crate) struct Waiting {
 
 impl Hub {
     pub fn start(has_leader: HasLeader, header: Header) -> io::Result<Arc<Self>> {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared {
+            inbox: Inbox::default(),
+            node: OnceLock::new(),
+            last_id: Arc::default(),
+            queued: Pool::of(Purpose::EtcdWatchRequests),
+        });
         let engine = Engine::new(has_leader, header, shared.last_id.clone());
         let for_thread = shared.clone();
         let builder = thread::Builder::new().name("etcd-watch".into());
@@ -84,6 +89,7 @@ impl Hub {
     /// Gives the thread access to its node. Requests wait until then.
     pub fn attach(&self, node: &LocalNode) {
         if self.shared.node.get().is_none() && self.shared.node.set(node.clone()).is_ok() {
+            node.memory.adopt(&self.shared.queued);
             self.shared.inbox.put(Input::Wake);
         }
     }
@@ -110,7 +116,7 @@ impl Hub {
             id,
             shared: self.shared.clone(),
             sink,
-            queued: Arc::default(),
+            queued: Pool::fixed(inbox::STREAM_BYTES),
         }
     }
 

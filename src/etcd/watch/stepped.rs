@@ -140,9 +140,7 @@ impl WatchStream {
     fn request(&mut self, request: pb::WatchUnion) {
         let request_union = Some(request);
         let request = Request::new(pb::WatchRequest { request_union });
-        let charge = Charge::new(0, &Arc::default(), &Arc::default());
-        let input = request.zip(charge);
-        (self.inputs).extend(input.map(|(it, charge)| Input::Request(STREAM, it, charge)));
+        (self.inputs).extend(request.map(|it| Input::Request(STREAM, it, Charge::none())));
     }
 }
 

@@ -29,12 +29,6 @@ pub(crate) const MAX_WORK: u64 = 4_000_000_000;
 const WORDS_PER_BUDGET: i64 = 1 << 19;
 /// The free work of a unit is at most this multiple of its work.
 const MAX_FREE_BUDGETS: i64 = 4;
-/// A unit may use this fraction of the smallest member's memory.
-const MEMORY_SHARE: u64 = 8;
-/// The largest request or reply must work on the smallest node.
-const MIN_MEMORY: u64 = 64 << 20;
-/// The memory of a unit if no member has a memory limit.
-const DEFAULT_MEMORY: u64 = 1 << 30;
 /// A read that [may be abandoned](unless_abandoned) is checked after this much work.
 const WORK_PER_CHECK: i64 = 10_000_000;
 
@@ -56,7 +50,7 @@ impl Budget {
         let smallest = quota.and_then(|quota| quota.memory);
         Self {
             work,
-            memory: smallest.map_or(DEFAULT_MEMORY, |it| (it / MEMORY_SHARE).max(MIN_MEMORY)),
+            memory: crate::memory::replicated::budget(smallest),
         }
     }
 }

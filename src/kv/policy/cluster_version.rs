@@ -21,7 +21,8 @@ pub(crate) const REDIS: u32 = 5;
 pub(crate) const BUDGET: u32 = 6;
 
 /// Also [grants and quotas of single databases](crate::kv::api::administration), compactions per
-/// user, keys for tokens, an exact `WATCH`, and renewals of leases during a script.
+/// user, keys for tokens, an exact `WATCH`, renewals of leases during a script, and a larger
+/// automatic quota.
 pub(crate) const DATABASES: u32 = 7;
 
 /// The highest cluster version that this release supports.

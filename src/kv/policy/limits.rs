@@ -72,7 +72,7 @@ impl Default for Limits {
             max_reply_bytes: 256 << 20,
             max_scan_items: 10_000,
             max_scan_bytes: 8 << 20,
-            history_bytes: 16 << 20,
+            history_bytes: crate::memory::replicated::HISTORY as usize,
         }
     }
 }

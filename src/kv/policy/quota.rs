@@ -6,8 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 pub(crate) use crate::machine::OVER_QUOTA;
+use crate::memory::replicated;
 
 /// The memory that a key takes besides its name and value, in bytes.
 pub(crate) const KEY_OVERHEAD: u64 = 96;
@@ -15,9 +17,6 @@ pub(crate) const KEY_OVERHEAD: u64 = 96;
 pub(crate) const DEADLINE_OVERHEAD: u64 = 48;
 /// What a lease takes besides its keys.
 pub(in crate::kv) const LEASE_OVERHEAD: u64 = 256;
-
-/// The memory for the program, requests in flight and buffers, unless that is over half of it.
-const RESERVED: u64 = 256 << 20;
 
 /// The smallest quota that people can set. A smaller number has probably lost its unit.
 pub(crate) const MIN_QUOTA: u64 = 1 << 16;
@@ -45,27 +44,27 @@ pub(in crate::kv) struct QuotaState {
 
 impl QuotaState {
     /// The quota in force, in bytes.
-    pub fn bytes(&self, limits: &Limits) -> Option<u64> {
+    pub fn bytes(&self, limits: &Limits, version: u32) -> Option<u64> {
         match self.setting {
-            Quota::Automatic => self.automatic(limits),
+            Quota::Automatic => self.automatic(limits, version),
             Quota::Bytes(bytes) => Some(bytes),
             Quota::Unlimited => None,
         }
     }
 
-    /// A third of the memory that is not reserved. When values change their sizes, the allocator
-    /// can hold twice the store's usage, which no replica can count deterministically.
-    pub fn automatic(&self, limits: &Limits) -> Option<u64> {
-        let memory = self.memory?;
-        let reserved = RESERVED.saturating_add(limits.history_bytes as u64);
-        let left = memory.saturating_sub(reserved).max(memory / 2);
-        Some(left / 3)
+    pub fn automatic(&self, limits: &Limits, version: u32) -> Option<u64> {
+        let (memory, history) = (self.memory?, limits.history_bytes as u64);
+        Some(match version {
+            ..cluster_version::DATABASES => replicated::quota_before_v7(memory, history),
+            _ => replicated::quota(memory, history),
+        })
     }
 
-    /// The bytes of replies that all sessions may keep, if the quota lowers that limit.
+    /// The bytes of replies that all sessions may keep, if the quota lowers that limit. The larger
+    /// automatic quota of cluster version 7 leaves no room for more of them.
     pub fn reply_bytes(&self, limits: &Limits) -> Option<u64> {
         let least = limits.max_session_reply_bytes.saturating_mul(2);
-        Some((self.bytes(limits)? / 2).max(least))
+        Some((self.bytes(limits, cluster_version::BUDGET)? / 2).max(least))
     }
 }
 

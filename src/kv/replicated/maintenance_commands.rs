@@ -144,7 +144,9 @@ impl Kv {
             return Reply::Denied(why);
         }
         let changed = QuotaState { setting, ..*quota };
-        if let Err(why) = (self.keyspace).check_cluster_quota(changed.bytes(&self.limits)) {
+        if let Err(why) =
+            (self.keyspace).check_cluster_quota(changed.bytes(&self.limits, self.version))
+        {
             return Reply::Refused(why);
         }
         *quota = changed;

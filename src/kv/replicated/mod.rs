@@ -282,7 +282,7 @@ impl Kv {
 
     /// The cluster's quota in force.
     fn quota_bytes(&self) -> Option<u64> {
-        self.quota()?.bytes(&self.limits)
+        self.quota()?.bytes(&self.limits, self.version)
     }
 
     fn budget(&self) -> Budget {
@@ -726,10 +726,13 @@ impl StateMachine for Kv {
                 details.map_or(0, |it| it.history.bytes() as u64),
             ),
             ("used_bytes", self.keyspace.usage()),
-            ("quota_bytes", quota.bytes(&self.limits).unwrap_or(0)),
+            (
+                "quota_bytes",
+                quota.bytes(&self.limits, self.version).unwrap_or(0),
+            ),
             (
                 "automatic_quota_bytes",
-                quota.automatic(&self.limits).unwrap_or(0),
+                quota.automatic(&self.limits, self.version).unwrap_or(0),
             ),
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
             ("history_limit_bytes", self.limits.history_bytes as u64),

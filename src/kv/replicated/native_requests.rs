@@ -228,7 +228,11 @@ fn execute(
                 keyspace.first.keep_pace(at, &op, limits);
             }
             let growth = || op.may_grow().then(|| most_growth(command, &op, limits));
-            let mut guard = Guard::new(keyspace, quota.and_then(|it| it.bytes(limits)), growth);
+            let mut guard = Guard::new(
+                keyspace,
+                quota.and_then(|it| it.bytes(limits, bounds.version)),
+                growth,
+            );
             let budget = bounds.budget.filter(|_| op.may_exceed_budget());
             let running = budget.map(budget::start);
             if running.is_some() {

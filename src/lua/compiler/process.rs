@@ -20,7 +20,6 @@ use mlua::{Lua, LuaOptions, StdLib};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Compiled, TOO_SLOW, translate};
-use crate::lua::engine::MAX_MEMORY;
 
 /// The only argument of the child.
 const ARGUMENT: &str = "--raftkv-script-compiler";
@@ -28,6 +27,8 @@ const ARGUMENT: &str = "--raftkv-script-compiler";
 const LARGE: usize = 64 << 10;
 /// Larger bytecode would not stay in the engine's cache.
 const MAX_BYTECODE: usize = 24 << 20;
+/// The memory that the child may take to compile a script.
+const MAX_MEMORY: usize = 128 << 20;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use crate::memory::Memory;
 use crate::net::requests::Requests;
 use crate::raft::{Index, NodeId, Term};
 
@@ -34,6 +35,5 @@ pub struct LocalNode {
     pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,
     /// Where the front ends count their requests.
     pub(crate) requests: Arc<Requests>,
-    /// How much memory the node's process may use, if that is known.
-    pub(crate) memory_limit: Option<u64>,
+    pub(crate) memory: Arc<Memory>,
 }

@@ -120,7 +120,7 @@ impl Permit {
                 other.bytes
             };
         }
-        let share = BUDGET.max(self.admission.buffers.limit() / 4);
+        let share = BUDGET.max(self.admission.buffers.pool.limit() / 4);
         let exceeds = |used: usize, limit| used > 0 && used + bytes > limit;
         if exceeds(prompt, BUDGET) || exceeds(all, share) {
             return false;
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn slow_requests_stay_within_the_buffer_limit_unless_they_stall() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        admission.buffers.set_limit(4 * BUDGET);
+        admission.buffers.pool.set_maximum(4 * BUDGET);
         let [slow, second] = [(); 2].map(|()| admission.enqueue());
         assert!(slow.allows(BUDGET, 0, now));
         assert!(slow.allows(BUDGET, BUDGET / 2, now + STALLED));
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn a_slowly_arriving_request_does_not_block_the_queue() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        admission.buffers.set_limit(4 * BUDGET);
+        admission.buffers.pool.set_maximum(4 * BUDGET);
         let [trickle, second] = [(); 2].map(|()| admission.enqueue());
         assert!(trickle.allows(BUDGET, 12, now));
         assert!(trickle.allows(BUDGET, 14, now + STALLED));

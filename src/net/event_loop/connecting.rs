@@ -130,7 +130,7 @@ impl EventLoop {
     /// Closes clients while their buffers take too much memory: first those that have stopped
     /// reading or sending, and the largest first. Protected clients come last.
     pub(super) fn evict_for_memory(&mut self) {
-        if !self.buffers.is_exceeded() {
+        if !self.buffers.pool.is_exceeded() {
             return;
         }
         let now = Instant::now();
@@ -141,12 +141,24 @@ impl EventLoop {
         };
         let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();
         candidates.sort_unstable();
-        while self.buffers.is_exceeded()
-            && let Some((_, _, bytes, token)) = candidates.pop()
-        {
+        // As the pool's overdraft, this client can get one large reply beside a full store.
+        let active = candidates.iter().filter(|(_, is_stalled, ..)| !is_stalled);
+        let mut spared = active.map(|&(.., bytes, token)| (bytes, token)).max();
+        let pool = self.buffers.pool.clone();
+        while let Some((_, _, bytes, token)) = candidates.pop() {
+            let overdraft = spared.map_or(0, |(bytes, _)| bytes);
+            if pool.used() <= pool.maximum().min(pool.limit().saturating_add(overdraft)) {
+                return;
+            }
+            if spared == Some((bytes, token)) {
+                if pool.used() <= pool.maximum() {
+                    continue;
+                }
+                spared = None;
+            }
             let why = format!(
                 "it has {bytes} bytes buffered, and all clients together may have {}",
-                self.buffers.limit()
+                pool.limit()
             );
             self.close(token, &Close::Aborted(why));
         }

@@ -111,7 +111,7 @@ impl Verifier {
         self.copies.clear();
         self.index = index;
         let (began, resident) = (shared.uptime(), shared.replica().resident());
-        let pace = || {
+        let pace = |_| {
             if shared.is_stopping() {
                 Pace::GiveUp
             } else {

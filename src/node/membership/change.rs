@@ -13,7 +13,6 @@ use crate::node::outcome::AnswerCallback;
 use crate::node::replica::Replica;
 use crate::node::replica::cluster_version::TooOld;
 use crate::node::replica::output::End;
-use crate::node::runtime::permit::Permit;
 use crate::node::shared::Shared;
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, FolderId, Member, MemberRole, NodeId, RoleName,
@@ -21,9 +20,6 @@ use crate::raft::{
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::{ChangeRequest, JoinRequest};
-
-/// The limit on concurrent probes. Further requests are refused as busy.
-const MAX_PROBES: u64 = 8;
 
 /// A placeholder until the probe answers; no data directory has this id.
 const NO_FOLDER: FolderId = 0;
@@ -194,7 +190,7 @@ fn probe<S: StateMachine>(
     refusal: Option<String>,
     respond: AnswerCallback,
 ) {
-    let Some(permit) = Permit::take(&shared.membership.probes, MAX_PROBES) else {
+    let Some(permit) = shared.membership.probes.claim(1) else {
         return respond(Answer::Busy);
     };
     let (id, at) = (target.id, address.clone());
@@ -443,15 +439,5 @@ mod tests {
         let join = target(Kind::Replace, Some(45));
         let refused = HERE.vet(&join, "h:1", &blank()).expect_err("another one");
         assert!(refused.contains("another data directory"), "{refused}");
-    }
-
-    #[test]
-    fn concurrent_probes_are_limited() {
-        let probes = Arc::default();
-        let places: Vec<Permit> =
-            std::iter::from_fn(|| Permit::take(&probes, MAX_PROBES)).collect();
-        assert_eq!(places.len() as u64, MAX_PROBES);
-        drop(places);
-        assert!(Permit::take(&probes, MAX_PROBES).is_some());
     }
 }

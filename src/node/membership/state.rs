@@ -1,13 +1,15 @@
 //! The membership as published to the transport and to clients.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::health::Health;
-use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
+use crate::memory::Pool;
+use crate::node::runtime::sync::{AtomicBool, Mutex};
 use crate::node::{Config, NodeError, Transport};
 use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, MembershipUpdate, NodeId, Raft};
 use crate::wire::members::MemberList;
+
+const MAX_PROBES: usize = 8;
 
 /// The last published update. Its own lock keeps address lookups off the replica lock.
 struct Published {
@@ -25,8 +27,8 @@ pub(crate) struct Membership {
     is_outside: AtomicBool,
     /// This node may still take part in founding its cluster.
     is_founding: AtomicBool,
-    /// The number of probes in flight.
-    pub(super) probes: Arc<AtomicU64>,
+    /// The probes in flight. Further requests are refused as busy.
+    pub(super) probes: Pool,
     /// The result of the last survey of the members; `None` while there is a leader.
     pub health: Mutex<Option<Health>>,
 }
@@ -42,7 +44,7 @@ impl Membership {
             }),
             is_outside: AtomicBool::new(false),
             is_founding: AtomicBool::new(!config.members.is_empty()),
-            probes: Arc::default(),
+            probes: Pool::fixed(MAX_PROBES),
             health: Mutex::new(None),
         }
     }

@@ -6,6 +6,8 @@
 //! the overhead has risen well above its lowest value since the last pass. An overhead that a pass
 //! cannot lower therefore causes no further pass.
 
+use crate::memory::pressure::{FULL, UNENFORCED};
+
 /// With plenty of memory, the overhead must rise by this many bytes before a pass begins.
 const LEAST_RISE: u64 = 256 << 20;
 /// While memory is not short, the pause after a pass is this multiple of its duration.
@@ -22,6 +24,8 @@ pub(super) struct Usage {
     pub limit: u64,
     pub resident: u64,
     pub state: u64,
+    /// What the pools hold. A pass cannot free that.
+    pub of_clients: u64,
 }
 
 impl Usage {
@@ -29,7 +33,8 @@ impl Usage {
     /// enforces, and with a tiny state, which is then not the cause.
     pub fn is_high(self) -> bool {
         let percent = self.limit / 100;
-        (92 * percent..125 * percent).contains(&self.resident) && self.state > self.limit / 32
+        (FULL * percent..UNENFORCED * percent).contains(&self.resident)
+            && self.state > self.limit / 32
     }
 
     fn is_short(self) -> bool {
@@ -83,7 +88,8 @@ impl Defragmentation {
         if has_copy {
             return;
         }
-        let overhead = usage.resident.cast_signed() - usage.state.cast_signed();
+        let overhead =
+            usage.resident.cast_signed() - (usage.state + usage.of_clients).cast_signed();
         let lowest = self.lowest.map_or(overhead, |it| it.min(overhead));
         self.lowest = Some(lowest);
         let room = (usage.limit).saturating_sub(usage.state.saturating_add_signed(lowest));
@@ -138,6 +144,7 @@ mod tests {
             limit,
             resident,
             state,
+            of_clients: 0,
         };
         policy.note(usage, false, now_ms);
         policy.effort()

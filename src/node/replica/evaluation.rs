@@ -20,11 +20,10 @@ use super::Replica;
 use super::output::End;
 use super::turns::{Turns, User, user_of};
 use crate::machine::StateMachine;
+use crate::memory::{Claim, Pool, Purpose};
 use crate::raft::{Entry, EntryId, Index, RoleName, Term};
 use crate::wire::client::Doubt;
 
-/// The bytes of commands that may wait for their evaluation.
-const MAX_QUEUED: usize = 36 << 20;
 /// Limits the number of small commands too.
 const OVERHEAD: usize = 8 << 10;
 /// A round that takes longer loses its reservation, so that other commands go on. The longest
@@ -48,7 +47,8 @@ pub(super) struct Evaluations<W> {
     is_needed: fn(&[u8]) -> bool,
     commutes: fn(&[u8], u32) -> bool,
     queues: BTreeMap<User, Queue<W>>,
-    bytes: usize,
+    /// The bytes of all queues.
+    memory: Claim,
     arrived: u64,
     turns: Turns,
     /// The tick at which the current round loses its reservation.
@@ -72,8 +72,9 @@ pub struct Round {
 }
 
 impl<W> Evaluations<W> {
-    pub fn of<S: StateMachine>() -> Self {
+    pub fn of<S: StateMachine>(memory: &Pool) -> Self {
         Self {
+            memory: memory.charge(0),
             is_needed: S::needs_evaluation,
             commutes: S::commutes_with_evaluation,
             ..Self::default()
@@ -100,9 +101,17 @@ impl<W> Evaluations<W> {
         Some((deadline, waiter))
     }
 
-    /// Takes the newest command of the user with the most bytes, if these exceed the limit in sum.
+    /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
+    /// last command stays, or a large one could never run.
     fn pop_excess(&mut self) -> Option<W> {
-        let queues = (self.bytes > MAX_QUEUED).then_some(&mut self.queues)?;
+        let count = || {
+            self.queues
+                .values()
+                .map(|it| it.commands.len())
+                .sum::<usize>()
+        };
+        let has_excess = self.memory.pool().is_exceeded() && count() > 1;
+        let queues = has_excess.then_some(&mut self.queues)?;
         let (&user, queue) = queues.iter_mut().max_by_key(|(_, queue)| queue.bytes)?;
         let (_, command, _, waiter) = queue.commands.pop_back()?;
         self.release(user, &command);
@@ -113,7 +122,7 @@ impl<W> Evaluations<W> {
     fn release(&mut self, user: User, command: &Bytes) {
         let queue = self.queues.get_mut(&user).expect("the user has a queue");
         queue.bytes -= command.len() + OVERHEAD;
-        self.bytes -= command.len() + OVERHEAD;
+        (self.memory).resize(self.memory.amount() - command.len() - OVERHEAD);
         if queue.commands.is_empty() {
             self.queues.remove(&user);
         }
@@ -126,7 +135,7 @@ impl<W> Default for Evaluations<W> {
             is_needed: |_| false,
             commutes: |_, _| false,
             queues: BTreeMap::new(),
-            bytes: 0,
+            memory: Pool::of(Purpose::QueuedScripts).charge(0),
             arrived: 0,
             turns: Turns::default(),
             reserved_until: None,
@@ -171,7 +180,7 @@ impl<W> Replica<W> {
             bytes: 0,
         });
         queue.bytes += command.len() + OVERHEAD;
-        all.bytes += command.len() + OVERHEAD;
+        (all.memory).resize(all.memory.amount() + command.len() + OVERHEAD);
         all.arrived += 1;
         all.turns.note_waiting(user);
         let deadline = self.ticks + timeout;

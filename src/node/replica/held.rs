@@ -4,17 +4,12 @@
 use bytes::Bytes;
 
 use super::Replica;
-use super::memory_pressure::Pressure;
 use super::output::End;
+use crate::memory::plan::UNSYNCED_LOG;
+use crate::memory::pressure::Pressure;
+use crate::memory::{Claim, Pool};
 use crate::raft::RoleName;
 use crate::wire::client::Doubt;
-
-/// Commands are held while this many bytes wait for the leader's disk. The next write takes them
-/// all, and needs two more copies.
-const BACKLOG: usize = 16 << 20;
-
-/// The bytes of commands that may be held: all large ones that a node admits.
-const MAX_HELD: usize = 36 << 20;
 
 /// Limits the number of small commands too, since each tick and each write looks at all.
 const HELD_OVERHEAD: usize = 8 << 10;
@@ -26,7 +21,7 @@ const RETRY_WAIT_MS: u64 = 2000;
 #[derive(Debug)]
 pub(super) struct Held<W> {
     commands: Vec<Waiting<W>>,
-    bytes: usize,
+    memory: Pool,
 }
 
 #[derive(Debug)]
@@ -36,13 +31,14 @@ struct Waiting<W> {
     deadline: u64,
     /// `None` between two attempts of the client.
     waiter: Option<W>,
+    claim: Claim,
 }
 
-impl<W> Default for Held<W> {
-    fn default() -> Self {
+impl<W> Held<W> {
+    pub fn new(memory: &Pool) -> Self {
         Self {
             commands: Vec::new(),
-            bytes: 0,
+            memory: memory.clone(),
         }
     }
 }
@@ -60,10 +56,11 @@ impl<W> Replica<W> {
             (place.deadline, place.waiter) = (self.ticks + timeout, Some(waiter));
             return;
         }
-        self.admit_or_hold(command, timeout, waiter);
+        self.admit_or_hold(command, timeout, waiter, None);
     }
 
-    fn admit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
+    /// A command that was held before has a `claim`, and so keeps its place in a full pool.
+    fn admit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W, claim: Option<Claim>) {
         if self.must_evaluate(&command) {
             return self.queue_evaluation(command, timeout, waiter);
         }
@@ -88,20 +85,15 @@ impl<W> Replica<W> {
         if self.slow_commands.must_wait(&command) {
             self.slow_commands.note_waiting(&command);
         }
-        if self.held.bytes + command.len() + HELD_OVERHEAD > MAX_HELD {
-            self.refuse(waiter, refusal);
-            return;
+        match claim.or_else(|| self.held.memory.claim(command.len() + HELD_OVERHEAD)) {
+            Some(claim) => self.held.commands.push(Waiting {
+                command,
+                deadline: self.ticks + timeout,
+                waiter: Some(waiter),
+                claim,
+            }),
+            None => drop(self.refuse(waiter, refusal)),
         }
-        self.hold(command, self.ticks + timeout, Some(waiter));
-    }
-
-    fn hold(&mut self, command: Bytes, deadline: u64, waiter: Option<W>) {
-        self.held.bytes += command.len() + HELD_OVERHEAD;
-        self.held.commands.push(Waiting {
-            command,
-            deadline,
-            waiter,
-        });
     }
 
     /// If the command has to wait, its answer in case it cannot.
@@ -116,27 +108,31 @@ impl<W> Replica<W> {
         {
             Some(End::Busy)
         } else {
-            (self.has_backlog(BACKLOG) || self.awaits_round(command)).then_some(End::Busy)
+            (self.has_backlog(UNSYNCED_LOG) || self.awaits_round(command)).then_some(End::Busy)
         }
     }
 
     /// Submits the held commands that need not wait any longer, and refuses those that may not.
     pub(super) fn release_held(&mut self) {
-        for waiting in std::mem::take(&mut self.held).commands {
-            let (command, deadline) = (waiting.command, waiting.deadline);
-            match (deadline.saturating_sub(self.ticks), waiting.waiter) {
+        for mut waiting in std::mem::take(&mut self.held.commands) {
+            match (
+                waiting.deadline.saturating_sub(self.ticks),
+                waiting.waiter.take(),
+            ) {
                 (0, None) => {}
-                (_, None) => self.hold(command, deadline, None),
+                (_, None) => self.held.commands.push(waiting),
                 // The client waits on as for a command in the log, and its retry keeps this place.
-                (0, Some(waiter)) if self.slow_commands.must_wait(&command) => {
+                (0, Some(waiter)) if self.slow_commands.must_wait(&waiting.command) => {
                     self.refuse(waiter, End::Unknown(Doubt::Timeout));
-                    let wait = RETRY_WAIT_MS / self.raft.tick_ms().max(1);
-                    self.hold(command, self.ticks + wait, None);
+                    waiting.deadline = self.ticks + RETRY_WAIT_MS / self.raft.tick_ms().max(1);
+                    self.held.commands.push(waiting);
                 }
                 (0, Some(waiter)) => {
-                    self.refuse(waiter, self.obstacle(&command).unwrap_or(End::Busy));
+                    self.refuse(waiter, self.obstacle(&waiting.command).unwrap_or(End::Busy));
                 }
-                (timeout, Some(waiter)) => self.admit_or_hold(command, timeout, waiter),
+                (timeout, Some(waiter)) => {
+                    self.admit_or_hold(waiting.command, timeout, waiter, Some(waiting.claim));
+                }
             }
         }
     }

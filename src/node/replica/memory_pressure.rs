@@ -8,72 +8,52 @@
 
 use super::Replica;
 use super::defragmentation::{Defragmentation, Effort, Usage};
+use super::pacing::Pacing;
 use super::resources::Space;
+use crate::memory::Plan;
+use crate::memory::pressure::{CRITICAL, HIGH, Pressure, UNENFORCED};
 use crate::raft::Message;
-
-/// Up to this limit, buffers alone can take the process past the thresholds.
-const SMALL_NODE: u64 = 256 << 20;
 
 /// A process that is far from its limit is measured at every so many ticks.
 const TICKS_PER_MEASUREMENT: u64 = 16;
 
-/// How near a copy has brought the process to its memory limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Pressure {
-    Low,
-    /// The copy is read at full speed.
-    Rising,
-    /// Writes that add data wait.
-    High,
-    /// All writes wait, because deletions copy tree nodes too.
-    Critical,
-}
-
-impl Pressure {
-    /// For a process whose resident bytes have gone from `before` to `now` since the copy was made.
-    fn of(limit: u64, before: u64, now: u64) -> Self {
-        let (percent, grown) = (limit / 100, now.saturating_sub(before));
-        // The allocator may keep what a copy has freed. Each copy gets only a part of what is left,
-        // so that a series of them cannot reach the limit.
-        let has_used_its_part = |ceiling: u64| grown >= ceiling.saturating_sub(before) / 4;
-        if before > limit {
-            // Nothing enforces this limit.
-            Self::Low
-        } else if now > 88 * percent && has_used_its_part(95 * percent) {
-            Self::Critical
-        } else if now > 82 * percent && has_used_its_part(90 * percent) {
-            Self::High
-        } else if grown > percent {
-            Self::Rising
-        } else {
-            Self::Low
-        }
-    }
-}
+/// During a defragmentation near the limit, writes get a sixteenth of the memory in this time.
+const PASS_PERIOD_MS: u64 = 10_000;
 
 /// The resident bytes of the process, as last measured.
 #[derive(Debug, Default)]
 pub(super) struct Resident {
     now: u64,
+    /// The part of it that clients hold.
+    of_clients: u64,
+    /// The resident bytes, with the clients' guaranteed memory in place of that part. Clients can
+    /// take that much at any time, and lose the rest as the process grows.
+    committed: u64,
     /// When the last snapshot began, or arrived from the leader.
     at_snapshot: u64,
     defragmentation: Defragmentation,
+    /// Of the log and of the resident memory, during a snapshot.
+    pacing: Option<[Pacing; 2]>,
+    /// Of the log during a defragmentation, and when this pacing began.
+    pacing_of_pass: Option<(Pacing, u64)>,
+    are_writes_ahead: bool,
 }
 
 impl Resident {
     pub fn mark_snapshot(&mut self) {
-        self.at_snapshot = self.now;
+        (self.at_snapshot, self.pacing) = (self.now, None);
     }
 }
 
 impl<W> Replica<W> {
+    fn plan(&self) -> Plan {
+        Plan::new(self.resources.memory_limit())
+    }
+
     /// The memory limit, if a second state might not fit into it.
     pub(crate) fn tight_memory_limit(&self) -> Option<u64> {
-        let (limit, state) = (
-            self.resources.memory_limit()?,
-            self.resources.snapshot_bytes()?,
-        );
-        (limit > SMALL_NODE && state > limit / 8).then_some(limit)
+        let state = self.resources.snapshot_bytes()?;
+        (self.plan().enforceable()).filter(|limit| state > limit / 8)
     }
 
     /// Whether to measure the resident memory at this tick. A copy keeps the process large even
@@ -87,7 +67,10 @@ impl<W> Replica<W> {
     }
 
     pub(crate) fn note_resident(&mut self, bytes: u64) {
-        self.resident.now = bytes;
+        let (held, guaranteed) = self.memory.held_and_guaranteed();
+        (self.resident.now, self.resident.of_clients) = (bytes, held);
+        self.resident.committed = bytes.saturating_sub(held) + guaranteed;
+        self.memory.note_resident(bytes);
         if let Some(usage) = self.usage() {
             let (has_copy, now_ms) = (self.has_copy(), self.elapsed_ms());
             self.resident.defragmentation.note(usage, has_copy, now_ms);
@@ -97,11 +80,9 @@ impl<W> Replica<W> {
     fn usage(&self) -> Option<Usage> {
         let releasable = self.resources.releasable_bytes();
         Some(Usage {
-            limit: self
-                .resources
-                .memory_limit()
-                .filter(|it| *it > SMALL_NODE)?,
+            limit: self.plan().enforceable()?,
             resident: self.resident.now.saturating_sub(releasable),
+            of_clients: self.resident.of_clients,
             state: self.resources.snapshot_bytes()?.saturating_sub(releasable),
         })
     }
@@ -132,8 +113,8 @@ impl<W> Replica<W> {
         if is_high && is_exhausted {
             Space::NoMemory
         } else if is_high
-            || self.snapshot_policy.is_outrun()
-            || self.snapshot_pressure() >= Pressure::High
+            || self.resident.are_writes_ahead
+            || self.is_installing() && self.snapshot_pressure() >= Pressure::High
         {
             Space::Compacting
         } else {
@@ -146,26 +127,22 @@ impl<W> Replica<W> {
     }
 
     fn pressure_since(&self, before: u64) -> Pressure {
-        let limit = self.resources.memory_limit().filter(|it| *it > SMALL_NODE);
+        let limit = self.plan().enforceable();
         limit.map_or(Pressure::Low, |it| {
             Pressure::of(it, before, self.resident.now)
         })
     }
 
-    /// The pressure from a verification or a backup that began at `before` resident bytes. An idle
-    /// node completes both, however full it is.
+    /// The pressure from a verification or a backup that began at `before` resident bytes.
     pub(crate) fn copy_pressure(&self, before: u64) -> Pressure {
-        let noise = self.resources.memory_limit().unwrap_or(0) / 200;
-        if self.resident.now < before + noise {
-            return Pressure::Low;
-        }
-        self.pressure_since(before)
+        let pressure = |limit| Pressure::of_optional_copy(limit, before, self.resident.now);
+        self.plan().enforceable().map_or(Pressure::Low, pressure)
     }
 
     /// Whether a backup must give up its copy of the state. Near the limit, the copies of a backup
     /// and a snapshot do not fit together, and writes wait for the snapshot.
     pub(crate) fn is_short_for_two_copies(&self) -> bool {
-        let is_near = |limit: u64| self.resident.now > limit - limit / 8;
+        let is_near = |limit: u64| self.resident.now > limit / 100 * CRITICAL;
         self.snapshot_pending() && self.resources.memory_limit().is_some_and(is_near)
     }
 
@@ -175,18 +152,73 @@ impl<W> Replica<W> {
         if log.is_none() && !self.is_installing() {
             return Pressure::Low;
         }
-        // A restart holds the state and this log in memory together.
-        let state = self.resources.snapshot_bytes().unwrap_or(0);
-        let of_log = match self
-            .tight_memory_limit()
-            .filter(|it| state > it / 2)
-            .zip(log)
-        {
+        let of_log = match self.limit_with_large_state().zip(log) {
             Some((limit, log)) if log >= limit / 6 => Pressure::Critical,
-            Some((limit, log)) if log >= limit / 7 => Pressure::High,
             _ => Pressure::Low,
         };
         of_log.max(self.pressure_since(self.resident.at_snapshot))
+    }
+
+    /// The memory limit, if the state takes over half of it. The log must then stay shorter,
+    /// because a restart holds both in memory.
+    fn limit_with_large_state(&self) -> Option<u64> {
+        let state = self.resources.snapshot_bytes()?;
+        self.tight_memory_limit().filter(|it| state > it / 2)
+    }
+
+    pub(crate) fn note_snapshot_progress(&mut self, written: u64) {
+        self.snapshot_policy.note_progress(written);
+    }
+
+    pub(super) fn are_writes_ahead(&self) -> bool {
+        self.resident.are_writes_ahead
+    }
+
+    pub(super) fn pace_writes(&mut self) {
+        self.resident.are_writes_ahead = self.outrun_snapshot() | self.outrun_defragmentation();
+    }
+
+    /// Whether writes must wait for a defragmentation near the limit. At full speed they would make
+    /// the next snapshot due, whose copy suspends the pass, and fragment the memory further.
+    fn outrun_defragmentation(&mut self) -> bool {
+        let committed = self.resident.committed;
+        let is_near = |limit: &u64| (HIGH..UNENFORCED).contains(&(committed * 100 / limit));
+        let limit = self.defragmentation_effort().and(self.plan().enforceable());
+        let Some(limit) = limit.filter(is_near) else {
+            self.resident.pacing_of_pass = None;
+            return false;
+        };
+        let (log, now_ms) = (self.snapshot_policy.total(), self.elapsed_ms());
+        let pacing = &mut self.resident.pacing_of_pass;
+        pacing.take_if(|(_, began_ms)| now_ms >= *began_ms + PASS_PERIOD_MS);
+        let (pacing, began_ms) =
+            pacing.get_or_insert_with(|| (Pacing::new(log, log + limit / 16), now_ms));
+        let progress = (now_ms - *began_ms) as f64 / PASS_PERIOD_MS as f64;
+        pacing.must_wait(log, progress, now_ms)
+    }
+
+    /// Whether writes use up the memory or the log faster than the current snapshot is written.
+    fn outrun_snapshot(&mut self) -> bool {
+        let (policy, plan) = (&self.snapshot_policy, self.plan());
+        let Some((log, limit)) = (policy.log_during_snapshot()).zip(self.resources.memory_limit())
+        else {
+            return false;
+        };
+        // Growth stops a little before the critical pressure, which would stop deletions too.
+        let margin = limit / 200;
+        let most_log = (self.limit_with_large_state()).map_or(limit / 5, |_| limit / 6 - margin);
+        let (progress, now_ms) = (policy.progress(), self.elapsed_ms());
+        let used = self.resident.committed;
+        let [of_log, of_memory] = self.resident.pacing.get_or_insert_with(|| {
+            let is_enforced = plan.enforceable().is_some() && self.resident.at_snapshot <= limit;
+            // The guarantees are mostly unused, so they must not leave the writes without any room.
+            let most = (Pressure::critical_from(limit, used) - margin).max(used + limit / 100);
+            [
+                Pacing::new(policy.log_before_snapshot(), most_log),
+                Pacing::new(used, if is_enforced { most } else { u64::MAX }),
+            ]
+        });
+        of_log.must_wait(log, progress, now_ms) | of_memory.must_wait(used, progress, now_ms)
     }
 
     /// Whether the leader's snapshot is about to replace the state, or is being read.
@@ -200,27 +232,5 @@ impl<W> Replica<W> {
     pub(super) fn lacks_memory_for(&self, message: &Message) -> bool {
         matches!(message, Message::Append { entries, .. } if !entries.is_empty())
             && self.snapshot_pressure() == Pressure::Critical
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pressure_rises_with_the_memory_that_a_copy_retains() {
-        use Pressure::*;
-        let levels = [605, 700, 830, 890].map(|now| Pressure::of(1000, 600, now));
-        assert_eq!(levels, [Low, Rising, High, Critical]);
-        assert_eq!(Pressure::of(1000, 840, 845), Low);
-        assert_eq!(Pressure::of(1000, 2000, 3000), Low);
-    }
-
-    #[test]
-    fn a_series_of_copies_stays_below_the_limit_if_no_memory_is_returned() {
-        let stop =
-            |before| (before..).find(|now| Pressure::of(1000, before, *now) == Pressure::Critical);
-        let last = std::iter::successors(Some(600), |before| stop(*before)).nth(1000);
-        assert!(last.unwrap() <= 950, "{last:?}");
     }
 }

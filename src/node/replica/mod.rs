@@ -31,6 +31,7 @@ mod leader_waiters;
 pub(crate) mod members_report;
 pub(crate) mod memory_pressure;
 pub(crate) mod output;
+mod pacing;
 pub(crate) mod resources;
 mod retries;
 mod slow_commands;
@@ -40,11 +41,14 @@ mod turns;
 pub(crate) mod unix_clock;
 pub(crate) mod waiters;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::machine::StateMachine;
+use crate::memory::pressure::Pressure;
+use crate::memory::{Memory, Plan, Pool, Purpose};
 use crate::raft::{
     Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
     MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta,
@@ -58,7 +62,7 @@ use evaluation::Evaluations;
 use follower_reads::Lag;
 use held::Held;
 use leader_waiters::LeaderWaiters;
-use memory_pressure::{Pressure, Resident};
+use memory_pressure::Resident;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
 use resources::MemberResources;
 use retries::Retries;
@@ -93,6 +97,7 @@ pub struct Replica<W> {
     cluster_version: ClusterVersion,
     timed: TimedProposal,
     resources: MemberResources,
+    pub(super) memory: Arc<Memory>,
     resident: Resident,
     held: Held<W>,
     evaluations: Evaluations<W>,
@@ -129,8 +134,9 @@ impl<W> Replica<W> {
             cluster_version: ClusterVersion::default(),
             timed: TimedProposal::default(),
             resources: MemberResources::default(),
+            memory: Arc::default(),
             resident: Resident::default(),
-            held: Held::default(),
+            held: Held::new(&Pool::of(Purpose::HeldWrites)),
             evaluations: Evaluations::default(),
             slow_commands: SlowCommands::default(),
             retries: Retries::default(),
@@ -151,9 +157,12 @@ impl<W> Replica<W> {
     /// Enables the policies that depend on a state machine at the applied index.
     pub(crate) fn with_machine<S: StateMachine>(mut self, machine: &S) -> Self {
         self.resources = MemberResources::of(machine);
+        self.memory = Memory::new(Plan::new(self.resources.memory_limit()));
+        (self.memory).note_store(self.resources.snapshot_bytes().unwrap_or(0));
+        self.held = Held::new(&self.memory.pool(Purpose::HeldWrites));
         self.retries = Retries::of::<S>();
         self.unix_clock = UnixClock::of::<S>();
-        self.evaluations = Evaluations::of::<S>();
+        self.evaluations = Evaluations::of::<S>(&self.memory.pool(Purpose::QueuedScripts));
         self.slow_commands = SlowCommands::of::<S>();
         self.snapshot_policy.restored(machine.resources());
         self.raft
@@ -520,7 +529,9 @@ impl<W> Replica<W> {
 
     /// Whether so much has changed that the current snapshot should not be throttled.
     pub fn snapshot_is_late(&self) -> bool {
-        self.snapshot_policy.is_late() || self.snapshot_pressure() >= Pressure::Rising
+        self.snapshot_policy.is_late()
+            || self.snapshot_pressure() >= Pressure::Rising
+            || self.are_writes_ahead()
     }
 
     /// Returns the metadata for a snapshot at `applied`, if one is due. No other is due until

@@ -182,7 +182,9 @@ impl<W> Replica<W> {
     pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
         let was_shared = self.resources.own_report().is_some();
         self.resources.own = own;
-        (self.snapshot_policy).note_bound(own.map_or(0, |own| own.snapshot_bytes));
+        let bytes = own.map_or(0, |own| own.snapshot_bytes);
+        self.snapshot_policy.note_bound(bytes);
+        self.memory.note_store(bytes);
         // At once, so that no client's write slips in between the cluster version and the quota.
         if !was_shared {
             self.propose_memory_limit();
@@ -219,6 +221,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn tick_resources(&mut self) {
+        self.pace_writes();
         self.resources.memory_space = self.memory_space();
         let members = &self.raft.configuration().configuration;
         (self.resources.reports).retain(|id, _| members.contact(*id).is_some());

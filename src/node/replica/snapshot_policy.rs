@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::machine::Resources;
+use crate::memory::Plan;
 
 /// A snapshot is late once 1/`LATE` of the next one's threshold is applied. It is then written at
 /// full speed, because state that changes meanwhile is in memory twice.
@@ -43,6 +44,10 @@ pub(crate) struct SnapshotPolicy {
     peak: u64,
     /// The state machine's current bound on the size of a snapshot.
     bound: u64,
+    /// The bytes that the current snapshot has written, before compression.
+    written: u64,
+    /// Those of the last snapshot, and the bound when it began.
+    last_written: Option<(u64, u64)>,
     /// The time of the entries since the last snapshot, which a restart would take again.
     replay: Duration,
     /// When the current interval of [`PAUSE_MS`] began, and the time of its entries.
@@ -168,10 +173,26 @@ impl SnapshotPolicy {
         self.in_progress && enough.is_some_and(|bytes| self.applied >= bytes.div_ceil(LATE))
     }
 
-    /// Whether writes have outrun the current snapshot, and must wait for it.
-    pub fn is_outrun(&self) -> bool {
-        let sizes = self.log_during_snapshot().zip(self.memory);
-        sizes.is_some_and(|(log, memory)| log >= memory / 5)
+    /// The bytes of all entries applied since the start.
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
+    pub fn note_progress(&mut self, written: u64) {
+        self.written = written;
+    }
+
+    /// How much of the current snapshot is written, from 0 to 1. The bound can be several times
+    /// the size, so the last snapshot's ratio corrects it.
+    pub fn progress(&self) -> f64 {
+        let (written, bound) = self.last_written.unwrap_or((1, 1));
+        let expected = self.marks.0.bound as f64 * written as f64 / bound as f64;
+        (self.written as f64 / expected.max(1.0)).min(1.0)
+    }
+
+    /// The bytes of log that a restart would have loaded when the current snapshot began.
+    pub fn log_before_snapshot(&self) -> u64 {
+        self.marks.0.total.saturating_sub(self.marks.1.total)
     }
 
     /// While a snapshot is in progress, the bytes of log that a restart would load.
@@ -186,13 +207,11 @@ impl SnapshotPolicy {
         usize::try_from(self.memory.map_or(u64::MAX, most)).unwrap_or(usize::MAX)
     }
 
-    /// The memory for entries that are applied: half the least threshold, and at most 32 MiB or a
-    /// sixteenth of the limit. A follower that needs older ones gets them from disk.
+    /// The memory for applied entries: half the least threshold, within the plan. A follower that
+    /// needs older ones gets them from disk.
     pub fn log_memory(&self) -> usize {
-        let most = self.memory.map_or(u64::MAX, |memory| memory / 16);
-        (self.log_bytes.unwrap_or(u64::MAX) / 2)
-            .min(most)
-            .min(32 << 20) as usize
+        let planned = Plan::new(self.memory).applied_log() as u64;
+        planned.min(self.log_bytes.unwrap_or(u64::MAX) / 2) as usize
     }
 
     /// The threshold in bytes of applied entries.
@@ -215,6 +234,7 @@ impl SnapshotPolicy {
     pub fn begun(&mut self) {
         self.in_progress = true;
         self.wanted = false;
+        self.written = 0;
         (self.applied, self.replay) = (0, Duration::ZERO);
     }
 
@@ -222,6 +242,8 @@ impl SnapshotPolicy {
     pub fn taken(&mut self, bytes: u64) {
         self.in_progress = false;
         self.last_bytes = bytes;
+        let sizes = (self.written, self.marks.0.bound);
+        self.last_written = Some(sizes).filter(|(written, bound)| *written > 0 && *bound > 0);
         self.marks.1 = self.marks.0;
     }
 
@@ -242,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_kept_within_a_fifth_of_the_memory() {
+    fn a_snapshot_begins_at_a_tenth_of_the_memory_and_counts_the_log_before_it() {
         let mut policy = SnapshotPolicy::new(Some(5000));
         policy.restored(Some(Resources {
             memory_limit: Some(1000),
@@ -252,13 +274,28 @@ mod tests {
         assert!(policy.is_due());
         policy.begun();
         policy.mark(None);
-        policy.applied(99);
-        assert!(!policy.is_outrun());
-        policy.applied(1);
-        assert!(policy.is_outrun());
+        policy.applied(30);
+        assert_eq!(policy.log_during_snapshot(), Some(130));
         policy.taken(1);
         policy.begun();
-        assert!(!policy.is_outrun());
+        policy.mark(None);
+        assert_eq!(policy.log_before_snapshot(), 30);
+    }
+
+    #[test]
+    fn progress_is_estimated_from_the_last_snapshot() {
+        let mut policy = SnapshotPolicy::new(None);
+        let mut progress_at = |bound, written| {
+            policy.begun();
+            policy.mark(Some(bound));
+            policy.note_progress(written);
+            let progress = policy.progress();
+            policy.taken(1);
+            progress
+        };
+        assert_eq!(progress_at(1000, 250), 0.25);
+        assert_eq!(progress_at(2000, 250), 0.5);
+        assert_eq!(progress_at(2000, 900), 1.0);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::machine::StateMachine;
+use crate::memory::{Claim, Pool, Purpose};
 use crate::node::NodeError;
 use crate::node::apply_loop::validation::{self, in_message};
 use crate::node::apply_loop::{self};
@@ -14,7 +15,6 @@ use crate::node::history::second_bootstrap::is_from_second_cluster;
 use crate::node::metrics::stages::Acknowledged;
 use crate::node::outcome::{Outcome, Waiter};
 use crate::node::replica::output::{End, ReadyFilter};
-use crate::node::runtime::permit::{Permit, RequestBytes};
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
 use crate::raft::{Envelope, Index, NodeId, Raft};
@@ -28,13 +28,13 @@ pub struct Intake<S: StateMachine> {
     /// The acknowledgements among the messages, for round-trip metrics.
     acknowledged: Vec<Acknowledged>,
     /// The queries that are not answered yet. Without a quorum they pile up.
-    queries: RequestBytes,
+    queries: Pool,
 }
 
 /// A query that counts against [`Intake::queries`] until it is dropped.
 struct Counted {
     query: Bytes,
-    _permit: Permit,
+    _claim: Claim,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -56,10 +56,10 @@ impl<S: StateMachine> Intake<S> {
     /// An empty intake.
     pub fn new(shared: Arc<Shared<S>>) -> Self {
         Self {
+            queries: shared.memory.pool(Purpose::Reads),
             shared,
             inputs: Vec::new(),
             acknowledged: Vec::new(),
-            queries: RequestBytes::new(),
         }
     }
 
@@ -107,9 +107,9 @@ impl<S: StateMachine> Intake<S> {
         timeout: Duration,
         waiter: Waiter<S::Reply>,
     ) {
-        let query = match self.queries.take(query.len()) {
+        let query = match self.queries.claim_unless_short(query.len()) {
             Ok(None) => query,
-            Ok(Some(_permit)) => Bytes::from_owner(Counted { query, _permit }),
+            Ok(Some(_claim)) => Bytes::from_owner(Counted { query, _claim }),
             Err(_) => return self.shared.end_all(vec![(waiter, End::Busy)]),
         };
         let ticks = self.shared.deadline(timeout);

@@ -19,13 +19,13 @@ use super::metrics::status;
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
 use super::peers::tcp::Link;
-use super::runtime::permit::{Permit, RequestBytes};
 use super::runtime::scheduling::Worker;
 use super::runtime::sync;
 use super::runtime::threads::Threads;
 use super::shared::Shared;
 use super::{StartError, watch};
 use crate::machine::StateMachine;
+use crate::memory::{Claim, Pool, Purpose};
 use crate::net::{
     ClientCount, ConfirmTimeout, Kind, LoginCallback, LoginClient, Replies, ReplyTo, Service,
 };
@@ -48,7 +48,7 @@ pub(super) struct NodeService<S: StateMachine> {
     /// The status requests of this wake-up. They share one status, which is expensive to build.
     ask_for_status: Vec<ReplyTo>,
     /// The requests that wait for this node to confirm their rights.
-    unconfirmed: RequestBytes,
+    unconfirmed: Pool,
     /// When the first request of this wake-up of the loop came. The clock is read once for all.
     now: Option<Instant>,
     worker: Worker,
@@ -74,7 +74,7 @@ impl<S: StateMachine> NodeService<S> {
             intake: Intake::new(shared.clone()),
             shared: shared.clone(),
             ask_for_status: Vec::new(),
-            unconfirmed: RequestBytes::new(),
+            unconfirmed: shared.memory.pool(Purpose::UnconfirmedRequests),
             now: None,
             worker: Worker::new(),
         })
@@ -155,7 +155,10 @@ impl<S: StateMachine> Service for NodeService<S> {
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
         if !access::decides_at_once(&self.shared, &request.ask, reply.who()) {
-            return match self.unconfirmed.take(codec::encoded_len(&request.ask)) {
+            return match self
+                .unconfirmed
+                .claim_unless_short(codec::encoded_len(&request.ask))
+            {
                 Ok(permit) => {
                     authorize_and_serve(&self.shared, request.ask, timeout, reply, permit)
                 }
@@ -197,7 +200,7 @@ fn authorize_and_serve<S: StateMachine>(
     ask: Ask,
     timeout: Duration,
     reply: ReplyTo,
-    permit: Option<Permit>,
+    permit: Option<Claim>,
 ) {
     let (node, arrived) = (shared.clone(), shared.uptime());
     let audited = Pending::of(shared, &ask, &reply);

@@ -1,8 +1,6 @@
 //! Threads, locks, the clock, the memory limit and CPU scheduling.
 
 pub(crate) mod clock;
-pub(crate) mod memory;
-pub(crate) mod permit;
 pub(crate) mod scheduling;
 pub(crate) mod starvation;
 pub(crate) mod sync;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use crate::node::replica::memory_pressure::Pressure;
+use crate::memory::pressure::Pressure;
 use crate::node::runtime::clock::Clock;
 
 /// The work between two sleeps. Low priority is not enough: a woken thread may have to wait for a
@@ -38,22 +38,24 @@ impl Pace {
     }
 }
 
-/// Writes in bursts, and consults `pace` after each.
+/// Writes in bursts, and consults `pace` after each with the bytes written so far.
 pub(crate) struct Throttled<W, P> {
     out: W,
     clock: Clock,
     pace: P,
     /// When the burst began.
     since: Instant,
+    written: u64,
 }
 
-impl<W: Write, P: Fn() -> Pace> Throttled<W, P> {
+impl<W: Write, P: Fn(u64) -> Pace> Throttled<W, P> {
     pub fn new(out: W, clock: Clock, pace: P) -> Self {
         Self {
             out,
             clock,
             pace,
             since: (clock.now)(),
+            written: 0,
         }
     }
 
@@ -62,12 +64,13 @@ impl<W: Write, P: Fn() -> Pace> Throttled<W, P> {
     }
 }
 
-impl<W: Write, P: Fn() -> Pace> Write for Throttled<W, P> {
+impl<W: Write, P: Fn(u64) -> Pace> Write for Throttled<W, P> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
+        self.written += written as u64;
         let took = (self.clock.now)() - self.since;
         if took >= BURST {
-            match (self.pace)() {
+            match (self.pace)(self.written) {
                 Pace::Rest => (self.clock.rest)((took * REST).min(LONGEST_REST)),
                 Pace::Hurry => {}
                 Pace::GiveUp => return Err(io::Error::other("the write was cancelled")),
@@ -108,7 +111,7 @@ mod tests {
     #[test]
     fn a_throttled_writer_sleeps_most_of_the_time() {
         let begun = sync::now();
-        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), || Pace::Rest);
+        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), |_| Pace::Rest);
         for _ in 0..10 {
             out.write_all(b"piece ").unwrap();
         }
@@ -119,7 +122,7 @@ mod tests {
     #[test]
     fn the_pace_is_checked_only_after_each_burst() {
         let asked = Cell::new(0);
-        let pace = || {
+        let pace = |_| {
             asked.set(asked.get() + 1);
             Pace::Hurry
         };
@@ -132,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_write_stops_after_one_burst() {
-        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), || Pace::GiveUp);
+        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), |_| Pace::GiveUp);
         assert!(out.write_all(b"piece ").is_err());
         assert_eq!(out.into_inner().0, b"piece ");
     }

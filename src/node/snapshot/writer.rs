@@ -8,11 +8,11 @@ use std::time::Instant;
 use super::reader::keep_sent_files;
 use super::throttle::{Pace, Throttled};
 use crate::machine::StateMachine;
+use crate::memory::pressure::Pressure;
 use crate::node::NodeError;
 use crate::node::apply_loop::state::StateCopy;
 use crate::node::disk::io_worker::stored_as;
 use crate::node::disk::reserve;
-use crate::node::replica::memory_pressure::Pressure;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index};
@@ -120,8 +120,9 @@ impl<S: StateMachine> Stage<S> {
             Self::StateCopy(copied) => {
                 let last = copied.meta.last;
                 // Abort on shutdown, which would otherwise wait minutes for a large store.
-                let pace = || {
-                    let replica = shared.replica();
+                let pace = |written| {
+                    let mut replica = shared.replica();
+                    replica.note_snapshot_progress(written);
                     // The leader's snapshot supersedes this one, and needs the memory of its copy.
                     let must_yield =
                         replica.is_installing() && replica.snapshot_pressure() >= Pressure::High;

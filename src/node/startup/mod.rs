@@ -31,9 +31,6 @@ use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
 use parts::assemble;
 
-/// Client buffers may take an eighth of the memory, and at least this: a few of the largest values.
-const MIN_CLIENT_BUFFERS: u64 = 64 << 20;
-
 /// Starts front ends that share state, which the plain functions of [`Config::hosts`] cannot.
 pub(crate) type FrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
 
@@ -183,7 +180,6 @@ impl Node {
             tls: config.tls.clone(),
             limits,
         })?;
-        limit_client_buffers(&mut net, &machine);
         let (stopper, writer) = (net.stopper(), registry.clone());
         let (stop_survey, stopped) = sync::nudges();
         let on_stop = Box::new(move || {
@@ -194,6 +190,7 @@ impl Node {
         let transport = transport(&config, &given, &registry, &net);
         let link = transport.link();
         let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
+        net.join(&handle.shared.memory);
         add_protocols(&given, &handle.shared, front_ends, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
         if !registry.is_founding() {
@@ -242,12 +239,6 @@ fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartEr
     }
     config.danger = danger;
     Ok(config)
-}
-
-fn limit_client_buffers(net: &mut Net, machine: &impl StateMachine) {
-    if let Some(memory) = machine.resources().and_then(|it| it.memory_limit) {
-        net.limit_client_buffers((memory / 8).max(MIN_CLIENT_BUFFERS));
-    }
 }
 
 fn log_exposure(config: &Config, listen: SocketAddr) {

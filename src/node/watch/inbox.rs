@@ -1,14 +1,13 @@
 //! New watch requests on their way to the `watch` thread.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::memory::{Claim, Pool};
 use crate::net::OnEvents;
 use crate::node::outcome::Waiter;
-use crate::node::runtime::permit::{Permit, RequestBytes};
 use crate::node::runtime::sync::{AtomicU64, Mutex};
 use crate::raft::Index;
 
@@ -24,10 +23,10 @@ pub(crate) struct Inbox<R> {
     /// `None` once the node has stopped.
     arrived: Mutex<Option<Vec<Arrival<R>>>>,
     /// The front ends that wait for an index to be applied, one entry each.
-    readers: Mutex<Vec<(Index, OnEvents, Option<Permit>)>>,
+    readers: Mutex<Vec<(Index, OnEvents, Claim)>>,
     /// All watches, queued or registered.
-    count: Arc<AtomicU64>,
-    bytes: RequestBytes,
+    count: Pool,
+    bytes: Pool,
     /// The uptime at which the next sweep is due.
     wake_at_ms: AtomicU64,
 }
@@ -41,22 +40,22 @@ pub(super) struct Arrival<R> {
 
 pub(super) struct Client<R> {
     pub waiter: Waiter<R>,
-    pub _permit: (Permit, Option<Permit>),
+    pub _permit: (Claim, Option<Claim>),
 }
 
 impl<R> Inbox<R> {
-    pub fn new() -> Self {
+    pub fn new(bytes: Pool) -> Self {
         Self {
             arrived: Mutex::new(Some(Vec::new())),
             readers: Mutex::new(Vec::new()),
-            count: Arc::new(AtomicU64::new(0)),
-            bytes: RequestBytes::new(),
+            count: Pool::fixed(MAX_WATCHES as usize),
+            bytes,
             wake_at_ms: AtomicU64::new(u64::MAX),
         }
     }
 
     pub fn count(&self) -> u64 {
-        self.count.load(Ordering::SeqCst)
+        self.count.used() as u64
     }
 
     /// Queues a watch. Gives it back if the node has stopped.
@@ -77,7 +76,7 @@ impl<R> Inbox<R> {
 
     /// Queues a front end's request for the events. It counts as a watch, but is never refused.
     pub(super) fn add_reader(&self, index: Index, then: OnEvents) {
-        let permit = Permit::take(&self.count, u64::MAX);
+        let permit = self.count.charge(1);
         self.readers.lock().push((index, then, permit));
     }
 
@@ -93,9 +92,9 @@ impl<R> Inbox<R> {
     }
 
     /// Counts a new watch whose request has `len` bytes; `None` if there is no room for it.
-    pub(super) fn reserve(&self, len: usize) -> Option<(Permit, Option<Permit>)> {
-        let permit = Permit::take(&self.count, MAX_WATCHES)?;
-        Some((permit, self.bytes.take(len).ok()?))
+    pub(super) fn reserve(&self, len: usize) -> Option<(Claim, Option<Claim>)> {
+        let permit = self.count.claim(1)?;
+        Some((permit, self.bytes.claim_unless_short(len).ok()?))
     }
 
     /// Whether a connection with this many requests in flight must leave the room to others.
@@ -122,20 +121,21 @@ impl<R> Inbox<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::{Purpose, pool::SHORT};
 
     #[test]
     fn long_requests_take_bounded_memory_and_do_not_keep_out_short_ones() {
-        let inbox = Inbox::<()>::new();
+        let inbox = Inbox::<()>::new(Pool::of(Purpose::NativeWatches));
         let mut held: Vec<_> = (0..100).filter_map(|_| inbox.reserve(1 << 20)).collect();
         assert_eq!((held.len(), inbox.count()), (64, 64));
-        assert!(inbox.reserve(RequestBytes::SHORT).is_some());
+        assert!(inbox.reserve(SHORT).is_some());
         held.pop();
         assert!(inbox.reserve(1 << 20).is_some());
     }
 
     #[test]
     fn the_last_slots_are_reserved_for_connections_with_few_watches() {
-        let inbox = Inbox::<()>::new();
+        let inbox = Inbox::<()>::new(Pool::of(Purpose::NativeWatches));
         let mut held: Vec<_> = (0..CROWDED).filter_map(|_| inbox.reserve(1)).collect();
         assert!(inbox.is_crowded_by(4096) && !inbox.is_crowded_by(FEW));
         held.pop();

@@ -17,9 +17,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode {
     let [watched, confirmed, copied, timed, led, probed, named] =
         [(); 7].map(|()| Arc::downgrade(shared));
-    // The gauges need no lock on the machine, which may be busy.
-    let mut gauges = shared.execution.gauges().into_iter();
-    let memory = gauges.find(|(name, bytes)| *name == "memory_limit_bytes" && *bytes > 0);
     LocalNode {
         events: Arc::new(move |index, then| {
             if let Some(shared) = watched.upgrade() {
@@ -45,6 +42,6 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             Some(shared.with_raft(|raft| (id, raft.term(), history.lineage(raft))))
         }),
         requests: shared.counters.requests.clone(),
-        memory_limit: memory.map(|(_, bytes)| bytes),
+        memory: shared.memory.clone(),
     }
 }

@@ -17,12 +17,13 @@ use crate::kv::collection::Kind;
 use crate::kv::history::feed::{Effect, Notice};
 use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::response::{End, JobResult};
+use crate::memory::Claim;
 use crate::net::{LEFT, Replies};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::responder::Responder;
+use crate::redis::errors::no_memory;
 use crate::redis::pipeline::detached;
 use crate::redis::pubsub::notifier::Notifier;
-use crate::redis::pubsub::pool::{Claim, no_memory};
 use crate::redis::router::{Router, Task, only_reply};
 use crate::resp::{Failure, Value};
 
@@ -188,8 +189,8 @@ impl BlockedClients {
         now: Duration,
         replies: &mut Replies,
     ) {
-        let pool = self.notifier.memory();
-        let Some(memory) = pool.claim(client.info.principal(), client.bytes()) else {
+        let pool = &self.notifier.blocked_memory;
+        let Some(memory) = pool.claim_for(client.info.principal().user(), client.bytes()) else {
             return client.responder.send(&[no_memory()], replies);
         };
         client.responder.resume_invalidations(replies);

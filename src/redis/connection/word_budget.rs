@@ -6,55 +6,54 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::memory::{Claim, Pool};
 use crate::net::ReadPause;
 
-/// About 32 MiB.
-const MAX_WORDS: usize = 320_000;
+/// The memory of a parsed word, besides its text.
+const WORD_BYTES: usize = 100;
 
 /// So many words of a connection are not counted, and never wait.
 pub const FEW_WORDS: usize = 256;
 
-#[derive(Default)]
-pub struct WordBudget(Mutex<State>);
-
-#[derive(Default)]
-struct State {
-    words: usize,
-    waiting: VecDeque<ReadPause>,
+pub struct WordBudget {
+    memory: Pool,
+    waiting: Mutex<VecDeque<ReadPause>>,
 }
 
 /// The words of one connection, while a request of it is in flight.
 pub struct WordPermit {
     budget: Arc<WordBudget>,
-    words: usize,
-    is_counted: AtomicBool,
+    bytes: usize,
+    claim: Claim,
 }
 
 impl WordBudget {
+    pub fn new(memory: Pool) -> Self {
+        let waiting = Mutex::default();
+        Self { memory, waiting }
+    }
+
     pub fn is_used_up(&self) -> bool {
-        self.0.lock().words >= MAX_WORDS
+        self.memory.is_exceeded()
     }
 
     pub fn take(self: &Arc<Self>, words: usize) -> Option<WordPermit> {
-        (words > FEW_WORDS).then(|| {
-            self.0.lock().words += words;
-            WordPermit {
-                budget: self.clone(),
-                words,
-                is_counted: true.into(),
-            }
+        (words > FEW_WORDS).then(|| WordPermit {
+            budget: self.clone(),
+            bytes: words * WORD_BYTES,
+            claim: self.memory.charge(words * WORD_BYTES),
         })
     }
 
     /// Keeps a connection paused until there may be room.
     pub fn wait(&self, pause: ReadPause) {
-        let mut state = self.0.lock();
-        if state.words >= MAX_WORDS {
-            state.waiting.push_back(pause);
+        // The lock comes first, or the last permit could be released before the pause is queued.
+        let mut waiting = self.waiting.lock();
+        if self.is_used_up() {
+            waiting.push_back(pause);
         }
     }
 }
@@ -68,23 +67,20 @@ impl Drop for WordPermit {
 impl WordPermit {
     /// Counts the words again after [`release`](Self::release). Idempotent.
     pub fn renew(&self) {
-        let mut state = self.budget.0.lock();
-        if !self.is_counted.swap(true, Ordering::Relaxed) {
-            state.words += self.words;
-        }
+        self.claim.resize(self.bytes);
     }
 
     /// Idempotent.
     pub fn release(&self) {
-        let mut state = self.budget.0.lock();
-        if self.is_counted.swap(false, Ordering::Relaxed) {
-            state.words -= self.words;
-        }
+        let mut waiting = self.budget.waiting.lock();
+        self.claim.resize(0);
         // Each connection that is resumed in vain parses its command again.
-        let count = if state.words == 0 { usize::MAX } else { 2 };
-        let count = count.min(state.waiting.len());
-        let resumed: Vec<_> = state.waiting.drain(..count).collect();
-        drop(state);
+        let count = match self.budget.memory.used() {
+            0 => waiting.len(),
+            _ => waiting.len().min(2),
+        };
+        let resumed: Vec<_> = waiting.drain(..count).collect();
+        drop(waiting);
         drop(resumed);
     }
 }
@@ -95,14 +91,14 @@ mod tests {
 
     #[test]
     fn a_renewed_permit_counts_once() {
-        let budget = Arc::<WordBudget>::default();
-        let permit = budget.take(MAX_WORDS).unwrap();
+        let budget = Arc::new(WordBudget::new(Pool::fixed(1000 * WORD_BYTES)));
+        let permit = budget.take(1001).unwrap();
         permit.release();
         assert!(!budget.is_used_up());
         permit.renew();
         permit.renew();
         assert!(budget.is_used_up());
         drop(permit);
-        assert_eq!(budget.0.lock().words, 0);
+        assert_eq!(budget.memory.used(), 0);
     }
 }

@@ -9,7 +9,6 @@ pub(crate) mod invalidations;
 pub(crate) mod keyspace_events;
 pub(crate) mod liveness;
 pub(crate) mod notifier;
-pub(crate) mod pool;
 pub(crate) mod reader;
 pub(crate) mod subscriptions;
 pub(crate) mod tracked_keys;

@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use super::counts::Counts;
 use super::keyspace_events::KeyspaceEvents;
 use super::liveness::{Action, Liveness};
-use super::pool::{self, Pool};
 use super::reader::{FeedReader, Gap};
 use super::subscriptions::{Name, Subscriptions};
 use super::trackers::{FeedThread, TrackersJob};
@@ -29,6 +28,7 @@ use crate::client::Multiplexer;
 use crate::kv::history::feed::{Effect, Notice};
 use crate::kv::redis::state::subscribers::Topic;
 use crate::kv::{Events, Revision};
+use crate::memory::{Pool, Purpose};
 use crate::net::{LocalNode, NodeContext, Replies, Service};
 use crate::redis::blocking::clients::BlockedClients;
 use crate::redis::blocking::keys::BlockingKeys;
@@ -76,8 +76,9 @@ pub struct Notifier {
     waker: Waker,
     is_stopping: AtomicBool,
     node: OnceLock<LocalNode>,
-    /// The memory of all listeners.
+    /// The memory of all subscribers and tracking clients.
     memory: Pool,
+    pub blocked_memory: Pool,
     last_wait_id: AtomicU64,
 }
 
@@ -91,7 +92,8 @@ impl Notifier {
             waker,
             is_stopping: AtomicBool::new(false),
             node: OnceLock::new(),
-            memory: Pool::new(pool::memory_limit(None)),
+            memory: Pool::of(Purpose::RedisSubscriptions),
+            blocked_memory: Pool::of(Purpose::RedisBlockedCommands),
             last_wait_id: AtomicU64::new(0),
         }
     }
@@ -101,7 +103,8 @@ impl Notifier {
         if self.node.get().is_none()
             && let Some(node) = service.local_node()
         {
-            self.memory.set_limit(pool::memory_limit(node.memory_limit));
+            node.memory.adopt(&self.memory);
+            node.memory.adopt(&self.blocked_memory);
             self.node.get_or_init(|| node);
             self.wake();
         }

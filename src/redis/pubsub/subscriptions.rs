@@ -10,13 +10,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::keyspace_events::{Channel, KeyspaceEvents};
-use super::pool::{Claim, Pool, no_memory};
 use super::trackers::Trackers;
 use crate::kv::Revision;
 use crate::kv::history::feed::{Effect, Notice};
 use crate::kv::redis::state::subscribers::{self, Topic};
+use crate::memory::{Claim, Pool};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::push::Message;
+use crate::redis::errors::no_memory;
 use crate::resp::Value;
 use crate::resp::glob::Pattern;
 use crate::resp::glob::index::{Anchor, PatternIndex};
@@ -113,8 +114,8 @@ impl Subscriptions {
             trackers: Trackers::default(),
             changed: BTreeSet::new(),
             memory,
-            countable: Pool::new(subscribers::MAX_BYTES),
-            unselective: Pool::new(MAX_UNSELECTIVE),
+            countable: Pool::fixed(subscribers::MAX_BYTES),
+            unselective: Pool::fixed(MAX_UNSELECTIVE),
         }
     }
 
@@ -207,7 +208,7 @@ impl Subscriptions {
         if client.is_some_and(|client| client.names.contains(name)) {
             return Ok(None);
         }
-        let room = (self.memory.limit() / CLIENT_SHARE)
+        let room = (self.memory.maximum() / CLIENT_SHARE)
             .saturating_sub(client.map_or(0, |client| client.name_bytes));
         // All subscribers share one copy of the text.
         let (name, mut subscribed) = match self.names.remove_entry(name) {
@@ -229,7 +230,7 @@ impl Subscriptions {
             // Every replica compiles the pattern too, which may take more than its weight.
             let compiled = subscribed.pattern.as_ref().map_or(0, |it| it.0.memory());
             let weight = name.0.weight(name.1.len()).max(compiled);
-            subscribed.counted = self.countable.claim(principal, weight);
+            subscribed.counted = self.countable.claim_for(principal.user(), weight);
         }
         self.put_back(name, subscribed);
         result
@@ -242,14 +243,18 @@ impl Subscriptions {
                 let client = client.into_mut();
                 client.memory.grow(SUBSCRIPTION_BYTES).then_some(client)
             }
-            Entry::Vacant(place) => Some(place.insert(Client {
-                memory: self.memory.claim(info.principal(), SUBSCRIPTION_BYTES)?,
-                info: info.clone(),
-                names: BTreeSet::new(),
-                shards: 0,
-                weight: 0,
-                name_bytes: 0,
-            })),
+            Entry::Vacant(place) => Some(
+                place.insert(Client {
+                    memory: self
+                        .memory
+                        .claim_for(info.principal().user(), SUBSCRIPTION_BYTES)?,
+                    info: info.clone(),
+                    names: BTreeSet::new(),
+                    shards: 0,
+                    weight: 0,
+                    name_bytes: 0,
+                }),
+            ),
         }
     }
 
@@ -261,7 +266,7 @@ impl Subscriptions {
         let compiled = pattern.as_ref().map_or(0, |it| INDEX_BYTES + it.memory());
         let memory = self
             .memory
-            .claim(principal, NAME_BYTES + name.1.len() + compiled);
+            .claim_for(principal.user(), NAME_BYTES + name.1.len() + compiled);
         let mut subscribed = Subscribed {
             subscribers: BTreeMap::new(),
             pattern: None,
@@ -272,7 +277,7 @@ impl Subscriptions {
         if let Some(pattern) = pattern {
             let anchor = self.patterns.insert(pattern.clone(), name.clone());
             if self.patterns.sharing(anchor) > SELECTIVE {
-                subscribed.unselective = self.unselective.claim(principal, 1);
+                subscribed.unselective = self.unselective.claim_for(principal.user(), 1);
                 if subscribed.unselective.is_none() {
                     self.patterns.remove(&pattern, anchor);
                     return Err(Value::error(

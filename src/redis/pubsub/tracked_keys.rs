@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::pool::{Claim, Pool};
 use crate::kv::Revision;
+use crate::memory::{Claim, Pool};
 use crate::users::Principal;
 
 /// The bits of a client's bitmap, and its bytes.
@@ -29,7 +29,6 @@ const MAX_KEYS: usize = 1_000_000;
 /// What the tracking clients of a node share.
 pub struct TrackedKeys {
     tables: Mutex<Vec<Weak<Table>>>,
-    /// Separate from the memory of subscriptions, because tracked keys fill any room they get.
     memory: Pool,
     /// A key counts once for each client.
     len: AtomicUsize,
@@ -39,19 +38,17 @@ pub struct TrackedKeys {
     pub is_shrinking: AtomicBool,
 }
 
-impl Default for TrackedKeys {
-    fn default() -> Self {
+impl TrackedKeys {
+    pub fn new(memory: Pool) -> Self {
         Self {
             tables: Mutex::default(),
-            memory: Pool::new(0),
+            memory,
             len: AtomicUsize::new(0),
             max_len: AtomicUsize::new(MAX_KEYS),
             is_shrinking: AtomicBool::new(false),
         }
     }
-}
 
-impl TrackedKeys {
     pub fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }
@@ -74,9 +71,8 @@ impl TrackedKeys {
         len - max_len + max_len / 100
     }
 
-    /// An empty set for a client. All sets together may take `memory_limit` bytes.
-    pub fn new_set(self: &Arc<Self>, principal: Principal, memory_limit: usize) -> ReadKeys {
-        self.memory.set_limit(memory_limit);
+    /// An empty set for a client.
+    pub fn new_set(self: &Arc<Self>, principal: Principal) -> ReadKeys {
         let mut tables = self.tables.lock();
         tables.retain(|table| table.strong_count() > 0);
         let has_room = |table: &Arc<Table>| table.taken.load(Ordering::SeqCst) != u64::MAX;
@@ -93,7 +89,7 @@ impl TrackedKeys {
         });
         let column = table.taken.load(Ordering::SeqCst).trailing_ones();
         table.taken.fetch_or(1 << column, Ordering::SeqCst);
-        let memory = self.memory.claim(principal, 0);
+        let memory = self.memory.claim_for(principal.user(), 0);
         ReadKeys {
             all: self.clone(),
             table,

@@ -16,12 +16,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::invalidations::{self, Invalidation, Outbox};
-use super::pool::{Claim, NO_MEMORY, Pool};
 use super::tracked_keys::{BITMAP_BYTES, ReadKeys, Table, TrackedKeys};
 use super::trackers::FeedThread;
 use crate::kv::Revision;
 use crate::kv::history::feed::{Effect, Notice};
+use crate::memory::{Claim, Pool};
 use crate::redis::client::info::ClientInfo;
+use crate::redis::errors::NO_MEMORY;
 use crate::resp::{Value, Version};
 use crate::users::at_prefixes;
 
@@ -111,10 +112,10 @@ impl Tracking {
         let principal = client.principal();
         let bytes = if is_broadcast { 0 } else { BITMAP_BYTES };
         let state = State {
-            memory: pool.claim(principal, bytes).ok_or(NO_MEMORY)?,
+            memory: pool.claim_for(principal.user(), bytes).ok_or(NO_MEMORY)?,
             options: Options::default(),
             prefixes: BTreeMap::new(),
-            keys: (!is_broadcast).then(|| all.new_set(principal, pool.limit() / 2)),
+            keys: (!is_broadcast).then(|| all.new_set(principal)),
             outbox: Outbox::default(),
             request: None,
             blocking_reads: Vec::new(),

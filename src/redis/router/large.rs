@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Router, Sink, Task, empty_write, has_left, new_request, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
-use crate::frontend::workers::{Claim, Kind};
+use crate::frontend::workers::{Kind, Owner};
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::request::{Job, Mode, Step};
 use crate::kv::redis::response::{End, JobResult};
@@ -21,10 +21,11 @@ use crate::kv::redis::state::uploads::NO_ROOM;
 use crate::kv::redis::table::WRITE;
 use crate::kv::redis::upload::Name;
 use crate::kv::{Reply, Revision};
+use crate::memory::pressure::Pressure;
+use crate::memory::process::resident_bytes;
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed};
-use crate::redis::handlers::process::resident_bytes;
 use crate::redis::time::random_number;
 use crate::resp::{Failure, Value};
 
@@ -32,13 +33,6 @@ use crate::resp::{Failure, Value};
 const MAX_JOB: usize = (16 << 20) + (512 << 10);
 const MAX_WORDS: usize = 1 << 19;
 const MAX_STEPS: usize = 50_000;
-
-/// A request may take this fraction of the node's memory, within these bounds.
-const MEMORY_SHARE: u64 = 16;
-const REQUEST_BYTES: (u64, u64) = (32 << 20, 256 << 20);
-/// The bytes that the unfinished large tasks of a user, and of a node, may hold, as multiples of
-/// the largest request.
-const MAX_PENDING: (usize, usize) = (2, 3);
 
 /// How long a task waits for room for its upload.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -91,9 +85,7 @@ impl Task {
 impl Router {
     /// The most bytes of a command or a transaction.
     pub fn max_request(&self) -> usize {
-        let memory = self.forwarder.node().and_then(|node| node.memory_limit);
-        let share = memory.unwrap_or(u64::MAX) / MEMORY_SHARE;
-        share.clamp(REQUEST_BYTES.0, REQUEST_BYTES.1) as usize
+        self.forwarder.memory_plan().redis_request()
     }
 
     /// Queues a task for [`start_large`](Self::start_large), unless it exceeds a limit.
@@ -125,22 +117,25 @@ impl Router {
             }
             let (user, most) = (task.principal.user(), self.max_request());
             let bytes = most.min(bytes + task.words() * size_of::<Bytes>());
-            let (own, all) = self.workers.bytes(&[Kind::Stream, Kind::Wait], user);
-            if own + bytes > MAX_PENDING.0 * most || all + bytes > MAX_PENDING.1 * most {
+            let Some(claim) = self.large_requests.claim_for(user, bytes) else {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
-            }
+            };
             let (router, is_stream) = (self.clone(), task.is_streamable());
             let conn = task.responder().map(|it| it.connection().clone());
-            let claim = Claim {
+            let owner = Owner {
                 user,
                 client: conn.as_ref().map(ConnectionHandle::address),
                 kind: if is_stream { Kind::Stream } else { Kind::Wait },
-                bytes,
             };
-            if !is_stream {
-                self.workers.submit(claim, move || router.upload(task));
-            } else if self.workers.submit(claim, move || router.stream(task)) {
+            let work = move || {
+                match is_stream {
+                    true => router.stream(task),
+                    false => router.upload(task),
+                }
+                drop(claim);
+            };
+            if self.workers.submit(owner, work) && is_stream {
                 // The stream is queued behind slow readers. Its permit would hold up other clients.
                 conn.iter().for_each(ConnectionHandle::release_permit);
             }
@@ -246,7 +241,7 @@ impl Router {
         task.job.steps.extend(later);
         let responder = task.responder().expect("a streamed task has a client");
         let (router, conn) = (self.clone(), responder.connection().clone());
-        let began = (Instant::now(), resident_bytes());
+        let began = (Instant::now(), resident_bytes().unwrap_or(0));
         let stream = Stream {
             version: responder.version(),
             known: match &task.sink {
@@ -284,7 +279,7 @@ impl Router {
     /// `began` is the time and the process's resident bytes when the reply began.
     fn send_piece(&self, conn: &ConnectionHandle, piece: &[u8], began: (Instant, u64)) -> bool {
         let (began, resident) = began;
-        let memory = self.forwarder.node().and_then(|node| node.memory_limit);
+        let memory = self.forwarder.memory_plan().memory();
         let (mut unread, mut progressed) = (conn.queued(), Instant::now());
         let mut is_slow = false;
         loop {
@@ -305,7 +300,9 @@ impl Router {
                     // The client may be blocked in sending until the event loop reads ahead.
                     (self.context.wake)();
                 }
-                if memory.is_some_and(|it| is_running_out(it, resident, resident_bytes())) {
+                let now = resident_bytes().unwrap_or(0);
+                let pressure = |limit| Pressure::of_optional_copy(limit, resident, now);
+                if memory.map(pressure) >= Some(Pressure::High) {
                     conn.cut("it reads a large reply slowly while the node is short of memory");
                     return false;
                 }
@@ -316,12 +313,6 @@ impl Router {
             }
         }
     }
-}
-
-/// Whether the process has grown from `before` to near its limit. Each streamed reply can keep a
-/// whole quota of overwritten data, and the node has room for only one such copy.
-fn is_running_out(limit: u64, before: u64, now: u64) -> bool {
-    now > limit / 4 * 3 && now.saturating_sub(before) > limit / 16
 }
 
 pub(super) fn try_again(why: &str) -> Value {
@@ -355,13 +346,6 @@ fn upload_error(error: &Error) -> Value {
 mod tests {
     use super::*;
     use crate::kv::redis::state::uploads::LOST;
-
-    #[test]
-    fn a_slow_stream_ends_only_if_the_node_has_grown_to_near_its_limit() {
-        assert!(is_running_out(1000, 300, 760));
-        assert!(!is_running_out(1000, 300, 740));
-        assert!(!is_running_out(1000, 780, 800));
-    }
 
     #[test]
     fn temporary_refusals_count_as_outage_errors() {

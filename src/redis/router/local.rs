@@ -11,7 +11,7 @@ use super::large::{not_executed, try_again};
 use super::{Router, Task, empty_write, new_request, revision_of};
 use crate::client::LONGEST_CALL;
 use crate::frontend::local_state::{self, BUDGET_PARTS, NoState, Position};
-use crate::frontend::workers::{Claim, Kind};
+use crate::frontend::workers::{Kind, Owner};
 use crate::kv::policy::budget;
 use crate::kv::redis::request::Job;
 use crate::kv::{Kv, Revision};
@@ -47,14 +47,13 @@ impl Router {
     }
 
     fn queue_local(self: &Arc<Self>, task: Task, at: (LocalRead, Revision), began: Duration) {
-        let claim = Claim {
+        let owner = Owner {
             user: task.principal.user(),
             client: task.responder().map(|it| it.connection().address()),
             kind: Kind::Read,
-            bytes: 1,
         };
         let router = self.clone();
-        (self.workers).submit(claim, move || router.read_locally(task, at, began));
+        (self.workers).submit(owner, move || router.read_locally(task, at, began));
     }
 
     fn read_locally(

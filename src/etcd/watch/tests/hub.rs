@@ -33,7 +33,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
         requests: Arc::default(),
-        memory_limit: None,
+        memory: Arc::default(),
     });
     let patience = Duration::from_secs(30);
     fired.recv_timeout(patience).unwrap();
@@ -62,5 +62,5 @@ fn a_client_that_asks_without_reading_is_ended() {
     hub.stop();
     let status = peer.status.lock().clone().unwrap();
     assert_eq!(status.code, Code::ResourceExhausted);
-    assert_eq!(hub.shared.queued.load(Ordering::SeqCst), 0);
+    assert_eq!(hub.shared.queued.used(), 0);
 }

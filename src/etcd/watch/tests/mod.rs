@@ -9,6 +9,7 @@ mod waits;
 
 use std::mem;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -214,7 +215,7 @@ impl Node {
 
     fn queue(&mut self, peer: &Peer, request: pb::WatchUnion) {
         let request = Request::new(wrapped(request)).unwrap();
-        let charge = Charge::new(0, &Arc::default(), &Arc::default()).unwrap();
+        let charge = Charge::none();
         (self.engine).take(Input::Request(peer.id, request, charge), self.now);
     }
 

@@ -37,6 +37,20 @@ impl Replica {
     }
 }
 
+#[test]
+fn the_automatic_quota_rises_only_with_cluster_version_7() {
+    let quota_mib = |level| {
+        let mut replica = Replica::at_level(level);
+        replica.apply_encoded(&Kv::limit_memory(Some(2 << 30)).unwrap());
+        replica.kv.quota_bytes().unwrap() >> 20
+    };
+    assert_eq!(
+        [4, 6, 7].map(quota_mib),
+        [592, 592, 1228],
+        "an old log replays differently"
+    );
+}
+
 fn put(key: &str, len: usize, life: Life) -> Step {
     let (key, value) = (key.to_string().into(), vec![b'1'; len].into());
     Step::Put { key, value, life }

@@ -75,7 +75,8 @@ fn a_user_whose_slow_script_held_up_another_pauses() {
 #[test]
 fn a_full_queue_refuses_the_user_who_fills_it() {
     let mut replica = leader();
-    (0..MAX_QUEUED / OVERHEAD).for_each(|_| submit(&mut replica, GUEST, "guest's script"));
+    let most = Pool::of(Purpose::QueuedScripts).limit();
+    (0..most / OVERHEAD).for_each(|_| submit(&mut replica, GUEST, "guest's script"));
     submit(&mut replica, ADMIN, "admin's script");
     let ended = replica.output(ReadyFilter::NOTHING).ended;
     assert!(!ended.is_empty());

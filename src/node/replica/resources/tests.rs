@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::{Command, Kv, Limits, Op};
 use crate::machine::At;
-use crate::node::replica::memory_pressure::Pressure;
+use crate::memory::pressure::Pressure;
 use crate::node::{ApplyBudget, ClusterVersion, End, ReadyFilter};
 use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
 use crate::users::Principal;
@@ -281,6 +281,43 @@ fn writes_wait_while_a_snapshot_retains_too_much_memory() {
 }
 
 #[test]
+fn writes_keep_pace_with_a_snapshot_and_stop_when_the_log_has_its_share() {
+    let mut leader = Leader::new();
+    leader.replica.note_resources(Some(Resources {
+        snapshot_bytes: GIB,
+        ..leader.kv.resources().unwrap()
+    }));
+    leader.begin_snapshot();
+    let mut grows_after = |logged: u64, written: u64, ms: u64| {
+        leader.replica.snapshot_policy.applied(logged as usize);
+        leader.replica.note_snapshot_progress(written);
+        (0..=ms / leader.replica.raft().tick_ms()).any(|_| {
+            leader.is_told(2, Space::Enough, 8);
+            leader.replica.shortage().0 == Space::Enough
+        })
+    };
+    assert!(grows_after(GIB / 8, 0, 0));
+    assert!(!grows_after(GIB / 2, 0, 0), "writes outrun the snapshot");
+    assert!(grows_after(0, GIB, 0));
+    assert!(!grows_after(GIB, GIB, 1000), "the log has no bound");
+}
+
+#[test]
+fn heavy_writes_wait_briefly_for_a_defragmentation_near_the_limit() {
+    let mut leader = Leader::new();
+    leader.grows_to(10);
+    leader.grows_to(85);
+    assert!(leader.replica.defragmentation_effort().is_some());
+    assert_eq!(leader.replica.shortage().0, Space::Enough);
+    leader.replica.snapshot_policy.applied(GIB as usize / 4);
+    let waits = (0..100).take_while(|_| {
+        leader.is_told(2, Space::Enough, 8);
+        leader.replica.shortage().0 == Space::Compacting
+    });
+    assert!((1..50).contains(&waits.count()));
+}
+
+#[test]
 fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
     let mut node = Leader::new();
     node.begin_snapshot();
@@ -314,12 +351,10 @@ fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
 }
 
 #[test]
-fn beside_a_large_state_the_log_may_take_a_seventh_of_the_memory_and_a_sixth_with_deletions() {
-    let (seventh, sixth, large) = (8 * GIB / 7, 8 * GIB / 6, 4 * GIB + 1);
+fn beside_a_large_state_the_log_may_take_a_sixth_of_the_memory() {
+    let (sixth, large) = (8 * GIB / 6, 4 * GIB + 1);
     for (snapshot_bytes, log, expected) in [
-        (large, seventh - 1, Pressure::Low),
-        (large, seventh, Pressure::High),
-        (large, sixth - 1, Pressure::High),
+        (large, sixth - 1, Pressure::Low),
         (large, sixth, Pressure::Critical),
         (large - 1, sixth, Pressure::Low),
     ] {
