@@ -4,8 +4,6 @@ use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use raftkv::storage::RealDisk;
 use rustix::process::{Resource, getrlimit};
@@ -13,15 +11,6 @@ use rustix::process::{Resource, getrlimit};
 /// A request allocates on one thread and frees on another, which is slow in glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// The allocator returns free memory to the system only during later allocations, so an idle node
-/// would keep what a replay or a snapshot has needed.
-fn release_free_memory() {
-    loop {
-        thread::sleep(Duration::from_secs(1));
-        mimalloc::collect(true);
-    }
-}
 
 /// Settings that keep the allocators from reserving address space that they may never use: mimalloc
 /// takes 1 GiB at a time, and glibc, which C and C++ code uses, 64 MiB for each thread.
@@ -60,7 +49,5 @@ fn main() -> ExitCode {
         return code;
     }
     save_address_space();
-    // Without this thread, the node only takes more memory.
-    let _ = (thread::Builder::new().name("purge".into())).spawn(release_free_memory);
     raftkv::kvnode::main(|folder| Ok(Arc::new(RealDisk::open(folder)?)))
 }

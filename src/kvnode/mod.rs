@@ -17,6 +17,7 @@ pub(crate) mod front_ends;
 mod logging;
 mod offline;
 mod output;
+mod purge;
 mod recover;
 mod self_repair;
 mod settings;
@@ -154,6 +155,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
         Some(Duration::from_millis(args.script_time_limit)).filter(|it| !it.is_zero());
     let memory = args.memory_limit.or_else(memory_limit).filter(|it| *it > 0);
     memory.inspect(|bytes| crate::kv::fit_scripts_into(*bytes));
+    purge::start(memory);
     let schedule = args.backups.schedule(&args.data);
     let schedule = schedule.map_err(|message| (Exit::Usage, message))?;
     let redis_options = args::redis_options(&args);
