@@ -34,7 +34,7 @@ NUMBERS = {
     "keys": (10**8, "keys in a large store"),
     "rate": (10**6, "puts per second in members and snapshots (5000), and in scans (500)"),
     "scans": (1000, "scanning clients"),
-    "limit_mib": (1 << 20, "quota: each node's memory limit in MiB"),
+    "limit_mib": (1 << 20, "quota: each node's memory limit in MiB, besides 512"),
     "ports": (60000, "first port to try"),
 }
 

@@ -44,6 +44,7 @@ COLUMNS = {
     "p99.9_us": "p99.9, µs",
     "p999_us": "p99.9, µs",
     "peak_percent": "peak memory, % of limit",
+    "pipeline_ms": "slowest pipeline, ms",
     "quota_percent": "quota, % of limit",
     "restart_ms": "restart, ms",
     "serving_cpu_us": "serving node CPU, µs",

@@ -38,7 +38,7 @@ class Options:
     keys: int = 1_000_000
     rate: int | None = None
     scans: int = 40
-    limit_mib: int = 4096
+    limit_mib: int = 2048
     ports: int = 7201
     quick: bool = False
     huge: bool = False

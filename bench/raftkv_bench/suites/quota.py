@@ -1,23 +1,28 @@
-"""Whether a store at a raised quota survives snapshots and restarts within its memory limit."""
+"""Whether a store at its automatic quota survives snapshots and restarts within its memory limit."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from threading import Event
 
 from testbed.processes import Command, RunError, finish, spawn
+from testbed.resp import Connection
 
-from .. import cgroup, host, resp
+from .. import cgroup, host, resp, writers
 from ..host import say
 from ..report import Figures, Table, parse_fields
 from ..run import Run
 from ..systems.raftkv import Raftkv
-from ..writers import Timeline
+from ..writers import Timeline, recording
 
-QUOTA_PERCENT = 60
+# The smallest node whose memory plan has room for everything.
+SMALL_MIB = 512
 VALUE_BYTES = 1024
+# The sizes that replace each other in the cache. No two share a size class of the allocator.
+CHANGING_SIZES = (400, 2500, 6000, 700, 15_000)
+SLOW_READERS = 8
 RETRY_SECONDS = 120
 RETRYABLE = (b"-TRYAGAIN", b"-CLUSTERDOWN", b"-LOADING")
 
@@ -39,11 +44,17 @@ class Limited(Raftkv):
 
 
 def quota(run: Run) -> None:
-    """Three nodes with a memory limit each get a quota of 60% of it, about twice the automatic one.
-    They are filled with random 1 KiB values until they refuse more, and then go through the phases
-    of the table. All values keep their size, so the allocator reuses what is freed.
+    """Three nodes with a memory limit are filled with random 1 KiB values until their automatic
+    quota refuses more, and then go through the phases of the table. One client writes pipelines of
+    1 MiB as fast as it can, and another single keys, whose longest pause is shown. With *everything
+    at once*, the store is a full cache whose values change their size five times, snapshots run, a
+    follower is down, and eight clients request large replies that they do not read.
     """
-    limit = run.options.limit_mib << 20
+    for limit_mib in sorted({min(SMALL_MIB, run.options.limit_mib), run.options.limit_mib}):
+        measure(run, limit_mib << 20)
+
+
+def measure(run: Run, limit: int) -> None:
     with ExitStack() as stack:
         try:
             groups = stack.enter_context(cgroup.limited(Raftkv.size, limit))
@@ -53,14 +64,15 @@ def quota(run: Run) -> None:
             groups = []
             caption = "No cgroup could be made: the limit is `--memory-limit`, and is not enforced."
         sizes = run.table("quota_percent", "used_percent", "keys", caption=caption)
-        columns = ("duration_ms", "gap_ms", "retries", "failures", "crashes", "snapshots")
+        columns = ("duration_ms", "gap_ms", "pipeline_ms", "retries", "failures", "crashes", "snapshots")
         phases = run.table("peak_percent", *columns)
         trial = Trial(stack.enter_context(run.started(Limited(limit, groups))))
         # A crash is a result, but leaves nothing for the later phases to measure.
         if trial.phase(phases, "fill to the quota", trial.fill):
-            sizes.add(f"limit of {run.options.limit_mib:,} MiB", "", trial.usage())
+            sizes.add(f"limit of {limit >> 20:,} MiB", "", trial.usage())
             for name, action in (
                 ("kill a follower, start snapshots, overwrite every key", trial.overwrite),
+                ("everything at once", trial.everything),
                 ("restart the follower", trial.rejoin),
                 ("kill and restart all nodes", trial.restart),
             ):
@@ -110,16 +122,22 @@ class Trial:
         self.timeline, self.retries = Timeline(), 0
         received = sum(map(cluster.snapshots_received, cluster.founders))
         figures: Figures = {}
+        single = self.timeline
         try:
-            with peak_memory(cluster, figures):
+            with peak_memory(cluster, figures), ExitStack() as stack:
+                # A restart of all nodes would close the connection.
+                if action != self.restart:
+                    write = stack.enter_context(writers.redis(self.port))
+                    single = stack.enter_context(recording(write))
                 action()
+                figures["gap_ms"] = single.longest_pause(since, time.time())[0]
                 cluster.check()
         except (RunError, OSError) as error:
             say(f"  not completed: {error}")
             name, completed = f"{name} (**not completed**)", False
         figures |= {
             "duration_ms": (time.time() - since) * 1000,
-            "gap_ms": self.timeline.longest_pause(since, time.time())[0],
+            "pipeline_ms": self.timeline.longest_pause(since, time.time())[0],
             "retries": self.retries,
             "failures": self.timeline.failures,
             "crashes": len(cluster.exited()),
@@ -128,9 +146,9 @@ class Trial:
         table.add(name, "", figures)
         return completed
 
-    def write(self, keys: Sequence[int], may_be_full: bool = False) -> int:
+    def write(self, keys: Sequence[int], may_be_full: bool = False, size: int = VALUE_BYTES) -> int:
         """Pipelines SETs, repeats those that the node asks for, and returns how many succeeded."""
-        commands = [resp.random_set(key, VALUE_BYTES) for key in keys]
+        commands = [resp.random_set(key, size) for key in keys]
         deadline, written = time.monotonic() + RETRY_SECONDS, 0
         while time.monotonic() < deadline:
             self.cluster.check()
@@ -164,7 +182,6 @@ class Trial:
         raise RunError(f"timed out waiting for {what}")
 
     def fill(self) -> None:
-        self.cluster.ask("quota", self.cluster.limit * QUOTA_PERCENT // 100)
         while self.keys * VALUE_BYTES < self.cluster.limit:
             failures = self.timeline.failures
             written = self.write(range(self.keys, self.keys + resp.BATCH), may_be_full=True)
@@ -196,6 +213,26 @@ class Trial:
             if int(cluster.status(leader := cluster.leader(), "first_index")) <= last + 1:
                 with self.snapshots([leader]):
                     pass
+
+    def everything(self) -> None:
+        quota_bytes = int(parse_fields(self.cluster.ask("quota"))["quota"])
+        resp.pipeline(self.port, [b"CONFIG SET maxmemory-policy allkeys-random\r\n"])
+        for size in CHANGING_SIZES:
+            batch = (1 << 20) // size
+            with self.snapshots(list(self.cluster.nodes)), self.slow_readers():
+                for _ in range(quota_bytes // 3 >> 20):
+                    self.write(range(self.keys, self.keys + batch), size=size)
+                    self.keys += batch
+
+    @contextmanager
+    def slow_readers(self) -> Iterator[None]:
+        """One client lists all keys, which takes a copy of the store. The others fill buffers."""
+        self.write([0], size=1 << 20)
+        gets = b"GET key:%012d\r\n" % 0 * 64
+        with ExitStack() as stack:
+            for commands in [b"KEYS *\r\n", *[gets] * (SLOW_READERS - 1)]:
+                stack.enter_context(closing(Connection(self.port))).socket.sendall(commands)
+            yield
 
     @contextmanager
     def snapshots(self, nodes: Sequence[int]) -> Iterator[None]:
