@@ -4,7 +4,7 @@
 //! up to more than a node has. So the plan guarantees each pool a small part, and lets the pools
 //! borrow the rest from the memory that the store does not use.
 
-use super::pressure::{CRITICAL, UNENFORCED};
+use super::pressure::{TIGHT, UNENFORCED};
 use super::{MIB, replicated};
 
 /// The program, its threads and the fixed buffers.
@@ -173,13 +173,11 @@ impl Plan {
         size(memory.saturating_sub(used).max(least))
     }
 
-    /// What a process with this many resident bytes can add before writes would wait.
+    /// What a process with this many resident bytes can add before memory is tight.
     pub fn free(self, resident: u64) -> usize {
         let percent = self.enforceable().map(|limit| limit / 100);
         let percent = percent.filter(|it| resident / UNENFORCED < *it);
-        percent.map_or(usize::MAX, |it| {
-            size((CRITICAL * it).saturating_sub(resident))
-        })
+        percent.map_or(usize::MAX, |it| size((TIGHT * it).saturating_sub(resident)))
     }
 }
 

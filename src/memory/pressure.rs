@@ -5,9 +5,9 @@
 
 /// Every copy except that of a snapshot is given up. A defragmentation slows writes.
 pub(crate) const HIGH: u64 = 82;
-/// Only one copy may exist, and all writes wait for it.
-pub(crate) const CRITICAL: u64 = 88;
-/// The store must not grow, even without a copy.
+/// Only one copy may exist, and the pools borrow nothing. Writes are paced to stay below this.
+pub(crate) const TIGHT: u64 = 88;
+/// All writes wait for a snapshot. Even without one, the store must not grow.
 pub(crate) const FULL: u64 = 92;
 /// The process would have been killed, so nothing enforces its limit.
 pub(crate) const UNENFORCED: u64 = 125;
@@ -53,7 +53,7 @@ impl Pressure {
 
     /// The resident bytes above which the pressure is [`Critical`](Self::Critical).
     pub fn critical_from(limit: u64, before: u64) -> u64 {
-        ceiling(limit, before, CRITICAL, 95)
+        ceiling(limit, before, FULL, 95)
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn pressure_rises_with_the_memory_that_a_copy_retains() {
         use Pressure::*;
-        let levels = [605, 700, 830, 890].map(|now| Pressure::of(1000, 600, now));
+        let levels = [605, 700, 890, 930].map(|now| Pressure::of(1000, 600, now));
         assert_eq!(levels, [Low, Rising, High, Critical]);
         assert_eq!(Pressure::of(1000, 840, 845), Low);
         assert_eq!(Pressure::of(1000, 2000, 3000), Low);

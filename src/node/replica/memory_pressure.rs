@@ -11,7 +11,7 @@ use super::defragmentation::{Defragmentation, Effort, Usage};
 use super::pacing::Pacing;
 use super::resources::Space;
 use crate::memory::Plan;
-use crate::memory::pressure::{CRITICAL, HIGH, Pressure, UNENFORCED};
+use crate::memory::pressure::{HIGH, Pressure, TIGHT, UNENFORCED};
 use crate::raft::Message;
 
 /// A process that is far from its limit is measured at every so many ticks.
@@ -142,7 +142,7 @@ impl<W> Replica<W> {
     /// Whether a backup must give up its copy of the state. Near the limit, the copies of a backup
     /// and a snapshot do not fit together, and writes wait for the snapshot.
     pub(crate) fn is_short_for_two_copies(&self) -> bool {
-        let is_near = |limit: u64| self.resident.now > limit / 100 * CRITICAL;
+        let is_near = |limit: u64| self.resident.now > limit / 100 * TIGHT;
         self.snapshot_pending() && self.resources.memory_limit().is_some_and(is_near)
     }
 
@@ -215,7 +215,10 @@ impl<W> Replica<W> {
             let most = (Pressure::critical_from(limit, used) - margin).max(used + limit / 100);
             [
                 Pacing::new(policy.log_before_snapshot(), most_log),
-                Pacing::new(used, if is_enforced { most } else { u64::MAX }),
+                match is_enforced {
+                    true => Pacing::new(used, most).aiming_at(limit / 100 * TIGHT),
+                    false => Pacing::new(used, u64::MAX),
+                },
             ]
         });
         of_log.must_wait(log, progress, now_ms) | of_memory.must_wait(used, progress, now_ms)

@@ -16,6 +16,8 @@ const LONGEST_WAIT_MS: u64 = 250;
 #[derive(Debug)]
 pub(super) struct Pacing {
     most: u64,
+    /// Where the room ends, unless something besides the writes has used it up.
+    target: u64,
     /// The quantity and the progress from which the room is spread.
     from: (u64, f64),
     waiting_since_ms: Option<u64>,
@@ -25,9 +27,16 @@ impl Pacing {
     pub fn new(used: u64, most: u64) -> Self {
         Self {
             most,
+            target: most,
             from: (used, -HEAD_START),
             waiting_since_ms: None,
         }
+    }
+
+    /// Keeps the room above `target` in reserve for a sudden growth.
+    pub fn aiming_at(mut self, target: u64) -> Self {
+        self.target = target.min(self.most);
+        self
     }
 
     /// Whether writes must wait, with this much `used` at a `progress` from 0 to 1.
@@ -36,7 +45,9 @@ impl Pacing {
             return true;
         }
         let (start, began) = self.from;
-        let room = self.most.saturating_sub(start) as f64;
+        // Writes get at least a third of what is left, also near or above the target.
+        let least = self.most.saturating_sub(start) / 3;
+        let room = self.target.saturating_sub(start).max(least) as f64;
         let allowed = room * (progress - began) / (END - began);
         let is_ahead = used.saturating_sub(start) as f64 > allowed;
         if is_ahead && now_ms < *self.waiting_since_ms.get_or_insert(now_ms) + LONGEST_WAIT_MS {
@@ -59,7 +70,11 @@ mod tests {
     /// A snapshot of 20 seconds, beside writes that add 200 in each tick of 10 ms. Something else
     /// adds `jump` at the start. Returns the longest wait and the final usage.
     fn run(jump: u64) -> (u64, u64) {
-        let (mut pacing, mut used) = (Pacing::new(0, MOST), jump);
+        run_with(Pacing::new(0, MOST), jump)
+    }
+
+    fn run_with(mut pacing: Pacing, jump: u64) -> (u64, u64) {
+        let mut used = jump;
         let (mut last_write, mut longest) = (0, 0);
         for now_ms in (0..=20_000).step_by(10) {
             if !pacing.must_wait(used, now_ms as f64 / 20_000.0, now_ms) {
@@ -77,6 +92,14 @@ mod tests {
             assert!(longest <= LONGEST_WAIT_MS, "{longest} ms after {jump}");
             assert!((MOST / 5 * 4..MOST).contains(&used), "{used} after {jump}");
         }
+    }
+
+    #[test]
+    fn writes_stay_below_the_target_and_go_on_after_a_jump_beyond_it() {
+        let aimed = || Pacing::new(0, MOST).aiming_at(MOST / 2);
+        assert!(run_with(aimed(), 0).1 <= MOST / 2);
+        let (longest, used) = run_with(aimed(), MOST / 5 * 3);
+        assert!(longest <= LONGEST_WAIT_MS && used < MOST, "{longest} ms");
     }
 
     #[test]

@@ -270,7 +270,7 @@ fn writes_wait_while_a_snapshot_retains_too_much_memory() {
     assert_eq!(leader.takes(), [true, true]);
     leader.grows_to(85);
     assert_eq!(leader.takes(), [false, true]);
-    leader.grows_to(90);
+    leader.grows_to(93);
     let delete = numbered(2, Op::Delete { key: "k".into() });
     leader.replica.submit_or_hold(delete, 1000, "delete");
     assert!(leader.commit().is_empty());
@@ -344,7 +344,7 @@ fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
         node.replica.raft().last() == id
     };
     assert!(takes_entry(&mut node));
-    node.grows_to(90);
+    node.grows_to(93);
     assert!(!takes_entry(&mut node));
     node.replica.snapshot_failed();
     assert!(takes_entry(&mut node));
