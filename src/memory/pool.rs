@@ -229,6 +229,7 @@ impl Pool {
     }
 
     /// Also limits the number of claims, for requests that cost more than their bytes.
+    #[cfg(any(test, feature = "cli"))]
     #[must_use]
     pub fn with_max_claims(self, count: usize) -> Self {
         self.0.lock().max_claims = count;
@@ -239,6 +240,7 @@ impl Pool {
         self.0.lock().used
     }
 
+    #[cfg(any(test, feature = "cli"))]
     pub fn claims(&self) -> usize {
         self.0.lock().claims
     }

@@ -64,8 +64,8 @@ def measure(run: Run, limit: int) -> None:
             groups = []
             caption = "No cgroup could be made: the limit is `--memory-limit`, and is not enforced."
         sizes = run.table("quota_percent", "used_percent", "keys", caption=caption)
-        columns = ("duration_ms", "gap_ms", "pipeline_ms", "retries", "failures", "crashes", "snapshots")
-        phases = run.table("peak_percent", *columns)
+        times = ("duration_ms", "gap_ms", "pipeline_ms")
+        phases = run.table("peak_percent", *times, "retries", "failures", "crashes", "snapshots")
         trial = Trial(stack.enter_context(run.started(Limited(limit, groups))))
         # A crash is a result, but leaves nothing for the later phases to measure.
         if trial.phase(phases, "fill to the quota", trial.fill):
