@@ -8,7 +8,7 @@ const SMALL_LOGIN: usize = 2 << 10;
 /// The most large reads on a node.
 pub(super) const MAX_READS: usize = 16_384;
 
-/// The limits of a connection or of the node. [`Purpose`] says why these are apart.
+/// The limits of a connection or of the node. [`Purpose`] says why each kind has a pool.
 pub(super) struct Loads {
     pub requests: Pool,
     pub reads: Pool,

@@ -11,13 +11,13 @@ use crate::memory::pressure::UNENFORCED;
 use crate::memory::process::resident_bytes;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// For a process that takes over three quarters of its limit. Purged pages fault when they are
-/// used again, so a process with room does not purge this often.
+/// A process purges this often only above three quarters of its limit, because purged pages fault
+/// when they are used again.
 const SHORT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The pages of each size that a thread takes back when it frees a block in them. Without a limit,
-/// the threads that apply entries come to own most of the store's pages. Only its owner reuses a
-/// page, so a defragmentation on another thread would then double the memory.
+/// A thread that frees a block takes the block's page back, up to this many pages of each size.
+/// Only a page's owner reuses its free blocks. Without a limit, the threads that apply entries own
+/// most of the store's pages, so a defragmentation on another thread doubles the memory.
 const OWNED_PAGES: std::ffi::c_long = 4;
 
 pub(super) fn start(limit: Option<u64>) {

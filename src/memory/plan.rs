@@ -36,16 +36,17 @@ pub(crate) enum Purpose {
     RedisLargeRequests,
     /// Subscriptions and tracked prefixes.
     RedisSubscriptions,
-    /// Apart from subscriptions, which keep their memory when the store grows.
+    /// Subscriptions keep their memory when the store grows. In their pool, a worker could then
+    /// never block.
     RedisBlockedCommands,
-    /// Apart from subscriptions, because tracked keys fill any room that they get.
+    /// Tracked keys fill any room that they get, and would leave none for subscriptions.
     RedisTrackedKeys,
     EtcdRequests,
-    /// Apart from other requests, because these wait for a thread.
+    /// Large reads wait for a thread, and must not use up the room for other requests.
     EtcdLargeReads,
     /// Tokens that are being checked.
     EtcdTokens,
-    /// Apart from other requests, because anyone can try to log in.
+    /// Anyone can try to log in, so logins must not use up the room for requests.
     EtcdLogins,
     /// Contenders and observers, which can wait for ever.
     EtcdWaits,
@@ -120,9 +121,9 @@ impl Plan {
     pub fn maximum(self, purpose: Purpose) -> usize {
         use Purpose::*;
         match purpose {
-            // At least a few of the largest values.
+            // Even the smallest node must be able to send a few of the largest values.
             ConnectionBuffers => self.share(8, 64, u64::MAX),
-            // All large requests that a node admits at a time.
+            // These queues must hold all large requests that a node admits at a time.
             HeldWrites | QueuedScripts => 36 << 20,
             RedisCommands => 32_000_000,
             // A user gets half of a pool, and so two of the largest requests.
@@ -162,8 +163,8 @@ impl Plan {
 
     /// What the pools can borrow together beside a store of this size.
     ///
-    /// A store above its automatic quota takes nothing more from them: the operator has then
-    /// chosen to overcommit the node. A small node is overcommitted anyway.
+    /// A store above its automatic quota takes nothing more from the pools. Otherwise a raised
+    /// quota would leave the clients nothing. A small node has a minimum for the same reason.
     pub fn spare(self, store: u64) -> usize {
         let Some(memory) = self.memory else {
             return usize::MAX;

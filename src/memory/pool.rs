@@ -1,11 +1,11 @@
-//! Counts what clients hold, and refuses them more than their share.
+//! Counts the memory that clients hold, and refuses a claim above its owner's share.
 //!
-//! The same rule divides a pool among users, and the spare memory among pools: each gets at most
-//! half of what the others leave, so none can lock the others out. Without users, clients cannot
-//! be told apart and share the whole pool.
+//! One rule divides a pool among users, and the spare memory among pools: an owner gets at most
+//! half of what the other owners leave, so no owner can lock the others out. A node without users
+//! cannot tell its clients apart, so those clients share the whole pool.
 //!
-//! A pool that is within its limit can take one *overdraft*: a claim that fits only its maximum.
-//! Without it, the largest legal requests would always be refused beside a full store.
+//! A pool that is within its limit admits one *oversized* claim, which fits only the pool's
+//! maximum. Otherwise a node with a full store would always refuse the largest legal requests.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::{Plan, Purpose};
 use crate::users::UserId;
 
-/// See [`Pool::claim_unless_short`].
+/// [`Pool::claim_unless_short`] does not count a request of up to this many bytes.
 pub(crate) const SHORT: usize = 1 << 10;
 
 /// The memory of one node, which its pools share.
@@ -24,7 +24,8 @@ pub(crate) const SHORT: usize = 1 << 10;
 pub(crate) struct Memory {
     plan: Plan,
     store: AtomicU64,
-    /// What the process took beyond the borrowed memory, when it was last measured.
+    /// The resident bytes at the last measurement, less `borrowed`. With that part included, a
+    /// pool would lower its own limit by borrowing.
     unborrowed: AtomicU64,
     /// What all pools hold beyond their guaranteed parts.
     borrowed: AtomicUsize,
@@ -45,8 +46,9 @@ struct Usage {
     used: usize,
     claims: usize,
     by_user: BTreeMap<UserId, usize>,
-    /// The user and the amount of the overdraft. The limit for other claims ignores it.
-    overdraft: Option<(Option<UserId>, usize)>,
+    /// The user and the amount of the oversized claim. The limit ignores that amount, or one
+    /// large request would keep out all small ones.
+    oversized: Option<(Option<UserId>, usize)>,
 }
 
 /// A part of a [`Pool`]. Dropping it gives the part back.
@@ -54,7 +56,7 @@ struct Usage {
 pub struct Claim {
     pool: Pool,
     user: Option<UserId>,
-    is_overdraft: bool,
+    is_oversized: bool,
     /// Changes only under the pool's lock.
     amount: AtomicUsize,
 }
@@ -82,7 +84,7 @@ impl Memory {
         self.plan
     }
 
-    /// Records the size of the state machine. The pools keep their claims when it grows.
+    /// Records the size of the state machine. A larger store lowers the limits, but ends no claim.
     pub fn note_store(&self, bytes: u64) {
         self.store.store(bytes, Relaxed);
     }
@@ -165,7 +167,7 @@ impl Usage {
     }
 
     fn has_room(&self, user: Option<UserId>, more: usize) -> bool {
-        let ignored = match self.overdraft {
+        let ignored = match self.oversized {
             Some((owner, amount)) if owner.is_some() && owner == user => 2 * amount,
             Some((_, amount)) => amount,
             None => 0,
@@ -174,16 +176,16 @@ impl Usage {
         more == 0 || needed <= self.maximum && needed - ignored <= self.limit()
     }
 
-    fn allows_overdraft(&self, user: Option<UserId>, amount: usize) -> bool {
+    fn allows_oversized(&self, user: Option<UserId>, amount: usize) -> bool {
         let is_legal = self.needed(user, amount) <= self.maximum;
-        is_legal && self.overdraft.is_none() && self.used <= self.limit()
+        is_legal && self.oversized.is_none() && self.used <= self.limit()
     }
 
     fn resize(&mut self, claim: &Claim, amount: usize) {
         let (before, borrowed) = (claim.amount.swap(amount, Relaxed), self.borrowed());
         self.used = self.used - before + amount;
-        if claim.is_overdraft {
-            self.overdraft = Some((claim.user, amount));
+        if claim.is_oversized {
+            self.oversized = Some((claim.user, amount));
         }
         if let Some((node, _)) = &self.node
             && self.borrowed() != borrowed
@@ -202,7 +204,7 @@ impl Usage {
         let claim = Claim {
             pool: pool.clone(),
             user,
-            is_overdraft: false,
+            is_oversized: false,
             amount: AtomicUsize::new(0),
         };
         self.claims += 1;
@@ -221,7 +223,7 @@ impl Pool {
         })))
     }
 
-    /// Until a node [adopts](Memory::adopt) it, the pool is as on a node without a memory limit.
+    /// Until a node [adopts](Memory::adopt) it, only its default maximum limits the pool.
     pub(crate) fn of(purpose: Purpose) -> Self {
         let pool = Self::fixed(Plan::default().maximum(purpose));
         pool.0.lock().purpose = Some(purpose);
@@ -272,14 +274,14 @@ impl Pool {
     /// `None` if the user would have more than its share.
     pub fn claim_for(&self, user: Option<UserId>, amount: usize) -> Option<Claim> {
         let mut usage = self.0.lock();
-        let is_overdraft = !usage.has_room(user, amount);
-        if usage.claims >= usage.max_claims || is_overdraft && !usage.allows_overdraft(user, amount)
+        let is_oversized = !usage.has_room(user, amount);
+        if usage.claims >= usage.max_claims || is_oversized && !usage.allows_oversized(user, amount)
         {
             return None;
         }
         let mut claim = usage.add(self, user, amount);
-        if is_overdraft {
-            (claim.is_overdraft, usage.overdraft) = (true, Some((user, amount)));
+        if is_oversized {
+            (claim.is_oversized, usage.oversized) = (true, Some((user, amount)));
         }
         Some(claim)
     }
@@ -312,9 +314,9 @@ impl Claim {
     #[must_use]
     pub fn grow(&mut self, more: usize) -> bool {
         let mut usage = self.pool.0.lock();
-        if self.is_overdraft && more > 0 {
-            // The limit ignores an overdraft, which could therefore grow to the maximum.
-            (self.is_overdraft, usage.overdraft) = (false, None);
+        if self.is_oversized && more > 0 {
+            // The limit ignores an oversized claim, which could otherwise grow to the maximum.
+            (self.is_oversized, usage.oversized) = (false, None);
         }
         let fits = usage.has_room(self.user, more);
         if fits {
@@ -341,7 +343,7 @@ impl Drop for Claim {
         let mut usage = self.pool.0.lock();
         usage.resize(self, 0);
         usage.claims -= 1;
-        usage.overdraft.take_if(|_| self.is_overdraft);
+        usage.oversized.take_if(|_| self.is_oversized);
     }
 }
 
@@ -418,9 +420,9 @@ mod tests {
             let _earlier = claim(100).unwrap();
             let large = claim(30 << 20).expect("the largest request is refused");
             let _later = claim(100).expect("a large request keeps out a small one");
-            assert!(claim(2 << 20).is_none(), "a pool has two overdrafts");
+            assert!(claim(2 << 20).is_none(), "two claims are oversized");
             drop(large);
-            assert!(!claim(2 << 20).unwrap().grow(1), "an overdraft grows");
+            assert!(!claim(2 << 20).unwrap().grow(1), "an oversized claim grows");
         }
     }
 

@@ -17,7 +17,8 @@ pub(crate) fn quota_before_v7(memory: u64, history: u64) -> u64 {
 /// of the [plan](super::plan) leave a smaller node less. A history above its default takes its
 /// bytes from the quota.
 ///
-/// The allocator rounds a value up by as much as a quarter, and a snapshot's copy needs the rest.
+/// The allocator rounds a value up by as much as a quarter, so a full store can take 75% of the
+/// memory. A larger quota would leave no room for a snapshot's copy.
 pub(crate) fn quota(memory: u64, history: u64) -> u64 {
     let between = |(from, low): (u64, u64), (to, high): (u64, u64)| {
         low + (high - low) * (memory.clamp(from, to) - from) / (to - from)

@@ -60,8 +60,9 @@ impl QuotaState {
         })
     }
 
-    /// The bytes of replies that all sessions may keep, if the quota lowers that limit. The larger
-    /// automatic quota of cluster version 7 leaves no room for more of them.
+    /// The bytes of replies that all sessions may keep, if the quota lowers that limit. The limit
+    /// follows the automatic quota of cluster version 6. Half of the larger quota, on top of a full
+    /// store, would not fit into the memory.
     pub fn reply_bytes(&self, limits: &Limits) -> Option<u64> {
         let least = limits.max_session_reply_bytes.saturating_mul(2);
         Some((self.bytes(limits, cluster_version::BUDGET)? / 2).max(least))

@@ -141,13 +141,14 @@ impl EventLoop {
         };
         let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();
         candidates.sort_unstable();
-        // As the pool's overdraft, this client can get one large reply beside a full store.
+        // The largest active client may exceed the limit. Otherwise a node with a full store would
+        // cut every large reply, however fast its client reads.
         let active = candidates.iter().filter(|(_, is_stalled, ..)| !is_stalled);
         let mut spared = active.map(|&(.., bytes, token)| (bytes, token)).max();
         let pool = self.buffers.pool.clone();
         while let Some((_, _, bytes, token)) = candidates.pop() {
-            let overdraft = spared.map_or(0, |(bytes, _)| bytes);
-            if pool.used() <= pool.maximum().min(pool.limit().saturating_add(overdraft)) {
+            let oversized = spared.map_or(0, |(bytes, _)| bytes);
+            if pool.used() <= pool.maximum().min(pool.limit().saturating_add(oversized)) {
                 return;
             }
             if spared == Some((bytes, token)) {

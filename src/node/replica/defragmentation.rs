@@ -24,7 +24,7 @@ pub(super) struct Usage {
     pub limit: u64,
     pub resident: u64,
     pub state: u64,
-    /// What the pools hold. A pass cannot free that.
+    /// The pools' bytes are no overhead, or slow readers would start passes that free nothing.
     pub of_clients: u64,
 }
 

@@ -59,7 +59,7 @@ impl<W> Replica<W> {
         self.admit_or_hold(command, timeout, waiter, None);
     }
 
-    /// A command that was held before has a `claim`, and so keeps its place in a full pool.
+    /// A command that was held before brings its `claim`, so that a full pool cannot refuse it.
     fn admit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W, claim: Option<Claim>) {
         if self.must_evaluate(&command) {
             return self.queue_evaluation(command, timeout, waiter);

@@ -2,7 +2,7 @@
 //! stops growth near the limit.
 //!
 //! A snapshot, a verification and a backup each read an O(1) copy, which keeps everything that is
-//! overwritten meanwhile. A raised quota leaves no room for a second state. A short write can
+//! overwritten meanwhile. A full store leaves no room for a second state. A short write can
 //! replace a large tree node, so the node follows its resident memory instead of the log. A
 //! snapshot delays writes, because the log cannot shrink without it. The other copies are given up.
 
@@ -24,17 +24,17 @@ const PASS_PERIOD_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Resident {
     now: u64,
-    /// The part of it that clients hold.
+    /// The bytes that the pools hold.
     of_clients: u64,
-    /// The resident bytes, with the clients' guaranteed memory in place of that part. Clients can
-    /// take that much at any time, and lose the rest as the process grows.
+    /// The resident bytes, with the pools' guarantees in place of `of_clients`. Pacing uses this
+    /// figure, because clients can take their guarantees at any time, and lose borrowed memory.
     committed: u64,
     /// When the last snapshot began, or arrived from the leader.
     at_snapshot: u64,
     defragmentation: Defragmentation,
-    /// Of the log and of the resident memory, during a snapshot.
+    /// Paces the log and the resident memory during a snapshot.
     pacing: Option<[Pacing; 2]>,
-    /// Of the log during a defragmentation, and when this pacing began.
+    /// Paces the log during a defragmentation. The number is the time at which the period began.
     pacing_of_pass: Option<(Pacing, u64)>,
     are_writes_ahead: bool,
 }

@@ -45,7 +45,7 @@ impl Pacing {
             return true;
         }
         let (start, began) = self.from;
-        // Writes get at least a third of what is left, also near or above the target.
+        // Near or above the target, writes would have no room without this minimum.
         let least = self.most.saturating_sub(start) / 3;
         let room = self.target.saturating_sub(start).max(least) as f64;
         let allowed = room * (progress - began) / (END - began);

@@ -1,7 +1,7 @@
 //! Clients that wait for something to happen. The [`notifier`] thread follows the store's feed with
 //! a [`reader`], and matches each change or message against [`subscriptions`], [`trackers`] and
-//! [blocked clients](super::blocking). A [`pool`] limits their memory. [`counts`] tells the cluster
-//! how many subscribers this node has.
+//! [blocked clients](super::blocking). The node's [pools](crate::memory::pool) limit their memory.
+//! [`counts`] tells the cluster how many subscribers this node has.
 
 pub(crate) mod confirmations;
 pub(crate) mod counts;
