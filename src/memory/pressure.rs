@@ -25,7 +25,8 @@ pub(crate) enum Pressure {
 }
 
 impl Pressure {
-    /// For a process whose resident bytes have gone from `before` to `now` since the copy was made.
+    /// Rates a copy of the store by the resident bytes `before` the copy was made and `now`. The
+    /// thresholds rise with `before`, or a nearly full node could never complete a copy.
     pub fn of(limit: u64, before: u64, now: u64) -> Self {
         if before > limit {
             // Nothing enforces this limit.

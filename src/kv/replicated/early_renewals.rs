@@ -214,8 +214,8 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
                 Effect::Renews(Vec::new())
             }
             Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
-            // Any user can send `Begin` or `Raise`. If a redundant one stopped the early replies,
-            // that user could make other users' leases expire.
+            // `Begin` and `Raise` stop the early replies only in these two cases. Any user can send
+            // both commands, and could otherwise delay other users' renewals until leases expire.
             Ok(Ok(CommandOf::Begin { .. })) if kv.users.is_empty() => Effect::Unknown,
             Ok(Ok(CommandOf::Raise { level })) if level > kv.version => Effect::Unknown,
             _ => Effect::Nothing,

@@ -463,7 +463,8 @@ impl StateMachine for Kv {
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
                 && self.keyspace.evictions().all(|it| it.sample.is_none()),
-            // The history keeps its last revision, such as a large deletion, whatever its size.
+            // The history keeps the values of a large deletion until the next write. If the node
+            // counted those bytes near its limit, it would refuse the write that frees them.
             releasable_bytes: history.saturating_sub(self.limits.history_bytes) as u64,
         })
     }

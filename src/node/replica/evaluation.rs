@@ -102,7 +102,7 @@ impl<W> Evaluations<W> {
     }
 
     /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
-    /// last command stays, or a large one could never run.
+    /// only queued command stays, or a script above the pool's limit could never run.
     fn pop_excess(&mut self) -> Option<W> {
         let count = || {
             self.queues

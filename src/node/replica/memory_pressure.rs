@@ -32,9 +32,10 @@ pub(super) struct Resident {
     /// When the last snapshot began, or arrived from the leader.
     at_snapshot: u64,
     defragmentation: Defragmentation,
-    /// Paces the log and the resident memory during a snapshot.
+    /// Slows writes during a snapshot: one pacing follows the log, and one the resident memory.
     pacing: Option<[Pacing; 2]>,
-    /// Paces the log during a defragmentation. The number is the time at which the period began.
+    /// Slows writes during a defragmentation, with the start time of the current period. A pass
+    /// reports no progress, so the elapsed part of [`PASS_PERIOD_MS`] serves as its progress.
     pacing_of_pass: Option<(Pacing, u64)>,
     are_writes_ahead: bool,
 }

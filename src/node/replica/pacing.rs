@@ -5,8 +5,8 @@
 
 /// A snapshot starts as if it had already made this much progress, so that a burst need not wait.
 const HEAD_START: f64 = 0.25;
-/// The room lasts until this progress, because the file must be synced, and the progress is an
-/// estimate.
+/// Pacing spreads the allowed growth as if a snapshot ended at this progress instead of at 1. The
+/// snapshot still syncs its file at 1, and writes would otherwise stop for that time.
 const END: f64 = 1.15;
 /// After this long a wait, the remaining room is spread anew. A sudden growth, such as of the
 /// clients' buffers, would otherwise stop writes until the snapshot has caught up with it.
@@ -16,9 +16,9 @@ const LONGEST_WAIT_MS: u64 = 250;
 #[derive(Debug)]
 pub(super) struct Pacing {
     most: u64,
-    /// Where the room ends, unless something besides the writes has used it up.
+    /// The quantity that paced writes aim for. Writes stop only at `most`.
     target: u64,
-    /// The quantity and the progress from which the room is spread.
+    /// The quantity and the progress at the start, or after the last wait of [`LONGEST_WAIT_MS`].
     from: (u64, f64),
     waiting_since_ms: Option<u64>,
 }
@@ -33,7 +33,8 @@ impl Pacing {
         }
     }
 
-    /// Keeps the room above `target` in reserve for a sudden growth.
+    /// Paces the writes to end at `target` instead of at `most`. Without that margin, a burst of
+    /// slow readers would reach `most`, and stop writes until the snapshot ends.
     pub fn aiming_at(mut self, target: u64) -> Self {
         self.target = target.min(self.most);
         self
