@@ -4,6 +4,7 @@
 //! interrupted. So it runs in a [child process](process) under resource limits. A program that has
 //! not enabled that gets a [thread], which bounds the stack and the wait, but not the memory.
 
+mod chains;
 mod checkpoints;
 mod process;
 mod thread;
@@ -34,6 +35,15 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Compiled {
 /// The optimizer is off, because its constant folding needs memory out of all proportion to the
 /// text. A text could turn it on again with `--!optimize` or `@native`.
 fn translate(text: &[u8]) -> Compiled {
+    translate_as_is(text).or_else(|why| {
+        let split = why
+            .contains("Out of registers")
+            .then(|| chains::split(text));
+        (split.flatten().and_then(|it| translate_as_is(&it).ok())).ok_or(why)
+    })
+}
+
+fn translate_as_is(text: &[u8]) -> Compiled {
     let compiler = Compiler::new().set_optimization_level(0);
     let compile = |text: &[u8]| {
         // `--!` is an ordinary comment after the first statement.

@@ -13,6 +13,7 @@ fn chains_of_operators_on_many_levels_do_not_overflow_the_stack() {
         let body = format!("local a = #ARGV return {}a{chain}", "(".repeat(20));
         match eval(&body) {
             Ok(Value::Error(text)) => assert!(text.contains("user_script:1"), "{link}: {text}"),
+            other if link == "+a" => assert_eq!(other, Ok(Value::Int(18_001))),
             other => assert_eq!(other, Ok(Value::Int(1)), "{link}"),
         }
     }
@@ -20,10 +21,11 @@ fn chains_of_operators_on_many_levels_do_not_overflow_the_stack() {
 
 #[test]
 fn script_source_cannot_enable_the_optimizer() {
-    // The optimizer would fold this into one constant, and use instructions that are refused.
-    let sum = format!("return {}math.abs(1)", "1+".repeat(300));
-    assert!(error_of(&format!("--!optimize 2\n{sum}")).contains("Out of registers"));
-    assert!(error_of(&format!("--!native\n{sum}")).contains("Out of registers"));
+    // The optimizer would use instructions for this call that are refused.
+    for directive in ["--!optimize 2", "--!native"] {
+        let body = format!("{directive}\nreturn math.abs(-1)");
+        assert_eq!(eval(&body), Ok(Value::Int(1)));
+    }
     assert!(error_of("@native function f() end").contains("got '@'"));
     assert_eq!(eval("return '@native' -- @"), Ok(Value::text("@native")));
 }
@@ -86,4 +88,60 @@ fn errors_name_their_line() {
         let text = error_of(&format!("local n = 0\n{lines}{fault}\n{lines}"));
         assert!(text.contains(error), "{text}");
     }
+}
+
+#[test]
+fn long_chains_of_arithmetic_keep_their_meaning() {
+    let terms = [
+        "n",
+        "-n",
+        "1e+1",
+        "0x1e",
+        ".5 * 2",
+        "2 ^ -1 * 4",
+        "#'a-b+\\''",
+        "#[=[ ]] + ]=]",
+        "#{n + 1, 2}",
+        "t.x",
+        "t['x'] % 2",
+        "t:f'+'",
+        "t.f{}",
+        "(n - 1)",
+        "(function(...) return ... + 1 end)(1)",
+        "select('#', ...)",
+        "n -- a + comment\n",
+        "n --[[ ( ]]",
+    ];
+    let contexts = [
+        "r = CHAIN",
+        "r = CHAIN s = 1",
+        "r = CHAIN + 1 (t.f)()",
+        "r = CHAIN .. ''",
+        "r = 0 < CHAIN and CHAIN",
+        "r = ({k = CHAIN, CHAIN})[1]",
+        "for i = CHAIN, CHAIN do r = i end",
+        "r = 1 r += CHAIN",
+    ];
+    for (term, context) in terms.iter().flat_map(|it| contexts.map(|all| (it, all))) {
+        let script = |chain: &str| {
+            let body = context.replace("CHAIN", chain);
+            format!(
+                "local n, t, r, s = 3, {{x = 5, f = function() return 7 end}}
+                local function run(...) {body} end run(1, 2) return tostring(r)"
+            )
+        };
+        let value = eval(&script(&format!("1000 + 100 * ({term})"))).unwrap();
+        let product = format!("1000{}", " * 1".repeat(300));
+        let chain = format!(
+            "{product}{}",
+            format!(" + {term} - {term} + {term}").repeat(100)
+        );
+        assert_eq!(eval(&script(&chain)), Ok(value), "{term} in {context}");
+    }
+}
+
+#[test]
+fn an_error_in_a_long_chain_names_its_line() {
+    let text = error_of(&format!("return 0{} + {{}} + 1", "\n + 1".repeat(400)));
+    assert!(text.contains("user_script:401: attempt to"), "{text}");
 }
