@@ -289,22 +289,24 @@ impl<'a> Executor<'a> {
 
     /// Runs a body that is known to be well-formed.
     fn run(&mut self, body: &Body) {
-        self.prefetch(body);
         self.begin(body.unix_us);
         let (source, mut number) = (self.cx.source, 0);
-        body.for_each(&|part| source.slice_ref(part), |job| {
-            self.run_job(job, body.seed, number);
-            number += 1;
+        body.for_each_group(&|part| source.slice_ref(part), PREFETCHED, |jobs| {
+            self.prefetch(jobs);
+            for job in jobs {
+                self.run_job(job, body.seed, number);
+                number += 1;
+            }
             Some(())
         });
     }
 
     /// Loads the keys of short jobs into the CPU's cache. A long pipeline loads its own as it goes.
-    fn prefetch(&self, body: &Body) {
+    fn prefetch(&self, jobs: &[Job<&[u8]>]) {
         let mut keys = KeyGroup::default();
-        body.for_each(&|_| Bytes::new(), |job| {
-            (job.steps.len() < LONG_PIPELINE).then(|| keys.add(&job.steps, &self.cx.keyspace.first))
-        });
+        for job in jobs.iter().filter(|job| job.steps.len() < LONG_PIPELINE) {
+            keys.add(&job.steps, &self.cx.keyspace.first);
+        }
         keys.load(&self.cx.keyspace.first);
     }
 

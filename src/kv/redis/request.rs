@@ -577,15 +577,33 @@ impl<'a> Body<'a> {
         own: Own,
         mut visit: impl FnMut(&mut Job<&'a [u8]>) -> Option<()>,
     ) -> Option<()> {
+        self.for_each_group(own, 1, |jobs| visit(&mut jobs[0]))
+    }
+
+    /// As [`for_each`](Self::for_each), with as many jobs at a time as have `steps` steps together.
+    pub fn for_each_group(
+        &self,
+        own: Own,
+        steps: usize,
+        mut visit: impl FnMut(&mut [Job<&'a [u8]>]) -> Option<()>,
+    ) -> Option<()> {
         let mut decoder = Decoder {
             input: Reader(self.jobs),
             words: self.max_words,
             parts: self.max_parts,
         };
-        let mut job = Job::empty();
+        let mut jobs = Vec::with_capacity(steps);
         while !decoder.input.0.is_empty() {
-            decoder.job(&mut job, own)?;
-            visit(&mut job)?;
+            let (mut count, mut decoded) = (0, 0);
+            while decoded < steps && !decoder.input.0.is_empty() {
+                if count == jobs.len() {
+                    jobs.push(Job::empty());
+                }
+                decoder.job(&mut jobs[count], own)?;
+                decoded += jobs[count].steps.len().max(1);
+                count += 1;
+            }
+            visit(&mut jobs[..count])?;
         }
         Some(())
     }
