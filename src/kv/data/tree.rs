@@ -12,7 +12,7 @@ mod journal;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
-use std::{fmt, mem, slice};
+use std::{fmt, hint, mem, slice};
 
 pub(in crate::kv) use builder::Builder;
 pub(in crate::kv) use heads::{Heads, Index, PREFETCHED};
@@ -52,12 +52,21 @@ pub(in crate::kv) trait TreeKey: Ord + Clone {
     fn bytes(&self) -> &[u8] {
         &[]
     }
+
+    /// Reads the memory that the key points to, which loads it into the CPU's cache.
+    fn sample(&self) -> usize {
+        self.bytes().first().map_or(0, |byte| (*byte).into())
+    }
 }
 
 impl TreeKey for u32 {}
 impl TreeKey for u64 {}
 impl TreeKey for usize {}
-impl<K: TreeKey> TreeKey for (u64, K) {}
+impl<K: TreeKey> TreeKey for (u64, K) {
+    fn sample(&self) -> usize {
+        self.1.sample()
+    }
+}
 
 impl<K: TreeKey> Lookup<K> for K {
     fn comparator(&self) -> impl Fn(&K) -> Ordering {
@@ -75,7 +84,6 @@ pub(in crate::kv) struct Tree<K, V, I = ()> {
     node: Arc<Node<K, V, I>>,
 }
 
-#[derive(Clone)]
 struct Node<K, V, I> {
     body: Body<K, V, I>,
     index: I,
@@ -91,22 +99,32 @@ enum Body<K, V, I> {
     },
 }
 
-impl<K: Clone, V: Clone, I> Clone for Body<K, V, I> {
+impl<K: TreeKey, V: Clone, I: Clone> Clone for Node<K, V, I> {
+    /// Loads the reference counts first. Plain reads let their cache misses overlap, and atomic
+    /// increments do not.
     fn clone(&self) -> Self {
-        match self {
-            Self::Leaf(entries) => {
+        let body = match &self.body {
+            Body::Leaf(entries) => {
+                hint::black_box(entries.iter().fold(0, |all, it| all ^ it.0.sample()));
                 let mut copy = Vec::with_capacity(entries.capacity());
                 copy.extend_from_slice(entries);
-                Self::Leaf(copy)
+                Body::Leaf(copy)
             }
-            Self::Branch {
+            Body::Branch {
                 separators,
                 children,
-            } => Self::Branch {
-                separators: separators.clone(),
-                children: children.clone(),
-            },
-        }
+            } => {
+                let counts = children.iter().map(|it| Arc::strong_count(&it.node));
+                let all = separators.iter().map(K::sample).chain(counts);
+                hint::black_box(all.fold(0, |all, it| all ^ it));
+                Body::Branch {
+                    separators: separators.clone(),
+                    children: children.clone(),
+                }
+            }
+        };
+        let index = self.index.clone();
+        Self { body, index }
     }
 }
 
