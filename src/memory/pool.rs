@@ -178,7 +178,9 @@ impl Usage {
             None => 0,
         };
         let needed = self.needed(user, more);
-        more == 0 || needed <= self.maximum && needed - ignored <= self.limit()
+        // Most claims need no borrowing, and `limit` adds up the whole plan.
+        let is_guaranteed = self.node.as_ref().is_some_and(|it| needed <= it.1);
+        more == 0 || needed <= self.maximum && (is_guaranteed || needed - ignored <= self.limit())
     }
 
     fn allows_oversized(&self, user: Option<UserId>, amount: usize) -> bool {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::process;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::redis::server::Server;
@@ -34,7 +33,7 @@ impl Usage {
             used,
             peak: server.upkeep.peak_memory(used),
             dataset: gauge("bytes"),
-            resident: process::resident_bytes(),
+            resident: crate::memory::process::resident_bytes().unwrap_or(0),
             quota: gauge(gauge::QUOTA_BYTES),
             clients: clients.iter().map(|it| it.conn.queued() as u64).sum(),
         }

@@ -9,11 +9,6 @@ fn stat<const N: usize>(path: &str, fields: [usize; N]) -> [u64; N] {
     fields.map(|number| field(number).unwrap_or(0))
 }
 
-pub fn resident_bytes() -> u64 {
-    let [pages] = stat("/proc/self/stat", [24]);
-    pages * rustix::param::page_size() as u64
-}
-
 /// The fields of `INFO cpu`, in seconds. The main thread is the caller: the event loop.
 pub fn cpu_times() -> impl Iterator<Item = (&'static str, f64)> {
     let names = [
