@@ -95,6 +95,9 @@ impl Collection {
         if self.is_hidden(name) {
             return None;
         }
+        if let Some(all) = self.integers() {
+            return all.contains(name).then_some(b"");
+        }
         if self.index.is_empty() {
             return self.find_unindexed(name).map(|(_, value)| value);
         }
@@ -110,6 +113,9 @@ impl Collection {
     /// As [`set_field`](Self::set_field), but keeps the TTL.
     pub fn update_field(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.is_changed = true;
+        if let Some(is_new) = self.add_integer(name) {
+            return is_new;
+        }
         if !self.index.is_empty() {
             return self.index.put(&index_key(name), value);
         }
@@ -125,7 +131,7 @@ impl Collection {
         is_new
     }
 
-    fn move_to_index(&mut self) {
+    pub(super) fn move_to_index(&mut self) {
         self.index = build_index(std::mem::take(&mut self.items).linear_search(0));
     }
 
@@ -145,6 +151,9 @@ impl Collection {
 
     /// Returns whether the field existed.
     pub fn remove_field(&mut self, name: &[u8]) -> bool {
+        if let Some(existed) = self.remove_integer(name) {
+            return existed;
+        }
         self.persist_field(name);
         let existed = match self.find_unindexed(name) {
             Some((rank, _)) => {
@@ -158,8 +167,8 @@ impl Collection {
     }
 
     pub fn fields(&self) -> impl Iterator<Item = Entry<'_>> {
-        let stored = self.items.iter().chain(self.index.iter().map(without_hash));
-        self.visible(stored)
+        let unindexed = self.unindexed().iter();
+        self.visible(unindexed.chain(self.index.iter().map(without_hash)))
     }
 
     fn visible<'a, I: Iterator<Item = Entry<'a>>>(&'a self, stored: I) -> Visible<'a, I> {
@@ -170,7 +179,7 @@ impl Collection {
     /// Hidden fields have ranks too; see [`nth_fields`](Self::nth_fields).
     pub fn nth_field(&self, rank: usize) -> Option<Entry<'_>> {
         if self.index.is_empty() {
-            return self.items.get(rank);
+            return self.unindexed().get(rank);
         }
         self.index.get(rank).map(without_hash)
     }

@@ -9,12 +9,14 @@
 //! | [sorted set](scores) | the members, by score | once large: the scores, by hash of the member |
 //! | [stream](stream) | the entries, by id | its counters, groups, consumers and pending entries |
 //!
-//! A hash can have two more, for the [TTLs of its fields](field_ttls).
+//! A hash can have two more, for the [TTLs of its fields](field_ttls). A small set of [integers]
+//! has them all in one item.
 //!
 //! Replies depend on these orders, so changing one needs a new cluster version.
 
 pub(super) mod field_ttls;
 mod fields;
+mod integers;
 pub(super) mod packed;
 pub(crate) mod rows;
 mod scores;
@@ -22,9 +24,11 @@ mod sets;
 pub(super) mod stream;
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use crate::kv::data::digest::Digest;
 use field_ttls::FieldTtls;
+use integers::Integers;
 use packed::Packed;
 
 /// A hash, set or sorted set gets its index when it exceeds this length, and keeps it.
@@ -72,6 +76,8 @@ pub(crate) struct Collection {
     pub(super) items: Packed,
     pub(super) index: Packed,
     pub(super) ttls: Option<Box<FieldTtls>>,
+    /// The members of a packed set of [integers] as text, once a command has iterated over them.
+    unpacked: OnceLock<Box<Packed>>,
     /// Set by changes that watchers must see. The store clears it.
     pub(super) is_changed: bool,
 }
@@ -87,12 +93,22 @@ impl Collection {
             items,
             index,
             ttls: None,
+            unpacked: OnceLock::new(),
             is_changed: false,
         }
     }
 
+    /// Drops what only the current command needs. The quota does not count it, and a replica that
+    /// kept it would charge later commands less than one that has restarted.
+    pub(super) fn settle(&mut self) {
+        (self.unpacked, self.is_changed) = (OnceLock::new(), false);
+    }
+
     /// The number of elements, fields, members or stream entries.
     pub fn len(&self) -> usize {
+        if let Some(all) = self.integers() {
+            return all.len();
+        }
         match self.kind {
             Kind::Hash | Kind::Set => self.items.len() + self.index.len() - self.count_hidden(),
             Kind::List | Kind::SortedSet | Kind::Stream => self.items.len(),
@@ -132,7 +148,9 @@ impl Collection {
         let is_sorted = |all: &Packed| all.iter().is_sorted_by(|a, b| a.0 < b.0);
         let is_consistent = match self.kind {
             Kind::List => self.index.is_empty(),
-            Kind::Hash | Kind::Set => self.has_valid_fields(),
+            Kind::Hash | Kind::Set => {
+                self.has_valid_fields() && self.integers().is_none_or(Integers::is_valid)
+            }
             Kind::SortedSet => is_sorted(&self.items) && self.has_valid_scores(),
             Kind::Stream => is_sorted(&self.items),
         };

@@ -213,10 +213,11 @@ impl Packed {
     /// In a sequence with ascending keys: the number of keys below `key`, and its value.
     pub fn find(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
         budget::search(self.len, key.len());
-        self.find_below(key)
+        self.find_uncharged(key)
     }
 
-    fn find_below(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
+    /// As [`find`](Self::find), but the caller charges the budget.
+    pub fn find_uncharged(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
         let wanted = head(key);
         match &self.node {
             None => (0, None),
@@ -235,7 +236,7 @@ impl Packed {
                     Ordering::Equal => child.entry_at(0).is_some_and(|(first, _)| first <= key),
                     order => order.is_lt(),
                 });
-                let (rank, value) = children[place].find_below(key);
+                let (rank, value) = children[place].find_uncharged(key);
                 let before: usize = children[..place].iter().map(|child| child.len).sum();
                 (before + rank, value)
             }
@@ -317,8 +318,12 @@ impl Packed {
             Some(Node::Leaf(leaf)) => &leaf[..],
             _ => &[],
         };
-        // A large entry is alone in its leaf, and must not be copied for a neighbour.
-        if let Some(entry) = new.filter(|_| ranks.is_empty() && old.len() > LEAF_BYTES) {
+        let added = new.map_or(0, |(key, value)| key.len() + value.len() + 10);
+        // A large entry is alone in its leaf, and must not be copied for a neighbour. Splitting the
+        // last leaf in the middle would leave a queue or a stream with half-empty leaves.
+        let is_appended = ranks.start == self.len && !fits(old.len() + added, self.len + 1);
+        let needs_leaf = is_appended || ranks.is_empty() && old.len() > LEAF_BYTES;
+        if let Some(entry) = new.filter(|_| needs_leaf) {
             let mut own = Self::default();
             own.splice_leaf(0..0, Some(entry));
             return vec![if ranks.start == 0 {
@@ -333,7 +338,6 @@ impl Packed {
             after(old, ranks.start)
         };
         let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
-        let added = new.map_or(0, |(key, value)| key.len() + value.len() + 10);
         let mut bytes = Vec::with_capacity(before.len() + added + rest.len());
         bytes.extend_from_slice(before);
         new.inspect(|entry| encode(*entry, &mut bytes));

@@ -241,8 +241,9 @@ impl Collection {
         counters.chain(groups).chain(consumers).chain(pending)
     }
 
-    /// Adds a row of a type of this collection's kind. TTLs count from `now_ms`.
-    pub(crate) fn add_row(&mut self, row: Parsed, now_ms: u64) -> Result<(), String> {
+    /// Adds a row of a type of this collection's kind. TTLs count from `now_ms`. A stream's
+    /// entries share their names if the cluster version `packs` them.
+    pub(crate) fn add_row(&mut self, row: Parsed, now_ms: u64, packs: bool) -> Result<(), String> {
         match row {
             Parsed::Element(element) => self.splice(self.len()..self.len(), Some(element)),
             Parsed::Field(field, value) => _ = self.set_field(field, value),
@@ -252,7 +253,7 @@ impl Collection {
             }
             Parsed::Scored(member, score) => self.set_score(member, self.score(member), score),
             Parsed::Entry(id, fields) => match self.counters().last {
-                last if id > last => self.append_entry(id, fields),
+                last if id > last => self.append_entry(id, fields, packs),
                 last => return Err(format!("ids must ascend, but {id} follows {last}")),
             },
             Parsed::Counters(counters) => {

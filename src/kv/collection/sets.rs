@@ -10,14 +10,24 @@ use super::{Collection, Kind, MAX_UNINDEXED};
 use crate::kv::policy::budget::{self, Exceeded};
 
 impl Collection {
-    /// A set of some members of another one, which come in that one's order.
-    pub fn subset<'a>(mut members: impl Iterator<Item = &'a [u8]>) -> Self {
+    /// A set of some members of this one, which come in this one's order.
+    pub fn subset<'a>(&self, members: impl Iterator<Item = &'a [u8]>) -> Self {
+        if self.integers().is_none() {
+            return Self::of_members(members);
+        }
+        let items = members.map(|member| (member, &b""[..]));
+        let mut set = Self::of(Kind::Set, items.collect(), Packed::default());
+        set.pack_integers();
+        set
+    }
+
+    /// More than [`MAX_UNINDEXED`] members must come in the order of an index.
+    fn of_members<'a>(mut members: impl Iterator<Item = &'a [u8]>) -> Self {
         let first: Vec<_> = members.by_ref().take(MAX_UNINDEXED + 1).collect();
         if first.len() <= MAX_UNINDEXED {
             let items = first.into_iter().map(|member| (member, &b""[..]));
             return Self::of(Kind::Set, items.collect(), Packed::default());
         }
-        // The other set is large too, so its order is that of the index.
         let all = first.into_iter().chain(members);
         let index = index_of(all.map(|member| (hashed(member), b"")));
         Self::of(Kind::Set, Packed::default(), index)
@@ -36,13 +46,13 @@ impl Collection {
                 return Ok(Self::of(Kind::Set, Packed::default(), index));
             }
         }
-        Ok(Self::subset(first.into_iter()))
+        Ok(Self::of_members(first.into_iter()))
     }
 }
 
 /// The distinct members of all sets, in the order of an index.
 fn merge(sets: &[Collection]) -> Result<impl Iterator<Item = Hashed<'_>>, Exceeded> {
-    let unindexed = sets.iter().flat_map(|set| set.items.iter());
+    let unindexed = sets.iter().flat_map(|set| set.unindexed().iter());
     let mut small = budget::collect::<_, 24>(unindexed.map(|(member, _)| hashed(member)))?;
     budget::sort(small.len(), small.iter().map(|(_, it)| it.len()).sum())?;
     small.sort_unstable();

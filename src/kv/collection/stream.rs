@@ -5,6 +5,7 @@
 //! | key | value |
 //! | --- | --- |
 //! | `c`, group, consumer | [`Consumer`] |
+//! | `f` | lists of field names that entries share, from cluster version 7 |
 //! | `g`, group | [`Group`] |
 //! | `m` | [`Counters`] |
 //! | `o`, group, consumer, id | nothing: the consumer owns this pending entry |
@@ -12,6 +13,10 @@
 //!
 //! A name that is not last is preceded by its length. Changes to groups do not count as changes of
 //! the key, as in Redis.
+//!
+//! An entry holds its names and values as strings. If it shares its names, it holds the byte
+//! [`SHARED`] plus the number of their list, a zero and the values. No string begins like that,
+//! because a length is never encoded with a trailing zero.
 
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
@@ -22,6 +27,11 @@ use super::Collection;
 use crate::kv::policy::budget;
 use crate::resp::binary::{Reader, put_string};
 use crate::wire::codec;
+
+const SHARED: u8 = 0x80;
+/// A stream never forgets a list of names, so the number and the bytes of the lists are limited.
+const MAX_LISTS: usize = 16;
+const MAX_LIST_BYTES: usize = 512;
 
 /// The id of an entry: milliseconds and a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -139,15 +149,46 @@ pub struct Pending {
 
 /// The names and values of an entry, alternating.
 #[derive(Clone, Copy)]
-pub struct Fields<'a>(Reader<'a>);
+pub struct Fields<'a> {
+    own: Reader<'a>,
+    /// The remaining shared names. Empty if `own` has the names too.
+    names: Reader<'a>,
+    is_at_value: bool,
+}
+
+impl<'a> Fields<'a> {
+    fn new(entry: &'a [u8], lists: &'a [u8]) -> Self {
+        let (own, names) = match entry {
+            [first @ SHARED..=u8::MAX, 0, values @ ..] => {
+                (values, strings(lists).nth(usize::from(first - SHARED)))
+            }
+            _ => (entry, None),
+        };
+        Self {
+            own: Reader(own),
+            names: Reader(names.unwrap_or_default()),
+            is_at_value: false,
+        }
+    }
+}
 
 impl<'a> Iterator for Fields<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
         budget::work(20);
-        self.0.string()
+        let is_name = !self.is_at_value;
+        self.is_at_value = is_name;
+        match is_name && !self.names.0.is_empty() {
+            true => self.names.string(),
+            false => self.own.string(),
+        }
     }
+}
+
+fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut input = Reader(bytes);
+    std::iter::from_fn(move || input.string())
 }
 
 /// Adds one to a counter, which replies and exports show as a signed number.
@@ -176,12 +217,44 @@ impl Collection {
         self.is_changed = true;
     }
 
+    fn name_lists(&self) -> &[u8] {
+        // A search that is charged would change the results of earlier cluster versions.
+        self.index.find_uncharged(b"f").1.unwrap_or_default()
+    }
+
+    /// The number of the list that has the names of these fields. Adds a list if the last entry has
+    /// the same names, so that a stream whose entries all differ gets none.
+    fn share_names(&mut self, fields: &[&[u8]]) -> Option<u8> {
+        let names = || fields.iter().step_by(2).copied();
+        let lists = self.name_lists();
+        budget::work(lists.len());
+        if let Some(number) = strings(lists).position(|list| strings(list).eq(names())) {
+            return Some(number as u8);
+        }
+        let count = strings(lists).count();
+        let bytes: usize = names().map(|name| name.len() + 1).sum();
+        if count >= MAX_LISTS || bytes > MAX_LIST_BYTES {
+            return None;
+        }
+        let (_, last) = self.items.get(self.len().checked_sub(1)?)?;
+        if !Fields::new(last, lists).step_by(2).eq(names()) {
+            return None;
+        }
+        let (mut lists, mut list) = (lists.to_vec(), Vec::new());
+        names().for_each(|name| put_string(&mut list, name));
+        put_string(&mut lists, &list);
+        self.index.put(b"f", &lists);
+        Some(count as u8)
+    }
+
     /// Appends an entry whose id is above all earlier ones.
-    pub(in crate::kv) fn append_entry(&mut self, id: Id, fields: &[&[u8]]) {
+    pub(in crate::kv) fn append_entry(&mut self, id: Id, fields: &[&[u8]], may_share: bool) {
         let mut value = Vec::with_capacity(fields.iter().map(|it| it.len() + 2).sum());
-        fields
-            .iter()
-            .for_each(|field| put_string(&mut value, field));
+        let list = may_share.then(|| self.share_names(fields)).flatten();
+        value.extend(list.into_iter().flat_map(|number| [SHARED + number, 0]));
+        let skipped = usize::from(list.is_some());
+        let own = fields.iter().skip(skipped).step_by(1 + skipped);
+        own.for_each(|field| put_string(&mut value, field));
         self.items
             .splice(self.len()..self.len(), Some((&id.after(b""), &value)));
         let old = self.counters();
@@ -203,15 +276,15 @@ impl Collection {
         &self,
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (Id, Fields<'_>)> {
-        let entries = self.items.range(ranks);
-        entries.map(|(key, value)| (Id::read(key), Fields(Reader(value))))
+        let (entries, lists) = (self.items.range(ranks), self.name_lists());
+        entries.map(move |(key, value)| (Id::read(key), Fields::new(value, lists)))
     }
 
     pub(in crate::kv) fn entry(&self, id: Id) -> Option<Fields<'_>> {
         self.items
             .find(&id.after(b""))
             .1
-            .map(|value| Fields(Reader(value)))
+            .map(|value| Fields::new(value, self.name_lists()))
     }
 
     /// The ranks of the records whose keys begin with `prefix`.

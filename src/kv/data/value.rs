@@ -348,7 +348,7 @@ impl Value {
 
 impl Value {
     pub fn of_collection(mut collection: Collection, stamp: Option<Stamp>) -> Self {
-        collection.is_changed = false;
+        collection.settle();
         let has_only_items = collection.index.is_empty() && collection.ttls.is_none();
         match collection.items.as_leaf() {
             Some(leaf) if has_only_items && collection.kind != Kind::Stream => {
@@ -410,7 +410,8 @@ impl Value {
     }
 
     /// Undoes [`take_collection`](Self::take_collection).
-    pub fn restore_collection(&mut self, collection: Collection) {
+    pub fn restore_collection(&mut self, mut collection: Collection) {
+        collection.settle();
         if let Self::Large(large) = self {
             Arc::make_mut(large).content = Content::Collection(collection);
         }

@@ -19,6 +19,7 @@ use crate::kv::history::feed::Effect;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::shares::Share;
 use crate::kv::policy::budget::{self, Exceeded};
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::margin;
 use crate::kv::store::Store;
@@ -600,6 +601,11 @@ impl Context<'_> {
         Ok(Some(value.collection().ok_or(WRONG_TYPE)?))
     }
 
+    /// Whether sets of integers and stream entries get their compact forms.
+    pub fn packs(&self) -> bool {
+        self.version >= cluster_version::DATABASES
+    }
+
     /// See [`Store::update`].
     pub fn update<T>(
         &mut self,
@@ -608,9 +614,13 @@ impl Context<'_> {
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> Outcome<T>,
     ) -> Outcome<T> {
-        let (at, is_v6) = (self.at, !self.is_v5());
+        let (at, is_v6, packs) = (self.at, !self.is_v5(), self.packs());
         let change = |collection: &mut Collection| {
+            let is_new = !collection.exists();
             let result = change(collection);
+            if packs && is_new {
+                collection.pack_integers();
+            }
             if is_v6 {
                 collection.index_if_long();
             }
@@ -622,8 +632,11 @@ impl Context<'_> {
     }
 
     /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length.
-    pub fn save(&mut self, key: &[u8], collection: Collection, event: &'static str) -> Outcome {
+    pub fn save(&mut self, key: &[u8], mut collection: Collection, event: &'static str) -> Outcome {
         self.allow(Right::Write, Range::one(key))?;
+        if self.packs() {
+            collection.pack_integers();
+        }
         let len = collection.len();
         if len == 0 {
             self.delete(key)?;

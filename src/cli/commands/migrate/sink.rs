@@ -109,7 +109,7 @@ impl Open {
             return Ok(());
         }
         let words: Vec<&[u8]> = row.iter().map(|word| &word[..]).collect();
-        built.add_row(row_type.parse(&words)?, 0)
+        built.add_row(row_type.parse(&words)?, 0, false)
     }
 }
 

@@ -166,11 +166,11 @@ fn filter<'a, T>(
 
 fn intersection(cx: &Context, sets: &mut [Collection]) -> Outcome<Collection> {
     sets.sort_by_key(Collection::len);
-    filter(cx, sets, true, |members| Collection::subset(members))
+    filter(cx, sets, true, |members| sets[0].subset(members))
 }
 
 fn difference(cx: &Context, sets: &mut [Collection]) -> Outcome<Collection> {
-    filter(cx, sets, false, |members| Collection::subset(members))
+    filter(cx, sets, false, |members| sets[0].subset(members))
 }
 
 fn union(cx: &Context, sets: &mut [Collection]) -> Outcome<Collection> {

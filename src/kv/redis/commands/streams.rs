@@ -232,14 +232,14 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
     cx.limits
         .check_value("the entry", bytes)
         .map_err(|why| Stop::Refused(format!("ERR {why}")))?;
-    let (unix_ms, is_v5) = (cx.unix_ms as u64, cx.is_v5());
+    let (unix_ms, is_v5, packs) = (cx.unix_ms as u64, cx.is_v5(), cx.packs());
     let mut trimmed = 0;
     let reply = cx.update(words[1], Kind::Stream, "xadd", |stream| {
         if trim.must_exist && !stream.exists() {
             return Ok(Value::Null);
         }
         let id = next_id(stream.counters().last, wanted, unix_ms)?;
-        stream.append_entry(id, fields);
+        stream.append_entry(id, fields, packs);
         trimmed = trim.apply(stream, is_v5);
         Ok(id.into())
     })?;

@@ -34,7 +34,7 @@ fn clock(cx: &mut Context, _: Words) -> Outcome {
 /// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
-    let (now_ms, is_v5) = (cx.at.time_ms, cx.is_v5());
+    let (now_ms, is_v5, packs) = (cx.at.time_ms, cx.is_v5(), cx.packs());
     let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5;
     let row_type = RowType::named(words[2]).filter(is_known);
     let row_type = row_type.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
@@ -49,7 +49,7 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
             }
             let added = row_type
                 .parse(row)
-                .and_then(|row| copy.add_row(row, now_ms));
+                .and_then(|row| copy.add_row(row, now_ms, packs));
             added.map_err(refusal)?;
             rest = after;
         }

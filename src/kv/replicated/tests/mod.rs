@@ -12,6 +12,7 @@ mod expired;
 mod field_expiry;
 mod maintenance;
 mod model;
+mod packing;
 mod quota;
 mod redis_permissions;
 mod renewals;
