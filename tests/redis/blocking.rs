@@ -265,6 +265,32 @@ fn a_wait_sees_only_its_own_database() {
 }
 
 #[test]
+fn a_swap_of_large_databases_reaches_waiters_watches_and_caches() {
+    let nodes = Nodes::start(1);
+    let [mut client, mut waiter, mut watcher, mut cache] = [0; 4].map(|place| nodes.client(place));
+    let pairs: String = (0..2000).map(|it| format!(" k{it} new")).collect();
+    client.ask("SELECT 2");
+    client.ask(&format!("MSET{pairs}"));
+    client.ask("RPUSH list one");
+    for other in [&mut waiter, &mut watcher, &mut cache] {
+        other.ask("SELECT 1");
+    }
+    watcher.ask("WATCH k1");
+    for line in ["HELLO 3", "CLIENT TRACKING ON", "GET k1"] {
+        cache.ask(line);
+    }
+    waiter.send("BLPOP list 0");
+    client.wait_for("INFO clients", "blocked_clients:1\r");
+    assert_eq!(client.ask("SWAPDB 1 2"), "+OK\r\n");
+    assert!(waiter.answer().contains("one"));
+    assert!(cache.answer().contains("invalidate"));
+    watcher.ask("MULTI");
+    assert_eq!(watcher.ask("EXEC"), "*-1\r\n", "WATCH misses the swap");
+    assert_eq!(watcher.ask("GET k1"), "$3\r\nnew\r\n");
+    assert_eq!(client.ask("DBSIZE"), ":0\r\n");
+}
+
+#[test]
 fn a_client_that_pipelines_a_push_and_a_wait_does_not_overtake_a_waiter() {
     let nodes = Nodes::start(3);
     let place = (nodes.leader() + 1) % 3;

@@ -41,6 +41,8 @@ pub(crate) enum Effect<'a> {
     Changed(Kind, u64, &'a [u8]),
     /// A further event of a stream, which concerns neither caches nor blocked clients.
     StreamEvent,
+    /// The database has been exchanged with another, so any key may have changed. Has no name.
+    Swapped,
     Message(&'a [u8]),
     ShardMessage(&'a [u8]),
 }
@@ -105,6 +107,7 @@ impl Notice<'_> {
             Effect::Evicted => (b'e', None),
             Effect::Ttl => (b't', None),
             Effect::StreamEvent => (b'v', None),
+            Effect::Swapped => (b'w', None),
             Effect::Changed(kind, _, event) => (kind as u8, Some(event)),
             Effect::Message(text) => (b'm', Some(text)),
             Effect::ShardMessage(text) => (b'h', Some(text)),
@@ -137,6 +140,7 @@ impl<'a> Iterator for Notices<'a> {
                 b'e' => Effect::Evicted,
                 b't' => Effect::Ttl,
                 b'v' => Effect::StreamEvent,
+                b'w' => Effect::Swapped,
                 b'm' => Effect::Message(input.string()?),
                 b'h' => Effect::ShardMessage(input.string()?),
                 kind => Effect::Changed(Kind::from_number(kind)?, input.number()?, input.string()?),

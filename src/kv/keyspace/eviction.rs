@@ -193,7 +193,7 @@ impl Eviction {
         if policy.needs_reads() {
             self.sample.get_or_insert_default();
         } else {
-            *self.uses.tree_mut() = Tree::default();
+            self.forget_all();
             self.sample = None;
         }
     }
@@ -230,6 +230,10 @@ impl Eviction {
 
     pub fn forget(&mut self, database: u8, key: &[u8]) {
         self.uses.remove(&hash_of(database, key));
+    }
+
+    pub fn forget_all(&mut self) {
+        *self.uses.tree_mut() = Tree::default();
     }
 
     /// Follows a change of a key. Only LFU records writes: the stamp has the last, but no count

@@ -50,6 +50,8 @@ pub(in crate::kv) struct Keyspace {
     pub settled_ms: u64,
     /// How many keys this replica has deleted because they expired. Not replicated.
     pub expired_keys: u64,
+    /// The databases that were [swapped](Self::swap) since the last savepoint began.
+    pub swaps: Vec<[u8; 2]>,
 }
 
 impl Keyspace {
@@ -72,6 +74,26 @@ impl Keyspace {
                 .with_details(Details::new(since))
                 .numbered(number)
         })
+    }
+
+    /// Exchanges two databases other than 0, without visiting their keys.
+    pub fn swap(&mut self, at: At, pair: [u8; 2]) {
+        self.renumber(pair);
+        self.swaps.push(pair);
+        // Uses are recorded by a hash that includes the database, so those of the moved keys could
+        // never be found and removed again.
+        self.eviction.forget_all();
+        for number in pair {
+            self.eviction_of_mut(number).forget_all();
+            self.database_mut(number).notify(at, b"", Effect::Swapped);
+        }
+    }
+
+    fn renumber(&mut self, pair: [u8; 2]) {
+        let stores = pair.map(|number| std::mem::take(self.database_mut(number)));
+        for (number, store) in pair.into_iter().rev().zip(stores) {
+            self.others.insert(number, store.numbered(number));
+        }
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Store> {
@@ -133,7 +155,10 @@ impl Keyspace {
         revision: Revision,
     ) -> bool {
         let kind = if exists { Kind::Ttl } else { Kind::Deletion };
-        let is_recorded = |it: &Unstamped| it.has_since((database, kind), key, revision);
+        let is_recorded = |it: &Unstamped| {
+            it.has_since((database, kind), key, revision)
+                || it.has_since((database, Kind::Swap), b"", revision)
+        };
         self.removals.has_since(database, key, revision)
             || self.unstamped.as_ref().is_some_and(is_recorded)
     }
@@ -179,6 +204,7 @@ impl Keyspace {
                 let kind = match notice.effect {
                     Effect::Deleted | Effect::Expired | Effect::Evicted => Some(Kind::Deletion),
                     Effect::Ttl => Some(Kind::Ttl),
+                    Effect::Swapped => Some(Kind::Swap),
                     _ => None,
                 };
                 let (database, key) = (notice.database, notice.name);

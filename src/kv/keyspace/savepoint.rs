@@ -42,7 +42,9 @@ impl Keyspace {
             settings,
             settled_ms,
             expired_keys,
+            swaps,
         } = self;
+        swaps.clear();
         if let Some(unstamped) = unstamped {
             unstamped.save();
         }
@@ -70,6 +72,10 @@ impl Keyspace {
 
     pub fn roll_back(&mut self, mut saved: Savepoint) {
         self.first.roll_back(saved.first);
+        // Each database's journal has moved with its keys.
+        while let Some(pair) = self.swaps.pop() {
+            self.renumber(pair);
+        }
         // A database without a savepoint was created since.
         self.others.retain(|number, store| {
             let saved = saved.others.remove(number);

@@ -25,7 +25,11 @@ pub(in crate::kv) enum Kind {
     Deletion,
     /// Matters for a key that exists.
     Ttl,
+    /// Matters for every key of the database. Its only record is that of the empty key.
+    Swap,
 }
+
+const KINDS: [Kind; 3] = [Kind::Deletion, Kind::Ttl, Kind::Swap];
 
 #[derive(Clone, Default)]
 struct Generation {
@@ -147,7 +151,7 @@ impl Unstamped {
     /// The state, for snapshots and digests.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         let all = self.records.iter().flat_map(|((database, kind), records)| {
-            let name = u64::from(*database) * 2 + *kind as u64;
+            let name = u64::from(*database) * KINDS.len() as u64 + *kind as u64;
             let keys = records.generations.iter().flat_map(|it| it.keys.iter());
             let head = [name, records.forgotten, records.len() as u64];
             (head.into_iter()).chain(keys.flat_map(|(hash, revision)| [*hash, *revision]))
@@ -160,7 +164,8 @@ impl Unstamped {
         let (mut all, mut len, mut former_name) = (BTreeMap::new(), 0, None);
         for _ in 0..next()? {
             let name = next()?;
-            if name >= 2 * u64::from(DATABASES) || former_name.replace(name) >= Some(name) {
+            let (database, kind) = (name / KINDS.len() as u64, name as usize % KINDS.len());
+            if database >= DATABASES.into() || former_name.replace(name) >= Some(name) {
                 return Ok(None);
             }
             let mut records = Records {
@@ -177,8 +182,7 @@ impl Unstamped {
                 }
                 records.add(hash, revision);
             }
-            let kind = [Kind::Deletion, Kind::Ttl][name as usize % 2];
-            all.insert((name as u8 / 2, kind), records);
+            all.insert((database as u8, KINDS[kind]), records);
         }
         let records = Arc::new(all);
         let undo = Undo::Off;

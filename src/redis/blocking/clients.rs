@@ -163,7 +163,9 @@ fn change_of(effect: Effect) -> Option<Change> {
 
 /// Tells the waiters of a change from the feed.
 pub fn record<R>(notice: &Notice, waiters: &mut Waiters<R>) {
-    if let Some(change) = change_of(notice.effect) {
+    if notice.effect == Effect::Swapped {
+        waiters.all_changed(notice.revision, notice.database);
+    } else if let Some(change) = change_of(notice.effect) {
         waiters.changed(notice.revision, notice.database, notice.name, change);
     }
 }

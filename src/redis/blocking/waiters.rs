@@ -310,10 +310,19 @@ impl<R> Waiters<R> {
 
     /// Records that the feed starts or continues at this revision, without the changes before it.
     pub fn skip_to(&mut self, revision: Revision) {
-        let skipped = revision.saturating_sub(1);
+        self.skip(revision.saturating_sub(1), |_| true);
+    }
+
+    /// Records that any key of a database may have changed.
+    pub fn all_changed(&mut self, revision: Revision, database: u8) {
+        self.skip(revision, |queue| queue.database == database);
+    }
+
+    fn skip(&mut self, skipped: Revision, is_concerned: impl Fn(&Queue) -> bool) {
         self.skipped = self.skipped.max(skipped);
         for (key, queues) in &mut self.queues {
-            for queue in queues.iter_mut().filter(|it| it.unseen <= skipped) {
+            let queues = queues.iter_mut().filter(|it| it.unseen <= skipped);
+            for queue in queues.filter(|it| is_concerned(it)) {
                 queue.changed = queue.changed.max(skipped);
                 queue.supply = queue.waiters.len() as u64;
                 self.to_check.insert(key.clone());

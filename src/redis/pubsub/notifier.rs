@@ -321,14 +321,8 @@ impl Listeners {
     fn recover(&mut self, gap: &Gap, replies: &mut Replies) {
         let why = "this node fell too far behind, so the client may have missed messages";
         self.subscriptions.close_subscribers(gap.lost, why);
-        self.invalidate_caches(replies);
+        invalidate_caches(&self.subscriptions, replies);
         self.report_skipped();
-    }
-
-    fn invalidate_caches(&self, replies: &mut Replies) {
-        for tracker in self.subscriptions.trackers.all() {
-            tracker.invalidate_all(replies);
-        }
     }
 
     fn check_liveness(&mut self, replies: &mut Replies) {
@@ -346,7 +340,7 @@ impl Listeners {
         let is_stalled = self.liveness.is_failing() && (node.is_stalled)();
         match is_stalled.then_some(Action::CloseAll).or(action) {
             None => {}
-            Some(Action::InvalidateCaches) => self.invalidate_caches(replies),
+            Some(Action::InvalidateCaches) => invalidate_caches(&self.subscriptions, replies),
             Some(Action::CloseTrackers) => self.subscriptions.close_trackers(why),
             Some(Action::CloseAll) => {
                 self.subscriptions.close_trackers(why);
@@ -370,7 +364,16 @@ impl Listeners {
     }
 }
 
+fn invalidate_caches(subscriptions: &Subscriptions, replies: &mut Replies) {
+    for tracker in subscriptions.trackers.all() {
+        tracker.invalidate_all(replies);
+    }
+}
+
 fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replies: &mut Replies) {
+    if notice.effect == Effect::Swapped {
+        return invalidate_caches(subscriptions, replies);
+    }
     let is_message = matches!(notice.effect, Effect::Message(_) | Effect::ShardMessage(_));
     let database = (!is_message).then_some(notice.database);
     // Read permission is checked at delivery time, once for each user.

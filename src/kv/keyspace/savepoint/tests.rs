@@ -66,6 +66,7 @@ fn make(keyspace: &mut Keyspace, at: At, (kind, database, key, argument): Change
             let policy = Policy::from_number(u64::from(argument % 8)).unwrap();
             keyspace.eviction_of_mut(database).set_policy(policy);
         }
+        10 => keyspace.swap(at, [[1, 2], [2, 3], [3, 1]][usize::from(database)]),
         _ => {
             let usage = keyspace.usage();
             let limit = (Share::Shared, usage.saturating_sub(argument.into()));
@@ -113,7 +114,7 @@ fn summary(keyspace: &Keyspace) -> u64 {
 fn unit() -> impl Strategy<Value = (bool, Vec<Change>)> {
     (
         any::<bool>(),
-        vec((0..11u8, 0..3u8, 0..30u8, any::<u8>()), 0..12),
+        vec((0..12u8, 0..3u8, 0..30u8, any::<u8>()), 0..12),
     )
 }
 

@@ -16,6 +16,7 @@ use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::FLUSH;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::context::Caller;
 use crate::kv::redis::context::denied;
 use crate::kv::redis::request::DATABASES;
@@ -23,6 +24,9 @@ use crate::kv::store::Map;
 use crate::kv::{Digest, MAX_DELETED};
 use crate::resp::glob::Pattern;
 use crate::users::{self, Right};
+
+/// `SWAPDB` exchanges two databases as a whole if they have more keys together.
+const MAX_MOVED: usize = 1000;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -268,7 +272,8 @@ fn flush_some(cx: &mut Context, words: Words) -> Outcome {
     ))
 }
 
-/// Moves the keys one by one, because native clients watch those of database 0.
+/// Moves the keys of database 0 one by one, because native clients watch them. Small databases are
+/// moved that way too, which disturbs no client of other keys.
 fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     integer_arg(words[1]).map_err(|_| "ERR invalid first DB index")?;
     integer_arg(words[2]).map_err(|_| "ERR invalid second DB index")?;
@@ -277,7 +282,14 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     if pair[0] == pair[1] {
         return Ok(Value::OK);
     }
-    check_atomic(cx, size(cx, pair[0]) + size(cx, pair[1]), "use MOVE")?;
+    let keys = size(cx, pair[0]) + size(cx, pair[1]);
+    if cx.version >= cluster_version::DATABASES && !pair.contains(&0) && keys > MAX_MOVED {
+        // Every node then visits all its blocked and caching clients.
+        budget::work(1000 * MAX_MOVED);
+        cx.keyspace.swap(cx.at, pair);
+        return Ok(Value::OK);
+    }
+    check_atomic(cx, keys, "use MOVE")?;
     let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
     if pair.contains(&0)
         && keys_from(cx.keyspace.first.map(), 0)
