@@ -43,7 +43,7 @@
 //! | 4 | *from version 8 on:* length of the grants in single databases, the keys for tokens and the users' compactions; then these, in the form of [`codec`] |
 //! | 8 | *from version 8 on:* number of databases with their own settings; for each, ascending, its number (8) and all from the eviction policy to the recorded uses |
 //! | 8 | *from version 8 on:* number of lists of recent deletions and TTL changes |
-//! | 8, 8, 8 | for each, ascending: twice the database, plus 1 for TTL changes; the last revision dropped; number of keys |
+//! | 8, 8, 8 | for each, ascending: three times the database, plus 1 for TTL changes or 2 for swaps; the last revision dropped; number of keys |
 //! | 8, 8 | for each key, by age in runs of 32,768, ascending within a run: hash, revision |
 //! | 8 | number of repeated operations that sessions answered, ever |
 //! | 8 | number of sessions that have not expired; only these are written |

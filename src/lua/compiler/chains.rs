@@ -6,8 +6,13 @@
 
 use crate::resp::sha1_hex;
 
-/// The operators of one statement. A shorter chain is left as it is.
+/// The operators of one statement.
 const OPERATORS: usize = 16;
+
+/// From how many operators on chains are split, in the order to try. The inserted function reads a
+/// local variable before a call in the same operation can change it, and Lua 5.1 reads it
+/// afterwards. So shorter chains are left alone if the script compiles that way.
+pub const LENGTHS: [usize; 2] = [12 * OPERATORS, OPERATORS];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Token {
@@ -120,9 +125,12 @@ struct Level {
     has_operand: bool,
     /// Whether that operand can be called or indexed.
     is_prefix: bool,
+    /// The last `...` before the first function between these brackets, which has its own.
+    outer_vararg: Option<Option<usize>>,
 }
 
 struct Splitter {
+    length: usize,
     /// A variable name that the script cannot contain.
     name: String,
     /// Texts with their places, in order.
@@ -134,8 +142,12 @@ struct Splitter {
 
 impl Splitter {
     fn finish(&mut self, chain: &mut Chain) -> bool {
-        let Chain { start, cuts, .. } = std::mem::take(chain);
-        let Some(start) = start.filter(|_| !cuts.is_empty()) else {
+        let Chain {
+            start,
+            operators,
+            cuts,
+        } = std::mem::take(chain);
+        let Some(start) = start.filter(|_| operators >= self.length) else {
             return false;
         };
         let has_vararg = self.last_vararg >= Some(start);
@@ -187,9 +199,11 @@ impl Splitter {
     }
 }
 
-/// The script with its long chains split. `None` if it has none, or is not plain Lua.
-pub fn split(text: &[u8]) -> Option<Vec<u8>> {
+/// The script with its chains of `length` operators or more split. `None` if it has none, or is
+/// not plain Lua.
+pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut splitter = Splitter {
+        length,
         name: format!("_{}", sha1_hex(text)),
         insertions: Vec::new(),
         end: 0,
@@ -202,7 +216,11 @@ pub fn split(text: &[u8]) -> Option<Vec<u8>> {
             splitter.read(&mut level, token, place);
             match (token, &text[place..place + len]) {
                 (Token::Open(_), _) => outer.push(std::mem::take(&mut level)),
-                (Token::Close, _) => level = outer.pop()?,
+                (Token::Close, _) => {
+                    splitter.last_vararg = level.outer_vararg.unwrap_or(splitter.last_vararg);
+                    level = outer.pop()?;
+                }
+                (_, b"function") => _ = level.outer_vararg.get_or_insert(splitter.last_vararg),
                 (_, b"...") => splitter.last_vararg = Some(place),
                 // An interpolated string of Luau holds both text and code.
                 (_, b"`") => return None,

@@ -36,10 +36,10 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Compiled {
 /// text. A text could turn it on again with `--!optimize` or `@native`.
 fn translate(text: &[u8]) -> Compiled {
     translate_as_is(text).or_else(|why| {
-        let split = why
-            .contains("Out of registers")
-            .then(|| chains::split(text));
-        (split.flatten().and_then(|it| translate_as_is(&it).ok())).ok_or(why)
+        let is_too_long = why.contains("Out of registers") || why.contains("recursion depth");
+        let lengths = chains::LENGTHS.into_iter().filter(|_| is_too_long);
+        let mut texts = lengths.filter_map(|length| chains::split(text, length));
+        texts.find_map(|it| translate_as_is(&it).ok()).ok_or(why)
     })
 }
 

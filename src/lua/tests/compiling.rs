@@ -145,3 +145,16 @@ fn an_error_in_a_long_chain_names_its_line() {
     let text = error_of(&format!("return 0{} + {{}} + 1", "\n + 1".repeat(400)));
     assert!(text.contains("user_script:401: attempt to"), "{text}");
 }
+
+#[test]
+fn only_the_chains_that_do_not_compile_are_split() {
+    let ones = |count| " + 1".repeat(count);
+    let body = format!(
+        "local function long() return (function(...) return ... end)(0){} end
+        local a = 1 local function change() a = 1000 return long() end
+        return a + change(){}",
+        ones(5000),
+        ones(20)
+    );
+    assert_eq!(eval(&body), Ok(Value::Int(6020)));
+}
