@@ -63,9 +63,13 @@ pub(super) fn encode(message: &impl Message) -> Bytes {
 
 impl Caller {
     pub fn admit(&self, kind: fn(&Loads) -> &Pool, bytes: usize) -> Result<Permits, Status> {
-        let admit = |loads| kind(loads).claim(bytes).ok_or(status::TOO_MANY_REQUESTS);
-        let own = self.sink.connection().map(|it| admit(&it.loads));
-        Ok((own.transpose()?, admit(&self.server.loads)?))
+        let admit = |loads, user| {
+            let claim = kind(loads).claim_for(user, bytes);
+            claim.ok_or(status::TOO_MANY_REQUESTS)
+        };
+        let own = self.sink.connection().map(|it| admit(&it.loads, None));
+        let user = self.principal.user();
+        Ok((own.transpose()?, admit(&self.server.loads, user)?))
     }
 
     pub fn is_behind(&self) -> bool {
