@@ -129,7 +129,7 @@ fn bytecode_and_deeply_nested_source_do_not_compile() {
     for body in [
         "(".repeat(100_000),
         "{".repeat(100_000),
-        "1+".repeat(100_000),
+        "1<".repeat(100_000),
     ] {
         assert!(error_of(&format!("return {body}1")).contains("Error compiling"));
     }

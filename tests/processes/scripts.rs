@@ -31,7 +31,7 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
     let before = cluster.peak_mib(1);
     let joins: String = (0..60_000).map(|it| format!("t=a..a..'{it}' ")).collect();
     // The last statement is refused, but only after the others have been compiled.
-    let (long, sum) = ("x".repeat(2000), "a+".repeat(400));
+    let (long, sum) = ("x".repeat(2000), "a<".repeat(400));
     let folded = format!("local a = '{long}' local t {joins} return {sum}t");
     for text in [nested_sums(8), nested_sums(90), folded] {
         for command in [&["EVAL", &text, "0"][..], &["SCRIPT", "LOAD", &text]] {
