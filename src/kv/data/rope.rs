@@ -11,7 +11,11 @@ use super::tree::Tree;
 /// has this length. A long addition ends the tail early, so the chunk before it may be shorter.
 pub(in crate::kv) const CHUNK: usize = 4096;
 
-/// A clone takes O(1), and shares the chunks.
+/// The history keeps each version of a value, so every append copies the tail. A tail of this
+/// length joins the part before it, which versions share.
+pub(in crate::kv) const MAX_TAIL: usize = 256;
+
+/// A clone takes O(1), and shares all but the tail.
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Rope {
     len: usize,
@@ -21,8 +25,9 @@ pub(in crate::kv) struct Rope {
     /// How many of the first chunks are pages: allocations of exactly [`CHUNK`] bytes. A page is
     /// found by its offset, and is freed when it is overwritten.
     pages: usize,
-    /// The end of the value, from additions that were too short for a chunk. Shorter than
-    /// [`CHUNK`].
+    /// The end of the value, from additions that were too short for a chunk. Together, the two are
+    /// shorter than [`CHUNK`]. A paginated rope has no `middle`.
+    middle: Bytes,
     tail: Vec<u8>,
 }
 
@@ -52,17 +57,17 @@ impl Rope {
         self.len
     }
 
-    /// The chunks, and last the tail.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let chunks = self.chunks.iter().map(|(_, chunk)| &chunk[..]);
-        chunks.chain(iter::once(&self.tail[..]))
+        self.pieces_near(0).1
     }
 
     /// The offset of a piece that begins at or before `offset`, and the pieces from it on.
     pub fn pieces_near(&self, offset: usize) -> (usize, impl Iterator<Item = &[u8]>) {
         let first = self.pages.min(offset / CHUNK);
         let chunks = self.chunks.iter_from(first).map(|(_, chunk)| &chunk[..]);
-        (first * CHUNK, chunks.chain(iter::once(&self.tail[..])))
+        let middle = Some(&self.middle[..]).filter(|it| !it.is_empty());
+        let end = middle.into_iter().chain(iter::once(&self.tail[..]));
+        (first * CHUNK, chunks.chain(end))
     }
 
     /// `as_chunk` returns the bytes of a long `part` to keep.
@@ -72,20 +77,58 @@ impl Rope {
             self.cut_tail();
             self.push_chunk(as_chunk());
         } else {
-            // The quota does not count spare capacity. The history shares each version of the
-            // value, so the next addition copies the tail anyway.
+            // The quota does not count spare capacity.
             self.tail.reserve_exact(part.len());
             self.tail.extend_from_slice(part);
-            if self.tail.len() >= CHUNK {
+            if self.middle.len() + self.tail.len() >= CHUNK {
                 self.cut_tail();
+            } else if self.tail.len() >= MAX_TAIL {
+                self.middle = self.take_end().into();
             }
         }
     }
 
+    /// Removes what follows the chunks.
+    fn take_end(&mut self) -> Box<[u8]> {
+        match (mem::take(&mut self.middle), mem::take(&mut self.tail)) {
+            (middle, tail) if middle.is_empty() => tail.into(),
+            (middle, tail) => [&middle[..], &tail].concat().into(),
+        }
+    }
+
     fn cut_tail(&mut self) {
-        if !self.tail.is_empty() {
-            let tail = mem::take(&mut self.tail);
-            self.push_chunk(tail.into_boxed_slice().into());
+        let end = self.take_end();
+        if !end.is_empty() {
+            self.push_chunk(end.into());
+        }
+    }
+
+    /// A paginated rope whose pages are slices of `bytes`. An overwritten page frees nothing, so it
+    /// suits only a value that does not change.
+    pub fn of_slices(bytes: &Bytes) -> Self {
+        let pages = bytes.len() / CHUNK;
+        let mut rope = Self::from_tail(&bytes[pages * CHUNK..]);
+        (0..pages).for_each(|page| rope.push_chunk(bytes.slice(page * CHUNK..(page + 1) * CHUNK)));
+        (rope.len, rope.pages) = (bytes.len(), pages);
+        rope
+    }
+
+    /// Shortens a paginated rope to `len`, and replaces the pages at these offsets.
+    pub fn revert(&mut self, len: usize, pages: Vec<(usize, Bytes)>) {
+        while self.pages > len / CHUNK {
+            self.pages -= 1;
+            let removed = self.chunks.remove(&self.pages);
+            if let Some((_, page)) = removed.filter(|_| self.pages == len / CHUNK) {
+                self.tail = page.into();
+            }
+        }
+        self.tail.truncate(len % CHUNK);
+        self.len = len;
+        for (offset, bytes) in pages {
+            match self.chunks.get_mut(&(offset / CHUNK)) {
+                Some(page) => *page = bytes,
+                None => self.tail = bytes.into(),
+            }
         }
     }
 
@@ -94,6 +137,7 @@ impl Rope {
     pub fn reallocate(&mut self, from: usize, visit: fn(&mut Bytes)) -> Option<usize> {
         if from == 0 {
             self.tail = self.tail.clone();
+            visit(&mut self.middle);
         }
         let next = (self.chunks).reallocate(from, &mut |_, chunk| chunk.map_or((), visit));
         (next < self.chunks.len()).then_some(next)
@@ -101,6 +145,7 @@ impl Rope {
 
     /// Turns all chunks into pages, and pads the rope with zeros to at least `len` bytes.
     pub fn paginate(&mut self, len: usize) {
+        self.tail = self.take_end().into();
         if self.pages < self.chunks.len() {
             let places = self.pages..self.chunks.len();
             let chunks: Vec<_> = places.filter_map(|it| self.chunks.remove(&it)).collect();

@@ -67,6 +67,8 @@ pub(in crate::kv) struct Large {
     content: Content,
     /// See [`Value::cached_count`].
     count: OnceLock<i64>,
+    /// See [`Value::is_paged`].
+    is_paged: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -159,6 +161,7 @@ impl Value {
             stamp,
             content,
             count,
+            is_paged: false,
         }))
     }
 
@@ -226,7 +229,7 @@ impl Value {
             }
             Self::Large(large) => {
                 let large = Arc::make_mut(large);
-                (large.stamp, large.count) = (stamp, OnceLock::new());
+                (large.stamp, large.count, large.is_paged) = (stamp, OnceLock::new(), false);
                 large.content.append(source, part);
             }
         }
@@ -264,6 +267,45 @@ impl Value {
             rope.overwrite(*offset, part);
         }
         Self::large(stamp, Content::Rope(rope))
+    }
+
+    /// Whether the string has pages on every replica, so that an overwrite copies only those that
+    /// it changes. Snapshots keep this mark from cluster version 7.
+    pub fn is_paged(&self) -> bool {
+        matches!(self, Self::Large(large) if large.is_paged)
+    }
+
+    /// Gives a long string pages, and [marks](Self::is_paged) it.
+    pub fn into_paged(mut self) -> Self {
+        if self.len() >= MIN_PAGED {
+            let mut rope = self.to_rope();
+            rope.paginate(0);
+            if let Self::Large(large) = &mut self {
+                let large = Arc::make_mut(large);
+                (large.content, large.is_paged) = (Content::Rope(rope), true);
+            }
+        }
+        self
+    }
+
+    /// An earlier version of a restored string, which shares its memory: the first `len` bytes,
+    /// with the pages at some offsets replaced. `None` unless both are large.
+    pub fn reverted(
+        &self,
+        len: usize,
+        pages: Vec<(usize, Bytes)>,
+        stamp: Option<Stamp>,
+    ) -> Option<Self> {
+        (CHUNK..=self.len()).contains(&len).then_some(())?;
+        let mut rope = match self.shared() {
+            Some(bytes) if pages.is_empty() => {
+                return Some(Self::large(stamp, Content::Whole(bytes.slice(..len))));
+            }
+            Some(bytes) => Rope::of_slices(bytes),
+            None => self.to_rope(),
+        };
+        rope.revert(len, pages);
+        Some(Self::large(stamp, Content::Rope(rope)))
     }
 
     fn to_rope(&self) -> Rope {
