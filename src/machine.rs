@@ -329,6 +329,13 @@ pub trait StateMachine: Send + 'static {
     /// Returns a copy of the latest events, made in O(1): no command is executed while it is made.
     fn events(&self) -> Self::Events;
 
+    /// As [`events`](Self::events), for the rare request that
+    /// [needs more](Events::needs_complete). The node drops this copy soon, so it may share state
+    /// that commands must copy before they change it.
+    fn complete_events(&self) -> Self::Events {
+        self.events()
+    }
+
     /// Writes the whole state. Equal states give equal bytes. The state is streamed, so writing it
     /// does not take the memory for a second copy.
     ///

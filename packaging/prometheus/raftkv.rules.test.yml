@@ -239,6 +239,27 @@ tests:
             exp_annotations:
               summary: "The p99 disk sync latency of n1 is 199ms"
               action: "Check for competing I/O, or move the data directory to a faster disk."
+  - name: The watch history is short, with etcd clients and without.
+    interval: 1m
+    input_series:
+      - series: 'raftkv_history_age_seconds{job="raftkv",instance="n1"}'
+        values: "20x30"
+      - series: 'raftkv_requests_total{job="raftkv",instance="n1",protocol="etcd"}'
+        values: "0+100x30"
+      - series: 'raftkv_history_age_seconds{job="cache",instance="n1"}'
+        values: "20x30"
+      - series: 'raftkv_requests_total{job="cache",instance="n1",protocol="redis"}'
+        values: "0+100x30"
+    alert_rule_test:
+      - alertname: RaftkvHistoryShort
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              severity: "warning"
+            exp_annotations:
+              summary: "The watch history of raftkv reaches back only 20s"
+              action: "Add memory, move Redis clients out of database 0, or set a size with kvcli history."
   - name: A write of the log does not return.
     interval: 15s
     input_series:
@@ -564,6 +585,8 @@ tests:
       - alertname: RaftkvDiskLow
         eval_time: 18m
       - alertname: RaftkvMemoryLow
+        eval_time: 18m
+      - alertname: RaftkvHistoryShort
         eval_time: 18m
       - alertname: RaftkvQuotaNearlyUsed
         eval_time: 18m

@@ -123,6 +123,18 @@ groups:
           summary: "{{ $labels.instance }} is near its memory limit"
           action: "Delete keys, or add memory. Writes that add data may be refused."
 
+      # Kubernetes expects five minutes. A cluster with only Redis clients needs no history.
+      - alert: RaftkvHistoryShort
+        expr: >-
+          min by (job) (raftkv_history_age_seconds) < 300
+          and sum by (job) (rate(raftkv_requests_total{protocol="etcd"}[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The watch history of {{ $labels.job }} reaches back only {{ $value | humanizeDuration }}"
+          action: "Add memory, move Redis clients out of database 0, or set a size with kvcli history."
+
       # At the quota, writes that add data are refused, unless keys can be evicted.
       - alert: RaftkvQuotaNearlyUsed
         expr: >-

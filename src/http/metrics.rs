@@ -540,6 +540,11 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_history_limit_bytes",
         "The size up to which the watch history grows.",
     ),
+    (
+        "history_age_seconds",
+        "raftkv_history_age_seconds",
+        "How far back the watch history reaches.",
+    ),
     ("watches", "raftkv_watches", "Pending watch requests."),
     (
         "verify_index",

@@ -144,9 +144,9 @@ pub(super) struct Args {
           default_value_t = Limits::default().max_value_bytes, value_name = "BYTES",
           value_parser = bytes)]
     pub max_value_bytes: usize,
-    /// Default size of the watch history; kvcli history sets another while the cluster runs. A
-    /// watcher that falls further behind must read its keys again. The default must be the same on
-    /// all nodes, and cannot be changed later.
+    /// Size of the watch history; kvcli history sets another while the cluster runs. With the
+    /// default size, the history grows into unused memory. This option must be the same on all
+    /// nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_HISTORY_BYTES",
           default_value_t = Limits::default().history_bytes, value_name = "BYTES",
           value_parser = bytes)]

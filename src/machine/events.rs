@@ -37,6 +37,13 @@ pub trait Events<Reply>: Send + 'static {
     /// because the client last asked a node that is ahead, it must wait.
     fn answer(&self, question: &Self::Question, looked: Option<Index>) -> Option<Reply>;
 
+    /// Whether the request is to be [answered](Self::answer) by a
+    /// [complete copy](super::StateMachine::complete_events) instead of this one.
+    fn needs_complete(&self, question: &Self::Question, looked: Option<Index>) -> bool {
+        let _ = (question, looked);
+        false
+    }
+
     /// The reply on timeout: the index up to which there was no match. The client resumes there, so
     /// it must not be below the request's.
     fn nothing(&self, question: &Self::Question) -> Reply;

@@ -33,6 +33,12 @@ pub(crate) fn quota(memory: u64, history: u64) -> u64 {
     quota.max(quota_before_v7(memory, history))
 }
 
+/// The most bytes of unused quota that the history borrows: it may grow to a tenth of the memory,
+/// or 512 MiB. Every snapshot and backup holds the history.
+pub(crate) fn borrowed_history(memory: u64) -> u64 {
+    (memory / 10).min(512 * MIB).saturating_sub(HISTORY)
+}
+
 /// The memory in the budget of a request. The largest request must work on the smallest node.
 pub(crate) fn budget(memory: Option<u64>) -> u64 {
     memory.map_or(1024 * MIB, |bytes| (bytes / 8).max(64 * MIB))

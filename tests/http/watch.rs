@@ -72,6 +72,7 @@ fn a_watch_ends_with_the_reason() {
     let at = nodes.address(0);
     let (mut stream, from) = watch(at, "/watch/quiet", &[]);
     let clerk = Clerk::connect([at.to_string()]).unwrap();
+    clerk.set_history_size(Some(16 << 20)).unwrap();
     for round in 0..24 {
         clerk.put("large", vec![round; 1 << 20]).unwrap();
     }

@@ -17,7 +17,7 @@ pub const SPEC: Spec = Spec {
     usage: "history [SIZE|default]",
     summary: "show or set the size of the watch history",
     details: "The history holds the latest changes, for watches and for etcd's reads of past \
-              revisions. A watcher that falls further behind must read its keys again. SIZE is in \
+              revisions. By default it grows into unused memory. A fixed SIZE is in \
               bytes, or has a unit such as MB or GiB. It is at least 1MiB, and at most 4GiB or an \
               eighth of the smallest member's memory. A smaller size drops the oldest changes at \
               once. default returns to kvnode's --history-bytes. Changes need an administrator.",

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Id;
-use super::engine::Engine;
+use super::engine::{Engine, Watch};
 use super::index::Index;
 use super::page::Page;
 use crate::kv::{Events, Revision};
@@ -14,6 +14,8 @@ use crate::net::Replies;
 
 /// The most watches that catch up together, in one pass over the history.
 const COHORT: usize = 4096;
+/// The most ranges that are verified with one copy. Each reads the stamps of its keys.
+const RANGES: usize = 64;
 
 /// What came of a page.
 struct Sent {
@@ -72,7 +74,7 @@ impl Engine {
         Some(events)
     }
 
-    /// Cancels the current watches whose changes the history has dropped since the last copy.
+    /// Finds the current watches whose changes the history has dropped since the last copy.
     fn cancel_overtaken(&mut self, events: &Events) {
         let mut suspects = Vec::new();
         if let Some(keys) = events.dropped_keys(self.next) {
@@ -88,18 +90,47 @@ impl Engine {
             suspects.extend(current.map(|(id, _)| *id));
         }
         for id in suspects {
-            self.cancel_if_lost(id, self.next, events);
+            self.can_continue(id, self.next, events);
         }
     }
 
-    /// Cancels a watch that may have lost an event from `from` on. Returns whether it did.
-    fn cancel_if_lost(&mut self, id: Id, from: Revision, events: &Events) -> bool {
+    /// Returns whether a watch can continue at `from`. Otherwise cancels it if it has lost an
+    /// event, or marks it as unverified.
+    fn can_continue(&mut self, id: Id, from: Revision, events: &Events) -> bool {
         let watch = &self.watches[&id];
-        let is_lost = events.may_lack(&watch.keys, watch.next.max(from));
-        if is_lost {
-            self.cancel(id, events.first_watchable().unwrap_or(1), "");
+        match events.lacks(&watch.keys, watch.next.max(from)) {
+            Some(false) => return true,
+            Some(true) => self.cancel(id, events.first_watchable().unwrap_or(1), ""),
+            None => {
+                self.unverified.insert(id);
+                self.move_to(id, from);
+            }
         }
-        is_lost
+        false
+    }
+
+    /// Cancels unverified watches or lets them continue, as a complete copy decides.
+    pub(super) fn verify(&mut self, complete: &Events) {
+        let (mut known, mut ranges) = (BTreeMap::new(), 0);
+        for _ in 0..COHORT {
+            let Some(id) = (ranges < RANGES)
+                .then(|| self.unverified.pop_first())
+                .flatten()
+            else {
+                return;
+            };
+            let Watch { keys, next, .. } = &self.watches[&id];
+            let resumption = known.entry((keys.key.clone(), keys.end.clone()));
+            let resumption = resumption.or_insert_with(|| {
+                ranges += usize::from(!keys.is_one());
+                complete.resumption(keys)
+            });
+            if *next < resumption.start {
+                self.cancel(id, complete.first_watchable().unwrap_or(1), "");
+            } else {
+                self.move_to(id, resumption.end);
+            }
+        }
     }
 
     /// Advances some of the watches that are behind. Returns whether there were any with room.
@@ -120,7 +151,7 @@ impl Engine {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.last_served = leader;
         }
-        cohort.retain(|id| self.watches[id].next >= from && !self.cancel_if_lost(*id, 0, &events));
+        cohort.retain(|id| self.watches[id].next >= from && self.can_continue(*id, 0, &events));
         let mut index = Index::default();
         for id in &cohort {
             index.insert(&self.watches[id].keys, *id);
@@ -143,7 +174,8 @@ impl Engine {
             } else if stream.is_full() {
                 self.is_blocked = true;
             } else {
-                cohort.extend(in_turn(&stream.behind, stream.last_served).take(room));
+                let behind = in_turn(&stream.behind, stream.last_served);
+                cohort.extend(behind.filter(|id| !self.unverified.contains(id)).take(room));
             }
         }
         cohort

@@ -3,6 +3,9 @@
 //! A watch is either *current* or *behind*. Current watches are in the index and share one
 //! position. A watch that starts in the past, or whose client does not read, is behind: it keeps
 //! only its own position, and catches up from the history. No event is buffered here.
+//!
+//! A watch whose position the history has dropped is *unverified* until a complete copy shows
+//! whether its own keys have changed since.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -108,6 +111,8 @@ pub(super) struct Engine {
     pub asking: BTreeSet<Id>,
     /// The streams with watches that are behind.
     pub lagging: BTreeSet<Id>,
+    /// The watches that are behind and wait for a complete copy.
+    pub unverified: BTreeSet<Id>,
     /// The stream that last led the catching up.
     pub last_served: Id,
     /// Whether this turn has left work for a stream that must drain first.
@@ -161,6 +166,7 @@ impl Engine {
             key_bytes: 0,
             asking: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            unverified: BTreeSet::new(),
             last_served: 0,
             is_blocked: false,
             fired: Vec::new(),
@@ -207,7 +213,12 @@ impl Engine {
             }
             Input::StopWaiting(id) => drop(self.remove(id)),
             Input::Confirmed(is_current) => self.source.confirmed(is_current, now),
-            Input::Copy(purpose, applied, events) => self.source.receive(purpose, applied, events),
+            Input::Copy(purpose, applied, events) => {
+                if matches!(purpose, Purpose::Complete) {
+                    self.verify(&events);
+                }
+                self.source.receive(purpose, applied, events);
+            }
         }
     }
 
@@ -241,7 +252,8 @@ impl Engine {
             None => Some(Purpose::First),
             Some(events) => (self.next > events.revision()).then_some(Purpose::Next),
         };
-        self.source.ask(need, now)
+        let complete = (!self.unverified.is_empty()).then_some(Purpose::Complete);
+        (self.source.ask(need, now)).or_else(|| self.source.ask(complete, now))
     }
 
     /// The callbacks of the waits that have ended.
@@ -344,7 +356,8 @@ impl Engine {
             return;
         };
         watch.next = watch.next.max(next);
-        let is_current = self.events.is_some() && watch.next >= self.next;
+        let is_current =
+            self.events.is_some() && watch.next >= self.next && !self.unverified.contains(&id);
         let was_current = mem::replace(&mut watch.is_current, is_current);
         if is_current {
             self.current.insert(&watch.keys, id);
@@ -362,6 +375,7 @@ impl Engine {
 
     fn remove(&mut self, id: Id) -> Option<Watch> {
         let watch = self.watches.remove(&id)?;
+        self.unverified.remove(&id);
         self.key_bytes -= key_bytes(&watch.keys);
         if watch.is_current {
             self.current.remove(&watch.keys, id);

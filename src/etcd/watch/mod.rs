@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use super::call::Sink;
 use super::{pb, status};
 use crate::kv::etcd::request::Keys;
-use crate::kv::{Events, Revision};
+use crate::kv::{Events, Kv, Revision};
 use crate::memory::{Pool, Purpose};
 use crate::net::LocalNode;
 use crate::users::Principal;
@@ -209,6 +209,11 @@ fn forward(ask: Ask, node: &LocalNode, shared: &Arc<Shared>) {
             shared.inbox.put(input);
         }
     };
+    if let Ask::Copy(_, purpose @ source::Purpose::Complete) = ask
+        && let Some(kv) = (node.copy)().and_then(|it| it.downcast::<Kv>().ok())
+    {
+        return answer(Input::Copy(purpose, 0, Box::new(kv.events_with_keys())));
+    }
     match ask {
         Ask::Confirm => (node.confirm)(Box::new(move |is_ok| answer(Input::Confirmed(is_ok)))),
         Ask::Copy(index, purpose) => (node.events)(

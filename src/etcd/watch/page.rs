@@ -22,6 +22,9 @@ const MAX_BYTES: usize = 1 << 20;
 /// The most bytes of keys and values for one watch. A revision is encoded as a whole, and one
 /// deletion can have the entire store as its previous values.
 const MAX_REVISION_BYTES: usize = 128 << 20;
+/// Beyond this many bytes, the changes of a key in one revision are merged even if they are
+/// separate writes. Many appends to a large value would otherwise exceed [`MAX_REVISION_BYTES`].
+const MAX_UNMERGED_BYTES: usize = MAX_REVISION_BYTES / 2;
 /// Bounds the memory for one huge revision that many different ranges match.
 const MAX_MATCHES: usize = 1 << 20;
 
@@ -73,7 +76,10 @@ impl<'a> Page<'a> {
                 }
                 in_revision.clear();
             }
-            // Native and Redis requests can change a key twice, which etcd's cannot.
+            if change.begins_write() && bytes < MAX_UNMERGED_BYTES {
+                in_revision.clear();
+            }
+            // Native and Redis transactions can change a key twice, which etcd's cannot.
             if let Some(place) = in_revision.get(change.key()) {
                 entries[*place].change.merge(change);
                 continue;

@@ -120,8 +120,7 @@ impl Engine {
         self.streams[&stream_id].send(self.header_for(&watch), created);
         let id = next_id(&self.last_id);
         self.add(id, watch);
-        let first = events.first_watchable_by(self.streams[&stream_id].principal());
-        if let Some(first) = first.filter(|first| start < *first) {
+        if let Some(first) = events.compacted_for(self.streams[&stream_id].principal(), start) {
             self.cancel(id, first, "");
         }
     }

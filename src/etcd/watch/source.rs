@@ -30,6 +30,8 @@ pub(super) enum Purpose {
     Next,
     /// Follows a confirmation.
     Confirmed,
+    /// A [complete](crate::machine::StateMachine::complete_events) copy, which is used once.
+    Complete,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -49,6 +51,7 @@ pub(super) struct Source {
     applied: u64,
     awaits_first: bool,
     awaits_next: bool,
+    awaits_complete: bool,
     confirmation: Confirmation,
     retry_at: Duration,
     /// The highest ticket that was handed out.
@@ -77,6 +80,7 @@ impl Source {
         match purpose {
             Purpose::First => self.awaits_first = false,
             Purpose::Next => self.awaits_next = false,
+            Purpose::Complete => return self.awaits_complete = false,
             Purpose::Confirmed => {
                 (self.confirmation, self.reached) = (Confirmation::Idle, self.begun);
             }
@@ -120,6 +124,7 @@ impl Source {
         let (is_awaited, index) = match purpose {
             Purpose::Next => (&mut self.awaits_next, self.applied + 1),
             Purpose::First | Purpose::Confirmed => (&mut self.awaits_first, 0),
+            Purpose::Complete => (&mut self.awaits_complete, 0),
         };
         (!mem::replace(is_awaited, true)).then_some(Ask::Copy(index, purpose))
     }

@@ -5,8 +5,13 @@
 //! A restore or a recovery discards the end of the old cluster's history. Clients may still hold
 //! revisions, session ids and lease ids from that part. All of these are log indexes, which the new
 //! cluster uses again. So a fork makes the store add an offset to every log index, such that
-//! revisions continue at the wall clock in microseconds. No cluster averages a million log entries
-//! a second, so that is above every revision of the old cluster, and of any earlier fork of it.
+//! revisions continue at a number that follows the wall clock. The clock advances faster than a
+//! cluster logs entries on average, so that number is above every revision of the old cluster, and
+//! of any earlier fork of it.
+//!
+//! Up to cluster version 6, the number counts microseconds since 1970, and has 16 digits. Lua's
+//! JSON writes 14. So from version 7 it counts [`SHORT_PER_MS`] for each millisecond since 2026,
+//! and has 14 digits until 2038.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,6 +27,12 @@ pub(in crate::kv) const PREFIX: u8 = 249;
 /// The clock counts up to this revision, in the year 2112. As many again remain below 2^53, up to
 /// which JSON readers keep integers exact.
 const MAX_CLOCK: Revision = 1 << 52;
+
+/// The start of 2026, in milliseconds since 1970.
+const SHORT_EPOCH_MS: u64 = 1_767_225_600_000;
+const SHORT_PER_MS: u64 = 250;
+/// A cluster with this revision has counted microseconds, and its revisions must not go back.
+const FIRST_LONG: Revision = 1_000_000_000_000_000;
 
 /// How far revisions jump at least if the clock is behind them.
 const FALLBACK_JUMP: u64 = 1 << 40;
@@ -61,12 +72,38 @@ pub enum Maintenance {
         /// `None`: [`Limits::history_bytes`](crate::kv::Limits::history_bytes).
         bytes: Option<u64>,
     },
+    /// As [`Fork`](Self::Fork), to a revision of at most 14 digits unless it has more already.
+    /// Needs cluster version 7.
+    ShortFork {
+        /// The leader's wall clock, in milliseconds since 1970.
+        unix_ms: u64,
+    },
 }
 
 impl Maintenance {
     /// Encodes the command, to be sent to a server.
     pub fn to_bytes(self) -> Bytes {
         codec::to_bytes(&(PREFIX, self))
+    }
+
+    /// The revision of this command, if any but a fork would have the revision `next`.
+    pub(in crate::kv) fn revision(self, next: Revision) -> Revision {
+        let (unix_ms, clock) = match self {
+            Self::ShortFork { unix_ms } if next < FIRST_LONG => {
+                let elapsed_ms = unix_ms.saturating_sub(SHORT_EPOCH_MS);
+                (unix_ms, elapsed_ms.saturating_mul(SHORT_PER_MS))
+            }
+            Self::Fork { unix_ms } | Self::ShortFork { unix_ms } => {
+                (unix_ms, unix_ms.saturating_mul(1000))
+            }
+            _ => return next,
+        };
+        if clock.min(MAX_CLOCK) > next {
+            return clock.min(MAX_CLOCK);
+        }
+        // This clock or that of an earlier fork is wrong. Adding it still orders two restores of
+        // one backup.
+        next.saturating_add(FALLBACK_JUMP + unix_ms.min(MAX_CLOCK / 1000))
     }
 
     /// Decodes a command with its principal; `None` if it is not a valid one of this type.
@@ -88,15 +125,4 @@ pub(in crate::kv) struct MaintenanceState {
     pub checkpoint_ms: u64,
     /// `None` below cluster version 4.
     pub quota: Option<QuotaState>,
-}
-
-/// The revision of a fork that would otherwise have had the revision `next`.
-pub(in crate::kv) fn fork_revision(next: Revision, unix_ms: u64) -> Revision {
-    let clock = unix_ms.saturating_mul(1000).min(MAX_CLOCK);
-    if clock > next {
-        return clock;
-    }
-    // This clock or that of an earlier fork is wrong. Adding it still orders two restores of one
-    // backup.
-    next.saturating_add(FALLBACK_JUMP + clock / 1000)
 }

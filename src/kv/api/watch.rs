@@ -134,4 +134,10 @@ impl Watch {
     pub(in crate::kv) fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
+
+    pub(in crate::kv) fn is_one_key(&self) -> bool {
+        // A key's immediate successor is the key plus a zero byte.
+        let before_end = self.end.as_ref().and_then(|end| end.strip_suffix(b"\0"));
+        before_end == Some(&*self.start)
+    }
 }

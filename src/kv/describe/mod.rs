@@ -36,7 +36,9 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     }
     if let Some((_, maintenance)) = Maintenance::decode(bytes) {
         return match maintenance {
-            Maintenance::Fork { .. } => "the start of a new history".into(),
+            Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
+                "the start of a new history".into()
+            }
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
             Maintenance::Clock { .. } => "an adjustment of the clock".into(),
             Maintenance::HistorySize { .. } => "a change of the history's size".into(),

@@ -5,7 +5,7 @@ use std::io;
 
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf};
-use crate::kv::api::maintenance::{Maintenance, fork_revision};
+use crate::kv::api::maintenance::Maintenance;
 use crate::kv::{Limits, Snapshot};
 use crate::users::{Change, Principal, UserId};
 
@@ -36,9 +36,8 @@ impl UserNames {
             return;
         }
         let revision = index + self.offset;
-        if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
-        {
-            self.offset = fork_revision(revision, unix_ms) - index;
+        if let Some((Principal::Node, command)) = Maintenance::decode(command) {
+            self.offset = command.revision(revision) - index;
         }
         if let Some((_, command)) = Administration::decode(command)
             && let Some((_, Change::Add { name, .. })) = command.user_change()

@@ -1,12 +1,14 @@
 //! The history as etcd's watches read it.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::request::Keys;
 use super::response::KeyValue;
 use super::{View, compacted_by};
 use crate::kv::Events;
-use crate::kv::api::watch::{Position, Values, Watch};
+use crate::kv::api::watch::{Position, Watch};
 use crate::kv::data::stamp::Revision;
 use crate::kv::history::{Event, Now};
 use crate::users::{Principal, Users};
@@ -31,6 +33,11 @@ impl<'a> Change<'a> {
         matches!(self.event.now, Now::Value(_))
     }
 
+    /// See [`Meta::begins_write`](crate::kv::history::Meta::begins_write).
+    pub fn begins_write(&self) -> bool {
+        self.event.meta.begins_write
+    }
+
     /// Whether the key exists neither before nor after, which [`merge`](Self::merge) can cause.
     pub fn is_void(&self) -> bool {
         !self.is_put() && self.event.previous.is_none()
@@ -46,7 +53,7 @@ impl<'a> Change<'a> {
         self.key().len() + now + previous.map_or(0, |value| self.key().len() + value.len())
     }
 
-    /// Adds a later change of the same key in the same revision.
+    /// Adds a later change of the same key.
     pub fn merge(&mut self, later: Self) {
         self.event.now = later.event.now;
     }
@@ -86,17 +93,27 @@ impl Events {
         self.etcd.as_ref().map(View::first_watchable)
     }
 
-    /// As [`first_watchable`](Self::first_watchable), after the principal's own compaction.
-    pub(crate) fn first_watchable_by(&self, principal: Principal) -> Option<Revision> {
-        let compacted = compacted_by(self.compactions.as_ref()?, principal);
-        Some(self.first_watchable()?.max(compacted))
+    /// If no watch of this principal may start at `revision`, whatever its keys: where one may.
+    pub(crate) fn compacted_for(
+        &self,
+        principal: Principal,
+        revision: Revision,
+    ) -> Option<Revision> {
+        let (view, history) = self.etcd.as_ref().zip(self.history.as_ref())?;
+        history.note_watcher();
+        let own = compacted_by(self.compactions.as_ref()?, principal);
+        let first = view.first_watchable().max(own);
+        let retention = history.retention.as_ref();
+        let is_known = retention.is_some_and(|it| revision > it.deletions.unknown);
+        let is_compacted = revision < view.compacted.max(own) || revision < first && !is_known;
+        is_compacted.then_some(first)
     }
 
     /// The changes from `revision` on that the history still has.
     pub(crate) fn changes(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> {
         let both = self.history.as_ref().zip(self.etcd.as_ref());
         both.into_iter().flat_map(move |(history, view)| {
-            let events = history.since(revision, 0);
+            let events = history.for_watchers(revision, 0);
             events.map(move |event| Change { event, view })
         })
     }
@@ -104,29 +121,41 @@ impl Events {
     /// The keys of the changes from `revision` on that the history has dropped; `None` if they are
     /// not all known.
     pub(crate) fn dropped_keys(&self, revision: Revision) -> Option<impl Iterator<Item = &[u8]>> {
-        let compacted = &self.history.as_ref()?.compacted;
+        let history = self.history.as_ref()?;
+        history.note_watcher();
+        let compacted = &history.compacted;
         (compacted.forgotten() < revision).then(|| compacted.keys_since(revision))
     }
 
-    /// Whether [`changes`](Self::changes) may lack a change of these keys from `revision` on.
-    pub(crate) fn may_lack(&self, keys: &Keys, revision: Revision) -> bool {
+    /// Whether [`changes`](Self::changes) lacks a change of these keys from `revision` on. `None`
+    /// if only a complete copy can tell, by [`resumption`](Self::resumption).
+    pub(crate) fn lacks(&self, keys: &Keys, revision: Revision) -> Option<bool> {
         let (Some(history), Some(first)) = (&self.history, self.first_watchable()) else {
-            return true;
+            return Some(true);
         };
-        if revision >= first || revision > history.forgotten() {
-            return false;
+        let after = history.retained_after();
+        if revision >= first || revision > after {
+            return Some(false);
         }
         if revision <= history.compacted.forgotten() {
-            return true;
+            return history.retention.is_none().then_some(true);
         }
-        let mut watch = if keys.is_one() {
-            Watch::key(keys.key.clone(), revision)
-        } else {
-            let end = keys.upper_bound().map(|_| keys.end.clone());
-            Watch::range(keys.key.clone(), end, revision)
-        };
-        watch.values = Values::None;
-        let mut dropped = history.compacted.find(&watch, Position::before(revision));
-        dropped.next().is_some()
+        let dropped = (history.compacted).first_change(&watch_of(keys), Position::before(revision));
+        Some(dropped.is_some_and(|first| first <= after))
     }
+
+    /// The positions from which a watch of these keys has missed nothing. Such a watch can continue
+    /// at the end of that range.
+    pub(crate) fn resumption(&self, keys: &Keys) -> Range<Revision> {
+        let end = self.history.as_ref().map_or(0, |it| it.forgotten() + 1);
+        self.last_dropped(&watch_of(keys)).map_or(end, |it| it + 1)..end
+    }
+}
+
+fn watch_of(keys: &Keys) -> Watch {
+    if keys.is_one() {
+        return Watch::key(keys.key.clone(), 0);
+    }
+    let end = keys.upper_bound().map(|_| keys.end.clone());
+    Watch::range(keys.key.clone(), end, 0)
 }

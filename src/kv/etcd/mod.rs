@@ -70,7 +70,7 @@ impl State {
     /// The stamp of a change's previous value, if that is replicated state.
     pub fn previous_stamp(&self, event: &Event, details: &Details) -> Option<Stamp> {
         let previous = event.previous.filter(|_| event.revision > self.since)?;
-        Some(Stamp::visible(previous.stamp(), details.since))
+        Some(Stamp::visible(previous.stamp(), details.ordered_since))
     }
 
     pub fn digest(&self, details: &Details, digest: &mut Digest) {
@@ -85,6 +85,8 @@ impl State {
             floor: self.since.max(self.compacted),
             forgotten: details.history.forgotten(),
             fork: details.since,
+            ordered_since: details.ordered_since,
+            compacted: self.compacted,
         }
     }
 }
@@ -98,6 +100,10 @@ pub(crate) struct View {
     forgotten: Revision,
     /// See [`Details::since`].
     fork: Revision,
+    /// See [`Details::ordered_since`].
+    ordered_since: Revision,
+    /// The part of `floor` that a `Compact` request has set.
+    compacted: Revision,
 }
 
 impl View {

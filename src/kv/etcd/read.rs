@@ -12,11 +12,15 @@ use super::{View, lease_ids};
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::{Revision, Stamp};
 use crate::kv::data::value::{Value, ValueRef};
+use crate::kv::history::History;
 use crate::kv::policy::budget;
 use crate::kv::store::Store;
 
 /// The work of visiting a key or a change.
 const VISIT: usize = 60;
+/// How many versions of a key are followed back. For a key with more, the first change after a
+/// revision is usually found sooner by reading forward.
+const MAX_VERSIONS: usize = 256;
 /// The memory of a key in a result, besides its name and value.
 const ITEM: usize = 128;
 /// The fewest bytes of a key in an encoded reply, besides its name and value.
@@ -80,6 +84,13 @@ impl<'a> Reader<'a> {
         if revision < self.view.first_readable() {
             return Err(Refusal::Compacted);
         }
+        if keys.is_one()
+            && details.history.retention.is_some()
+            && let Some((key, value)) = self.earlier_version(&details.history, &keys.key, revision)
+        {
+            undone.extend(key.map(|key| (key, Some(value))));
+            return Ok(undone);
+        }
         let later = details.history.since(revision + 1, 0);
         for event in later.take_while(|event| visit(event.key.len())) {
             if keys.contains(event.key) {
@@ -94,6 +105,30 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(undone)
+    }
+
+    /// Finds a key's value at a revision by following its stamps back, which passes over the
+    /// changes of other keys. Also returns the key if that is not its current value. `None` if the
+    /// key was missing since, or has changed often.
+    fn earlier_version(
+        self,
+        history: &'a History,
+        key: &[u8],
+        revision: Revision,
+    ) -> Option<(Option<&'a [u8]>, ValueRef<'a>)> {
+        let (mut name, mut value) = (None, self.store.value(key)?.by_ref());
+        for _ in 0..MAX_VERSIONS {
+            let modified = self.view.stamp(value).modified;
+            if modified <= revision {
+                return Some((name, value));
+            }
+            budget::search(history.len(), 0);
+            let mut events = history.since(modified, 0);
+            let event = events.find(|it| !visit(it.key.len()) || it.key == key)?;
+            (event.key == key).then_some(())?;
+            (name, value) = (Some(event.key), event.previous?);
+        }
+        None
     }
 
     pub fn range(self, range: &Range) -> Result<Outcome, Refusal> {
@@ -118,16 +153,20 @@ impl<'a> Reader<'a> {
         Ok(Outcome::Range { found, more, count })
     }
 
-    /// The stamp by which a key is filtered and sorted.
+    /// The stamp by which a key is filtered or sorted, if no order is known before a fork.
     ///
-    /// A fork gives all older keys the same `modified`. Some locks order their waiters by that, and
-    /// each waiter would find nobody ahead of it. Such keys have kept `created`, so use that.
-    fn order_of(self, value: ValueRef) -> Stamp {
-        let mut stamp = self.view.stamp(value);
-        if stamp.modified == self.view.fork {
+    /// The fork gives all older keys the same `modified`. Some locks order their waiters by that,
+    /// and each waiter would find nobody ahead of it. Such keys have kept `created`, so use that.
+    fn stamp_after(fork: Revision, value: ValueRef) -> Stamp {
+        let mut stamp = Stamp::visible(value.stamp(), fork);
+        if stamp.modified == fork {
             stamp.modified = stamp.created;
         }
         stamp
+    }
+
+    fn order_of(self, value: ValueRef) -> Stamp {
+        Self::stamp_after(self.view.ordered_since, value)
     }
 
     fn passes(self, range: &Range, value: ValueRef) -> bool {
@@ -135,7 +174,7 @@ impl<'a> Reader<'a> {
             return true;
         }
         let is_within = |revision, (min, max)| min <= revision && (max == 0 || revision <= max);
-        let stamp = self.order_of(value);
+        let stamp = Self::stamp_after(self.view.fork, value);
         is_within(stamp.modified, range.modified) && is_within(stamp.created, range.created)
     }
 

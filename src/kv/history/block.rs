@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Event, Now};
+use super::{Event, Meta, Now};
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Large, ValueRef};
 
@@ -36,8 +36,7 @@ pub(super) struct Block {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     pub revision: Revision,
-    /// See [`Event::weight`].
-    pub weight: usize,
+    pub meta: Meta,
     /// Where its key begins.
     start: u32,
     key_len: u32,
@@ -60,6 +59,14 @@ impl Block {
         &self.heads
     }
 
+    pub fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub fn last_revision(&self) -> Revision {
+        self.heads.last().map_or(0, |head| head.revision)
+    }
+
     /// Whether one more change may go into this block. Large values count, although the block only
     /// points to them: they stay in memory until the whole block is freed.
     pub fn has_room_for(&self, event: Event) -> bool {
@@ -67,11 +74,10 @@ impl Block {
     }
 
     pub fn push(&mut self, event: Event) {
-        let weight = event.weight();
-        self.weight += weight;
+        self.weight += event.weight();
         self.heads.push(Head {
             revision: event.revision,
-            weight,
+            meta: event.meta,
             start: self.bytes.len() as u32,
             key_len: event.key.len() as u32,
         });
@@ -97,7 +103,7 @@ impl Block {
             self.large.truncate(self.large.len() - large);
             let head = self.heads.pop().expect("there are more than `len`");
             self.bytes.truncate(head.start as usize);
-            self.weight -= head.weight;
+            self.weight -= head.meta.weight as usize;
         }
     }
 
@@ -115,7 +121,7 @@ impl Block {
     }
 
     /// The changes from this index on.
-    pub fn events(&self, place: usize) -> impl Iterator<Item = Event<'_>> {
+    pub fn events(&self, place: usize) -> impl DoubleEndedIterator<Item = Event<'_>> {
         self.heads[place..].iter().map(|head| self.event(head))
     }
 
@@ -137,6 +143,7 @@ impl Block {
                 None => Now::Deleted,
             },
             previous,
+            meta: head.meta,
         }
     }
 

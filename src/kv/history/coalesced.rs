@@ -75,16 +75,13 @@ impl Coalesced {
         drop(self);
         changes.sort_unstable_by_key(|(_, change)| change.order);
         for (key, change) in changes {
-            push(Event {
-                revision,
-                key: &key,
-                now: match &change.value {
-                    Some(value) => Now::Value(value.by_ref()),
-                    None if change.has_expired => Now::Expired,
-                    None => Now::Deleted,
-                },
-                previous: change.previous.as_ref().map(Value::by_ref),
-            });
+            let now = match &change.value {
+                Some(value) => Now::Value(value.by_ref()),
+                None if change.has_expired => Now::Expired,
+                None => Now::Deleted,
+            };
+            let previous = change.previous.as_ref().map(Value::by_ref);
+            push(Event::new(revision, &key, now, previous));
         }
     }
 }

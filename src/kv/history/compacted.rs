@@ -103,7 +103,7 @@ impl Compacted {
             Now::Deleted => DELETED,
             Now::Expired => EXPIRED,
             Now::Value(value) => {
-                if last - event.revision < GRACE && event.weight() <= history_bytes / SMALL {
+                if last - event.revision < GRACE && event.size() <= history_bytes / SMALL {
                     let version = value.stamp().map_or(1, |stamp| stamp.version);
                     self.values.push(position, version, value.len(), |out| {
                         value.pieces().for_each(|it| out.extend_from_slice(it));
@@ -154,6 +154,13 @@ impl Compacted {
         let records = self.keys.since(from).flat_map(|block| block.find(watch));
         let records = records.filter(move |record| record.position >= from);
         records.map(|record| Some((record.position, self.change(&record, watch.values)?)))
+    }
+
+    /// The revision of the first change that [`find`](Self::find) would return.
+    pub fn first_change(&self, watch: &Watch, from: Position) -> Option<Revision> {
+        let records = self.keys.since(from).flat_map(|block| block.find(watch));
+        let mut positions = records.map(|record| record.position);
+        Some(positions.find(|it| *it >= from)?.revision)
     }
 
     fn change(&self, record: &Record, values: Values) -> Option<Change> {

@@ -11,26 +11,35 @@ use imbl::Vector;
 
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
+use crate::kv::data::rope::CHUNK;
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
-use block::Block;
+use crate::machine::At;
+use block::{Block, Head};
 use coalesced::Coalesced;
 use compacted::Compacted;
-pub(super) use event::{Event, Now};
+pub(super) use event::{
+    Edit, Event, Meta, Now, Unshared, unshared_by_append, unshared_by_overwrite,
+};
 pub(super) use index::KeyIndex;
+use retained::Retained;
+use retention::Retention;
 use undo::Undo;
 
 mod block;
 mod coalesced;
 mod compacted;
+pub(super) mod deletions;
 mod event;
 pub(crate) mod feed;
 mod index;
 pub(super) mod query;
+mod retained;
+pub(super) mod retention;
 mod undo;
 
 /// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
-const HEAVY: usize = 4 << 20;
+pub(super) const HEAVY: usize = 4 << 20;
 
 /// A change of less weight is small. Small changes fill a block, so the next block gets memory for
 /// a full one at once. For larger changes most of that memory would lie idle.
@@ -52,6 +61,11 @@ pub(super) struct History {
     forgotten: Revision,
     /// Not replicated.
     pub compacted: Arc<Compacted>,
+    retained: Retained,
+    /// `None` below cluster version 7, and outside database 0.
+    pub retention: Option<Retention>,
+    /// The cluster time of the current command, from cluster version 7.
+    now_ms: u64,
     batch: Batch,
     undo: Undo,
 }
@@ -60,8 +74,13 @@ pub(super) struct History {
 #[derive(Clone, Debug)]
 enum Batch {
     None,
-    /// Its changes go into the blocks. The history had this weight before them.
-    Light(usize),
+    /// Below cluster version 7: its changes go into the blocks, which had this weight before them.
+    Revision(usize),
+    /// From cluster version 7: this many changes of this weight have gone into the blocks.
+    Write {
+        count: usize,
+        weight: usize,
+    },
     /// Its changes weigh more than [`HEAVY`], and are not in the blocks yet.
     Heavy(Coalesced),
 }
@@ -69,7 +88,12 @@ enum Batch {
 impl History {
     /// An empty history of what changes after `revision`.
     pub fn after(revision: Revision) -> Self {
+        let mut retained = Retained::default();
+        retained.after = revision;
         Self {
+            retained,
+            retention: None,
+            now_ms: 0,
             blocks: Vector::new(),
             start: 0,
             len: 0,
@@ -78,6 +102,14 @@ impl History {
             batch: Batch::None,
             undo: Undo::Off,
             compacted: Arc::new(Compacted::after(revision)),
+        }
+    }
+
+    /// Discards all changes, and begins again after a fork.
+    pub fn fork(&mut self, at: At) {
+        let old = mem::replace(self, Self::after(at.index));
+        if old.retention.is_some() {
+            self.raise(at.time_ms, at.index);
         }
     }
 
@@ -114,23 +146,24 @@ impl History {
         }
         // A block holds only a few changes that are not small. Such a block would waste most of the
         // memory that is reserved for a full one.
-        let is_small = event.weight() < SMALL;
+        let is_small = event.size() < SMALL;
         let mut block = Block::new(was_full && is_small);
         block.push(event);
         self.blocks.push_back(Arc::new(block));
     }
 
-    /// Records that a key has a new value.
-    pub fn set(&mut self, revision: Revision, key: &[u8], value: &Value, previous: Option<&Value>) {
+    /// Records that a key has a new value. `unshared` is `None` if it replaces the previous one.
+    pub fn set(
+        &mut self,
+        (revision, key): (Revision, &[u8]),
+        (value, previous): (&Value, Option<&Value>),
+        unshared: Option<Unshared>,
+    ) {
         if let Batch::Heavy(changes) = &mut self.batch {
             return changes.add(Key::new(key), previous.cloned(), Some(value.clone()), false);
         }
-        self.push_light(Event {
-            revision,
-            key,
-            now: Now::Value(value.by_ref()),
-            previous: previous.map(Value::by_ref),
-        });
+        let (now, previous) = (Now::Value(value.by_ref()), previous.map(Value::by_ref));
+        self.push_light(Event::new(revision, key, now, previous), unshared);
     }
 
     /// Records that a key was deleted or has expired.
@@ -138,54 +171,80 @@ impl History {
         if let Batch::Heavy(changes) = &mut self.batch {
             return changes.add(key, Some(previous), None, matches!(now, Now::Expired));
         }
-        self.push_light(Event {
-            revision,
-            key: &key,
-            now,
-            previous: Some(previous.by_ref()),
-        });
+        let event = Event::new(revision, &key, now, Some(previous.by_ref()));
+        self.push_light(event, None);
     }
 
-    fn push_light(&mut self, event: Event) {
-        self.push(event);
-        if matches!(self.batch, Batch::Light(before) if self.bytes - before > HEAVY) {
-            self.batch = Batch::Heavy(self.take_revision(event.revision));
+    /// Adds a change of the current command, and returns its weight.
+    fn push_new(&mut self, mut event: Event, unshared: Option<Unshared>, is_first: bool) -> usize {
+        if self.retention.is_some() {
+            event.weigh(unshared);
+            (event.meta.time_ms, event.meta.begins_write) = (self.now_ms, is_first);
         }
+        self.push(event);
+        event.weight()
+    }
+
+    fn push_light(&mut self, event: Event, unshared: Option<Unshared>) {
+        let is_first = !matches!(self.batch, Batch::Write { count: 1.., .. });
+        let added = self.push_new(event, unshared, is_first);
+        let heavy = match &mut self.batch {
+            Batch::Revision(before) if self.bytes - *before > HEAVY => {
+                self.since(event.revision, 0).count()
+            }
+            Batch::Write { count, weight } => {
+                (*count, *weight) = (*count + 1, *weight + added);
+                if *weight <= HEAVY {
+                    return;
+                }
+                *count
+            }
+            _ => return,
+        };
+        self.batch = Batch::Heavy(self.take_last(heavy));
     }
 
     /// Begins a command with many changes. If they turn out heavy, the history keeps one for each
     /// key. Otherwise thousands of appends to a large value could outgrow the store, because
     /// snapshots hold each change with its whole value.
     pub fn begin(&mut self) {
-        self.batch = Batch::Light(self.bytes);
+        self.batch = match self.retention {
+            Some(_) => Batch::Write {
+                count: 0,
+                weight: 0,
+            },
+            None => Batch::Revision(self.bytes),
+        };
     }
 
     /// Ends the command that [`begin`](Self::begin) has begun.
     pub fn settle(&mut self, revision: Revision) {
         if let Batch::Heavy(changes) = mem::replace(&mut self.batch, Batch::None) {
-            changes.drain(revision, |event| self.push(event));
+            let mut is_first = true;
+            changes.drain(revision, |it| {
+                _ = self.push_new(it, None, mem::take(&mut is_first))
+            });
         }
     }
 
-    /// Removes the changes of the last revision from the blocks.
-    fn take_revision(&mut self, revision: Revision) -> Coalesced {
+    /// Removes the last `count` changes from the blocks.
+    fn take_last(&mut self, count: usize) -> Coalesced {
         self.copy_saved();
-        let place = self.block_of(revision);
-        let start = if place == 0 { self.start } else { 0 };
-        let tail = Self {
-            blocks: self.blocks.split_off(place),
-            start,
-            ..Self::after(self.forgotten)
-        };
-        self.start -= start;
+        let (mut place, mut found) = (self.blocks.len(), 0);
+        while found < count {
+            place -= 1;
+            found += self.blocks[place].heads().len();
+        }
+        let (tail, mut kept) = (self.blocks.split_off(place), found - count);
+        if kept > 0 {
+            let mut first = Block::clone(&tail[0]);
+            first.truncate(kept);
+            self.blocks.push_back(Arc::new(first));
+        }
         let mut changes = Coalesced::default();
-        for event in tail.iter() {
+        for event in tail.iter().flat_map(|it| it.events(mem::take(&mut kept))) {
             self.len -= 1;
             self.bytes -= event.weight();
-            if event.revision < revision {
-                self.push(event);
-                continue;
-            }
             let value = match event.now {
                 Now::Value(value) => Some(value.to_owned()),
                 Now::Deleted | Now::Expired => None,
@@ -197,35 +256,93 @@ impl History {
         changes
     }
 
-    /// Compacts the oldest revisions until the rest fits `max_bytes`. Called between commands.
+    /// Compacts the oldest revisions until the rest fits the [limit](Self::limit) of a history of
+    /// this size. Called between commands.
     ///
-    /// The last revision stays whatever its size. Otherwise no watcher could read it in time, and
-    /// all of them would have to restart, whichever keys they watch.
-    pub fn trim(&mut self, max_bytes: usize) {
-        if self.defer_trim(max_bytes) {
+    /// The last revision stays for a while, whatever its size. Otherwise no watcher could read it
+    /// in time, and all of them would have to restart, whichever keys they watch.
+    pub fn trim(&mut self, size: usize) {
+        if self.defer_trim(size) {
             return;
         }
-        let last = self.last();
-        if self.compacted.is_too_large(last, max_bytes) {
-            Arc::make_mut(&mut self.compacted).trim(last, max_bytes);
+        let (last, limit) = (self.last(), self.limit(size));
+        if self.compacted.is_too_large(last, size) {
+            Arc::make_mut(&mut self.compacted).trim(last, size);
         }
+        self.drop_while(size, |history, first| {
+            history.bytes > limit
+                && (first.revision < last || history.has_waited_for_watchers(first.meta.time_ms))
+        });
+        self.retained.fit(self.bytes, self.forgotten);
+    }
+
+    /// Compacts the first revision as long as `is_due` holds for its first change.
+    fn drop_while(&mut self, size: usize, is_due: impl Fn(&Self, Head) -> bool) {
+        let last = self.last();
         // All changes of a revision are compacted together: a client that watches must not get one
         // half of a transaction.
-        while let Some(block) = self.blocks.front()
-            && let Some(first) = block.heads().get(self.start).copied()
-            && (first.revision == self.forgotten
-                || (self.bytes > max_bytes && first.revision < self.last()))
-        {
-            Arc::make_mut(&mut self.compacted).push(block.at(self.start), last, max_bytes);
-            self.forgotten = first.revision;
-            self.len -= 1;
-            self.bytes -= first.weight;
-            self.start += 1;
-            if self.start == block.heads().len() {
+        while let Some(block) = self.blocks.front() {
+            if let Some(first) = block.heads().get(self.start).copied() {
+                if first.revision != self.forgotten && !is_due(self, first) {
+                    return;
+                }
+                let event = block.at(self.start);
+                Arc::make_mut(&mut self.compacted).push(event, last, size);
+                if let Some(retention) = &mut self.retention {
+                    retention.forgotten_ms = retention.forgotten_ms.max(first.meta.time_ms);
+                    if !matches!(event.now, Now::Value(_)) {
+                        retention.deletions.add(event.key, event.revision);
+                    }
+                }
+                self.forgotten = first.revision;
+                self.len -= 1;
+                self.bytes -= event.weight();
+                self.start += 1;
+            }
+            if self.start == block.heads().len()
+                && let Some(block) = self.blocks.pop_front()
+            {
                 self.start = 0;
-                self.blocks.pop_front();
+                self.retained.push(self.now_ms, block);
             }
         }
+    }
+
+    /// [`for_watchers`](Self::for_watchers) has all changes after this revision. It differs
+    /// between nodes.
+    pub fn retained_after(&self) -> Revision {
+        self.retained.after
+    }
+
+    /// The weight of the dropped changes that this node retains.
+    pub fn retained_bytes(&self) -> usize {
+        self.retained.bytes
+    }
+
+    /// Makes the node retain dropped changes for a while.
+    pub fn note_watcher(&self) {
+        self.retained.note_read();
+    }
+
+    /// As [`since`](Self::since), with the dropped changes that this node retains.
+    pub fn for_watchers(&self, revision: Revision, skip: usize) -> impl Iterator<Item = Event<'_>> {
+        let (dropped, mut skipped) = (&self.retained.blocks, 0..skip);
+        let from = revision.max(self.retained.after + 1);
+        let is_earlier = |(_, it): &(u64, Arc<Block>)| match it.last_revision() < from {
+            true => Ordering::Less,
+            false => Ordering::Greater,
+        };
+        let (Ok(first) | Err(first)) = dropped.binary_search_by(is_earlier);
+        let blocks = (first..dropped.len()).map(|place| &dropped[place].1);
+        let blocks = blocks.chain(self.blocks.focus().narrow(self.block_of(from)..));
+        (blocks.flat_map(|block| block.events(0)))
+            .skip_while(move |event| event.revision < from)
+            .skip_while(move |event| event.revision == revision && skipped.next().is_some())
+    }
+
+    pub fn newest_first(&self) -> impl Iterator<Item = Event<'_>> {
+        let all = self.blocks.iter().rev().flat_map(|it| it.events(0).rev());
+        all.take(self.len)
     }
 
     /// The changes from `revision` on, without the first `skip` of that revision.
@@ -273,14 +390,31 @@ impl History {
                 Now::Expired => digest.number(1),
                 Now::Value(value) => {
                     digest.number(2);
-                    value.digest(digest);
+                    // A later change or the store has a large value too. Hashing it for each of
+                    // many appends would take minutes.
+                    match self.retention.is_some() && value.len() >= CHUNK {
+                        true => digest.number(value.len() as u64),
+                        false => value.digest(digest),
+                    }
                     value.stamp().inspect(|stamp| stamp.digest(digest));
                 }
             }
             digest.number(u64::from(event.previous.is_some()));
-            if let Some(previous) = event.previous {
-                previous.digest(digest);
+            match (event.previous, event.meta.edit) {
+                (None, _) | (_, Edit::Append) => {}
+                (Some(previous), Edit::Replace) => previous.digest(digest),
+                (_, Edit::Overwrite) => {
+                    let pages = event.overwritten_pages();
+                    pages.into_iter().for_each(|(_, page)| digest.bytes(page));
+                }
             }
+            if self.retention.is_some() {
+                digest.number(event.meta.time_ms);
+                digest.number(u64::from(event.meta.weight) << 1 | event.meta.begins_write as u64);
+            }
+        }
+        if let Some(retention) = &self.retention {
+            retention.digest(digest);
         }
     }
 }

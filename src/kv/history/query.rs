@@ -13,13 +13,13 @@ use bytes::Bytes;
 
 use crate::kv::api::command::Reply;
 use crate::kv::api::watch::{Change, Changed, Changes, Position, Values, Watch};
-use crate::kv::data::stamp::Revision;
+use crate::kv::data::stamp::{Revision, Stamp};
 use crate::kv::data::value::ValueRef;
 use crate::kv::etcd::{Compactions, View};
 use crate::kv::history::feed::Feed;
 use crate::kv::history::{Event, History, KeyIndex, Now};
 use crate::kv::policy::authorize;
-use crate::kv::store::Details;
+use crate::kv::store::{Details, Map};
 use crate::machine::{self, Names};
 use crate::users::{Principal, Users};
 
@@ -31,6 +31,10 @@ const CHANGE_OVERHEAD: usize = 64;
 
 /// Indexing a change takes about as long as reading this many.
 const INDEX_COST: usize = 16;
+
+/// A watch of more keys cannot resume before the history. Reading their stamps would hold up the
+/// node's other watches.
+const MAX_CHECKED_KEYS: usize = 1 << 20;
 
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
@@ -44,6 +48,9 @@ pub struct Events {
     /// `None` at cluster version 1.
     pub(in crate::kv) history: Option<History>,
     lookup: Arc<Lookup>,
+    /// Only in a [complete](crate::machine::StateMachine::complete_events) copy: the keys, and the
+    /// revision of the last fork.
+    pub(in crate::kv) keys: Option<(Map, Revision)>,
     feed: Feed,
     /// `None` below cluster version 6.
     pub(in crate::kv) etcd: Option<View>,
@@ -71,6 +78,7 @@ impl Events {
             users: users.clone(),
             history: details.map(|details| details.history.clone()),
             lookup: Arc::default(),
+            keys: None,
             feed: feed.clone(),
             etcd: None,
             compactions: None,
@@ -98,27 +106,54 @@ impl Events {
         let Some(history) = &self.history else {
             return Some(Reply::NotYet);
         };
-        let looked = looked.map(|looked| Position::before(looked + self.offset + 1));
-        let mut from = looked.map_or(watch.from, |next| watch.from.max(next));
-        if from.revision <= history.compacted.forgotten() {
-            return Some(Reply::Forgotten(history.forgotten() + 1));
-        }
-        if from.revision <= history.forgotten() {
-            if let Some(reply) = compacted_page(history, watch, from) {
-                return Some(reply);
+        history.note_watcher();
+        let mut from = self.position(watch, looked);
+        if from.revision <= history.retained_after() {
+            if from.revision > history.compacted.forgotten() {
+                let after = history.retained_after();
+                let first = history.compacted.first_change(watch, from);
+                if first.is_none_or(|first| first > after) {
+                    from = Position::before(after + 1);
+                } else {
+                    return compacted_page(history, watch, from);
+                }
+            } else if self
+                .last_dropped(watch)
+                .is_some_and(|it| it < from.revision)
+            {
+                from = Position::before(history.forgotten() + 1);
+            } else {
+                return Some(Reply::Forgotten(history.forgotten() + 1));
             }
-            from = Position::before(history.forgotten() + 1);
         }
-        if self.lookup.read.load(Ordering::Relaxed) > INDEX_COST * history.len() {
+        self.with_changes(history, watch, from, |found| self.page(watch, found))
+    }
+
+    /// Where a watch continues if nothing matched up to the log index `looked`.
+    fn position(&self, watch: &Watch, looked: Option<Revision>) -> Position {
+        let looked = looked.map(|looked| Position::before(looked + self.offset + 1));
+        looked.map_or(watch.from, |next| watch.from.max(next))
+    }
+
+    /// Calls `consume` with the changes of a watch's keys from `from` on.
+    fn with_changes<'a, T>(
+        &self,
+        history: &'a History,
+        watch: &Watch,
+        from: Position,
+        consume: impl FnOnce(&mut dyn Iterator<Item = (Position, Event<'a>)>) -> T,
+    ) -> T {
+        let is_worth_index = self.lookup.read.load(Ordering::Relaxed) > INDEX_COST * history.len();
+        if is_worth_index && from.revision > history.forgotten() {
             let index = self.lookup.index.get_or_init(|| KeyIndex::new(history));
             // In a range with many changes, reading soon fills the response.
-            if let Some(found) = index.find(history, watch, from, history.len() / INDEX_COST) {
-                return self.page(watch, found);
+            if let Some(mut found) = index.find(history, watch, from, history.len() / INDEX_COST) {
+                return consume(&mut found);
             }
         }
         let (mut place, mut read) = (from, 0);
-        let events = history.since(from.revision, from.skip as usize);
-        let found = events.filter_map(|event| {
+        let events = history.for_watchers(from.revision, from.skip as usize);
+        let result = consume(&mut events.filter_map(|event| {
             let position = place.max(Position::before(event.revision));
             place = Position {
                 skip: position.skip + 1,
@@ -126,10 +161,36 @@ impl Events {
             };
             read += 1;
             watch.contains(event.key).then_some((position, event))
-        });
-        let reply = self.page(watch, found);
+        }));
         self.lookup.read.fetch_add(read, Ordering::Relaxed);
-        reply
+        result
+    }
+
+    /// None of the changes that the history has dropped concerns a watch's keys after this
+    /// revision. `None` if that is unknown, as always unless this copy is complete.
+    ///
+    /// A key's last dropped change is a deletion, or it made the value that the key had when the
+    /// history begins. The key still has that value, or its next change has it as the previous one.
+    pub(in crate::kv) fn last_dropped(&self, watch: &Watch) -> Option<Revision> {
+        let (history, (keys, fork)) = self.history.as_ref().zip(self.keys.as_ref())?;
+        let (start, end) = (&watch.start[..], watch.end.as_deref());
+        let deleted = history.retention.as_ref()?.deletions.latest(start, end);
+        let count = (end.map_or(keys.len(), |end| keys.rank(end))).saturating_sub(keys.rank(start));
+        (count <= MAX_CHECKED_KEYS).then_some(())?;
+        let dropped = |value: ValueRef| {
+            let modified = Stamp::visible(value.stamp(), *fork).modified;
+            (modified <= history.forgotten()).then_some(modified)
+        };
+        let values = keys.range(start, end).map(|(_, value)| value.by_ref());
+        let unchanged = values.filter_map(dropped).max();
+        if unchanged.is_some() && watch.is_one_key() {
+            return unchanged;
+        }
+        let from = Position::before(history.forgotten() + 1);
+        let changed = self.with_changes(history, watch, from, |found| {
+            found.filter_map(|(_, it)| dropped(it.previous?)).max()
+        });
+        Some(deleted).max(unchanged).max(changed)
     }
 
     /// The feed, and the revision up to which it goes.
@@ -202,9 +263,7 @@ impl machine::Events<Reply> for Events {
 
     fn names((_, watch): &(Principal, Watch)) -> Names {
         let (start, end) = (watch.start.clone(), watch.end.clone());
-        // A key's immediate successor is the key plus a zero byte.
-        let is_one = |end: &Bytes| end.strip_suffix(b"\0") == Some(&*start);
-        if end.as_ref().is_some_and(is_one) {
+        if watch.is_one_key() {
             Names::One(start)
         } else {
             Names::Range { start, end }
@@ -215,6 +274,7 @@ impl machine::Events<Reply> for Events {
         let Some(history) = &self.history else {
             return false;
         };
+        history.note_watcher();
         let revision = index + self.offset;
         let events = history.since(revision + 1, 0);
         events.for_each(|event| tell(event.key));
@@ -232,6 +292,13 @@ impl machine::Events<Reply> for Events {
             Ok(()) => self.answer_watch(watch, looked),
             Err(why) => Some(Reply::Denied(why)),
         }
+    }
+
+    fn needs_complete(&self, (_, watch): &(Principal, Watch), looked: Option<Revision>) -> bool {
+        let from = self.position(watch, looked).revision;
+        self.history.as_ref().is_some_and(|it| {
+            it.retention.is_some() && from <= it.retained_after().min(it.compacted.forgotten())
+        })
     }
 
     fn nothing(&self, (_, watch): &(Principal, Watch)) -> Reply {
@@ -288,12 +355,8 @@ mod tests {
     fn events() -> Events {
         let mut history = History::after(0);
         for (revision, number) in (1..=10).flat_map(|it| (0..1000).map(move |key| (it, key))) {
-            history.push(Event {
-                revision,
-                key: format!("{:03}", number * 7 % 1000).as_bytes(),
-                now: Now::Deleted,
-                previous: None,
-            });
+            let key = format!("{:03}", number * 7 % 1000);
+            history.push(Event::new(revision, key.as_bytes(), Now::Deleted, None));
         }
         history.trim(history.bytes() / 10 * 8);
         Events {

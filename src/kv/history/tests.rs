@@ -47,12 +47,9 @@ proptest! {
             revision += step;
             let stamp = Stamp::next(None, revision, Until::Deleted);
             let value = len.map(|len| Value::restored(vec![b'v'; len], Some(stamp)));
-            let event = Event {
-                revision,
-                key: &vec![b'k'; key_len],
-                now: value.as_ref().map_or(Now::Expired, |value| Now::Value(value.by_ref())),
-                previous: previous.as_ref().map(Value::by_ref),
-            };
+            let now = value.as_ref().map_or(Now::Expired, |value| Now::Value(value.by_ref()));
+            let key = vec![b'k'; key_len];
+            let event = Event::new(revision, &key, now, previous.as_ref().map(Value::by_ref));
             history.push(event);
             list.push(plain(&event));
             if step > 0 {
@@ -87,12 +84,8 @@ fn small_values_are_copied_and_large_ones_shared() {
     let small = Value::restored(vec![1; 100], None);
     let large = Value::restored(vec![2; 10_000], None);
     let mut history = History::after(0);
-    history.push(Event {
-        revision: 1,
-        key: b"k",
-        now: Now::Value(large.by_ref()),
-        previous: Some(small.by_ref()),
-    });
+    let now = Now::Value(large.by_ref());
+    history.push(Event::new(1, b"k", now, Some(small.by_ref())));
     let event = history.iter().next().unwrap();
     let Now::Value(now) = event.now else {
         panic!("it has a value");
@@ -111,12 +104,7 @@ fn trimming_the_history_frees_large_values() {
         .map(|_| Value::restored(vec![0; 10_000], None))
         .collect();
     for (revision, value) in (1..).zip(&values) {
-        history.push(Event {
-            revision,
-            key: b"k",
-            now: Now::Value(value.by_ref()),
-            previous: None,
-        });
+        history.push(Event::new(revision, b"k", Now::Value(value.by_ref()), None));
         history.trim(50_000);
     }
     let is_kept = |value: &&Value| match value.by_ref() {

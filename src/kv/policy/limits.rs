@@ -51,8 +51,9 @@ pub struct Limits {
     /// How many bytes of keys and values one page of a scan may have. A page of one item may be
     /// larger.
     pub max_scan_bytes: usize,
-    /// The size of the watch history, in bytes. A change counts its key, both values and 128 bytes.
-    /// The last revision is kept whatever its size.
+    /// The size of the watch history, in bytes. With the default size, the history also borrows
+    /// memory that the quota does not use. The last revision is kept for a while, whatever its
+    /// size.
     pub history_bytes: usize,
 }
 

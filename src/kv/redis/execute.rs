@@ -27,6 +27,7 @@ use super::{scripts, v5};
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
+use crate::kv::history::HEAVY;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::savepoint::Savepoint;
 use crate::kv::policy::budget::{self, Budget, Exceeded, Running};
@@ -123,6 +124,8 @@ pub(in crate::kv) struct Executor<'a> {
     shares_before: Vec<Before>,
     /// The length of the notices before the current unit.
     notices_before: usize,
+    /// The weight of the history before the first unit.
+    history_before: usize,
     seed: u64,
     /// The response so far.
     out: Vec<u8>,
@@ -191,6 +194,7 @@ impl<'a> Executor<'a> {
             began_by_freeing: None,
             shares_before: Vec::new(),
             notices_before: 0,
+            history_before: 0,
             seed: 0,
             out: Vec::with_capacity(BUFFER),
             notices: Vec::new(),
@@ -285,6 +289,7 @@ impl<'a> Executor<'a> {
     fn begin(&mut self, unix_us: u64) {
         self.cx.unix_ms = (self.cx.unix_us_or(unix_us) / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
+        self.history_before = (self.cx.keyspace.first.details()).map_or(0, |it| it.history.bytes());
     }
 
     /// Runs a body that is known to be well-formed.
@@ -489,6 +494,9 @@ impl<'a> Executor<'a> {
 
     fn begin_unit(&mut self, is_budgeted: bool) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
+        if self.cx.version >= cluster_version::DATABASES {
+            self.cx.keyspace.first.begin();
+        }
         self.measure_shares();
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
@@ -507,6 +515,12 @@ impl<'a> Executor<'a> {
     fn end_unit(&mut self, unit: Running, start: usize, result: Outcome<()>) -> Outcome<()> {
         self.exceeded = budget::check().err();
         let work = unit.finish();
+        if self.cx.version >= cluster_version::DATABASES {
+            // The history keeps a whole revision whatever its weight, so a heavy one must end.
+            let history = &mut self.cx.keyspace.first.details_mut().history;
+            history.settle(self.cx.at.index);
+            self.is_full |= history.bytes().saturating_sub(self.history_before) > HEAVY;
+        }
         let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
         self.is_full |= is_spent || self.out.len() > FULL_REPLY;
         if self.budget.is_none() {

@@ -195,7 +195,10 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
     let find = |id| lease_ids::find(&kv.keyspace.first.details()?.deadlines, id);
     match Logged::open(command) {
         Logged::Redis(_) | Logged::Reads(_) => Effect::Nothing,
-        Logged::Maintenance(Principal::Node, Maintenance::Fork { .. }) => Effect::Unknown,
+        Logged::Maintenance(
+            Principal::Node,
+            Maintenance::Fork { .. } | Maintenance::ShortFork { .. },
+        ) => Effect::Unknown,
         Logged::Maintenance(..) => Effect::Nothing,
         Logged::Administration(_, command) => match command.user_change() {
             Some((_, change)) => Effect::ChangesUser(change.clone()),

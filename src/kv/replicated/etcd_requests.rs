@@ -91,6 +91,7 @@ impl Kv {
             self.sessions.once(at, session, number, limits, execute)
         });
         self.limit_replies();
+        self.extend_history();
         reply
     }
 

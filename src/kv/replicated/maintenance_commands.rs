@@ -2,7 +2,7 @@
 
 use super::Kv;
 use crate::kv::api::command::Reply;
-use crate::kv::api::maintenance::{Maintenance, MaintenanceState, fork_revision};
+use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::api::transaction::Transacted;
 use crate::kv::etcd;
 use crate::kv::history::feed::Feed;
@@ -12,12 +12,6 @@ use crate::kv::replicated::audit;
 use crate::kv::sessions::Sessions;
 use crate::machine::StateMachine;
 use crate::users::Principal;
-
-/// The sizes that an administrator can give the history. A smaller one has probably lost its unit.
-const MIN_HISTORY: u64 = 1 << 20;
-const MAX_HISTORY: u64 = 4 << 30;
-/// The history may take this fraction of the smallest member's memory.
-const HISTORY_SHARE: u64 = 8;
 
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
@@ -39,6 +33,12 @@ impl Kv {
         }
         if level >= cluster_version::DATABASES {
             self.keyspace.unstamped.get_or_insert_default();
+            let (is_forked, etcd) = (self.index_offset() > 0, self.etcd.map_or(0, |it| it.since));
+            let details = self.keyspace.first.details_mut();
+            let known = details.history.forgotten().max(etcd);
+            // No change has a revision before the history's first, so none of them can be missed.
+            let is_whole = known == details.since && !is_forked;
+            (details.history).raise(self.last.time_ms, if is_whole { 0 } else { known });
         }
         Reply::Done
     }
@@ -48,11 +48,16 @@ impl Kv {
             return Reply::NotYet;
         };
         match command {
-            Maintenance::Fork { .. } if principal != Principal::Node => {
+            Maintenance::Fork { .. } | Maintenance::ShortFork { .. }
+                if principal != Principal::Node =>
+            {
                 Reply::Denied("only a node can start a new history".into())
             }
-            Maintenance::Fork { unix_ms } => {
-                let revision = fork_revision(self.last.index, unix_ms);
+            Maintenance::ShortFork { .. } if self.version < cluster_version::DATABASES => {
+                Reply::NotYet
+            }
+            Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
+                let revision = command.revision(self.last.index);
                 state.offset += revision - self.last.index;
                 self.last.index = revision;
                 self.keyspace.fork(self.last);
@@ -107,28 +112,6 @@ impl Kv {
         }
     }
 
-    fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
-        let memory = self.quota().and_then(|quota| quota.memory);
-        let Some(etcd) = &mut self.etcd else {
-            return Reply::NotYet;
-        };
-        if let Err(why) = self.users.allow_all(principal) {
-            return Reply::Denied(why);
-        }
-        let most = memory.map_or(MAX_HISTORY, |it| MAX_HISTORY.min(it / HISTORY_SHARE));
-        let most = most.max(self.default_history_bytes as u64);
-        if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=most).contains(bytes)) {
-            return Reply::Refused(format!(
-                "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {most}. It \
-                 may take an eighth of the smallest node's memory, and at most 4 GiB"
-            ));
-        }
-        etcd.history_bytes = bytes;
-        self.limits = self.limits_with(bytes);
-        self.keyspace.first.trim(&self.limits);
-        self.empty_transaction()
-    }
-
     /// The quota's setting, and the `maxmemory` that overrides it.
     fn quota_settings(&self) -> (Option<Quota>, Option<u64>) {
         let quota = self.maintenance.and_then(|state| state.quota);
@@ -171,7 +154,7 @@ impl Kv {
         self.maintenance?.checkpoint_ms.checked_add(interval)
     }
 
-    fn empty_transaction(&self) -> Reply {
+    pub(super) fn empty_transaction(&self) -> Reply {
         Reply::Transacted(Transacted {
             revision: self.last.index,
             held: true,

@@ -48,6 +48,7 @@ mod database_gauges;
 mod early_renewals;
 mod etcd_requests;
 mod eviction;
+mod history_size;
 mod maintenance_commands;
 mod native_requests;
 pub(super) mod redis_requests;
@@ -249,6 +250,13 @@ impl Kv {
         self.last.index
     }
 
+    /// Implements [`StateMachine::complete_events`].
+    pub(crate) fn events_with_keys(&self) -> Events {
+        let (mut events, store) = (self.events(), &self.keyspace.first);
+        events.keys = store.details().map(|it| (store.map().clone(), it.since));
+        events
+    }
+
     /// The limits with this size of the history, or with its default.
     fn limits_with(&self, history_bytes: Option<u64>) -> Limits {
         Limits {
@@ -363,6 +371,7 @@ impl StateMachine for Kv {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         let at = self.advance(at);
+        self.size_history(command.len());
         let logged = Logged::open(command);
         self.settle_time(&logged, command);
         let reply = match logged {
@@ -442,11 +451,9 @@ impl StateMachine for Kv {
     }
 
     fn resources(&self) -> Option<Resources> {
-        let history = self
-            .keyspace
-            .first
-            .details()
-            .map_or(0, |it| it.history.bytes());
+        let history = self.keyspace.first.details().map(|it| &it.history);
+        let retained = history.map_or(0, |it| it.retained_bytes());
+        let history = history.map_or(0, |it| it.bytes());
         // A key's overhead in memory exceeds its overhead in a snapshot.
         let redis = match self.version {
             ..cluster_version::REDIS => 0,
@@ -463,9 +470,9 @@ impl StateMachine for Kv {
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
                 && self.keyspace.evictions().all(|it| it.sample.is_none()),
-            // The history keeps the values of a large deletion until the next write. If the node
+            // The history keeps the values of a large deletion until a later write. If the node
             // counted those bytes near its limit, it would refuse the write that frees them.
-            releasable_bytes: history.saturating_sub(self.limits.history_bytes) as u64,
+            releasable_bytes: (history.saturating_sub(self.limits.history_bytes) + retained) as u64,
         })
     }
 
@@ -506,8 +513,11 @@ impl StateMachine for Kv {
         let offset = self.index_offset();
         let details = self.keyspace.first.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
-        (last_fork <= after)
-            .then(|| Principal::Node.with_header(&Maintenance::Fork { unix_ms }.to_bytes()))
+        let fork = match self.version {
+            cluster_version::DATABASES.. => Maintenance::ShortFork { unix_ms },
+            _ => Maintenance::Fork { unix_ms },
+        };
+        (last_fork <= after).then(|| Principal::Node.with_header(&fork.to_bytes()))
     }
 
     fn index_offset(&self) -> u64 {
@@ -615,6 +625,10 @@ impl StateMachine for Kv {
                 .map(|(it, details)| it.view(details)),
             &self.compactions,
         )
+    }
+
+    fn complete_events(&self) -> Events {
+        self.events_with_keys()
     }
 
     fn write_snapshot(snapshot: &Snapshot, out: &mut dyn io::Write) -> io::Result<()> {
@@ -736,8 +750,8 @@ impl StateMachine for Kv {
                 quota.automatic(&self.limits, self.version).unwrap_or(0),
             ),
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
-            ("history_limit_bytes", self.limits.history_bytes as u64),
         ];
+        self.add_history_gauges(&mut gauges);
         self.add_database_gauges(&mut gauges);
         gauges
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Kv, renewals};
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
-use crate::kv::api::maintenance::{Maintenance, fork_revision};
+use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
@@ -76,6 +76,7 @@ impl Kv {
                     self.sessions.once(at, session, number, limits, execute)
                 });
                 self.limit_replies();
+                self.extend_history();
                 reply
             }
             CommandOf::Raise { level } => self.raise_to(level),
@@ -267,9 +268,8 @@ pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &By
         // A new user gets the command's revision as its id, and later commands name their sender by
         // that id. So the replay must compute revisions as `apply` does, also across a fork.
         let revision = index + offset;
-        if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
-        {
-            offset = fork_revision(revision, unix_ms) - index;
+        if let Some((Principal::Node, command)) = Maintenance::decode(command) {
+            offset = command.revision(revision) - index;
         }
         // A refused change leaves the users as they are.
         if let Some((principal, command)) = Administration::decode(command)

@@ -125,7 +125,10 @@ impl Reader<'_> {
     pub(super) fn next_database(&mut self, former: u8) -> io::Result<Option<u8>> {
         match self.array()? {
             [0] => Ok(None),
-            [number] if number > former && number < DATABASES => Ok(Some(number)),
+            [number] if number > former && number < DATABASES => {
+                self.database = number;
+                Ok(Some(number))
+            }
             _ => Err(invalid("the databases are not in order")),
         }
     }

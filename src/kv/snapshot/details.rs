@@ -7,10 +7,11 @@ use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, Stamp, Until};
 use crate::kv::data::value::Value;
 use crate::kv::etcd;
 use crate::kv::history::{Event, History, Now};
+use crate::kv::policy::cluster_version;
 use crate::kv::store::{Details, Store};
 use crate::machine::At;
 
-const BAD_STAMP: &str = "a key has an invalid stamp";
+pub(super) const BAD_STAMP: &str = "a key has an invalid stamp";
 const TOO_MANY: &str = "it has more changes than it may keep (history_bytes)";
 
 impl Writer<'_> {
@@ -22,6 +23,10 @@ impl Writer<'_> {
         etcd: Option<etcd::State>,
     ) -> io::Result<()> {
         self.u64(details.since)?;
+        let retention = details.history.retention.as_ref().zip(etcd);
+        if retention.is_some() {
+            self.u64(details.ordered_since)?;
+        }
         self.u64(details.deadlines.leases() as u64)?;
         for (id, lease) in details.deadlines.leases_from(0) {
             self.u64(id)?;
@@ -37,8 +42,11 @@ impl Writer<'_> {
         let first = details.first_stamp();
         self.store(store, |out, value| {
             // A key that has the first stamp again has the same bytes as one that never changed.
-            out.stamp(Some(details.stamp(value)).filter(|stamp| *stamp != first))
+            out.stamp(Some(details.stored_stamp(value)).filter(|stamp| *stamp != first))
         })?;
+        if let Some((retention, etcd)) = retention {
+            return self.shared_history((store, details), retention, etcd);
+        }
         self.u64(details.history.forgotten())?;
         self.u64(details.history.len() as u64)?;
         details.history.iter().try_for_each(|event| {
@@ -47,7 +55,7 @@ impl Writer<'_> {
         })
     }
 
-    fn stamp(&mut self, stamp: Option<Stamp>) -> io::Result<()> {
+    pub(super) fn stamp(&mut self, stamp: Option<Stamp>) -> io::Result<()> {
         let mut bytes = [0; Stamp::MAX_BYTES];
         let len = stamp.map_or(0, |stamp| stamp.encode(&mut bytes));
         self.bytes(&[len as u8])?;
@@ -91,6 +99,12 @@ impl Reader<'_> {
             )));
         }
         let mut details = Details::new(since);
+        if self.has_shared_history() {
+            details.ordered_since = self.u64()?;
+            if !(1..=since).contains(&details.ordered_since) {
+                return Err(invalid("the order of its keys begins after its last fork"));
+            }
+        }
         let mut former = 0;
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
@@ -109,7 +123,7 @@ impl Reader<'_> {
 
     pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
         let mut details = self.details(last, have_owners)?;
-        let (since, first) = (details.since, details.first_stamp());
+        let (since, first) = (details.ordered_since, details.first_stamp());
         let (deadlines, mut expiring) = (&mut details.deadlines, Vec::new());
         let store = self.store(
             |input| match input.stamp(since, last)? {
@@ -131,7 +145,7 @@ impl Reader<'_> {
             },
         )?;
         deadlines.restore_keys(expiring);
-        details.history = self.history(since, last)?;
+        details.history = self.history(&details, last, Some(&store))?;
         Ok(store.with_details(details))
     }
 
@@ -156,7 +170,22 @@ impl Reader<'_> {
         stamp.map(Some).ok_or_else(|| invalid(BAD_STAMP))
     }
 
-    pub(super) fn history(&mut self, since: u64, last: At) -> io::Result<History> {
+    /// Only database 0 has a history, and comes first.
+    fn has_shared_history(&self) -> bool {
+        self.cluster_version >= cluster_version::DATABASES && self.database == 0
+    }
+
+    /// Without the store, the history is only checked and skipped.
+    pub(super) fn history(
+        &mut self,
+        details: &Details,
+        last: At,
+        store: Option<&Store>,
+    ) -> io::Result<History> {
+        if self.has_shared_history() {
+            return self.shared_history(details, last, store);
+        }
+        let since = details.since;
         let forgotten = self.u64()?;
         if forgotten < since || forgotten > last.index {
             return Err(invalid("it has forgotten changes that were never made"));
@@ -231,16 +260,12 @@ impl Reader<'_> {
                 ));
             }
         };
-        history.push(Event {
-            revision,
-            key: &key,
-            now,
-            previous: previous.as_ref().map(Value::by_ref),
-        });
+        let previous = previous.as_ref().map(Value::by_ref);
+        history.push(Event::new(revision, &key, now, previous));
         Ok(())
     }
 
-    fn value_len(&mut self) -> io::Result<usize> {
+    pub(super) fn value_len(&mut self) -> io::Result<usize> {
         let len = self.u32()?;
         self.limits
             .check_value("a value that has changed", len)

@@ -16,17 +16,19 @@
 //! | 4 | *in version 3:* length of the users |
 //! | | *in version 3:* the users, ascending by their ids, in the form of [`codec`] |
 //! | 8 | *from version 2 on:* the revision of the last fork, or of the raise to cluster version 2 |
+//! | 8 | *from version 8 on, in database 0:* the same, without the forks at cluster version 7 |
 //! | 8 | *from version 2 on:* number of leases |
 //! | 8, 8, 8 | for each lease, ascending: id, TTL, end, in milliseconds of cluster time |
 //! | 8 | *in version 3:* and the id of the user who made it; 0: no owner |
 //! | 8 | *from version 7 on, for an id of at least 2⁵³:* and the revision that created it |
 //! | 8 | number of keys |
 //! | | for each key, ascending: |
-//! | 4, 4 | length of the key, length of the value |
+//! | 4, 4 | length of the key, length of the value; *from version 8 on* plus 2³¹ if the value has pages |
 //! | 1 | *from version 2 on:* length of the stamp; 0 if the key has not changed since cluster version 2 |
 //! | | the stamp, the key, the value |
 //! | | *from version 6 on:* a length of 2³² - 1 marks a collection, whose value is its type (1), then its items and its index, each as its size (LEB128) and its packed entries |
 //! | | *from version 7 on:* the type 130 is a hash with two more such parts: the deadlines of its fields by name, and by time |
+//! | | *from version 8 on, in database 0:* the [history], in place of all up to the next database |
 //! | 8 | *from version 2 on:* the last revision whose changes are compacted |
 //! | 8 | *from version 2 on:* number of later changes |
 //! | | for each change, in order: |
@@ -89,6 +91,7 @@ use collections::COLLECTION;
 mod collections;
 mod databases;
 mod details;
+mod history;
 #[cfg(feature = "cli")]
 pub(super) mod records;
 
@@ -111,6 +114,9 @@ const WITH_REDIS: usize = 6;
 const WITH_BUDGET: usize = 7;
 /// The version of the format at cluster version 7.
 const WITH_DATABASES: usize = 8;
+
+/// Added to the length of a [paged](Value::is_paged) value.
+const PAGED: usize = 1 << 31;
 
 /// How many bytes the users can take.
 const MAX_USERS_BYTES: usize = 512 << 20;
@@ -292,7 +298,8 @@ impl Writer<'_> {
         for (key, value) in store.iter() {
             self.u32(key.len())?;
             let collection = value.collection();
-            self.u32(collection.as_ref().map_or(value.len(), |_| COLLECTION))?;
+            let len = value.len() | if value.is_paged() { PAGED } else { 0 };
+            self.u32(collection.as_ref().map_or(len, |_| COLLECTION))?;
             stamp(self, value)?;
             self.bytes(key)?;
             collection.iter().try_for_each(|it| self.collection(it))?;
@@ -333,6 +340,8 @@ struct Reader<'a> {
     /// Set by [`version`](Self::version), from the format version of the state.
     cluster_version: u32,
     etcd: Option<etcd::State>,
+    /// The database that is being read.
+    database: u8,
 }
 
 impl<'a> Reader<'a> {
@@ -343,6 +352,7 @@ impl<'a> Reader<'a> {
             is_forked: false,
             cluster_version: cluster_version::PLAIN,
             etcd: None,
+            database: 0,
         };
         if reader.array()? != MAGIC {
             return Err(invalid("it does not begin with `rkvstate`"));
@@ -461,7 +471,7 @@ impl<'a> Reader<'a> {
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
-            let (key_len, value_len) = (self.u32()?, self.u32()?);
+            let (key_len, (value_len, is_paged)) = (self.u32()?, self.stored_len()?);
             self.limits.check_key_len(key_len).map_err(in_item)?;
             let is_collection = value_len == COLLECTION && self.has_collections();
             if !is_collection {
@@ -478,13 +488,25 @@ impl<'a> Reader<'a> {
             last = key.clone();
             let value = match is_collection {
                 true => Value::of_collection(self.collection()?, stamp),
+                false if is_paged => self.value(value_len, stamp)?.into_paged(),
                 false => self.value(value_len, stamp)?,
             };
+            if value.is_paged() != is_paged {
+                return Err(in_item("it is too short for pages".into()));
+            }
             bytes += (key_len + value.size()) as u64;
             collections += usize::from(is_collection);
             map.push(key, value);
         }
         Ok(Store::restored(map.finish(), bytes, collections))
+    }
+
+    /// The length of a key's value, and whether the value is paged.
+    fn stored_len(&mut self) -> io::Result<(usize, bool)> {
+        let len = self.u32()?;
+        let is_v7 = self.cluster_version >= cluster_version::DATABASES;
+        let is_paged = is_v7 && len != COLLECTION && len & PAGED != 0;
+        Ok((if is_paged { len - PAGED } else { len }, is_paged))
     }
 
     fn value(&mut self, len: usize, stamp: Option<Stamp>) -> io::Result<Value> {

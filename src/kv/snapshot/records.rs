@@ -8,6 +8,7 @@ use super::collections::COLLECTION;
 use super::{DETAILED, PLAIN, Reader, Snapshot, WITH_USERS, invalid};
 use crate::kv::collection::Collection;
 use crate::kv::data::stamp::{Stamp, Until};
+use crate::kv::store::Details;
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
 use crate::users::Users;
@@ -82,7 +83,7 @@ pub(crate) struct Records<'a> {
     reader: Reader<'a>,
     last: At,
     /// The first revision with stamps, if the format has them.
-    since: Option<Revision>,
+    details: Option<Details>,
     /// `None` after the last one.
     database: Option<u8>,
     /// The unread keys of this database.
@@ -97,7 +98,7 @@ impl<'a> Records<'a> {
         let mut records = Self {
             reader,
             last,
-            since: None,
+            details: None,
             database: Some(0),
             left: 0,
         };
@@ -118,7 +119,7 @@ impl<'a> Records<'a> {
     }
 
     fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {
-        self.since = Some(self.reader.details(self.last, have_owners)?.since);
+        self.details = Some(self.reader.details(self.last, have_owners)?);
         self.left = self.reader.u64()?;
         Ok(())
     }
@@ -129,8 +130,12 @@ impl<'a> Records<'a> {
                 (self.left, self.database) = (self.left - 1, Some(database));
                 return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
             }
-            if let Some(since) = self.since.filter(|_| self.reader.has_collections()) {
-                self.reader.history(since, self.last)?;
+            if let Some(details) = self
+                .details
+                .as_ref()
+                .filter(|_| self.reader.has_collections())
+            {
+                self.reader.history(details, self.last, None)?;
                 self.database = self.reader.next_database(database)?;
             }
             if self.database.is_some() {
@@ -142,10 +147,13 @@ impl<'a> Records<'a> {
 
     fn record(&mut self, database: u8) -> io::Result<Record> {
         let reader = &mut self.reader;
-        let (key_len, value_len) = (reader.u32()?, reader.u32()?);
+        let (key_len, value_len) = (reader.u32()?, reader.stored_len()?.0);
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
-        let stamp = self.since.map(|since| reader.stamp(since, self.last));
+        let stamp = self
+            .details
+            .as_ref()
+            .map(|it| reader.stamp(it.since, self.last));
         let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
         let key = reader.bytes(key_len)?.into();
         let content = if value_len == COLLECTION && reader.has_collections() {

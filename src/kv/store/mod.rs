@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::history::{History, Now};
+use super::history::{History, Now, Unshared, unshared_by_append, unshared_by_overwrite};
 use crate::kv::api::command::{OpOf, Reply};
 use crate::kv::api::transaction::Failure;
 use crate::kv::data::digest::Digest;
@@ -72,6 +72,9 @@ pub(super) struct Details {
     /// The revision of the last fork, or else of the raise to cluster version 2. Older keys count
     /// as created and modified by it, so neither command has to rewrite them.
     pub since: Revision,
+    /// As `since`, without the forks from cluster version 7. Stamps keep their earlier revisions
+    /// across those, which clients see only in the order of sorted keys.
+    pub ordered_since: Revision,
     pub deadlines: Deadlines,
     pub history: History,
 }
@@ -80,6 +83,7 @@ impl Details {
     pub fn new(since: Revision) -> Self {
         Self {
             since,
+            ordered_since: since,
             deadlines: Deadlines::default(),
             history: History::after(since),
         }
@@ -88,6 +92,11 @@ impl Details {
     /// The stamp of a key with this value.
     pub fn stamp(&self, value: &Value) -> Stamp {
         Stamp::visible(value.stamp(), self.since)
+    }
+
+    /// The stamp that is stored with a value, as every replica has it.
+    pub fn stored_stamp(&self, value: &Value) -> Stamp {
+        Stamp::visible(value.stamp(), self.ordered_since)
     }
 
     /// Refuses a lease from before the last fork. The discarded history may have ended it, and
@@ -101,7 +110,7 @@ impl Details {
 
     /// The stamp of a key that is unchanged since the raise to cluster version 2.
     pub fn first_stamp(&self) -> Stamp {
-        Stamp::next(None, self.since, Until::Deleted)
+        Stamp::next(None, self.ordered_since, Until::Deleted)
     }
 }
 
@@ -130,7 +139,10 @@ impl Store {
     pub fn fork(&mut self, at: At) {
         let details = self.details_mut();
         details.since = at.index;
-        details.history = History::after(at.index);
+        if details.history.retention.is_none() {
+            details.ordered_since = at.index;
+        }
+        details.history.fork(at);
         // The old cluster may have renewed any lease just now, and its holder relies on that.
         details.deadlines.renew_all(at.time_ms);
     }
@@ -246,6 +258,17 @@ impl Store {
         until: Option<Until>,
         make: impl FnOnce(Option<&Value>, Option<Stamp>) -> Value,
     ) -> u64 {
+        self.edit(at, name, until, |old, stamp| (make(old, stamp), None))
+    }
+
+    /// As [`set`](Self::set), for a value that may share memory with the old one.
+    fn edit(
+        &mut self,
+        at: At,
+        name: &[u8],
+        until: Option<Until>,
+        make: impl FnOnce(Option<&Value>, Option<Stamp>) -> (Value, Option<Unshared>),
+    ) -> u64 {
         self.charge_change(name);
         let mut new_key = None;
         let (key, place) = match self.map.entry_mut(name) {
@@ -254,12 +277,12 @@ impl Store {
         };
         let mut stamps = None;
         if let Some(details) = &self.details {
-            let former = place.as_deref().map(|value| details.stamp(value));
+            let former = place.as_deref().map(|value| details.stored_stamp(value));
             let stays = former.map_or(Until::Deleted, |former| former.until);
             let stamp = Stamp::next(former, at.index, until.unwrap_or(stays));
             stamps = Some((stamp, stays));
         }
-        let value = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
+        let (value, unshared) = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
         let previous = place.as_deref();
         self.bytes += value.size() as u64;
         self.bytes -= previous.map_or(0, Value::size) as u64;
@@ -275,7 +298,9 @@ impl Store {
             details.deadlines.fields_moved(key, from, to);
             if self.database == 0 {
                 let (value, previous) = (new.as_ref().unwrap_or(&value), old.as_ref().or(previous));
-                details.history.set(at.index, key, value, previous);
+                details
+                    .history
+                    .set((at.index, key), (value, previous), unshared);
             }
         }
         let cause = Cause {
@@ -359,7 +384,7 @@ impl Store {
         else {
             return false;
         };
-        let former = details.stamp(value);
+        let former = details.stored_stamp(value);
         value.restamp(Some(Stamp { until, ..former }));
         details.deadlines.moved(stored, former.until, until);
         if former.until != until {
@@ -432,22 +457,34 @@ impl Store {
     ) -> Result<usize, String> {
         let len = self.map.get(key).map_or(0, Value::len) + part.len();
         limits.check_value("the value after the append", len)?;
-        self.set(at, key, None, |present, stamp| match present {
+        self.edit(at, key, None, |present, stamp| match present {
             // Clones in O(1).
             Some(present) => {
                 let mut value = present.clone();
                 value.append(source, part, stamp);
-                value
+                (value, Some(unshared_by_append(part.len())))
             }
-            None => Value::new(source, part, stamp),
+            None => (Value::new(source, part, stamp), None),
         });
         Ok(len)
     }
 
     /// Changes parts of a string, and keeps its expiry. See [`Value::overwritten`].
     pub fn overwrite_parts(&mut self, at: At, key: &[u8], len: usize, parts: &[(usize, &[u8])]) {
-        self.set(at, key, None, |old, stamp| {
-            Value::overwritten(old, len, parts, stamp)
+        let marks_pages = (self.details()).is_some_and(|it| it.history.retention.is_some());
+        self.edit(at, key, None, |old, stamp| {
+            let value = Value::overwritten(old, len, parts, stamp);
+            let unshared = old
+                .filter(|it| it.is_paged())
+                .map(|_| unshared_by_overwrite(parts));
+            (
+                if marks_pages {
+                    value.into_paged()
+                } else {
+                    value
+                },
+                unshared,
+            )
         });
     }
 
@@ -518,7 +555,7 @@ impl Store {
             digest.bytes(key);
             value.digest(digest);
             if let Some(details) = &self.details {
-                details.stamp(value).digest(digest);
+                details.stored_stamp(value).digest(digest);
             }
         }
         if let Some(details) = &self.details {

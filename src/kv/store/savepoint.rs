@@ -27,6 +27,7 @@ impl Store {
         let deadlines = details.as_mut().map(|details| {
             let Details {
                 since: _,
+                ordered_since: _,
                 deadlines,
                 history,
             } = details;

@@ -180,7 +180,7 @@ impl<S: StateMachine> Watcher<S> {
         for asked in asked {
             let question = self.waiting.question(&asked);
             let looked = Some(self.looked);
-            if let Some(reply) = question.and_then(|question| events.answer(question, looked)) {
+            if let Some(reply) = question.and_then(|it| answers.find(events, it, looked)) {
                 answers.send(self.waiting.take(&asked), &Outcome::Reply(reply));
             }
         }
@@ -203,7 +203,7 @@ impl<S: StateMachine> Watcher<S> {
             let outcome = match (refusal, S::Events::read(&asked)) {
                 (Some(end), _) => Outcome::Ended(end),
                 (None, Err(reason)) => Outcome::Invalid(reason),
-                (None, Ok(question)) => match events.answer(&question, None) {
+                (None, Ok(question)) => match answers.find(events, &question, None) {
                     Some(reply) => Outcome::Reply(reply),
                     None => {
                         let names = S::Events::names(&question);
@@ -283,6 +283,8 @@ struct Answers<'a, S: StateMachine> {
     replies: Replies,
     queued: usize,
     sent: Deduplicator,
+    /// Taken when the first request of a step needs it.
+    complete: Option<S::Events>,
 }
 
 impl<'a, S: StateMachine> Answers<'a, S> {
@@ -292,7 +294,22 @@ impl<'a, S: StateMachine> Answers<'a, S> {
             replies: Replies::new(),
             queued: 0,
             sent: Deduplicator::default(),
+            complete: None,
         }
+    }
+
+    /// The answer to a request; `None` if it must wait.
+    fn find(
+        &mut self,
+        events: &S::Events,
+        question: &Question<S>,
+        looked: Option<Index>,
+    ) -> Option<S::Reply> {
+        if !events.needs_complete(question, looked) {
+            return events.answer(question, looked);
+        }
+        let take = || self.shared.execution.with_machine(S::complete_events);
+        (self.complete.get_or_insert_with(take)).answer(question, looked)
     }
 
     /// Encodes the outcome once and sends it to all these clients.

@@ -235,6 +235,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.events()
     }
 
+    fn complete_events(&self) -> Self::Events {
+        self.kv.complete_events()
+    }
+
     fn digest(&self) -> u64 {
         self.kv.digest()
     }

@@ -5,6 +5,7 @@ mod flow;
 mod hub;
 mod progress;
 mod requests;
+mod resuming;
 mod waits;
 
 use std::mem;
@@ -269,7 +270,11 @@ impl Node {
     }
 
     fn copy(&self, purpose: Purpose) -> Input {
-        Input::Copy(purpose, self.index, Box::new(self.kv.events()))
+        let events = match purpose {
+            Purpose::Complete => self.kv.complete_events(),
+            _ => self.kv.events(),
+        };
+        Input::Copy(purpose, self.index, Box::new(events))
     }
 
     fn pass_seconds(&mut self, seconds: u64) {

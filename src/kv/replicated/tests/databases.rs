@@ -301,8 +301,8 @@ fn a_users_compaction_holds_for_that_user_alone() {
     let [one, other] = [(); 2].map(|()| client.add_user(&[(Right::Write, "")]));
     let sees_the_past = |client: &Client, user| {
         let read = client.copy_as(user).run(Op::Range(everything(old)));
-        let first = client.replica.kv.events().first_watchable_by(user).unwrap();
-        assert_eq!(read != Err(Refusal::Compacted), first <= old);
+        let first = client.replica.kv.events().compacted_for(user, old);
+        assert_eq!(read != Err(Refusal::Compacted), first.is_none());
         read.is_ok()
     };
     for (compactor, expected) in [(one, [false, true, true]), (admin, [false; 3])] {

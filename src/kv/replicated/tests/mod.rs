@@ -10,6 +10,7 @@ mod etcd_rules;
 mod eviction;
 mod expired;
 mod field_expiry;
+mod history;
 mod maintenance;
 mod model;
 mod packing;

@@ -26,6 +26,10 @@ use super::client::history::Record;
 use super::world::World;
 use raftkv::kv::{Kv, Limits};
 
+/// The cluster version from which a watch resumes anywhere if its keys have not changed.
+pub const RESUMES_QUIET: u32 = 7;
+pub const CANCELED_FOR_OWN_EVENT: &str = "a watch ends only if it has lost an event";
+
 /// Checks that the clients' history is linearizable, key by key, without using a log.
 pub fn seen(records: &[Record]) -> Result<(), Failure> {
     linear::check(records, None)
@@ -49,6 +53,8 @@ pub(super) fn history(world: &World, machine: &Kv, now_ms: u64) -> Result<(), Fa
     model::sums(records)?;
     let keeps_all = limits.history_bytes == Limits::default().history_bytes;
     model::watches(&replay.model, &world.watchers, keeps_all)?;
+    let since = world.checks.raised_to(RESUMES_QUIET);
+    model::skips(&replay.model, &world.watchers, since)?;
     model::state(&replay.model, machine, now_ms)?;
     exactly_once::check(records, machine, &replay)?;
     linear::check(records, Some(&replay))

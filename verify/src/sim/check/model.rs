@@ -302,6 +302,21 @@ pub fn watches(model: &Model, watchers: &[Watcher], keeps_all: bool) -> Result<(
     Ok(())
 }
 
+/// Checks that a watcher beyond the revision `since` skipped only where it had lost a change.
+pub fn skips(model: &Model, watchers: &[Watcher], since: Revision) -> Result<(), Failure> {
+    for (w, watcher) in watchers.iter().enumerate() {
+        for (old, new) in watcher.told.iter().zip(watcher.told.iter().skip(1)) {
+            let skipped = old.next.revision..new.watch.from.revision;
+            let is_lost = |it: &Change| skipped.contains(&it.revision) && old.is_about(&it.key);
+            if skipped.start > since && !model.changes().iter().any(is_lost) {
+                let detail = format!("watcher {w} had to skip {skipped:?}, without a change");
+                return Err(Failure::new(super::CANCELED_FOR_OWN_EVENT, detail));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The change as a watch with this `values` option reports it.
 fn with_values(change: &Change, values: Values) -> Change {
     let mut change = change.clone();

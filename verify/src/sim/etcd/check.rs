@@ -7,7 +7,7 @@ use super::model::{Model, State};
 use super::watch::Claim;
 use super::{Clients, LEVEL};
 use crate::sim::Failure;
-use crate::sim::check::{self, Checks, MAX_LATE_MS, Replay};
+use crate::sim::check::{self, Checks, MAX_LATE_MS, RESUMES_QUIET, Replay};
 use crate::sim::client::history::{Action, Record};
 use crate::sim::world::World;
 use raftkv::kv::{Command, Kv, Limits, Reply, Revision};
@@ -187,12 +187,26 @@ impl Checker<'_> {
                 }
                 self.clients.count("watch event", events.len());
             }
-            Claim::Compacted { from, first, now } => {
+            Claim::Compacted {
+                keys,
+                from,
+                first,
+                now,
+            } => {
                 let is_needed = first <= self.model.floor(now)
                     || self.may_be_dropped(first.saturating_sub(1), now);
                 if first <= from || !is_needed {
                     let detail = format!("a watch had to skip from revision {from} to {first}");
                     return Err(Failure::new("only compaction ends an etcd watch", detail));
+                }
+                let skipped = &self.model.states[from as usize..first as usize];
+                let mut lost = skipped.iter().flat_map(|state| &state.events);
+                if from > self.checks.raised_to(RESUMES_QUIET)
+                    && from >= self.model.floor(now)
+                    && !lost.any(|it| keys.contains(&it.now.key))
+                {
+                    let detail = format!("{keys:?} did not change from revision {from} to {first}");
+                    return Err(Failure::new(check::CANCELED_FOR_OWN_EVENT, detail));
                 }
                 self.clients.count("watch compacted", 1);
             }

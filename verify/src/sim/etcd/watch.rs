@@ -46,6 +46,7 @@ pub(super) enum Claim {
     },
     /// The watch cannot continue at `from`, only at `first`. The log was committed up to `now`.
     Compacted {
+        keys: Keys,
         from: Revision,
         first: Revision,
         now: Revision,
@@ -76,7 +77,8 @@ impl World {
         let Some(n) = self.connect_watcher(w) else {
             return Ok(());
         };
-        let (events, committed) = (self.running(n).state().events(), self.checks.revision());
+        let events = self.running(n).state().complete_events();
+        let committed = self.checks.revision();
         let stream = &mut self.etcd.watchers[w].stream;
         if self.random.chance(0.2) {
             stream.stall(self.in_fault_phase && self.random.chance(0.3));
@@ -158,7 +160,13 @@ impl Clients {
                 return Err(Failure::new("an etcd watch never goes back", detail));
             }
             if let Some(first) = told.canceled {
-                self.claims.push(Claim::Compacted { from, first, now });
+                let keys = watch.keys.clone();
+                self.claims.push(Claim::Compacted {
+                    keys,
+                    from,
+                    first,
+                    now,
+                });
                 (watch.next, watch.requested_at) = (first, Some(now));
                 stream.create(id, &watch.keys, first);
                 continue;

@@ -1,0 +1,80 @@
+//! The blocks that the history has just dropped, which a node keeps for its watchers.
+//!
+//! A large deletion and the write after it can be applied together, and that write drops the
+//! deletion before any watcher could read it. Not replicated: it is in no snapshot or digest, and
+//! no command reads it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use imbl::Vector;
+
+use super::block::Block;
+use crate::kv::data::stamp::Revision;
+
+/// How long a dropped block stays, and how long after a watcher's last read blocks are retained.
+const GRACE_MS: u64 = 2000;
+
+/// A clone takes O(1).
+#[derive(Clone, Debug, Default)]
+pub(super) struct Retained {
+    /// Each with the cluster time at which it was dropped.
+    pub blocks: Vector<(u64, Arc<Block>)>,
+    /// The weight of the blocks.
+    pub bytes: usize,
+    /// These blocks and those of the history hold all changes after this revision.
+    pub after: Revision,
+    /// The most bytes of both together. 0 while nobody watches.
+    room: usize,
+    /// Counts the reads of watchers. All copies of the history share it.
+    reads: Arc<AtomicU64>,
+    seen_reads: u64,
+    watched_until_ms: u64,
+}
+
+impl Retained {
+    pub fn note_read(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// `forgotten` is the last revision that the history has dropped.
+    pub fn tick(&mut self, now_ms: u64, room: usize, forgotten: Revision) {
+        let reads = self.reads.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.seen_reads, reads) != reads {
+            self.watched_until_ms = now_ms.saturating_add(GRACE_MS);
+        }
+        self.room = if now_ms < self.watched_until_ms {
+            room
+        } else {
+            0
+        };
+        while (self.blocks.front()).is_some_and(|(dropped_ms, _)| now_ms - dropped_ms > GRACE_MS) {
+            self.pop();
+        }
+        self.fit(0, forgotten);
+    }
+
+    pub fn push(&mut self, now_ms: u64, block: Arc<Block>) {
+        if self.room > 0 {
+            self.bytes += block.weight();
+            self.blocks.push_back((now_ms, block));
+        }
+    }
+
+    /// Drops the blocks that do not fit beside a history of this weight.
+    pub fn fit(&mut self, history_bytes: usize, forgotten: Revision) {
+        while self.bytes > self.room.saturating_sub(history_bytes) {
+            self.pop();
+        }
+        if self.room == 0 {
+            self.after = forgotten;
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some((_, block)) = self.blocks.pop_front() {
+            self.bytes -= block.weight();
+            self.after = self.after.max(block.last_revision());
+        }
+    }
+}

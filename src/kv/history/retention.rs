@@ -1,0 +1,104 @@
+//! How much the history keeps from cluster version 7, unless its size is set explicitly.
+//!
+//! While native or etcd clients write, the history borrows memory that the quota does not use, and
+//! gives it back as the store grows. So the memory plan holds without a part for a large history,
+//! and a cluster with only Redis clients borrows nothing.
+
+use super::History;
+use super::deletions::Deletions;
+use crate::kv::data::digest::Digest;
+use crate::kv::data::stamp::Revision;
+
+/// How long changes stay in borrowed memory. Kubernetes compacts every five minutes, up to the
+/// revision of five minutes before.
+const KEEP_MS: u64 = 600_000;
+/// How long the last revision stays although it exceeds the limit.
+const KEEP_LAST_MS: u64 = 10_000;
+/// How many borrowed bytes one command gives back, besides its own size. Dropping hundreds of MiB
+/// at once would stall the replica.
+const STEP: usize = 1 << 20;
+
+/// The replicated state that cluster version 7 adds to the history. Times are cluster times.
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Retention {
+    /// The history has all changes after this time.
+    pub forgotten_ms: u64,
+    /// The history may borrow memory until this time.
+    pub borrows_until_ms: u64,
+    /// The bytes that the history may have beyond its size.
+    pub borrowed: usize,
+    pub deletions: Deletions,
+}
+
+impl Retention {
+    pub(super) fn digest(&self, digest: &mut Digest) {
+        let (borrowed, unknown) = (self.borrowed as u64, self.deletions.unknown);
+        for number in [self.forgotten_ms, self.borrows_until_ms, borrowed, unknown] {
+            digest.number(number);
+        }
+        for (first, (last, revision)) in self.deletions.spans() {
+            digest.bytes(first);
+            digest.number(*revision);
+            digest.bytes(last);
+        }
+    }
+}
+
+/// The memory beyond its size that a history may use, in bytes.
+#[derive(Clone, Copy)]
+pub(in crate::kv) struct Spare {
+    /// For the replicated changes.
+    pub replicated: usize,
+    /// For those together with the [retained](super::retained) ones.
+    pub total: usize,
+}
+
+impl History {
+    /// Enables cluster version 7. Any key may have been deleted up to the revision `unknown`.
+    pub fn raise(&mut self, now_ms: u64, unknown: Revision) {
+        self.retention.get_or_insert(Retention {
+            forgotten_ms: now_ms,
+            deletions: Deletions::new(unknown, []),
+            ..Retention::default()
+        });
+    }
+
+    /// Notes a write of a client that may watch or read the past.
+    pub fn extend_retention(&mut self) {
+        if let Some(retention) = &mut self.retention {
+            retention.borrows_until_ms = self.now_ms.saturating_add(KEEP_MS);
+        }
+    }
+
+    /// Call before each command, which has `command_bytes`. `spare` is `None` if the history has an
+    /// explicit size.
+    pub fn tick(&mut self, now_ms: u64, size: usize, spare: Option<Spare>, command_bytes: usize) {
+        let Some(retention) = &mut self.retention else {
+            return;
+        };
+        self.now_ms = now_ms;
+        let used = retention.borrowed.min(self.bytes.saturating_sub(size));
+        let least = used.saturating_sub(STEP + command_bytes);
+        retention.borrowed = spare.map_or(0, |spare| match now_ms < retention.borrows_until_ms {
+            true => least.max(spare.replicated),
+            false => least,
+        });
+        let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
+        self.retained.tick(now_ms, room, self.forgotten);
+        let floor = size.max(self.bytes.saturating_sub(STEP));
+        self.drop_while(size, |history, first| {
+            history.bytes > floor && now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS
+        });
+        self.trim(size);
+    }
+
+    /// The bytes that the history may have, if its size is `size`.
+    pub fn limit(&self, size: usize) -> usize {
+        size + self.retention.as_ref().map_or(0, |it| it.borrowed)
+    }
+
+    /// Whether watchers have had time to read a revision that was made at this time.
+    pub(super) fn has_waited_for_watchers(&self, time_ms: u64) -> bool {
+        self.retention.is_some() && self.now_ms.saturating_sub(time_ms) > KEEP_LAST_MS
+    }
+}

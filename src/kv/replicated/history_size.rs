@@ -1,0 +1,82 @@
+//! The size of the watch history: the administrator's setting, and the memory that it may borrow.
+
+use super::Kv;
+use crate::kv::api::command::Reply;
+use crate::kv::history::retention::Spare;
+use crate::kv::policy::cluster_version;
+use crate::memory::replicated;
+use crate::users::Principal;
+
+/// The sizes that an administrator can give the history. A smaller one has probably lost its unit.
+const MIN_HISTORY: u64 = 1 << 20;
+const MAX_HISTORY: u64 = 4 << 30;
+/// The history may take this fraction of the smallest member's memory.
+const HISTORY_SHARE: u64 = 8;
+/// Stands for the unused quota of a cluster whose memory is unknown.
+const UNKNOWN_SPARE: u64 = 256 << 20;
+
+impl Kv {
+    pub(super) fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
+        let memory = self.quota().and_then(|quota| quota.memory);
+        let Some(etcd) = &mut self.etcd else {
+            return Reply::NotYet;
+        };
+        if let Err(why) = self.users.allow_all(principal) {
+            return Reply::Denied(why);
+        }
+        let most = memory.map_or(MAX_HISTORY, |it| MAX_HISTORY.min(it / HISTORY_SHARE));
+        let most = most.max(self.default_history_bytes as u64);
+        if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=most).contains(bytes)) {
+            return Reply::Refused(format!(
+                "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {most}. It \
+                 may take an eighth of the smallest node's memory, and at most 4 GiB"
+            ));
+        }
+        etcd.history_bytes = bytes;
+        self.limits = self.limits_with(bytes);
+        self.size_history(0);
+        self.keyspace.first.trim(&self.limits);
+        self.empty_transaction()
+    }
+
+    /// Lets the history grow or shrink before a command of this many bytes.
+    pub(super) fn size_history(&mut self, command_bytes: usize) {
+        if self.version >= cluster_version::DATABASES {
+            let (size, spare) = (self.limits.history_bytes, self.spare_for_history());
+            let history = &mut self.keyspace.first.details_mut().history;
+            history.tick(self.last.time_ms, size, spare, command_bytes);
+        }
+    }
+
+    /// Notes a write of a native or an etcd client.
+    pub(super) fn extend_history(&mut self) {
+        if self.version >= cluster_version::DATABASES {
+            self.keyspace.first.details_mut().history.extend_retention();
+        }
+    }
+
+    /// `None` if the history has an explicit size.
+    fn spare_for_history(&self) -> Option<Spare> {
+        let is_default = self.default_history_bytes as u64 == replicated::HISTORY;
+        (is_default && self.etcd?.history_bytes.is_none()).then_some(())?;
+        let quota = self.quota()?;
+        // A raised quota does not mean that there is more memory.
+        let unused = quota.automatic(&self.limits, self.version);
+        let unused = unused.map_or(UNKNOWN_SPARE, |it| it.saturating_sub(self.keyspace.usage()));
+        let most = quota.memory.map_or(0, replicated::borrowed_history);
+        Some(Spare {
+            replicated: most.min(unused) as usize,
+            total: usize::try_from(unused).unwrap_or(usize::MAX / 2),
+        })
+    }
+
+    pub(super) fn add_history_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
+        let (size, details) = (self.limits.history_bytes, self.keyspace.first.details());
+        let limit = details.map_or(size, |it| it.history.limit(size));
+        gauges.push(("history_limit_bytes", limit as u64));
+        if let Some(retention) = details.and_then(|it| it.history.retention.as_ref()) {
+            let age_ms = self.last.time_ms - retention.forgotten_ms;
+            gauges.push(("history_age_seconds", age_ms / 1000));
+        }
+    }
+}
