@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::disk::is_unfinished;
+use super::disk::{Folder, is_unfinished};
 use super::error::StorageError;
 use super::log::segment;
 use super::voter::{identity, members, origin, peers, quarantine, vote};
@@ -41,6 +41,30 @@ pub(super) fn is_node_file(name: &str) -> bool {
 pub(super) fn is_set_aside(name: &str) -> bool {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
     [DAMAGED, BEFORE_RECOVER].contains(&stem)
+}
+
+/// Fails if the identity, the vote or the log has left the directory of a running node. The node
+/// would go on writing to its open files, and lose its votes and entries at its next start.
+pub(super) fn check_present(folder: &Folder) -> Result<(), StorageError> {
+    let missing = || {
+        let names = match folder.list() {
+            Err(error) if error.is_not_found() => Vec::new(),
+            names => names.ok()?,
+        };
+        let lacks = |name: &&str| !names.iter().any(|it| it == name);
+        let has_log = names.iter().any(|it| segment::number(it).is_some());
+        let small = [identity::NAME, vote::NAME].into_iter().find(lacks);
+        small.or((!has_log).then_some("log"))
+    };
+    // One listing can miss a file that is being renamed.
+    let Some(what) = missing().and_then(|_| missing()) else {
+        return Ok(());
+    };
+    Err(StorageError::Unusable {
+        path: folder.path().into(),
+        problem: format!("its {what} was moved or deleted while the node was running"),
+        advice: "Put the files back to keep the node's data, or start it on an empty directory",
+    })
 }
 
 /// Refuses to create a data directory inside another one, or directly above a restored one that

@@ -216,3 +216,17 @@ fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
     }
     assert_eq!(fs::read(&file).unwrap(), b"something");
 }
+
+#[test]
+fn a_node_stops_when_its_files_are_moved_away() {
+    let mut cluster = Cluster::start(1);
+    cluster.clerk().put("k", "v").unwrap();
+    let (data, aside) = (cluster.data(1), cluster.folder().join("aside"));
+    std::fs::rename(data.join("vote"), &aside).unwrap();
+    cluster.end(1).unwrap();
+    let log = std::fs::read_to_string(cluster.log(1)).unwrap();
+    assert!(log.contains("its vote was moved or deleted"), "{log}");
+    std::fs::rename(&aside, data.join("vote")).unwrap();
+    cluster.restart([1]).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}

@@ -127,6 +127,7 @@ impl IoWorker {
                 return Ok(None);
             }
             Job::CheckSpace => {
+                files.check_data_dir().map_err(NodeError::Storage)?;
                 reserve::check(shared);
                 return Ok(None);
             }

@@ -164,6 +164,11 @@ impl Snapshots {
         self.shared.folder.free_bytes()
     }
 
+    /// Fails if the node's files have left its data directory.
+    pub(crate) fn check_data_dir(&self) -> Result<(), StorageError> {
+        super::layout::check_present(&self.shared.folder)
+    }
+
     /// The wall clock, in Unix milliseconds; see [`Disk::now_ms`](super::Disk::now_ms).
     pub(crate) fn now_ms(&self) -> u64 {
         self.shared.folder.now_ms()
