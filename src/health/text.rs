@@ -105,10 +105,10 @@ impl Health {
             State::DisksBlocked => {
                 "free disk space, or check the kernel log (dmesg); writes then resume".into()
             }
+            // The client's own settings may be at fault, and a recovery would discard writes.
             State::Unknown => {
-                "check the addresses, and start the nodes; a node that exits logs the reason. If \
-                 an entry stops them all, see kvnode recover --before-index. If all data is lost \
-                 or damaged, see kvnode backup and kvnode restore"
+                "check the addresses, the cluster's name and the TLS options of this client. If \
+                 the nodes do not run, start them: one that exits logs the reason, and what to do"
                     .into()
             }
         })

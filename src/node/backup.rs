@@ -38,6 +38,8 @@ pub(crate) struct BackupStatus {
     /// The Unix time of the newest backup.
     pub newest_ms: Option<u64>,
     pub failures: u64,
+    /// See [`gauge::EARLIER_BACKUPS`].
+    pub earlier: u64,
 }
 
 impl BackupStatus {
@@ -46,6 +48,7 @@ impl BackupStatus {
             (gauge::BACKUP_INTERVAL_MS, self.interval_ms),
             (gauge::BACKUP_FAILURES, self.failures),
         ];
+        gauges.extend((self.earlier > 0).then_some((gauge::EARLIER_BACKUPS, self.earlier)));
         if let Some(newest_ms) = self.newest_ms {
             gauges.push((gauge::BACKUP_AGE_MS, now_ms.saturating_sub(newest_ms)));
         }

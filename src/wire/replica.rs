@@ -60,6 +60,8 @@ pub mod gauge {
     pub const BACKUP_AGE_MS: &str = "backup_age_ms";
     /// How many attempts at a scheduled backup have failed since the node's start.
     pub const BACKUP_FAILURES: &str = "backup_failures";
+    /// How many backups in the directory are of an earlier cluster, if this one started empty.
+    pub(crate) const EARLIER_BACKUPS: &str = "earlier_backups";
     /// The client connections, without those of members and reserved ones.
     pub const CLIENTS: &str = "clients";
     /// The limit on them.

@@ -53,6 +53,7 @@ fn has_column(name: &str) -> bool {
     let others = [
         SESSIONS,
         gauge::ORIGIN,
+        gauge::EARLIER_BACKUPS,
         gauge::LINEAGE,
         gauge::INDEX_OFFSET,
         gauge::OLD_LEADER,

@@ -137,6 +137,7 @@ impl Schedule {
             interval_ms: u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX),
             newest_ms: None,
             failures: 0,
+            earlier: 0,
         };
         // Before the directory is touched, so that the alert also fires if that hangs.
         node.set_backup_status(status);
@@ -208,6 +209,9 @@ impl Worker {
             return Ok(MIN_RETRY);
         };
         let now_ms = self.node.now_ms();
+        if self.status.newest_ms.is_none() || self.status.earlier > 0 {
+            self.look_for_earlier(&series)?;
+        }
         // The directory is not read again while the newest backup is known, so that another
         // program may move the files away.
         if self.status.newest_ms.is_none_or(|newest| newest > now_ms) {
@@ -231,6 +235,28 @@ impl Worker {
         Ok(Duration::ZERO)
     }
 
+    /// Nodes whose volumes are not mounted found a new cluster, which looks healthy. Only the
+    /// backups of the lost one show that data is missing.
+    fn look_for_earlier(&mut self, series: &Series) -> Result<(), String> {
+        let status = self.node.status();
+        let is_set = |name: &&str| status.gauge(name) > Some(0);
+        let is_restored = [gauge::ORIGIN, gauge::INDEX_OFFSET].iter().any(is_set);
+        let count = if is_restored {
+            0
+        } else {
+            series.count_earlier()?
+        };
+        if std::mem::replace(&mut self.status.earlier, count) == 0 && count > 0 {
+            let directory = self.schedule.directory.display();
+            log::warn!(
+                "this cluster started empty, but {directory} has backups of an earlier one with \
+                 its name. If that is not intended, see kvcli doctor"
+            );
+        }
+        self.node.set_backup_status(self.status);
+        Ok(())
+    }
+
     /// `None` until the node belongs to a cluster.
     fn series(&self) -> Option<Series> {
         let status = self.node.status();
@@ -246,6 +272,7 @@ impl Worker {
             .with("file", file.display())
             .with("bytes", info.bytes)
             .with("revision", info.meta.last.index + offset)
+            .with("index", info.meta.last.index)
             .write();
     }
 

@@ -86,6 +86,19 @@ impl Series {
         Ok(times)
     }
 
+    /// How many backups are of another cluster with this name.
+    pub fn count_earlier(&self) -> Result<u64, String> {
+        let lineage = |name: &str| Some(name.rsplit_once('-')?.1.to_owned());
+        let is_earlier = |name: &&String| {
+            let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
+            let time = rest.split_once("-node").map(|it| it.0.parse::<Timestamp>());
+            time.is_some_and(|it| it.is_ok())
+                && name.ends_with(".backup")
+                && lineage(name) != lineage(&self.suffix)
+        };
+        Ok(self.names()?.iter().filter(is_earlier).count() as u64)
+    }
+
     /// Checks the header and the footer of a backup.
     fn is_readable(&self, time_ms: u64) -> bool {
         open_backup(&self.path(time_ms))

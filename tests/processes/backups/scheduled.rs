@@ -222,3 +222,18 @@ fn backup_settings_that_would_protect_nothing_are_refused() {
         refused(&command.output().unwrap(), 2, message);
     }
 }
+
+#[test]
+fn doctor_reports_a_cluster_that_started_empty_beside_its_old_backups() {
+    let (mut cluster, directory) = start(1, "backups", &OFTEN);
+    cluster.await_that("a backup", || !backups(&directory, 1).is_empty());
+    let is_reported = |cluster: &Cluster| cluster.doctor().contains("started empty");
+    assert!(!is_reported(&cluster));
+    cluster.kill([1]).unwrap();
+    let old = backups(&directory, 1);
+    cluster.lose_data(1).unwrap();
+    cluster.restart([1]).unwrap();
+    cluster.await_that("doctor's report", || is_reported(&cluster));
+    old.iter().for_each(|file| fs::remove_file(file).unwrap());
+    cluster.await_that("the report ends", || !is_reported(&cluster));
+}

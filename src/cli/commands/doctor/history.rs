@@ -12,6 +12,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
     findings.extend(answers(report).find_map(|(_, it)| old_cluster(it)));
     findings.extend(unequal_founders(report));
     findings.extend(reported_loss(report));
+    findings.extend(report.statuses().find_map(earlier_backups));
     match other_cluster(report) {
         // Which nodes are the foreign ones is then for the operator to say.
         Some(other) => findings.push(other),
@@ -44,6 +45,21 @@ fn reported_loss(report: &Report) -> Option<Finding> {
              node advises: {}",
             health.advice()?
         ),
+    ))
+}
+
+fn earlier_backups(status: &Status) -> Option<Finding> {
+    status.gauge(gauge::EARLIER_BACKUPS)?;
+    Some(finding(
+        Severity::Danger,
+        format!(
+            "the cluster started empty, but node {} has backups of an earlier one with its name",
+            status.id
+        ),
+        "clients read and write a store that lacks the earlier data",
+        "stop the nodes. Put their data directories back if they still exist, as on volumes that \
+         are not mounted, or else see kvnode restore. If the empty cluster is intended, move the \
+         earlier backups out of --backup-dir",
     ))
 }
 
