@@ -138,6 +138,7 @@ impl Session {
         {
             write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }
+        lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
         match &invocation.action {
             Action::Command(Command::User(command)) => {
                 let answer = user::execute_in(&self.clerk, command, chosen, printer.is_piped())?;

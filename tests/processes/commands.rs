@@ -274,3 +274,29 @@ fn the_doctor_names_the_node_that_is_gone_and_then_the_lost_majority() {
     assert!(said.starts_with("bad: 1 of 3 voters answers"), "{said}");
     assert_eq!(output.status.code(), UNAVAILABLE);
 }
+
+#[test]
+fn a_lease_id_as_etcdctl_prints_it_never_names_another_lease() {
+    let cluster = Cluster::start(1);
+    let (clerk, ttl) = (cluster.clerk(), std::time::Duration::from_secs(600));
+    let ids = Vec::from_iter((0..40).map(|_| clerk.grant(ttl).unwrap()));
+    let printed = ids.iter().map(|id| format!("{id:016x}"));
+    let pasted = printed
+        .filter(|it| it.parse::<u64>().is_ok())
+        .max()
+        .unwrap();
+    for words in [
+        &["lease", "revoke", &pasted][..],
+        &["put", "k", "v", "--lease", &pasted],
+    ] {
+        let output = cluster.run(words);
+        assert!(text(&output.stderr).contains("is ambiguous"), "{output:?}");
+    }
+    assert_eq!(clerk.leases().unwrap().len(), 40);
+    assert!(
+        cluster
+            .run(&["lease", "revoke", &format!("{:016}", ids[39])])
+            .status
+            .success()
+    );
+}

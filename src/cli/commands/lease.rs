@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::{Failure, UsageError, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, text};
@@ -67,6 +67,26 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
             ));
         }
     }))
+}
+
+/// Refuses a decimal ID that also names a lease in hexadecimal, as `etcdctl` prints it. The command
+/// would otherwise act on another client's lease.
+pub(crate) fn check_unambiguous(clerk: &Clerk, ids: &[(LeaseId, LeaseId)]) -> Result<(), Failure> {
+    for (decimal, hex) in ids {
+        // A user who may not list leases can still use its own.
+        let found = match clerk.find_lease(*hex) {
+            Err(Error::Denied { .. }) => None,
+            found => found?,
+        };
+        if found.is_some() {
+            return Err(UsageError(format!(
+                "the lease ID {decimal:016} is ambiguous: write {hex:#x} for the ID that etcdctl \
+                 prints, or {decimal:#x} for the decimal number {decimal}"
+            ))
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// The result of a `lease` subcommand.

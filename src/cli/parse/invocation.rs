@@ -4,6 +4,7 @@ use super::request::{BackupCommand, Command, Format, Request};
 use crate::cli::commands::backup::args::RestoreArgs;
 use crate::cli::commands::migrate::{export, import};
 use crate::cli::commands::{history, quota, show};
+use crate::kv::LeaseId;
 
 /// Any command of kvcli. [`Command`] is a released exhaustive enum and cannot grow, so later
 /// commands are variants here.
@@ -43,6 +44,9 @@ pub struct Invocation {
     pub target: Target,
     /// `None`: the session's format.
     pub format: Option<Format>,
+    /// Both readings of each lease ID that is written as `etcdctl` prints one: decimal,
+    /// hexadecimal.
+    pub padded_leases: Vec<(LeaseId, LeaseId)>,
 }
 
 impl From<Request> for Invocation {
@@ -55,6 +59,7 @@ impl From<Request> for Invocation {
             action: Action::Command(request.command),
             target,
             format: request.format,
+            padded_leases: Vec::new(),
         }
     }
 }

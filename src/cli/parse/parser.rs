@@ -9,6 +9,7 @@ use super::spec::{Arguments, Operand, Spec, nearest};
 use super::{transaction, values};
 use crate::cli::commands::catalog;
 use crate::cli::error::UsageError;
+use crate::kv::LeaseId;
 
 /// Like [`parse`], for a line. `None` if the line is blank or a comment.
 pub fn parse_line(line: &[u8]) -> Result<Option<Request>, UsageError> {
@@ -45,6 +46,7 @@ impl Invocation {
             action,
             target,
             format,
+            padded_leases: padded_leases(words),
         }))
     }
 
@@ -52,6 +54,22 @@ impl Invocation {
     pub fn parse_line(line: &[u8]) -> Result<Option<Self>, UsageError> {
         Self::parse(&split(line)?)
     }
+}
+
+/// Finds lease IDs of 16 digits: the operand of the `lease` command, and what follows `--lease` or,
+/// in a transaction, `lease`.
+fn padded_leases(words: &[Word]) -> Vec<(LeaseId, LeaseId)> {
+    let name = catalog::find(&words[0].bytes).map(|spec| (spec.name, spec.operands));
+    let is_lease = name.is_some_and(|it| it.0 == "lease");
+    let is_sentence = name.is_some_and(|it| it.1 == [Operand::Sentence]);
+    let ids = words.windows(2).filter_map(|pair| {
+        let (before, word) = (&pair[0].bytes[..], &pair[1].bytes[..]);
+        let follows = is_lease || before == b"--lease" || is_sentence && before == b"lease";
+        let id = word.strip_prefix(b"--lease=").or(follows.then_some(word))?;
+        let id = str::from_utf8(id).ok().filter(|it| it.len() == 16)?;
+        id.parse().ok().zip(LeaseId::from_str_radix(id, 16).ok())
+    });
+    ids.filter(|(decimal, hex)| decimal != hex).collect()
 }
 
 fn take_target(spec: &Spec, arguments: &mut Arguments) -> Result<Target, String> {

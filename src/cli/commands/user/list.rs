@@ -18,6 +18,8 @@ pub struct Listing(pub Vec<User>);
 pub(super) struct Rights {
     pub users: Vec<User>,
     pub database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
+    /// Whether the nodes have a CA, whose certificates log in any user.
+    pub has_tls: bool,
 }
 
 impl Listing {
@@ -25,6 +27,7 @@ impl Listing {
         Rights {
             users: self.0.clone(),
             database_grants: BTreeMap::new(),
+            has_tls: false,
         }
     }
 }
@@ -44,6 +47,14 @@ impl Forms for Listing {
 }
 
 impl Rights {
+    fn login(&self, user: &User) -> &'static str {
+        match (user.password.is_empty(), self.has_tls) {
+            (true, _) => "certificate",
+            (false, true) => "password,certificate",
+            (false, false) => "password",
+        }
+    }
+
     /// Shows each of a user's grants. `show` also gets the database to which the grant is limited.
     fn each<T>(&self, user: &User, show: impl Fn(&Grant, Option<u8>) -> T) -> Vec<T> {
         let limited = self.database_grants.get(&user.id).into_iter().flatten();
@@ -63,7 +74,7 @@ impl Forms for Rights {
         };
         let line = |user: &User| {
             let grants = self.each(user, right).concat();
-            format!("name={} login={}{grants}", user.name, login(user))
+            format!("name={} login={}{grants}", user.name, self.login(user))
         };
         if self.users.is_empty() {
             vec!["(empty)".into()]
@@ -83,7 +94,7 @@ impl Forms for Rights {
         };
         let object = |user: &User| {
             let rights = self.each(user, right);
-            json!({"name": user.name, "login": login(user), "rights": rights})
+            json!({"name": user.name, "login": self.login(user), "rights": rights})
         };
         json!({"users": self.users.iter().map(object).collect::<Vec<_>>()})
     }
@@ -105,17 +116,9 @@ impl Forms for Rights {
         table.set_header(["name", "logs in with", "rights"]);
         for user in &self.users {
             let rights = self.each(user, right).join("\n");
-            table.add_row([user.name.clone(), login(user).into(), rights]);
+            table.add_row([user.name.clone(), self.login(user).into(), rights]);
         }
         table.to_string()
-    }
-}
-
-fn login(user: &User) -> &'static str {
-    if user.password.is_empty() {
-        "certificate"
-    } else {
-        "password"
     }
 }
 
@@ -157,6 +160,11 @@ mod tests {
                 + r#"{"login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
                 + r#"{"prefix":"a b/","right":"write"}]}]}"#
         );
+        let with_tls = Rights {
+            has_tls: true,
+            ..listing.rights()
+        };
+        assert!(with_tls.raw()[0].contains("login=password,certificate "));
         let table = listing.table();
         for part in ["administrator", "read all keys", "write \"a b/\""] {
             assert!(table.contains(part), "{table}");

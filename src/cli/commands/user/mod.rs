@@ -47,6 +47,7 @@ pub(crate) fn execute_in(
             let rights = Rights {
                 users: clerk.users()?,
                 database_grants: clerk.database_grants()?,
+                has_tls: clerk.options().tls.is_some(),
             };
             return Ok(Answer::Of(std::rc::Rc::new(rights)));
         }
