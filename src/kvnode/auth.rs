@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::input;
-use crate::kv::{Command, Kv};
+use crate::kv::{Command, Kv, Op, Reply};
 use crate::machine::StateMachine;
-use crate::node::{Config, Danger, Handle};
+use crate::node::{Config, Danger, Handle, Outcome};
 use crate::raft::RoleName;
-use crate::users::{self, hash};
+use crate::users::{self, Change, Grant, Principal, Right, hash};
 
 const ADMIN: &str = "admin";
 
@@ -26,6 +26,10 @@ pub(super) struct AuthArgs {
     /// adds others.
     #[arg(long, env = "RAFTKV_ADMIN_PASSWORD_FILE", value_name = "FILE")]
     admin_password_file: Option<PathBuf>,
+    /// Reset a lost password: when this node leads, give `admin` the password of
+    /// --admin-password-file, and make it an administrator. Set it on all nodes, for one start.
+    #[arg(long, env = "RAFTKV_RESET_ADMIN_PASSWORD")]
+    pub reset_admin_password: bool,
     /// Require authentication, in a cluster that already has users. A new cluster needs
     /// --admin-password-file.
     #[arg(long, env = "RAFTKV_REQUIRE_LOGIN")]
@@ -60,6 +64,9 @@ impl AuthArgs {
                 Some(if is_blank { "" } else { line }.to_string())
             }
         };
+        if self.reset_admin_password && password.is_none() {
+            return Err("--reset-admin-password needs --admin-password-file".into());
+        }
         let begin = |password: String| {
             let password = hash(&password);
             let password = password.map_err(|why| format!("the administrator's password: {why}"));
@@ -136,6 +143,76 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
             admin.name
         );
     }
+}
+
+/// Gives the administrator of `begin` its password and rights as soon as this node leads.
+pub(super) fn reset_admin(node: &Handle<Kv>, begin: &Command) {
+    let Command::Begin { name, password } = begin else {
+        return;
+    };
+    log::warn!("the password of \"{name}\" will be reset when this node leads");
+    while !node.is_stopping() {
+        if !node.wait_until(TIMEOUT, |raft| raft.role() == RoleName::Leader) {
+            continue;
+        }
+        match try_reset(node, name, password) {
+            Some(Reply::Done) => {
+                log::warn!("the password of \"{name}\" is reset. Remove --reset-admin-password");
+                return;
+            }
+            Some(Reply::Refused(why) | Reply::Denied(why)) => {
+                return log::error!("cannot reset the password of \"{name}\": {why}");
+            }
+            _ => drop(node.wait_until(Duration::from_millis(200), |_| false)),
+        }
+    }
+}
+
+/// Returns the first reply that is no success, or else the last. Repeating it does no harm.
+fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
+    let submit = |command: Command| {
+        let command = Principal::Node.with_header(&command.to_bytes());
+        match node.start(command, TIMEOUT).ok()?.wait(TIMEOUT) {
+            Outcome::Reply(reply) => Some(reply),
+            _ => None,
+        }
+    };
+    // Once this is applied, so are all earlier changes of the users.
+    let Reply::Opened(session) = submit(Command::OpenSession)? else {
+        return None;
+    };
+    let (name, password) = (name.to_owned(), password.to_owned());
+    let (right, prefix) = (Right::Admin, Default::default());
+    let grant = Grant { right, prefix };
+    let changes = match node.with_machine(StateMachine::users).named(&name) {
+        None => vec![Change::Add {
+            name,
+            password,
+            grants: vec![grant],
+        }],
+        Some(user) => {
+            let lacks_right = !user.grants.contains(&grant);
+            let grant = lacks_right.then(|| Change::Grant {
+                name: name.clone(),
+                grant,
+            });
+            [Change::Password { name, password }]
+                .into_iter()
+                .chain(grant)
+                .collect()
+        }
+    };
+    let mut replies = (1..).zip(changes).map(|(seq, change)| {
+        submit(Command::Execute {
+            session,
+            seq,
+            lowest_unanswered: seq,
+            op: Op::ChangeUsers(change),
+        })
+    });
+    replies
+        .find(|it| *it != Some(Reply::Done))
+        .unwrap_or(Some(Reply::Done))
 }
 
 // The name must be one that the store takes.

@@ -150,6 +150,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     let (is_dev, max_clients) = (args.dev, args.max_clients as usize);
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
+    let admin = admin.map(|begin| (begin, args.auth.reset_admin_password));
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
     let script_time =
         Some(Duration::from_millis(args.script_time_limit)).filter(|it| !it.is_zero());
@@ -300,7 +301,7 @@ fn start(
 fn serve(
     node: &Handle<Kv>,
     config: &Config,
-    admin: Option<Command>,
+    admin: Option<(Command, bool)>,
     is_dev: bool,
     mut signals: Signals,
     files: Option<tls::Files>,
@@ -315,8 +316,11 @@ fn serve(
             scope.spawn(move || files.watch(node, tls, stopped));
         }
         scope.spawn(move || {
-            if let Some(admin) = admin {
-                auth::create_admin(node, &admin);
+            if let Some((begin, resets)) = admin {
+                auth::create_admin(node, &begin);
+                if resets {
+                    auth::reset_admin(node, &begin);
+                }
             }
             if is_dev {
                 dev::announce(node, config);
