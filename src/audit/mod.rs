@@ -46,16 +46,22 @@ pub(crate) enum Event {
     Quota,
     Flush,
     Backup,
+    Delete,
+    Compact,
+    Leader,
 }
 
 impl Event {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 9] = [
         Self::Login,
         Self::User,
         Self::Member,
         Self::Quota,
         Self::Flush,
         Self::Backup,
+        Self::Delete,
+        Self::Compact,
+        Self::Leader,
     ];
 
     fn name(self) -> &'static str {
@@ -66,6 +72,9 @@ impl Event {
             Self::Quota => "quota",
             Self::Flush => "flush",
             Self::Backup => "backup",
+            Self::Delete => "delete",
+            Self::Compact => "compact",
+            Self::Leader => "leader",
         }
     }
 }

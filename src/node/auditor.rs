@@ -63,6 +63,7 @@ pub(super) fn applied<S: StateMachine>(
             None if record.is_left_to_front_end => continue,
             None => {}
         }
+        record = record.with("index", entry.index);
         // The former leader may have recorded it, too.
         if waiter.is_none() && entry.term < term {
             record = record.with("inherited", true);
@@ -90,6 +91,11 @@ impl Pending {
             Ask::Join(join) => (by_client(shared, Event::Member, reply).with("action", "join"))
                 .with("member", join.id)
                 .with("member_address", &join.address),
+            Ask::Transfer(to) => {
+                let record = by_client(shared, Event::Leader, reply).with("action", "transfer");
+                to.iter()
+                    .fold(record, |record, to| record.with("member", to))
+            }
             // A backup begins with this request, so that is where it is denied.
             Ask::Snapshot => by_client(shared, Event::Backup, reply).with("action", "snapshot"),
             Ask::Fetch { snapshot, .. } => {
@@ -102,7 +108,7 @@ impl Pending {
         };
         let leads = || shared.with_raft(|raft| raft.role() == RoleName::Leader);
         Some(Self {
-            records_denial: record.event != Event::Member || leads(),
+            records_denial: !matches!(record.event, Event::Member | Event::Leader) || leads(),
             record,
             download,
         })
@@ -125,7 +131,7 @@ impl Pending {
             (Answer::Denied(_), _) if !self.records_denial => None,
             (Answer::Denied(why), _) => Some(record.refused(Outcome::Denied, why)),
             (_, Some((download, all))) => fetched(record, download, &mut all.lock(), answer),
-            (Answer::Changed { is_new: true, .. }, None) => Some(record),
+            (Answer::Changed { is_new: true, .. } | Answer::Transferring, None) => Some(record),
             (Answer::Invalid(why), None) => Some(record.refused(Outcome::Failed, why)),
             _ => None,
         }

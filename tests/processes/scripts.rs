@@ -18,10 +18,10 @@ fn ready(cluster: &Cluster) -> Client {
     redis
 }
 
-/// A sum of 900 terms on each of so many levels of parentheses.
-fn nested_sums(levels: usize) -> String {
-    let sums = format!("{})", "+a".repeat(900)).repeat(levels);
-    format!("local a = #ARGV return {}a{sums}", "(".repeat(levels))
+/// A chain of 900 comparisons on each of so many levels of parentheses.
+fn nested_chains(levels: usize) -> String {
+    let chains = format!("{})", "<a".repeat(900)).repeat(levels);
+    format!("local a = #ARGV return {}a{chains}", "(".repeat(levels))
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
     // The last statement is refused, but only after the others have been compiled.
     let (long, sum) = ("x".repeat(2000), "a<".repeat(400));
     let folded = format!("local a = '{long}' local t {joins} return {sum}t");
-    for text in [nested_sums(8), nested_sums(90), folded] {
+    for text in [nested_chains(8), nested_chains(90), folded] {
         for command in [&["EVAL", &text, "0"][..], &["SCRIPT", "LOAD", &text]] {
             let reply = redis.call(command);
             assert!(reply.starts_with("-ERR Error compiling"), "{reply}");

@@ -3,9 +3,11 @@
 //! A record is made where a command takes effect, so a retry that its session answers has none.
 
 use crate::audit::{Event, Outcome, Record};
+use crate::kv::Revision;
 use crate::kv::api::administration::DatabaseOp;
 use crate::kv::api::command::{OpOf, Reply};
-use crate::kv::api::transaction::{self, StepOf};
+use crate::kv::api::transaction::{self, StepOf, TransactionOf};
+use crate::kv::etcd::request::Keys;
 use crate::kv::etcd::response::Refusal;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::quota::Quota;
@@ -15,7 +17,10 @@ use crate::users::{Change, Grant, Principal, Right, Users};
 pub(in crate::kv) fn is_audited(op: &OpOf<&[u8]>) -> bool {
     match op {
         OpOf::ChangeUsers(_) => true,
-        OpOf::Transact(it) => it.then.iter().chain(&it.otherwise).any(deletes_all),
+        OpOf::Transact(it) => {
+            let mut steps = it.then.iter().chain(&it.otherwise);
+            steps.any(|step| matches!(step, StepOf::DeleteRange { .. }))
+        }
         _ => false,
     }
 }
@@ -34,8 +39,14 @@ pub(in crate::kv) fn operation(
     reply: &Reply,
 ) -> Option<Record> {
     let OpOf::ChangeUsers(change) = op else {
-        let record = Record::new(Event::Flush, principal, users).with("action", "delete-range");
-        return range_deleted(record.with("db", database), op, reply);
+        let record = |event| {
+            let record = Record::new(event, principal, users).with("action", "delete-range");
+            record.with("db", database)
+        };
+        let OpOf::Transact(asked) = op else {
+            return None;
+        };
+        return range_deleted(record, asked, reply);
     };
     let record = user_change(Record::new(Event::User, principal, users), change);
     Some(match reply {
@@ -47,19 +58,55 @@ pub(in crate::kv) fn operation(
     })
 }
 
-/// `None` if the transaction took a branch that does not delete all keys.
-fn range_deleted(record: Record, op: &OpOf<&[u8]>, reply: &Reply) -> Option<Record> {
-    let (OpOf::Transact(asked), Reply::Transacted(done)) = (op, reply) else {
-        return Some(concluded(record, reply));
+/// `None` unless the transaction has deleted a range with keys, or was to delete all keys.
+fn range_deleted(
+    record: impl Fn(Event) -> Record,
+    asked: &TransactionOf<&[u8]>,
+    reply: &Reply,
+) -> Option<Record> {
+    let Reply::Transacted(done) = reply else {
+        let is_flush = asked.then.iter().chain(&asked.otherwise).any(deletes_all);
+        return is_flush.then(|| concluded(record(Event::Flush), reply));
     };
     let steps = match done.held {
         true => &asked.then,
         false => &asked.otherwise,
     };
-    match done.outcomes.get(steps.iter().rposition(deletes_all)?)? {
-        transaction::Outcome::DeletedRange { more: true, .. } => Some(record.started()),
-        _ => Some(record),
-    }
+    let ranges = steps.iter().zip(&done.outcomes).filter_map(|it| match it {
+        (
+            step @ StepOf::DeleteRange { start, end },
+            transaction::Outcome::DeletedRange { deleted, more },
+        ) => Some((deletes_all(step), *deleted, *more, (*start, *end))),
+        _ => None,
+    });
+    let (is_flush, count, has_more, range) = ranges.max_by_key(|it| (it.0, !it.0 && it.1 > 0))?;
+    let record = match is_flush {
+        true => record(Event::Flush),
+        false => with_range(record(Event::Delete), range, count)?,
+    };
+    Some(if has_more { record.started() } else { record })
+}
+
+/// `None` if the range had no keys.
+fn with_range(record: Record, (start, end): (&[u8], Option<&[u8]>), keys: u64) -> Option<Record> {
+    let record = record.with_bytes("start", start);
+    let record = end.iter().fold(record, |it, end| it.with_bytes("end", end));
+    (keys > 0).then(|| record.with("keys", keys))
+}
+
+/// The record of an etcd request that has deleted a range other than that of all keys.
+pub(super) fn etcd_delete(
+    principal: Principal,
+    users: &Users,
+    keys: &Keys,
+    count: u64,
+) -> Option<Record> {
+    let record = Record::new(Event::Delete, principal, users).with("action", "delete-range");
+    with_range(record.with("db", 0), (&keys.key, keys.upper_bound()), count)
+}
+
+pub(super) fn compaction(principal: Principal, users: &Users, revision: Revision) -> Record {
+    Record::new(Event::Compact, principal, users).with("before", revision)
 }
 
 fn concluded(record: Record, reply: &Reply) -> Record {

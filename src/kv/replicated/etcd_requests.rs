@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
 use crate::kv::etcd::Executor;
-use crate::kv::etcd::request::{Envelope, MAX_REQUEST, Op, Request};
+use crate::kv::etcd::request::{Envelope, Keys, MAX_REQUEST, Op, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
@@ -66,6 +66,7 @@ impl Kv {
             };
             let result = write.execute(executor, budget, &request);
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
+                (self.audited).push(audit::compaction(principal, users, *revision));
                 match principal.user() {
                     Some(user) if is_v7 && users.allow_all(principal).is_err() => {
                         let all = Arc::make_mut(&mut self.compactions);
@@ -80,6 +81,10 @@ impl Kv {
             if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
                 let record = audit::etcd_flush(principal, users, result.as_ref().err());
                 self.audited.push(record);
+            } else if let (Request::Op(op), Ok(outcome)) = (&request, &result)
+                && let Some((keys, count)) = deleted_range(op, outcome)
+            {
+                (self.audited).extend(audit::etcd_delete(principal, users, keys, count));
             }
             let revision = at.index;
             response::encode(&result.map(|outcome| Response { revision, outcome }))
@@ -249,5 +254,29 @@ fn deletes_all(op: &Op, outcome: Option<&Outcome>) -> bool {
             steps.any(|(op, outcome)| deletes_all(op, Some(outcome)))
         }
         _ => op.any(&mut |op| is_all(op)),
+    }
+}
+
+/// The first range in which the operation has deleted keys, and their number.
+fn deleted_range<'a>(op: &'a Op, outcome: &Outcome) -> Option<(&'a Keys, u64)> {
+    match (op, outcome) {
+        (
+            Op::Txn(txn),
+            Outcome::Txn {
+                succeeded,
+                outcomes,
+            },
+        ) => {
+            let mut steps = txn.branch(*succeeded).iter().zip(outcomes);
+            steps.find_map(|(op, outcome)| deleted_range(op, outcome))
+        }
+        (
+            Op::Delete { keys, .. },
+            Outcome::Delete {
+                deleted: count @ 1..,
+                ..
+            },
+        ) => (!keys.is_one()).then_some((keys, *count)),
+        _ => None,
     }
 }

@@ -33,6 +33,9 @@ pub struct LocalNode {
     /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,
+    /// The log index of a revision; `None` once the node has stopped.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) log_index: Arc<dyn Fn(u64) -> Option<Index> + Send + Sync>,
     /// Where the front ends count their requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) memory: Arc<Memory>,

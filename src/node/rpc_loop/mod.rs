@@ -244,7 +244,7 @@ fn serve<S: StateMachine>(
             let report = shared.replica().members_report();
             reply.send(Answer::Members(Box::new(report)));
         }
-        Ask::Transfer(to) => reply.send(transfer(shared, to)),
+        Ask::Transfer(to) => respond(reply)(transfer(shared, to)),
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
         Ask::Join(request) => change::join(shared, request, respond(reply)),

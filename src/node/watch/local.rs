@@ -15,8 +15,16 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result does not keep the node alive, because the node holds its callbacks.
 pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode {
-    let [watched, confirmed, copied, timed, led, probed, named] =
-        [(); 7].map(|()| Arc::downgrade(shared));
+    let [
+        watched,
+        confirmed,
+        copied,
+        timed,
+        led,
+        probed,
+        named,
+        indexed,
+    ] = [(); 8].map(|()| Arc::downgrade(shared));
     LocalNode {
         events: Arc::new(move |index, then| {
             if let Some(shared) = watched.upgrade() {
@@ -41,6 +49,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             let (id, history) = (shared.config.id, &shared.history);
             Some(shared.with_raft(|raft| (id, raft.term(), history.lineage(raft))))
         }),
+        log_index: Arc::new(move |revision| Some(indexed.upgrade()?.history.to_log(revision))),
         requests: shared.counters.requests.clone(),
         memory: shared.memory.clone(),
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::audit::{Event, REDIS, Record};
+use crate::kv::Revision;
 use crate::kv::redis::request::{Call, Job, Mode};
+use crate::kv::redis::response::JobResult;
 use crate::net::Replies;
 use crate::redis::client::responder::Responder;
 use crate::redis::client::state::ClientState;
@@ -21,6 +23,9 @@ use crate::users::Principal;
 /// Byte limit on a `KEYS` reply.
 const MAX_ANSWER: usize = 64 << 20;
 
+/// A reply, and the revision of its request if that was executed.
+type Step = (Value, Option<Revision>);
+
 /// Sends a call again and again. `next` takes each reply or error; it changes the call for the next
 /// request, or returns the client's reply.
 fn repeat<F>(
@@ -29,15 +34,18 @@ fn repeat<F>(
     client: Responder,
     mut next: F,
 ) where
-    F: FnMut(&mut Call<Bytes>, Value) -> Option<Value> + Send + 'static,
+    F: FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
 {
     let (job, shared) = (Job::of(Mode::Pipeline, [call.clone()]), server.clone());
     server.router.run_and_wake(Task::new(
         principal,
         job,
-        move |result, replies: &mut Replies| match next(&mut call, only_reply(result)) {
-            Some(reply) => client.send(&[reply], replies),
-            None => repeat(shared, (principal, call), client, next),
+        move |result: Result<JobResult, Value>, replies: &mut Replies| {
+            let revision = result.as_ref().ok().map(|it| it.revision);
+            match next(&mut call, (only_reply(result), revision)) {
+                Some(reply) => client.send(&[reply], replies),
+                None => repeat(shared, (principal, call), client, next),
+            }
         },
     ));
 }
@@ -45,7 +53,7 @@ fn repeat<F>(
 fn repeated(
     client: &ClientState,
     words: Vec<Bytes>,
-    next: impl FnMut(&mut Call<Bytes>, Value) -> Option<Value> + Send + 'static,
+    next: impl FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
 ) -> Plan {
     let (server, request) = (
         client.server.clone(),
@@ -84,7 +92,7 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let words = ["scanfrom".into(), from]
         .into_iter()
         .chain(args[1..].iter().cloned());
-    repeated(client, words.collect(), move |_, reply| {
+    repeated(client, words.collect(), move |_, (reply, _)| {
         let reply = page(reply).map(|(cursor, keys, next)| {
             if let Some(key) = next {
                 server
@@ -104,7 +112,7 @@ pub fn keys(client: &mut ClientState, args: &[Bytes]) -> Plan {
     repeated(
         client,
         words.into_iter().chain([args[1].clone()]).collect(),
-        move |call, reply| {
+        move |call, (reply, _)| {
             let (_, keys, next) = match page(reply) {
                 Ok(page) => page,
                 Err(error) => return Some(error),
@@ -138,21 +146,31 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
     let words = vec!["flushsome".into(), args[0].clone()];
     // Only this node knows the client's address, and which steps belong to one command.
-    let (record, mut has_started) = (flush_record(client, &args[0]), false);
-    repeated(client, words, move |_, left| match left {
-        Value::Int(0) => {
-            record.clone().write();
-            Some(Value::OK)
-        }
-        Value::Error(ref error) | Value::Failed(_, ref error) => {
-            record.clone().refused_by_redis(error).write();
-            Some(left)
-        }
-        _ => {
-            if !std::mem::replace(&mut has_started, true) {
-                record.clone().started().write();
+    let (mut record, mut has_started) = (flush_record(client, &args[0]), false);
+    let server = client.server.clone();
+    repeated(client, words, move |_, (left, revision)| {
+        // A recovery must leave out all steps, so every record names the first.
+        if let Some(revision) = revision.filter(|_| !has_started) {
+            record = record.clone().with("revision", revision);
+            if let Some(index) = server.notifier.log_index(revision) {
+                record = record.clone().with("index", index);
             }
-            None
+        }
+        match left {
+            Value::Int(0) => {
+                record.clone().write();
+                Some(Value::OK)
+            }
+            Value::Error(ref error) | Value::Failed(_, ref error) => {
+                record.clone().refused_by_redis(error).write();
+                Some(left)
+            }
+            _ => {
+                if !std::mem::replace(&mut has_started, true) {
+                    record.clone().started().write();
+                }
+                None
+            }
         }
     })
 }

@@ -115,6 +115,11 @@ impl Notifier {
         self.node.get().is_none_or(|node| (node.has_leader)())
     }
 
+    /// The log index of a revision.
+    pub fn log_index(&self, revision: Revision) -> Option<u64> {
+        (self.node.get()?.log_index)(revision)
+    }
+
     /// Numbers blocking commands in the order of their arrival.
     pub fn next_wait_id(&self) -> u64 {
         self.last_wait_id.fetch_add(1, Ordering::Relaxed) + 1

@@ -321,3 +321,68 @@ fn control_characters_from_a_client_are_escaped_in_the_log() {
     let log = log(&cluster, 1);
     assert!(log.contains(r"x\u{1b}[31m\nforged\u{9b}\u{202e}é"), "{log}");
 }
+
+#[test]
+fn a_lost_password_is_reset_from_the_nodes_settings() {
+    let mut cluster = start(1);
+    cluster.kill([1]).unwrap();
+    let file = cluster.folder().join("password");
+    std::fs::write(&file, "admin's").unwrap();
+    let path = file.to_str().unwrap();
+    cluster.give(
+        1,
+        &["--reset-admin-password", "--admin-password-file", path],
+    );
+    for action in ["add", "passwd"] {
+        cluster.restart([1]).unwrap();
+        assert_recorded(
+            &cluster,
+            1,
+            &format!("outcome=ok user=(node) action={action} name=admin"),
+        );
+        assert!(
+            run(&cluster, "admin", "user grant ann read b/")
+                .status
+                .success()
+        );
+        cluster.kill([1]).unwrap();
+    }
+}
+
+#[test]
+fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded() {
+    let cluster = start(3);
+    await_version_7(&cluster);
+    let mut client = redis(&cluster, 1, "root");
+    let pairs: String = (0..25_000).map(|it| format!(" k{it} v")).collect();
+    let line = format!("MSET a/1 v a/2 v{pairs}");
+    assert_eq!(client.call(&Vec::from_iter(line.split(' '))), "+OK\r\n");
+    assert!(run(&cluster, "root", "del --prefix a/").status.success());
+    assert_recorded(
+        &cluster,
+        1,
+        "event=delete user=root start=a/ end=a0 keys=2 index=",
+    );
+    assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
+    assert_recorded(&cluster, 2, "event=flush index=");
+    let record = records(&cluster, "event=flush outcome=ok").remove(0);
+    let file = cluster.folder().join("earlier.backup");
+    let mut backup = crate::common::processes::kvnode();
+    backup.arg("backup").arg(cluster.data(1)).arg(&file);
+    backup.args(["--before-index", record.rsplit_once("index=").unwrap().1]);
+    let is_written = || backup.output().unwrap().status.success();
+    cluster.await_that("node 1 has the entry", is_written);
+    let mut count = crate::common::processes::kvcli();
+    let count = count.arg("--backup").arg(&file).arg("count").output();
+    assert_eq!(count.unwrap().stdout, b"25000\n");
+    cluster.await_that("a transfer", || {
+        run(&cluster, "root", "transfer").status.success()
+    });
+    assert!(
+        !records(
+            &cluster,
+            "event=leader outcome=ok user=root action=transfer"
+        )
+        .is_empty()
+    );
+}
