@@ -354,12 +354,9 @@ fn without_a_reachable_survivor_the_advice_is_its_directory_or_a_backup() {
     // These two cannot know whether the cluster is new.
     let says = ["start node 1", "keep the data of node 1", "kvnode recover"];
     check(&[empty(2, 3), empty(3, 3)], State::Bootstrapping, &says);
-    // All are down, for example on an entry that kills them.
-    check(
-        &[],
-        State::Unknown,
-        &["--before-index", "kvnode backup", "kvnode restore"],
-    );
+    // Wrong addresses or certificates of the client look the same as nodes that are all down.
+    let health = check(&[], State::Unknown, &["TLS options", "logs the reason"]);
+    assert!(!health.advice().unwrap().contains("kvnode"));
 }
 
 #[test]

@@ -22,9 +22,10 @@ const MAX_BYTES: usize = 1 << 20;
 /// The most bytes of keys and values for one watch. A revision is encoded as a whole, and one
 /// deletion can have the entire store as its previous values.
 const MAX_REVISION_BYTES: usize = 128 << 20;
-/// Beyond this many bytes, the changes of a key in one revision are merged even if they are
+/// Beyond this many bytes, large changes of a key in one revision are merged even if they are
 /// separate writes. Many appends to a large value would otherwise exceed [`MAX_REVISION_BYTES`].
 const MAX_UNMERGED_BYTES: usize = MAX_REVISION_BYTES / 2;
+const LARGE_CHANGE: usize = 8 << 10;
 /// Bounds the memory for one huge revision that many different ranges match.
 const MAX_MATCHES: usize = 1 << 20;
 
@@ -65,7 +66,8 @@ impl<'a> Page<'a> {
         let (mut last, mut entries) = (*revisions.end(), Vec::<Entry>::new());
         let mut matches = BTreeMap::new();
         let (mut work, mut bytes, mut matched) = (0, 0, 0);
-        let (mut revision, mut in_revision) = (0, BTreeMap::<&[u8], usize>::new());
+        let (mut revision, mut in_revision) = (0, BTreeMap::<&[u8], (usize, usize)>::new());
+        let mut write = 0;
         let is_first = |group: &Group| first.is_some_and(|id| group.contains(&id));
         for change in events.changes(*revisions.start()) {
             if change.revision() != revision {
@@ -76,11 +78,12 @@ impl<'a> Page<'a> {
                 }
                 in_revision.clear();
             }
-            if change.begins_write() && bytes < MAX_UNMERGED_BYTES {
-                in_revision.clear();
-            }
+            write += usize::from(change.begins_write());
+            let is_excess = bytes >= MAX_UNMERGED_BYTES && change.bytes(true) >= LARGE_CHANGE;
             // Native and Redis transactions can change a key twice, which etcd's cannot.
-            if let Some(place) = in_revision.get(change.key()) {
+            if let Some((place, its_write)) = in_revision.get(change.key())
+                && (*its_write == write || is_excess)
+            {
                 entries[*place].change.merge(change);
                 continue;
             }
@@ -98,7 +101,7 @@ impl<'a> Page<'a> {
             });
             if matched > matched_before {
                 bytes += change.bytes(true);
-                in_revision.insert(change.key(), place);
+                in_revision.insert(change.key(), (place, write));
                 let encoded = Default::default();
                 entries.push(Entry { change, encoded });
             }

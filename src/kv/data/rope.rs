@@ -88,6 +88,12 @@ impl Rope {
         }
     }
 
+    /// Appends to a paginated rope, which stays paginated.
+    pub fn append_pages(&mut self, part: &[u8]) {
+        self.len += part.len();
+        self.fill_pages(part);
+    }
+
     /// Removes what follows the chunks.
     fn take_end(&mut self) -> Box<[u8]> {
         match (mem::take(&mut self.middle), mem::take(&mut self.tail)) {

@@ -229,8 +229,11 @@ impl Value {
             }
             Self::Large(large) => {
                 let large = Arc::make_mut(large);
-                (large.stamp, large.count, large.is_paged) = (stamp, OnceLock::new(), false);
-                large.content.append(source, part);
+                (large.stamp, large.count) = (stamp, OnceLock::new());
+                match &mut large.content {
+                    Content::Rope(rope) if large.is_paged => rope.append_pages(part),
+                    content => content.append(source, part),
+                }
             }
         }
     }

@@ -133,14 +133,14 @@ impl Events {
         let (Some(history), Some(first)) = (&self.history, self.first_watchable()) else {
             return Some(true);
         };
-        let after = history.retained_after();
-        if revision >= first || revision > after {
+        let watch = watch_of(keys);
+        let Some(after) = history.gap(&watch, revision).filter(|_| revision < first) else {
             return Some(false);
-        }
+        };
         if revision <= history.compacted.forgotten() {
             return history.retention.is_none().then_some(true);
         }
-        let dropped = (history.compacted).first_change(&watch_of(keys), Position::before(revision));
+        let dropped = (history.compacted).first_change(&watch, Position::before(revision));
         Some(dropped.is_some_and(|first| first <= after))
     }
 

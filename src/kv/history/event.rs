@@ -50,7 +50,10 @@ pub(in crate::kv) enum Edit {
 pub(in crate::kv) type Unshared = (Edit, usize);
 
 /// An append copies the tail. Now and then it copies the part before that, or a node of the rope.
-pub(in crate::kv) fn unshared_by_append(len: usize) -> Unshared {
+pub(in crate::kv) fn unshared_by_append(len: usize, is_paged: bool) -> Unshared {
+    if is_paged {
+        return (Edit::Overwrite, CHUNK + len.min(CHUNK));
+    }
     let copies = CHUNK / MAX_TAIL + 1;
     (Edit::Append, MAX_TAIL + (copies * len).min(2 * CHUNK))
 }

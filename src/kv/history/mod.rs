@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
+use crate::kv::api::watch::Watch;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
 use crate::kv::data::rope::CHUNK;
@@ -308,10 +309,11 @@ impl History {
         }
     }
 
-    /// [`for_watchers`](Self::for_watchers) has all changes after this revision. It differs
-    /// between nodes.
-    pub fn retained_after(&self) -> Revision {
-        self.retained.after
+    /// If [`for_watchers`](Self::for_watchers) may lack changes of a watch's keys from `revision`
+    /// on: the last revision of those. It differs between nodes.
+    pub fn gap(&self, watch: &Watch, revision: Revision) -> Option<Revision> {
+        let after = (revision <= self.forgotten).then(|| self.retained.after_for(watch));
+        after.filter(|after| revision <= *after)
     }
 
     /// The weight of the dropped changes that this node retains.

@@ -108,9 +108,8 @@ impl Events {
         };
         history.note_watcher();
         let mut from = self.position(watch, looked);
-        if from.revision <= history.retained_after() {
+        if let Some(after) = history.gap(watch, from.revision) {
             if from.revision > history.compacted.forgotten() {
-                let after = history.retained_after();
                 let first = history.compacted.first_change(watch, from);
                 if first.is_none_or(|first| first > after) {
                     from = Position::before(after + 1);
@@ -297,7 +296,9 @@ impl machine::Events<Reply> for Events {
     fn needs_complete(&self, (_, watch): &(Principal, Watch), looked: Option<Revision>) -> bool {
         let from = self.position(watch, looked).revision;
         self.history.as_ref().is_some_and(|it| {
-            it.retention.is_some() && from <= it.retained_after().min(it.compacted.forgotten())
+            it.retention.is_some()
+                && from <= it.compacted.forgotten()
+                && it.gap(watch, from).is_some()
         })
     }
 

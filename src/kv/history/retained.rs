@@ -3,6 +3,9 @@
 //! A large deletion and the write after it can be applied together, and that write drops the
 //! deletion before any watcher could read it. Not replicated: it is in no snapshot or digest, and
 //! no command reads it.
+//!
+//! If they do not fit, large changes lose their values first. Otherwise a few large writes would
+//! end the watches of all other keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +13,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use imbl::Vector;
 
 use super::block::Block;
+use super::{Event, Now};
+use crate::kv::api::watch::Watch;
+use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Revision;
 
 /// How long a dropped block stays, and how long after a watcher's last read blocks are retained.
 const GRACE_MS: u64 = 2000;
+
+/// A change of more weight is large.
+const SMALL: usize = 32 << 10;
 
 /// A clone takes O(1).
 #[derive(Clone, Debug, Default)]
@@ -22,8 +31,12 @@ pub(super) struct Retained {
     pub blocks: Vector<(u64, Arc<Block>)>,
     /// The weight of the blocks.
     pub bytes: usize,
-    /// These blocks and those of the history hold all changes after this revision.
+    /// These blocks and those of the history hold all changes after this revision, but for the
+    /// values of the `emptied` ones.
     pub after: Revision,
+    emptied: Vector<(Revision, Key)>,
+    /// How many of the first blocks have no large change left.
+    small: usize,
     /// The most bytes of both together. 0 while nobody watches.
     room: usize,
     /// Counts the reads of watchers. All copies of the history share it.
@@ -64,17 +77,48 @@ impl Retained {
     /// Drops the blocks that do not fit beside a history of this weight.
     pub fn fit(&mut self, history_bytes: usize, forgotten: Revision) {
         while self.bytes > self.room.saturating_sub(history_bytes) {
-            self.pop();
+            if self.room == 0 || !self.empty_next() {
+                self.pop();
+            }
         }
         if self.room == 0 {
             self.after = forgotten;
         }
     }
 
+    /// Drops the values of the next block if it is a large change, which is alone in its block. Its
+    /// key stays, because watchers count the changes of a revision. Returns false after the last.
+    fn empty_next(&mut self) -> bool {
+        let Some((_, block)) = self.blocks.get_mut(self.small) else {
+            return false;
+        };
+        self.small += 1;
+        if block.weight() > SMALL {
+            let (event, mut empty) = (block.at(0), Block::new(false));
+            empty.push(Event::new(event.revision, event.key, Now::Deleted, None));
+            self.emptied
+                .push_back((event.revision, Key::new(event.key)));
+            self.bytes = self.bytes + empty.weight() - block.weight();
+            *block = Arc::new(empty);
+        }
+        true
+    }
+
+    /// All changes of a watch's keys after this revision are whole.
+    pub fn after_for(&self, watch: &Watch) -> Revision {
+        let mut newest_first = self.emptied.iter().rev();
+        let own = newest_first.find(|(_, key)| watch.contains(key));
+        own.map_or(0, |(revision, _)| *revision).max(self.after)
+    }
+
     fn pop(&mut self) {
         if let Some((_, block)) = self.blocks.pop_front() {
             self.bytes -= block.weight();
             self.after = self.after.max(block.last_revision());
+            self.small = self.small.saturating_sub(1);
+        }
+        while (self.emptied.front()).is_some_and(|(revision, _)| *revision <= self.after) {
+            self.emptied.pop_front();
         }
     }
 }

@@ -99,6 +99,17 @@ impl Details {
         Stamp::visible(value.stamp(), self.ordered_since)
     }
 
+    /// The stamp from which a key's next one follows. A key with a lease shows its stored `created`
+    /// after the next fork, so that must not be below the one that clients have seen.
+    fn former_stamp(&self, value: &Value, until: Option<Until>) -> Stamp {
+        let mut stamp = self.stored_stamp(value);
+        if matches!(until, Some(Until::Lease(_))) {
+            stamp.created = self.stamp(value).created;
+            stamp.modified = stamp.modified.max(stamp.created);
+        }
+        stamp
+    }
+
     /// Refuses a lease from before the last fork. The discarded history may have ended it, and
     /// given its locks to others.
     pub fn check_current(&self, lease: LeaseId) -> Result<(), Failure> {
@@ -277,7 +288,9 @@ impl Store {
         };
         let mut stamps = None;
         if let Some(details) = &self.details {
-            let former = place.as_deref().map(|value| details.stored_stamp(value));
+            let former = place
+                .as_deref()
+                .map(|value| details.former_stamp(value, until));
             let stays = former.map_or(Until::Deleted, |former| former.until);
             let stamp = Stamp::next(former, at.index, until.unwrap_or(stays));
             stamps = Some((stamp, stays));
@@ -384,7 +397,7 @@ impl Store {
         else {
             return false;
         };
-        let former = details.stored_stamp(value);
+        let former = details.former_stamp(value, Some(until));
         value.restamp(Some(Stamp { until, ..former }));
         details.deadlines.moved(stored, former.until, until);
         if former.until != until {
@@ -462,7 +475,10 @@ impl Store {
             Some(present) => {
                 let mut value = present.clone();
                 value.append(source, part, stamp);
-                (value, Some(unshared_by_append(part.len())))
+                (
+                    value,
+                    Some(unshared_by_append(part.len(), present.is_paged())),
+                )
             }
             None => (Value::new(source, part, stamp), None),
         });

@@ -163,6 +163,10 @@ impl Effects {
         let gauges = store.gauges();
         let gauge = |name| gauges.iter().find(|it| it.0 == name).expect(name).1;
         let records = store.take_audit_records();
+        // The recorded release did not audit these events.
+        let is_newer =
+            |it: &String| it.starts_with("event=delete") || it.starts_with("event=compact");
+        let records = records.iter().map(ToString::to_string);
         Self {
             required_version: Kv::level_of(&entry.command),
             digest: (gauge("used_bytes") <= MAX_DIGESTED).then(|| store.digest()),
@@ -170,7 +174,7 @@ impl Effects {
             evicted_keys: gauge("evicted_keys"),
             work,
             notices: last_notices(store).into(),
-            audit_records: records.iter().map(ToString::to_string).collect(),
+            audit_records: records.filter(|it| !is_newer(it)).collect(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::kv::redis::request::{Job, Request};
+use crate::kv::{Maintenance, Quota};
 
 impl Node {
     fn newest() -> Self {
@@ -63,6 +64,22 @@ fn a_prompt_watcher_gets_a_deletion_that_exceeds_the_history() {
     node.put("heartbeat", "v");
     node.settle();
     assert_eq!(peer.revisions(), [deleted; 20]);
+}
+
+#[test]
+fn large_writes_to_a_full_store_end_only_their_own_watches() {
+    let mut node = Node::newest();
+    node.apply(&Maintenance::MemoryLimit { bytes: Some(1) }.to_bytes());
+    node.apply(&Maintenance::Quota(Quota::Unlimited).to_bytes());
+    let [small, large] = ["small", "large"].map(|it| node.watch(key(it, 0)));
+    let written = node.put("small", "v");
+    for _ in 0..8 {
+        node.put("large", vec![0; 8 << 20]);
+    }
+    node.settle();
+    assert_eq!(small.revisions(), [written]);
+    let ended = large.only();
+    assert!(ended.canceled && ended.events.is_empty());
 }
 
 #[test]

@@ -111,11 +111,12 @@ fn small_edits_of_a_large_value_take_little_history() {
     let mut client = Client::newest();
     client.redis("SET quiet first");
     let revision = client.revision();
-    client.redis("SETRANGE log 2000000 v; SETRANGE bits 2000000 v");
+    let text = "v".repeat(2_000_000);
+    client.redis(&format!("SET log {text}; SETRANGE bits 2000000 v"));
     for round in 0..5000 {
         client.redis("APPEND log 1234567");
         if round % 10 == 0 {
-            client.redis(&format!("SETBIT bits {} 1", round * 3000));
+            client.redis(&format!("APPEND bits v; SETBIT bits {} 1", round * 3000));
         }
     }
     client.redis("SET quiet second");
@@ -213,6 +214,12 @@ fn a_restore_keeps_revisions_short_and_keys_in_order() {
     let mut client = Client::of(client.replica.forked(NOW_MS));
     assert!((lost.open()..100_000_000_000_000).contains(&client.revision()));
     client.run(put("a", "a")).unwrap();
+    let mut leased_later = client.clone();
+    let lease = leased_later.grant(0).unwrap();
+    leased_later.run(leased("b", "b", lease)).unwrap();
+    let created = |client: &mut Client| client.read(everything(0))[1].created;
+    let mut again = Client::of(leased_later.replica.forked(NOW_MS + 1000));
+    assert_eq!(created(&mut again), created(&mut leased_later));
     for _ in 0..2 {
         let orders = [Field::Created, Field::Modified].map(|sort| {
             let found = client.read(Range {
