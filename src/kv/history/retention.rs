@@ -12,6 +12,9 @@ use crate::kv::data::stamp::Revision;
 /// How long changes stay in borrowed memory. Kubernetes compacts every five minutes, up to the
 /// revision of five minutes before.
 const KEEP_MS: u64 = 600_000;
+/// The most changes for which memory is borrowed. Every snapshot writes them again, so millions of
+/// small ones would slow a busy cluster.
+const MAX_CHANGES: usize = if cfg!(test) { 40_000 } else { 200_000 };
 /// How long the last revision stays although it exceeds the limit.
 const KEEP_LAST_MS: u64 = 10_000;
 /// How many borrowed bytes one command gives back, besides its own size. Dropping hundreds of MiB
@@ -87,7 +90,9 @@ impl History {
         self.retained.tick(now_ms, room, self.forgotten);
         let floor = size.max(self.bytes.saturating_sub(STEP));
         self.drop_while(size, |history, first| {
-            history.bytes > floor && now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS
+            let is_old = now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS;
+            let is_excess = history.len > MAX_CHANGES && first.revision < history.last();
+            history.bytes > floor && (is_old || is_excess)
         });
         self.trim(size);
     }

@@ -168,6 +168,8 @@ fn a_node_of_4_gib_keeps_five_minutes_of_kubernetes() {
     }
     assert_eq!(client.history("changes"), 30_000);
     assert_eq!(client.history("history_age_seconds"), 300);
+    (0..11_000).for_each(|_| drop(client.run(put("small", "v"))));
+    assert_eq!(client.history("changes"), 40_001);
     let bytes = Some(16 * MIB);
     client.maintain(Maintenance::HistorySize { bytes });
     assert!(client.history("change_bytes") <= 16 * MIB);
