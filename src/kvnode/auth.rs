@@ -2,13 +2,13 @@
 
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::input;
 use crate::kv::{Command, Kv, Op, Reply};
 use crate::machine::StateMachine;
 use crate::node::{Config, Danger, Handle, Outcome};
-use crate::raft::RoleName;
+use crate::raft::{Raft, RoleName};
 use crate::users::{self, Change, Grant, Principal, Right, hash};
 
 const ADMIN: &str = "admin";
@@ -18,6 +18,9 @@ pub(super) const PASSWORD: &str = "RAFTKV_ADMIN_PASSWORD";
 
 /// Timeout of one attempt to create the first administrator.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long after its start a node may reset the administrator's password.
+const RESET_TIME: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args)]
 pub(super) struct AuthArgs {
@@ -146,15 +149,34 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
 }
 
 /// Gives the administrator of `begin` its password and rights as soon as this node leads.
+///
+/// A follower gives up once that user changes. After a failover it would otherwise replace the
+/// password that was chosen since.
 pub(super) fn reset_admin(node: &Handle<Kv>, begin: &Command) {
     let Command::Begin { name, password } = begin else {
         return;
     };
-    log::warn!("the password of \"{name}\" will be reset when this node leads");
+    log::warn!("the password of \"{name}\" will be reset if this node leads within {RESET_TIME:?}");
+    let admin = || node.with_machine(StateMachine::users).named(name).cloned();
+    let (began, mut before) = (Instant::now(), None);
     while !node.is_stopping() {
-        if !node.wait_until(TIMEOUT, |raft| raft.role() == RoleName::Leader) {
+        let leads = node.wait_until(Duration::from_millis(100), |it| {
+            it.role() == RoleName::Leader
+        });
+        if began.elapsed() > RESET_TIME || before.as_ref().is_some_and(|it| *it != admin()) {
+            return log::info!("this node will not reset the password of \"{name}\"");
+        }
+        if !leads {
+            // While the node replays its log, the user may change for earlier reasons.
+            let has_caught_up =
+                |it: &Raft| it.leader().is_some() && it.applied_index() >= it.last().index;
+            if before.is_none() && node.wait_until(Duration::from_millis(100), has_caught_up) {
+                before = Some(admin());
+            }
             continue;
         }
+        // This node's own changes must not end its attempts.
+        before = None;
         match try_reset(node, name, password) {
             Some(Reply::Done) => {
                 log::warn!("the password of \"{name}\" is reset. Remove --reset-admin-password");

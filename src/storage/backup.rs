@@ -229,6 +229,12 @@ pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError
     Ok((owner.machine, reader))
 }
 
+/// The name of the cluster that wrote a backup.
+#[cfg(feature = "cli")]
+pub(crate) fn cluster_of_backup(file: &Path) -> Result<String, StorageError> {
+    Ok(open(file)?.0.cluster)
+}
+
 /// Makes a new data directory for one node of a new cluster, with the state of the snapshot in
 /// `from`. Every member of the new cluster is to be made from the same file. Terms and indexes
 /// continue those of the snapshot, and the directory records its [`Origin`](super::Origin).

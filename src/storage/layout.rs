@@ -1,6 +1,8 @@
 //! Which names in a data directory belong to the node, and where a new data directory may be.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::{fs, io};
 
 use super::disk::{Folder, is_unfinished};
@@ -43,9 +45,25 @@ pub(super) fn is_set_aside(name: &str) -> bool {
     [DAMAGED, BEFORE_RECOVER].contains(&stem)
 }
 
+/// The identity file of a running node. A copy of the directory has the same names, so only this
+/// shows that one has taken the directory's place.
+#[derive(Default)]
+pub(crate) struct HeldIdentity(OnceLock<Option<fs::File>>);
+
+impl HeldIdentity {
+    /// False on a simulated disk. The file stays open, so that no other file can get its inode.
+    fn is_replaced(&self, folder: &Path) -> bool {
+        let path = folder.join(identity::NAME);
+        let held = self.0.get_or_init(|| fs::File::open(&path).ok());
+        let held = held.as_ref().and_then(|file| file.metadata().ok());
+        let both = held.zip(fs::metadata(&path).ok());
+        both.is_some_and(|(held, found)| (held.dev(), held.ino()) != (found.dev(), found.ino()))
+    }
+}
+
 /// Fails if the identity, the vote or the log has left the directory of a running node. The node
 /// would go on writing to its open files, and lose its votes and entries at its next start.
-pub(super) fn check_present(folder: &Folder) -> Result<(), StorageError> {
+pub(super) fn check_present(folder: &Folder, held: &HeldIdentity) -> Result<(), StorageError> {
     let missing = || {
         let names = match folder.list() {
             Err(error) if error.is_not_found() => Vec::new(),
@@ -57,7 +75,8 @@ pub(super) fn check_present(folder: &Folder) -> Result<(), StorageError> {
         small.or((!has_log).then_some("log"))
     };
     // One listing can miss a file that is being renamed.
-    let Some(what) = missing().and_then(|_| missing()) else {
+    let missing = missing().and_then(|_| missing());
+    let Some(what) = missing.or(held.is_replaced(folder.path()).then_some(identity::NAME)) else {
         return Ok(());
     };
     Err(StorageError::Unusable {

@@ -97,10 +97,13 @@ mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 #[cfg(feature = "cli")]
+pub(crate) use backup::cluster_of_backup;
+#[cfg(feature = "cli")]
 pub(crate) use backup::foreign_snapshot;
 pub(crate) use backup::write_backup;
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
+pub(crate) use layout::HeldIdentity;
 pub(crate) use log::OldEntries;
 #[cfg(feature = "cli")]
 pub(crate) use log_reader::LogReader;

@@ -230,3 +230,20 @@ fn a_node_stops_when_its_files_are_moved_away() {
     cluster.restart([1]).unwrap();
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
 }
+
+#[test]
+fn a_node_stops_when_a_copy_takes_the_place_of_its_files() {
+    let mut cluster = Cluster::start(1);
+    let (identity, copy) = (
+        cluster.data(1).join("identity"),
+        cluster.folder().join("copy"),
+    );
+    // The node opens the file at its first check.
+    cluster.await_that("the node stops", || {
+        std::fs::copy(&identity, &copy).unwrap();
+        std::fs::rename(&copy, &identity).unwrap();
+        let log = std::fs::read_to_string(cluster.log(1)).unwrap();
+        log.contains("its identity was moved or deleted")
+    });
+    cluster.end(1).unwrap();
+}

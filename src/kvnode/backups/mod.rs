@@ -244,7 +244,7 @@ impl Worker {
         let count = if is_restored {
             0
         } else {
-            series.count_earlier()?
+            series.count_earlier(&status.cluster)?
         };
         if std::mem::replace(&mut self.status.earlier, count) == 0 && count > 0 {
             let directory = self.schedule.directory.display();

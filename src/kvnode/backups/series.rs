@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 
 use crate::raft::NodeId;
-use crate::storage::open_backup;
+use crate::storage::{cluster_of_backup, open_backup};
 
 /// The suffix of a file until it is complete and verified.
 const UNFINISHED: &str = ".new";
@@ -87,7 +87,7 @@ impl Series {
     }
 
     /// How many backups are of another cluster with this name.
-    pub fn count_earlier(&self) -> Result<u64, String> {
+    pub fn count_earlier(&self, cluster: &str) -> Result<u64, String> {
         let lineage = |name: &str| Some(name.rsplit_once('-')?.1.to_owned());
         let is_earlier = |name: &&String| {
             let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
@@ -95,6 +95,8 @@ impl Series {
             time.is_some_and(|it| it.is_ok())
                 && name.ends_with(".backup")
                 && lineage(name) != lineage(&self.suffix)
+                // Different names can have the same prefix.
+                && cluster_of_backup(&self.directory.join(name)).is_ok_and(|it| it == cluster)
         };
         Ok(self.names()?.iter().filter(is_earlier).count() as u64)
     }

@@ -12,7 +12,8 @@ use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
 use crate::node::snapshot::backup::BackupQueue;
 use crate::raft::{Index, LoggedConfiguration, WriteId};
 use crate::storage::{
-    AddressBook, ObsoleteSegments, OldEntries, Snapshots, Spares, Storage, StorageError,
+    AddressBook, HeldIdentity, ObsoleteSegments, OldEntries, Snapshots, Spares, Storage,
+    StorageError,
 };
 use crate::wire::client::DiskStatus;
 
@@ -20,6 +21,7 @@ const NO_WRITE: WriteId = WriteId::MAX;
 
 pub(crate) struct Files {
     pub snapshots: Snapshots,
+    pub identity: HeldIdentity,
     /// Only the I/O worker uses this.
     pub old_entries: Mutex<OldEntries>,
     /// Preallocates log segments.
@@ -64,6 +66,7 @@ impl Files {
     pub fn of(storage: &Storage) -> Result<Self, StorageError> {
         Ok(Self {
             snapshots: storage.snapshots(),
+            identity: HeldIdentity::default(),
             old_entries: Mutex::new(storage.old_entries()),
             spares: storage.spares(),
             log_bytes: AtomicU64::new(storage.log_bytes()),

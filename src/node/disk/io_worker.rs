@@ -127,7 +127,8 @@ impl IoWorker {
                 return Ok(None);
             }
             Job::CheckSpace => {
-                files.check_data_dir().map_err(NodeError::Storage)?;
+                let checked = files.check_data_dir(&shared.files.identity);
+                checked.map_err(NodeError::Storage)?;
                 reserve::check(shared);
                 return Ok(None);
             }

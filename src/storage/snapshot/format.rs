@@ -63,7 +63,7 @@ const PREFIX: &str = "snapshot-";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::storage) struct SnapshotOwner {
     /// The name of the cluster whose state the snapshot holds.
-    pub(super) cluster: String,
+    pub(in crate::storage) cluster: String,
     /// The identity of the state machine that wrote the state and can read it.
     pub(in crate::storage) machine: String,
 }

@@ -165,8 +165,8 @@ impl Snapshots {
     }
 
     /// Fails if the node's files have left its data directory.
-    pub(crate) fn check_data_dir(&self) -> Result<(), StorageError> {
-        super::layout::check_present(&self.shared.folder)
+    pub(crate) fn check_data_dir(&self, held: &super::HeldIdentity) -> Result<(), StorageError> {
+        super::layout::check_present(&self.shared.folder, held)
     }
 
     /// The wall clock, in Unix milliseconds; see [`Disk::now_ms`](super::Disk::now_ms).

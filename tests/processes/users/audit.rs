@@ -386,3 +386,31 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
         .is_empty()
     );
 }
+
+#[test]
+fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
+    let mut cluster = start(3);
+    cluster.kill(1..=3).unwrap();
+    let file = cluster.folder().join("password");
+    std::fs::write(&file, "admin's").unwrap();
+    let path = file.to_str().unwrap();
+    (1..=3).for_each(|id| {
+        cluster.give(
+            id,
+            &["--reset-admin-password", "--admin-password-file", path],
+        )
+    });
+    cluster.restart(1..=3).unwrap();
+    let have_ended = |cluster: &Cluster| {
+        let logs = (1..=3).map(|id| log(cluster, id));
+        logs.filter(|it| it.contains("is reset") || it.contains("will not reset"))
+            .count()
+            == 3
+    };
+    // A follower may have caught up only after the reset, so the user must change once more.
+    let mut prefixes = 0..;
+    cluster.await_that("no node waits to reset it", || {
+        let words = format!("user grant admin read p{}", prefixes.next().unwrap());
+        run(&cluster, "admin", &words).status.success() && have_ended(&cluster)
+    });
+}
