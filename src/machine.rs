@@ -400,6 +400,9 @@ pub struct Resources {
     /// Memory that the state keeps only until a later write. Refusing that write for lack of memory
     /// would keep the memory in use for good.
     pub(crate) releasable_bytes: u64,
+    /// A command that frees state which is only kept while there is room. The leader proposes it
+    /// when a quorum lacks disk space or memory.
+    pub(crate) release: Option<&'static [u8]>,
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

@@ -78,6 +78,9 @@ pub enum Maintenance {
         /// The leader's wall clock, in milliseconds since 1970.
         unix_ms: u64,
     },
+    /// Makes the history give back borrowed memory, because nodes lack disk space or memory. Only
+    /// nodes may submit it. Needs cluster version 7.
+    ReleaseHistory,
 }
 
 impl Maintenance {

@@ -41,6 +41,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             }
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
             Maintenance::Clock { .. } => "an adjustment of the clock".into(),
+            Maintenance::ReleaseHistory => "a reduction of the history".into(),
             Maintenance::HistorySize { .. } => "a change of the history's size".into(),
             _ => "a change of the quota".into(),
         };

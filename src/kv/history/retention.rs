@@ -20,6 +20,10 @@ const KEEP_LAST_MS: u64 = 10_000;
 /// How many borrowed bytes one command gives back, besides its own size. Dropping hundreds of MiB
 /// at once would stall the replica.
 const STEP: usize = 1 << 20;
+/// Likewise for a [release](History::release).
+const RELEASE_STEP: usize = 32 << 20;
+/// How long after a release nothing is borrowed. The same writes would soon fill the disk again.
+const PAUSE_MS: u64 = 3_600_000;
 
 /// The replicated state that cluster version 7 adds to the history. Times are cluster times.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +32,8 @@ pub(in crate::kv) struct Retention {
     pub forgotten_ms: u64,
     /// The history may borrow memory until this time.
     pub borrows_until_ms: u64,
+    /// But not before this time.
+    pub paused_until_ms: u64,
     /// The bytes that the history may have beyond its size.
     pub borrowed: usize,
     pub deletions: Deletions,
@@ -39,6 +45,7 @@ impl Retention {
         for number in [self.forgotten_ms, self.borrows_until_ms, borrowed, unknown] {
             digest.number(number);
         }
+        digest.number(self.paused_until_ms);
         for (first, (last, revision)) in self.deletions.spans() {
             digest.bytes(first);
             digest.number(*revision);
@@ -82,7 +89,8 @@ impl History {
         self.now_ms = now_ms;
         let used = retention.borrowed.min(self.bytes.saturating_sub(size));
         let least = used.saturating_sub(STEP + command_bytes);
-        retention.borrowed = spare.map_or(0, |spare| match now_ms < retention.borrows_until_ms {
+        let may_borrow = (retention.paused_until_ms..retention.borrows_until_ms).contains(&now_ms);
+        retention.borrowed = spare.map_or(0, |spare| match may_borrow {
             true => least.max(spare.replicated),
             false => least,
         });
@@ -94,6 +102,17 @@ impl History {
             let is_excess = history.len > MAX_CHANGES && first.revision < history.last();
             history.bytes > floor && (is_old || is_excess)
         });
+        self.trim(size);
+    }
+
+    /// Gives back some borrowed memory, and stops borrowing for a while. Snapshots hold the
+    /// history, so deleting keys would otherwise free no disk space.
+    pub fn release(&mut self, size: usize) {
+        if let Some(retention) = &mut self.retention {
+            retention.paused_until_ms = self.now_ms.saturating_add(PAUSE_MS);
+            let used = retention.borrowed.min(self.bytes.saturating_sub(size));
+            retention.borrowed = used.saturating_sub(RELEASE_STEP);
+        }
         self.trim(size);
     }
 

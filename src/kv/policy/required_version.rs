@@ -54,7 +54,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
             match Maintenance::decode(command) {
                 Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,
                 Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => BUDGET,
-                Some((_, Maintenance::ShortFork { .. })) => DATABASES,
+                Some((_, Maintenance::ShortFork { .. } | Maintenance::ReleaseHistory)) => DATABASES,
                 _ => MAINTENANCE,
             }
         }

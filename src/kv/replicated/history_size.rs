@@ -1,7 +1,12 @@
 //! The size of the watch history: the administrator's setting, and the memory that it may borrow.
 
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
 use super::Kv;
 use crate::kv::api::command::Reply;
+use crate::kv::api::maintenance::Maintenance;
 use crate::kv::history::retention::Spare;
 use crate::kv::policy::cluster_version;
 use crate::memory::replicated;
@@ -15,7 +20,21 @@ const HISTORY_SHARE: u64 = 8;
 /// Stands for the unused quota of a cluster whose memory is unknown.
 const UNKNOWN_SPARE: u64 = 256 << 20;
 
+pub(super) static RELEASE: LazyLock<Bytes> =
+    LazyLock::new(|| Principal::Node.with_header(&Maintenance::ReleaseHistory.to_bytes()));
+
 impl Kv {
+    pub(super) fn release_history(&mut self, principal: Principal) -> Reply {
+        if principal != Principal::Node {
+            return Reply::Denied("only a node can report a lack of space".into());
+        }
+        if self.version < cluster_version::DATABASES {
+            return Reply::NotYet;
+        }
+        (self.keyspace.first.details_mut().history).release(self.limits.history_bytes);
+        Reply::Done
+    }
+
     pub(super) fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
         let memory = self.quota().and_then(|quota| quota.memory);
         let Some(etcd) = &mut self.etcd else {

@@ -100,6 +100,7 @@ impl Kv {
                 offset_ms,
                 may_go_back,
             } => self.set_clock(principal, offset_ms, may_go_back),
+            Maintenance::ReleaseHistory => self.release_history(principal),
             Maintenance::HistorySize { bytes } => {
                 let before = self.limits.history_bytes;
                 let reply = self.set_history_size(principal, bytes);

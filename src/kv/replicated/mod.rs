@@ -400,7 +400,10 @@ impl StateMachine for Kv {
         match Logged::open(command) {
             Logged::Redis(envelope) => envelope.traits.are(SLOW) || envelope.traits.is_costly(),
             Logged::Etcd(envelope) => envelope.is_slow(),
-            Logged::Maintenance(_, command) => matches!(command, Maintenance::HistorySize { .. }),
+            Logged::Maintenance(_, command) => matches!(
+                command,
+                Maintenance::HistorySize { .. } | Maintenance::ReleaseHistory
+            ),
             Logged::Native => native_requests::is_slow(command),
             Logged::Administration(..) | Logged::Reads(_) => false,
         }
@@ -453,7 +456,8 @@ impl StateMachine for Kv {
     fn resources(&self) -> Option<Resources> {
         let history = self.keyspace.first.details().map(|it| &it.history);
         let retained = history.map_or(0, |it| it.retained_bytes());
-        let history = history.map_or(0, |it| it.bytes());
+        let size = self.limits.history_bytes;
+        let (history, limit) = history.map_or((0, size), |it| (it.bytes(), it.limit(size)));
         // A key's overhead in memory exceeds its overhead in a snapshot.
         let redis = match self.version {
             ..cluster_version::REDIS => 0,
@@ -472,7 +476,8 @@ impl StateMachine for Kv {
                 && self.keyspace.evictions().all(|it| it.sample.is_none()),
             // The history keeps the values of a large deletion until a later write. If the node
             // counted those bytes near its limit, it would refuse the write that frees them.
-            releasable_bytes: (history.saturating_sub(self.limits.history_bytes) + retained) as u64,
+            releasable_bytes: (history.saturating_sub(limit) + retained) as u64,
+            release: (history.min(limit) > size).then(|| &history_size::RELEASE[..]),
         })
     }
 

@@ -7,7 +7,7 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8, 8 | the last revision whose changes are compacted, and its cluster time |
-//! | 8, 8 | until when the history may borrow memory, and how many bytes |
+//! | 8, 8, 8 | until when and from when the history may borrow memory, and how many bytes |
 //! | 8, 8 | the revision up to which deletions are unknown; number of spans of deleted keys |
 //! | | for each span, ascending: its first and its last key, each after its length (1); a revision (8) |
 //! | 8 | number of changes |
@@ -71,6 +71,7 @@ impl Writer<'_> {
             history.forgotten(),
             retention.forgotten_ms,
             retention.borrows_until_ms,
+            retention.paused_until_ms,
             retention.borrowed as u64,
             deletions.unknown,
             deletions.len() as u64,
@@ -160,6 +161,7 @@ impl Reader<'_> {
         let retention = Retention {
             forgotten_ms: self.u64()?,
             borrows_until_ms: self.u64()?,
+            paused_until_ms: self.u64()?,
             borrowed: self.u64()?.try_into().unwrap_or(usize::MAX),
             deletions: self.deletions(last)?,
         };

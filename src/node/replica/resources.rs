@@ -84,7 +84,7 @@ pub(crate) struct MemberResources {
     reports: BTreeMap<NodeId, Report>,
     /// What growing commands meet, as of the last tick.
     cluster_space: Space,
-    /// The last memory limit that this node proposed.
+    /// The last memory limit or release that this node proposed.
     proposed: EntryId,
 }
 
@@ -187,7 +187,7 @@ impl<W> Replica<W> {
         self.memory.note_store(bytes);
         // At once, so that no client's write slips in between the cluster version and the quota.
         if !was_shared {
-            self.propose_memory_limit();
+            self.propose_limits();
         }
         self.propose_unix_offset();
     }
@@ -241,7 +241,7 @@ impl<W> Replica<W> {
             }
             None => of_quorum.map_or(Space::Low, |space| space.max(self.resources.space())),
         };
-        self.propose_memory_limit();
+        self.propose_limits();
     }
 
     /// A voter that should lead, because this node is low on space and a live quorum is not.
@@ -257,8 +257,9 @@ impl<W> Replica<W> {
     }
 
     /// Lowers the logged limit at once. Raises it only when every member has reported, because a
-    /// silent one may be the smallest.
-    fn propose_memory_limit(&mut self) {
+    /// silent one may be the smallest. With the right limit, proposes a
+    /// [release](Resources::release) if space is short.
+    fn propose_limits(&mut self) {
         let resources = &self.resources;
         let (Some(command), Some(own)) = (resources.limit_memory, resources.own_report()) else {
             return;
@@ -275,9 +276,15 @@ impl<W> Replica<W> {
         let reports = others.map(|member| resources.reports.get(&member.id));
         let limits = reports.map(|report| report.map_or(logged, |report| report.memory()));
         let smallest = limits.chain([own.memory()]).flatten().min();
-        if smallest != logged
-            && let Some(id) = command(smallest).and_then(|command| self.enter(command))
-        {
+        let lacks_space = resources.cluster_space != Space::Enough;
+        let release = resources
+            .own
+            .and_then(|own| own.release.filter(|_| lacks_space));
+        let command = match smallest == logged {
+            true => release.map(Bytes::from_static),
+            false => command(smallest),
+        };
+        if let Some(id) = command.and_then(|command| self.enter(command)) {
             self.resources.proposed = id;
         }
     }

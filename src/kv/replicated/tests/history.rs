@@ -144,6 +144,13 @@ fn the_history_borrows_unused_quota_for_etcd_clients_only() {
     (0..60).for_each(|_| drop(idle.redis("PUBLISH channel message")));
     assert!(idle.history("change_bytes") <= 16 * MIB);
 
+    let mut short = client.clone();
+    while let Some(command) = short.replica.kv.resources().unwrap().release {
+        short.replica.apply_encoded(&Bytes::from_static(command));
+    }
+    (0..20).for_each(|_| drop(short.run(put("k", value.clone()))));
+    assert!(short.history("change_bytes") <= 16 * MIB);
+
     let quota = client.history("quota_bytes");
     for key in 0.. {
         if client.execute(job(1, &format!("SET {key} {value}"))) != "+OK" {
