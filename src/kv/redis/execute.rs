@@ -395,6 +395,7 @@ impl<'a> Executor<'a> {
             if let Some(saved) = saved {
                 self.finish(saved, has_failed);
             }
+            self.settle_history();
             let error = match result {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
@@ -457,6 +458,7 @@ impl<'a> Executor<'a> {
         let result = result.and_then(|()| self.fit_into_quota());
         let result = self.end_unit(unit, start, result);
         self.finish(saved, result.is_err());
+        self.settle_history();
         let Err(stop) = result else {
             return End::Committed;
         };
@@ -515,12 +517,6 @@ impl<'a> Executor<'a> {
     fn end_unit(&mut self, unit: Running, start: usize, result: Outcome<()>) -> Outcome<()> {
         self.exceeded = budget::check().err();
         let work = unit.finish();
-        if self.cx.version >= cluster_version::DATABASES {
-            // The history keeps a whole revision whatever its weight, so a heavy one must end.
-            let history = &mut self.cx.keyspace.first.details_mut().history;
-            history.settle(self.cx.at.index);
-            self.is_full |= history.bytes().saturating_sub(self.history_before) > HEAVY;
-        }
         let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
         self.is_full |= is_spent || self.out.len() > FULL_REPLY;
         if self.budget.is_none() {
@@ -540,6 +536,17 @@ impl<'a> Executor<'a> {
             return Err(Room::exceeded());
         }
         result
+    }
+
+    /// Call once a unit's savepoint has ended. The savepoint holds the old values, so the history's
+    /// copies of a large deletion would double their memory.
+    fn settle_history(&mut self) {
+        if self.cx.version >= cluster_version::DATABASES {
+            let history = &mut self.cx.keyspace.first.details_mut().history;
+            history.settle(self.cx.at.index);
+            // The history keeps a whole revision whatever its weight, so a heavy one must end.
+            self.is_full |= history.bytes().saturating_sub(self.history_before) > HEAVY;
+        }
     }
 
     fn is_script(&self, step: &Step<&[u8]>) -> bool {
