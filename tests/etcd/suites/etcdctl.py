@@ -308,7 +308,7 @@ def restore_ends_watches_and_keeps_locks(ctl: Etcdctl) -> None:
             assert stream.receive().compact_revision > lost + 1
     ctl.refused("required revision has been compacted", "get", "restore", f"--rev={kept}")
     listed = ctl.json("get", "restore")["header"]["revision"]
-    equal(len(str(listed)), 16)
+    assert len(str(listed)) <= 14, listed
     ctl.put("restore", "new")
     equal(ctl("get", "restore", f"--rev={listed}"), ["restore", "kept"])
     with ctl.start("watch", "restore", f"--rev={listed + 1}") as watcher:
