@@ -354,7 +354,8 @@ fn without_a_reachable_survivor_the_advice_is_its_directory_or_a_backup() {
     // These two cannot know whether the cluster is new.
     let says = ["start node 1", "keep the data of node 1", "kvnode recover"];
     check(&[empty(2, 3), empty(3, 3)], State::Bootstrapping, &says);
-    // Wrong addresses or certificates of the client look the same as nodes that are all down.
+    // No node answers a client with wrong addresses or certificates, although the cluster may be
+    // healthy. The advice must not name a recovery, which would discard that cluster's writes.
     let health = check(&[], State::Unknown, &["TLS options", "logs the reason"]);
     assert!(!health.advice().unwrap().contains("kvnode"));
 }

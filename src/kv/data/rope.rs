@@ -25,8 +25,9 @@ pub(in crate::kv) struct Rope {
     /// How many of the first chunks are pages: allocations of exactly [`CHUNK`] bytes. A page is
     /// found by its offset, and is freed when it is overwritten.
     pages: usize,
-    /// The end of the value, from additions that were too short for a chunk. Together, the two are
-    /// shorter than [`CHUNK`]. A paginated rope has no `middle`.
+    /// `middle` and then `tail` hold the bytes after the last chunk, fewer than [`CHUNK`] together.
+    /// Clones share `middle` and copy `tail`, so each version in the history costs only a short
+    /// tail. Overwrites change only pages and `tail`, so a paginated rope must keep `middle` empty.
     middle: Bytes,
     tail: Vec<u8>,
 }

@@ -18,7 +18,9 @@ use crate::kv::api::watch::Watch;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Revision;
 
-/// How long a dropped block stays, and how long after a watcher's last read blocks are retained.
+/// How long the node keeps a dropped block, so that a watcher can still read the block. The node
+/// also stops keeping blocks this long after the last read, so that an unwatched store pays no
+/// memory.
 const GRACE_MS: u64 = 2000;
 
 /// A change of more weight is large.
@@ -27,7 +29,7 @@ const SMALL: usize = 32 << 10;
 /// A clone takes O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Retained {
-    /// Each with the cluster time at which it was dropped.
+    /// The dropped blocks, each with the cluster time at which the history dropped the block.
     pub blocks: Vector<(u64, Arc<Block>)>,
     /// The weight of the blocks.
     pub bytes: usize,
@@ -37,9 +39,10 @@ pub(super) struct Retained {
     emptied: Vector<(Revision, Key)>,
     /// How many of the first blocks have no large change left.
     small: usize,
-    /// The most bytes of both together. 0 while nobody watches.
+    /// The limit on the weight of these blocks plus the history's. 0 while nobody watches.
     room: usize,
-    /// Counts the reads of watchers. All copies of the history share it.
+    /// Watchers read copies of the history, so all copies share this count of reads. A change of
+    /// the count tells the original that somebody watches.
     reads: Arc<AtomicU64>,
     seen_reads: u64,
     watched_until_ms: u64,
@@ -50,7 +53,9 @@ impl Retained {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// `forgotten` is the last revision that the history has dropped.
+    /// Frees the blocks that are older than [`GRACE_MS`], and all blocks if no watcher has read for
+    /// that long. Watchers can then read only the revisions after `forgotten`, the last revision
+    /// that the replicated history has dropped.
     pub fn tick(&mut self, now_ms: u64, room: usize, forgotten: Revision) {
         let reads = self.reads.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen_reads, reads) != reads {

@@ -20,7 +20,7 @@ const KEEP_LAST_MS: u64 = 10_000;
 /// How many borrowed bytes one command gives back, besides its own size. Dropping hundreds of MiB
 /// at once would stall the replica.
 const STEP: usize = 1 << 20;
-/// Likewise for a [release](History::release).
+/// How many borrowed bytes one [release](History::release) gives back.
 const RELEASE_STEP: usize = 32 << 20;
 /// How long after a release nothing is borrowed. The same writes would soon fill the disk again.
 const PAUSE_MS: u64 = 3_600_000;
@@ -32,7 +32,7 @@ pub(in crate::kv) struct Retention {
     pub forgotten_ms: u64,
     /// The history may borrow memory until this time.
     pub borrows_until_ms: u64,
-    /// But not before this time.
+    /// After a release, the history may not borrow memory before this time.
     pub paused_until_ms: u64,
     /// The bytes that the history may have beyond its size.
     pub borrowed: usize,
@@ -105,8 +105,9 @@ impl History {
         self.trim(size);
     }
 
-    /// Gives back some borrowed memory, and stops borrowing for a while. Snapshots hold the
-    /// history, so deleting keys would otherwise free no disk space.
+    /// Shrinks the history by up to [`RELEASE_STEP`] towards `size`, and keeps the history from
+    /// growing for [`PAUSE_MS`]. Snapshots include the history, which holds the values of deleted
+    /// keys. Without a release, deleting keys on a full disk would free no space for ten minutes.
     pub fn release(&mut self, size: usize) {
         if let Some(retention) = &mut self.retention {
             retention.paused_until_ms = self.now_ms.saturating_add(PAUSE_MS);

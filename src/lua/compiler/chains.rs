@@ -199,8 +199,9 @@ impl Splitter {
     }
 }
 
-/// The script with its chains of `length` operators or more split. `None` if it has none, or is
-/// not plain Lua.
+/// Rewrites each arithmetic chain of at least `length` operators as statements, so that Luau does
+/// not run out of registers. Returns `None` if the script has no such chain, or has an interpolated
+/// string or an unmatched closing bracket, which this scanner cannot read.
 pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut splitter = Splitter {
         length,
