@@ -67,10 +67,12 @@ pub use api::scan::{Item, Page, Scan};
 pub(crate) use data::digest::Digest;
 pub use history::query::Events;
 pub(crate) use policy::cluster_version::BUDGET as EVICTION_VERSION;
+#[cfg(feature = "cli")]
+pub(crate) use policy::cluster_version::DATABASES as SHORT_VALUE_VERSION;
 pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use policy::quota::Quota;
 #[cfg(feature = "cli")]
-pub(crate) use policy::quota::{DEADLINE_OVERHEAD, KEY_OVERHEAD};
+pub(crate) use policy::quota::{DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE};
 pub(crate) use policy::quota::{MIN_QUOTA, OVER_QUOTA};
 pub use replicated::Kv;
 pub(crate) use replicated::redis_requests::{NOT_UPGRADED, RESPONSE_LOST};

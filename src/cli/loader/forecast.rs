@@ -10,7 +10,10 @@ use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
-use crate::kv::{DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, Transaction};
+use crate::kv::{
+    DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE,
+    SHORT_VALUE_VERSION, Transaction,
+};
 use crate::resp::Value;
 use crate::users::DATABASES;
 use crate::wire::client::Status;
@@ -217,6 +220,7 @@ pub struct Footprint {
     has_ttl: bool,
     /// Whether the value may be built under a staging key, beside the old one.
     is_staged: bool,
+    is_short_string: bool,
 }
 
 impl Footprint {
@@ -226,12 +230,14 @@ impl Footprint {
             bytes: (key.name.len() + value_bytes) as u64 + KEY_OVERHEAD + ttl_bytes(key, has_ttl),
             has_ttl,
             is_staged: false,
+            is_short_string: value_bytes <= SHORT_VALUE,
         }
     }
 
     pub fn of_collection(key: &Key, collection: &Collection, life: Life) -> Self {
         Self {
             is_staged: collection.size() > BATCH_BYTES,
+            is_short_string: false,
             ..Self::of_string(key, collection.size(), life)
         }
     }
@@ -248,6 +254,7 @@ fn ttl_bytes(key: &Key, has_ttl: bool) -> u64 {
 /// Compares the keys of a load with those in the cluster, in batches. Writes nothing.
 pub struct Forecast<'a> {
     clerk: &'a Clerk,
+    cluster_version: Option<u32>,
     /// The hashes of the keys so far.
     seen: HashSet<u64>,
     batch: Vec<(Key, Footprint)>,
@@ -259,9 +266,10 @@ pub struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    pub fn new(clerk: &'a Clerk) -> Self {
+    pub fn new(clerk: &'a Clerk, cluster_version: Option<u32>) -> Self {
         Self {
             clerk,
+            cluster_version,
             seen: HashSet::new(),
             batch: Vec::new(),
             batch_bytes: 0,
@@ -272,7 +280,10 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    pub fn add(&mut self, key: Key, footprint: Footprint) -> Result<(), Failure> {
+    pub fn add(&mut self, key: Key, mut footprint: Footprint) -> Result<(), Failure> {
+        if footprint.is_short_string && self.cluster_version >= Some(SHORT_VALUE_VERSION) {
+            footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
+        }
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
         if !self.is_known || self.seen.contains(&hash) {
             return Ok(());

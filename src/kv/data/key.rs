@@ -1,9 +1,5 @@
-//! A key in the map of the store, which may hold millions of keys.
-//!
-//! This type takes less memory than `Bytes`, which takes 32 bytes, an allocation for its content,
-//! and often one more to count its users. A [`Key`] takes 24 bytes. A key of up to 22 bytes is
-//! stored within them; a longer key takes one allocation. The map compares short keys without
-//! following a pointer.
+//! Keys, which take less memory than `Bytes`: a short one needs no allocation, and a long one a
+//! single one.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
@@ -11,22 +7,27 @@ use std::{fmt, iter};
 
 use triomphe::Arc;
 
-use crate::kv::data::tree::{Lookup, TreeKey};
+use crate::kv::data::tree::{Items, Lookup, Packable, Packed, TreeKey};
 
-/// The longest key that is stored within the [`Key`] itself, in bytes. A [`Key`] takes 24 bytes,
-/// because it may hold an `Arc<[u8]>` of 16 bytes and needs a tag; tag and length leave 22 bytes
-/// for a short key.
-const INLINE: usize = 22;
+/// A key that takes 24 bytes, as an `Arc<[u8]>` with a tag does anyway.
+pub(in crate::kv) type Key = KeyOf<22>;
+
+/// A key of the store's map. The map and the index of TTLs [pack](Packed) a key that is inline
+/// here into their nodes, and share a longer one.
+pub(in crate::kv) type MapKey = KeyOf<MAX_PACKED>;
+
+/// At about this length, a typical key takes as much memory packed twice as shared once.
+pub(in crate::kv) const MAX_PACKED: usize = 70;
 
 /// The bytes of a key. A clone copies an inline key and shares a longer one. Without a weak count,
 /// this `Arc` takes 8 bytes less than the standard one.
 #[derive(Clone)]
-pub(in crate::kv) enum Key {
+pub(in crate::kv) enum KeyOf<const INLINE: usize> {
     Inline { len: u8, bytes: [u8; INLINE] },
     Shared(Arc<[u8]>),
 }
 
-impl Key {
+impl<const INLINE: usize> KeyOf<INLINE> {
     pub fn new(slice: &[u8]) -> Self {
         if slice.len() > INLINE {
             return Self::Shared(slice.into());
@@ -37,7 +38,16 @@ impl Key {
         Self::Inline { len, bytes }
     }
 
+    /// The same bytes with another limit for inline keys. A key above both limits is shared.
+    pub fn convert<const OTHER: usize>(&self) -> KeyOf<OTHER> {
+        match self {
+            Self::Shared(bytes) if bytes.len() > OTHER => KeyOf::Shared(bytes.clone()),
+            _ => KeyOf::new(self),
+        }
+    }
+
     /// The bytes of all parts, with at most one allocation.
+    #[inline]
     pub fn concat(parts: &[&[u8]]) -> Self {
         let fill = |mut rest: &mut [u8]| {
             for part in parts {
@@ -63,21 +73,50 @@ impl Key {
         self.last().map_or(0, |byte| (*byte).into())
     }
 
-    /// Moves a long key to new memory. Returns whether the key is long.
-    pub fn reallocate(&mut self) -> bool {
+    /// Moves a long key to new memory.
+    pub fn reallocate(&mut self) {
         *self = Self::new(self);
-        matches!(self, Self::Shared(_))
     }
 }
 
 impl TreeKey for Key {
+    type Keys = Items<Self>;
+}
+
+impl TreeKey for MapKey {
+    type Keys = Packed<Self>;
+}
+
+impl Packable for MapKey {
+    type Long = Arc<[u8]>;
+
     #[inline]
     fn bytes(&self) -> &[u8] {
         self
     }
+
+    fn long(&self) -> Option<Self::Long> {
+        match self {
+            Self::Inline { .. } => None,
+            Self::Shared(bytes) => Some(bytes.clone()),
+        }
+    }
+
+    #[inline]
+    fn from_parts(parts: &[&[u8]]) -> Self {
+        Self::concat(parts)
+    }
+
+    fn from_long(long: &Self::Long) -> Self {
+        Self::Shared(long.clone())
+    }
+
+    fn compare_long(&self, long: &Self::Long) -> Ordering {
+        long[..].cmp(self)
+    }
 }
 
-impl Deref for Key {
+impl<const INLINE: usize> Deref for KeyOf<INLINE> {
     type Target = [u8];
 
     #[inline]
@@ -91,17 +130,19 @@ impl Deref for Key {
 
 impl Lookup<Key> for [u8] {
     #[inline]
-    fn comparator(&self) -> impl Fn(&Key) -> Ordering {
+    fn place_in(&self, keys: &Items<Key>) -> Result<usize, usize> {
         let head = head(self);
-        move |key| match key {
+        keys.search_by(|key| match key {
             Key::Inline { bytes, .. } if self::head(bytes) != head => self::head(bytes).cmp(&head),
             _ => (**key).cmp(self),
-        }
+        })
     }
+}
 
+impl Lookup<MapKey> for [u8] {
     #[inline]
-    fn bytes(&self) -> &[u8] {
-        self
+    fn place_in(&self, keys: &Packed<MapKey>) -> Result<usize, usize> {
+        keys.search_by(self, |long| long[..].cmp(self))
     }
 }
 
@@ -117,15 +158,15 @@ fn head(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(head)
 }
 
-impl PartialEq for Key {
+impl<const INLINE: usize> PartialEq for KeyOf<INLINE> {
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }
 }
 
-impl Eq for Key {}
+impl<const INLINE: usize> Eq for KeyOf<INLINE> {}
 
-impl Ord for Key {
+impl<const INLINE: usize> Ord for KeyOf<INLINE> {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match other {
@@ -140,13 +181,13 @@ impl Ord for Key {
     }
 }
 
-impl PartialOrd for Key {
+impl<const INLINE: usize> PartialOrd for KeyOf<INLINE> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl fmt::Debug for Key {
+impl<const INLINE: usize> fmt::Debug for KeyOf<INLINE> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "b\"{}\"", self.escape_ascii())
     }
@@ -181,13 +222,16 @@ mod tests {
         ) {
             let [a, b] = [a, b].map(|end| [vec![1; shared], end].concat());
             assert_eq!(Key::new(&a).cmp(&Key::new(&b)), a.cmp(&b));
-            assert_eq!(b[..].comparator()(&Key::new(&a)), a.cmp(&b));
+            let (found, keys) = (Some(0).filter(|_| a == b), vec![Key::new(&a)].into());
+            let place = found.ok_or(usize::from(a < b));
+            assert_eq!(Lookup::<Key>::place_in(&b[..], &keys), place);
         }
     }
 
     #[test]
     fn a_clone_shares_the_allocation_of_a_long_key() {
-        let key = Key::new(&[7; INLINE + 1]);
+        let key = Key::new(&[7; MAX_PACKED + 1]);
+        assert_eq!(key.as_ptr(), key.convert::<MAX_PACKED>().as_ptr());
         assert_eq!(key.as_ptr(), key.clone().as_ptr());
     }
 }

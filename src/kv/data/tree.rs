@@ -6,17 +6,18 @@
 //! Equal contents can have different shapes, as after a restore. No result depends on the shape.
 
 mod builder;
-mod heads;
+mod items;
 mod journal;
+mod packed;
 
-use std::cmp::Ordering;
-use std::ops::Range;
+use std::borrow::Borrow;
 use std::sync::Arc;
-use std::{fmt, hint, mem, slice};
+use std::{fmt, mem, slice};
 
 pub(in crate::kv) use builder::Builder;
-pub(in crate::kv) use heads::{Heads, Index, PREFETCHED};
+pub(in crate::kv) use items::Items;
 pub(in crate::kv) use journal::{Journaled, MAX_JOURNAL};
+pub(in crate::kv) use packed::{PREFETCHED, Packable, Packed};
 
 /// The most entries of a leaf, and children of a branch. Tests use small nodes to get deep trees.
 const MAX: usize = if cfg!(test) { 8 } else { 63 };
@@ -24,186 +25,118 @@ const MAX: usize = if cfg!(test) { 8 } else { 63 };
 /// A node that shrinks below this is merged with a neighbour.
 const MIN: usize = MAX / 3;
 
-/// The capacity of all leaves but the root. With one size, the allocator can reuse every leaf that
-/// a snapshot releases.
+/// A node is one too wide between an insert and its split.
 const CAPACITY: usize = MAX + 1;
 
 /// A full leaf moves entries to a neighbour that has room for this many, instead of splitting. That
 /// keeps leaves about 85% full under random inserts, instead of 69%.
 const ROOM: usize = if cfg!(test) { 2 } else { 4 };
 
-/// The square root of [`MAX`], roughly.
-const STRIDE: usize = if cfg!(test) { 3 } else { 8 };
+/// A type that can be a tree's key.
+pub(in crate::kv) trait TreeKey: Ord + Clone + 'static {
+    /// How a node stores its keys: [`Items`] or [`Packed`].
+    type Keys: Keys<Self>;
+}
+
+/// The keys of one node, in ascending order. There are at most [`CAPACITY`].
+pub(in crate::kv) trait Keys<K>: Clone + From<Vec<K>> + 'static {
+    /// A reference, or a copy if the node does not hold the key in one piece.
+    type Ref<'a>: Borrow<K>;
+
+    fn at(&self, place: usize) -> Self::Ref<'_>;
+
+    /// As `binary_search`.
+    fn search(&self, key: &K) -> Result<usize, usize>;
+
+    fn insert(&mut self, place: usize, key: K);
+
+    fn remove(&mut self, place: usize) -> K;
+
+    /// Removes all keys.
+    fn take(&mut self) -> Vec<K>;
+}
+
+/// A key as a tree returns it.
+pub(in crate::kv) type KeyRef<'a, K> = <<K as TreeKey>::Keys as Keys<K>>::Ref<'a>;
 
 /// What a tree with keys `K` can be searched by.
-pub(in crate::kv) trait Lookup<K> {
-    /// A function that tells how a key compares with `self`.
-    fn comparator(&self) -> impl Fn(&K) -> Ordering;
-
-    /// For a tree with [`Heads`], the bytes that determine the order.
-    fn bytes(&self) -> &[u8] {
-        &[]
-    }
-}
-
-/// A type that can be a tree's key.
-pub(in crate::kv) trait TreeKey: Ord + Clone {
-    /// See [`Lookup::bytes`].
-    fn bytes(&self) -> &[u8] {
-        &[]
-    }
-
-    /// Reads the memory that the key points to, which loads it into the CPU's cache.
-    fn sample(&self) -> usize {
-        self.bytes().first().map_or(0, |byte| (*byte).into())
-    }
-}
-
-impl TreeKey for u32 {}
-impl TreeKey for u64 {}
-impl TreeKey for usize {}
-impl<K: TreeKey> TreeKey for (u64, K) {
-    fn sample(&self) -> usize {
-        self.1.sample()
-    }
+pub(in crate::kv) trait Lookup<K: TreeKey> {
+    /// As [`Keys::search`].
+    fn place_in(&self, keys: &K::Keys) -> Result<usize, usize>;
 }
 
 impl<K: TreeKey> Lookup<K> for K {
-    fn comparator(&self) -> impl Fn(&K) -> Ordering {
-        move |key| key.cmp(self)
-    }
-
-    fn bytes(&self) -> &[u8] {
-        TreeKey::bytes(self)
-    }
-}
-
-/// A map, or a subtree of one. Each node has an [`Index`] `I` of its keys.
-pub(in crate::kv) struct Tree<K, V, I = ()> {
-    len: usize,
-    node: Arc<Node<K, V, I>>,
-}
-
-struct Node<K, V, I> {
-    body: Body<K, V, I>,
-    index: I,
-}
-
-enum Body<K, V, I> {
-    Leaf(Vec<(K, V)>),
-    /// At least two children of equal height. `separators[i]` is above all keys of `children[i]`,
-    /// and not above any key of `children[i + 1]`.
-    Branch {
-        separators: Vec<K>,
-        children: Vec<Tree<K, V, I>>,
-    },
-}
-
-impl<K: TreeKey, V: Clone, I: Clone> Clone for Node<K, V, I> {
-    /// Loads the reference counts first. Plain reads let their cache misses overlap, and atomic
-    /// increments do not.
-    fn clone(&self) -> Self {
-        let body = match &self.body {
-            Body::Leaf(entries) => {
-                hint::black_box(entries.iter().fold(0, |all, it| all ^ it.0.sample()));
-                let mut copy = Vec::with_capacity(entries.capacity());
-                copy.extend_from_slice(entries);
-                Body::Leaf(copy)
-            }
-            Body::Branch {
-                separators,
-                children,
-            } => {
-                let counts = children.iter().map(|it| Arc::strong_count(&it.node));
-                let all = separators.iter().map(K::sample).chain(counts);
-                hint::black_box(all.fold(0, |all, it| all ^ it));
-                Body::Branch {
-                    separators: separators.clone(),
-                    children: children.clone(),
-                }
-            }
-        };
-        let index = self.index.clone();
-        Self { body, index }
-    }
-}
-
-impl<K: TreeKey, V, I: Index> Node<K, V, I> {
-    /// The number of entries or separators.
-    fn keys(&self) -> usize {
-        match &self.body {
-            Body::Leaf(entries) => entries.len(),
-            Body::Branch { separators, .. } => separators.len(),
-        }
-    }
-
-    /// The number of entries or separators below `key`, and whether the next one equals it.
     #[inline]
-    fn search<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> Result<usize, usize> {
-        let candidates = self.index.candidates(key.bytes());
-        match &self.body {
-            Body::Leaf(entries) => search(entries, candidates, key, |entry| &entry.0),
-            Body::Branch { separators, .. } => search(separators, candidates, key, |it| it),
-        }
+    fn place_in(&self, keys: &K::Keys) -> Result<usize, usize> {
+        keys.search(self)
     }
+}
 
+/// A map, or a subtree of one.
+pub(in crate::kv) struct Tree<K: TreeKey, V> {
+    len: usize,
+    node: Arc<Node<K, V>>,
+}
+
+#[derive(Clone)]
+struct Node<K: TreeKey, V> {
+    /// In a branch, key `i` is above all keys of child `i`, and not above any key of child `i + 1`.
+    keys: K::Keys,
+    body: Body<K, V>,
+}
+
+#[derive(Clone)]
+enum Body<K: TreeKey, V> {
+    Leaf(Items<V>),
+    /// At least two children of equal height.
+    Branch(Items<Tree<K, V>>),
+}
+
+impl<K: TreeKey, V> Node<K, V> {
     /// The child that would hold `key`.
     #[inline]
     fn child_of<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
-        self.search(key).map_or_else(|place| place, |it| it + 1)
-    }
-
-    fn rebuild_index(&mut self) {
-        let count = self.keys();
-        self.index.rebuild(count, |place| self.body.key(place));
-    }
-
-    /// Adds the keys at these places, which were just inserted, to the index.
-    fn index_new(&mut self, mut places: Range<usize>) {
-        if !places.all(|place| self.index.insert(place, self.body.key(place))) {
-            self.rebuild_index();
-        }
+        let found = key.place_in(&self.keys);
+        found.map_or_else(|place| place, |it| it + 1)
     }
 }
 
-impl<K: TreeKey, V, I> Body<K, V, I> {
-    fn key(&self, place: usize) -> &[u8] {
-        match self {
-            Self::Leaf(entries) => TreeKey::bytes(&entries[place].0),
-            Self::Branch { separators, .. } => TreeKey::bytes(&separators[place]),
-        }
-    }
-}
-
-impl<K, V, I> Clone for Tree<K, V, I> {
+impl<K: TreeKey, V> Clone for Tree<K, V> {
     fn clone(&self) -> Self {
         let node = self.node.clone();
         Self { node, ..*self }
     }
 }
 
-impl<K: TreeKey, V, I: Index> Default for Tree<K, V, I> {
+impl<K: TreeKey, V> Default for Tree<K, V> {
     fn default() -> Self {
-        Self::of(Body::Leaf(Vec::new()))
+        Self::leaf(Vec::new(), Vec::new())
     }
 }
 
-impl<K: TreeKey + fmt::Debug, V: fmt::Debug, I: Index> fmt::Debug for Tree<K, V, I> {
+impl<K: TreeKey + fmt::Debug, V: fmt::Debug> fmt::Debug for Tree<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter()).finish()
+        let mut map = f.debug_map();
+        for (key, value) in self.iter() {
+            map.entry(key.borrow(), value);
+        }
+        map.finish()
     }
 }
 
-impl<K: TreeKey, V, I: Index> Tree<K, V, I> {
-    fn of(body: Body<K, V, I>) -> Self {
-        let len = match &body {
-            Body::Leaf(entries) => entries.len(),
-            Body::Branch { children, .. } => children.iter().map(Self::len).sum(),
-        };
-        let index = I::default();
-        let mut node = Node { body, index };
-        node.rebuild_index();
-        let node = Arc::new(node);
+impl<K: TreeKey, V> Tree<K, V> {
+    fn leaf(keys: Vec<K>, values: Vec<V>) -> Self {
+        Self::of(values.len(), keys, Body::Leaf(values.into()))
+    }
+
+    fn branch(separators: Vec<K>, children: Vec<Self>) -> Self {
+        let len = children.iter().map(Self::len).sum();
+        Self::of(len, separators, Body::Branch(children.into()))
+    }
+
+    fn of(len: usize, keys: Vec<K>, body: Body<K, V>) -> Self {
+        let keys = keys.into();
+        let node = Arc::new(Node { keys, body });
         Self { len, node }
     }
 
@@ -214,23 +147,23 @@ impl<K: TreeKey, V, I: Index> Tree<K, V, I> {
     /// The entries or children of the top node.
     fn width(&self) -> usize {
         match &self.node.body {
-            Body::Leaf(entries) => entries.len(),
-            Body::Branch { children, .. } => children.len(),
+            Body::Leaf(values) => values.len(),
+            Body::Branch(children) => children.len(),
         }
     }
 
     pub fn get<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         match &self.node.body {
-            Body::Leaf(entries) => Some(&entries[self.node.search(key).ok()?].1),
-            Body::Branch { children, .. } => children[self.node.child_of(key)].get(key),
+            Body::Leaf(values) => Some(&values[key.place_in(&self.node.keys).ok()?]),
+            Body::Branch(children) => children[self.node.child_of(key)].get(key),
         }
     }
 
     /// The number of keys below `key`.
     pub fn rank<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
         match &self.node.body {
-            Body::Leaf(_) => self.node.search(key).unwrap_or_else(|place| place),
-            Body::Branch { children, .. } => {
+            Body::Leaf(_) => key.place_in(&self.node.keys).unwrap_or_else(|place| place),
+            Body::Branch(children) => {
                 let place = self.node.child_of(key);
                 let before: usize = children[..place].iter().map(Self::len).sum();
                 before + children[place].rank(key)
@@ -239,25 +172,27 @@ impl<K: TreeKey, V, I: Index> Tree<K, V, I> {
     }
 
     /// The entry with `rank` keys below it.
-    pub fn nth(&self, mut rank: usize) -> Option<(&K, &V)> {
+    pub fn nth(&self, mut rank: usize) -> Option<(KeyRef<'_, K>, &V)> {
         match &self.node.body {
-            Body::Leaf(entries) => entries.get(rank).map(|(key, value)| (key, value)),
-            Body::Branch { children, .. } => {
+            Body::Leaf(values) => values.get(rank).map(|it| (self.node.keys.at(rank), it)),
+            Body::Branch(children) => {
                 let place = child_at(children, &mut rank);
                 children.get(place)?.nth(rank)
             }
         }
     }
 
-    pub fn iter(&self) -> Iter<'_, K, V, I> {
+    pub fn iter(&self) -> Iter<'_, K, V> {
         self.iter_from(0)
     }
 
     /// The entries from this rank on.
-    pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V, I> {
+    pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V> {
         let mut iter = Iter {
             branches: Vec::new(),
-            leaf: [].iter(),
+            keys: &self.node.keys,
+            values: &[],
+            place: 0,
         };
         if rank < self.len {
             iter.descend(self, rank);
@@ -269,40 +204,37 @@ impl<K: TreeKey, V, I: Index> Tree<K, V, I> {
     pub fn range<'a, Q: Lookup<K> + ?Sized>(
         &'a self,
         start: &Q,
-        end: Option<&'a Q>,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V, I> {
-        let entries = self.iter_from(self.rank(start));
-        entries.take_while(move |(key, _)| end.is_none_or(|end| end.comparator()(key).is_lt()))
+        end: Option<&Q>,
+    ) -> impl Iterator<Item = (KeyRef<'a, K>, &'a V)> + use<'a, Q, K, V> {
+        let (start, end) = (self.rank(start), end.map_or(self.len, |it| self.rank(it)));
+        self.iter_from(start).take(end.saturating_sub(start))
     }
 }
 
-impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
+impl<K: TreeKey, V: Clone> Tree<K, V> {
     pub fn get_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         self.entry_mut(key).map(|(_, value)| value)
     }
 
-    /// The caller may replace the key only by an equal one, or the tree's order and index break.
-    pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut (K, V)> {
-        let found = self.node.search(key);
-        match (&self.node.body, found) {
-            (Body::Leaf(_), Err(_)) => None,
-            _ => match &mut Arc::make_mut(&mut self.node).body {
-                Body::Leaf(entries) => entries.get_mut(found.ok()?),
-                Body::Branch { children, .. } => {
-                    children[found.map_or_else(|place| place, |it| it + 1)].entry_mut(key)
-                }
-            },
+    pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(KeyRef<'_, K>, &mut V)> {
+        let place = match self.node.body {
+            Body::Leaf(_) => key.place_in(&self.node.keys).ok()?,
+            Body::Branch(_) => self.node.child_of(key),
+        };
+        let Node { keys, body } = Arc::make_mut(&mut self.node);
+        match body {
+            Body::Leaf(values) => Some((keys.at(place), &mut values[place])),
+            Body::Branch(children) => children[place].entry_mut(key),
         }
     }
 
     /// Returns the value that was replaced, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let replaced = self.insert_below(key, value);
-        if let Some((separator, right)) = self.split_if_too_wide() {
-            *self = Self::of(Body::Branch {
-                separators: vec![separator],
-                children: vec![self.clone(), right],
-            });
+        if self.width() > MAX
+            && let Some((separator, right)) = self.rebuild(None)
+        {
+            *self = Self::branch(vec![separator], vec![self.clone(), right]);
         }
         replaced
     }
@@ -310,23 +242,20 @@ impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
     /// May leave the top node one too wide.
     fn insert_below(&mut self, key: K, value: V) -> Option<V> {
         let node = Arc::make_mut(&mut self.node);
-        let replaced = match (node.search(&key), &mut node.body) {
-            (Ok(place), Body::Leaf(entries)) => Some(mem::replace(&mut entries[place].1, value)),
-            (Err(place), Body::Leaf(entries)) => {
-                if entries.len() == entries.capacity() {
-                    let len = entries.len();
-                    entries.reserve_exact(len.clamp(1, CAPACITY - len));
-                }
-                entries.insert(place, (key, value));
-                node.index_new(place..place + 1);
+        let replaced = match (node.keys.search(&key), &mut node.body) {
+            (Ok(place), Body::Leaf(values)) => Some(mem::replace(&mut values[place], value)),
+            (Err(place), Body::Leaf(values)) => {
+                node.keys.insert(place, key);
+                values.add(place, value);
                 None
             }
-            (found, Body::Branch { children, .. }) => {
+            (found, Body::Branch(children)) => {
                 let place = found.map_or_else(|place| place, |it| it + 1);
                 let replaced = children[place].insert_below(key, value);
-                if replaced.is_none() && children[place].width() > MAX {
-                    node.share_with_neighbour(place);
-                    node.split_child(place);
+                if children[place].width() > MAX
+                    && !Self::share_with_neighbour(&mut node.keys, children, place)
+                {
+                    Self::rebuild_child(&mut node.keys, children, place, None);
                 }
                 replaced
             }
@@ -337,7 +266,7 @@ impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
 
     pub fn remove<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
         let removed = self.remove_below(key);
-        if let Body::Branch { children, .. } = &self.node.body
+        if let Body::Branch(children) = &self.node.body
             && let [only] = &children[..]
         {
             *self = only.clone();
@@ -347,33 +276,19 @@ impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
 
     /// May leave the top node too narrow.
     fn remove_below<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
-        let node = Arc::make_mut(&mut self.node);
-        let removed = match (node.search(key), &mut node.body) {
-            (found, Body::Leaf(entries)) => {
+        let Node { keys, body } = Arc::make_mut(&mut self.node);
+        let removed = match (key.place_in(keys), body) {
+            (found, Body::Leaf(values)) => {
                 let place = found.ok()?;
-                let removed = entries.remove(place);
-                node.index.remove(place..place + 1);
-                // Only the root gets this small.
-                if entries.len() < entries.capacity() / 8 {
-                    entries.shrink_to_fit();
-                }
-                removed
+                (keys.remove(place), values.delete(place))
             }
-            (
-                found,
-                Body::Branch {
-                    separators,
-                    children,
-                },
-            ) => {
+            (found, Body::Branch(children)) => {
                 let place = found.map_or_else(|place| place, |it| it + 1);
                 let removed = children[place].remove_below(key)?;
                 if children[place].width() < MIN {
                     let left = place.saturating_sub(1);
-                    let right = children.remove(left + 1);
-                    children[left].merge(separators.remove(left), right);
-                    node.index.remove(left..left + 1);
-                    node.split_child(left);
+                    let right = (keys.remove(left), children.delete(left + 1));
+                    Self::rebuild_child(keys, children, left, Some(right));
                 }
                 removed
             }
@@ -382,127 +297,66 @@ impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
         Some(removed)
     }
 
-    /// Moves the upper half of a node that is too wide into a new one, and returns that with its
-    /// separator.
-    fn split_if_too_wide(&mut self) -> Option<(K, Self)> {
-        if self.width() <= MAX {
-            return None;
-        }
-        let half = self.width() / 2;
-        let node = Arc::make_mut(&mut self.node);
-        let (separator, right) = match &mut node.body {
-            Body::Leaf(entries) => {
-                let mut upper = Vec::with_capacity(CAPACITY);
-                upper.extend(entries.drain(half..));
-                entries.shrink_to(CAPACITY);
-                (upper[0].0.clone(), Body::Leaf(upper))
-            }
-            Body::Branch {
-                separators,
-                children,
-            } => {
-                let right = Body::Branch {
-                    separators: separators.split_off(half),
-                    children: children.split_off(half),
-                };
-                (separators.remove(half - 1), right)
-            }
-        };
-        node.rebuild_index();
-        let right = Self::of(right);
-        self.len -= right.len;
-        Some((separator, right))
-    }
-
-    /// Appends the right neighbour. If that makes the node too wide, its split rebuilds the index.
-    fn merge(&mut self, separator: K, right: Self) {
-        self.len += right.len;
-        let node = Arc::make_mut(&mut self.node);
-        match (&mut node.body, Arc::unwrap_or_clone(right.node).body) {
-            (Body::Leaf(entries), Body::Leaf(more)) => {
-                entries.reserve_exact(more.len());
-                entries.extend(more);
-            }
-            (
-                Body::Branch {
-                    separators,
-                    children,
-                },
-                Body::Branch {
-                    separators: more_separators,
-                    children: more_children,
-                },
-            ) => {
-                separators.push(separator);
-                separators.extend(more_separators);
-                children.extend(more_children);
-            }
-            _ => unreachable!("neighbours have equal height"),
-        }
-        if node.keys() <= MAX {
-            node.rebuild_index();
+    /// Takes the top node apart. A leaf has no children, and a branch has no values.
+    fn take(&mut self) -> (Vec<K>, Vec<V>, Vec<Self>) {
+        let Node { keys, body } = Arc::make_mut(&mut self.node);
+        match body {
+            Body::Leaf(values) => (keys.take(), values.take_all(), Vec::new()),
+            Body::Branch(children) => (keys.take(), Vec::new(), children.take_all()),
         }
     }
 
-    /// Moves the leaf that holds `rank` to new memory, and the branches that begin with that leaf.
-    /// `visit` gets their entries, and their separators without a value. Returns the rank of the
-    /// next leaf. Shared nodes are skipped, because moving one would only duplicate it.
-    pub fn reallocate(
-        &mut self,
-        rank: usize,
-        visit: &mut impl FnMut(&mut K, Option<&mut V>),
-    ) -> usize {
-        let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < self.len) else {
-            return self.len;
-        };
-        let next = match &mut node.body {
-            Body::Leaf(entries) => {
-                reallocate(entries);
-                for (key, value) in entries {
-                    visit(key, Some(value));
-                }
-                self.len
+    /// Appends the right neighbour, if there is one. If the top node is then too wide, returns its
+    /// upper half. Both come with the separator before them.
+    fn rebuild(&mut self, right: Option<(K, Self)>) -> Option<(K, Self)> {
+        let (mut keys, mut values, mut children) = self.take();
+        if let Some((separator, mut right)) = right {
+            let more = right.take();
+            keys.extend((!children.is_empty()).then_some(separator));
+            keys.extend(more.0);
+            values.extend(more.1);
+            children.extend(more.2);
+        }
+        let width = values.len() + children.len();
+        let half = (width > MAX).then_some(width / 2);
+        let upper = half.map(|half| {
+            let upper = keys.split_off(half);
+            if children.is_empty() {
+                (upper[0].clone(), Self::leaf(upper, values.split_off(half)))
+            } else {
+                let separator = keys.remove(half - 1);
+                (separator, Self::branch(upper, children.split_off(half)))
             }
-            Body::Branch {
-                separators,
-                children,
-            } => {
-                let mut inner = rank;
-                let place = child_at(children, &mut inner);
-                let next = rank - inner + children[place].reallocate(inner, visit);
-                if rank > 0 {
-                    return next;
-                }
-                reallocate(separators);
-                reallocate(children);
-                separators.iter_mut().for_each(|key| visit(key, None));
-                next
-            }
+        });
+        *self = match children.is_empty() {
+            true => Self::leaf(keys, values),
+            false => Self::branch(keys, children),
         };
-        let body = mem::replace(&mut node.body, Body::Leaf(Vec::new()));
-        let index = node.index.clone();
-        self.node = Arc::new(Node { body, index });
-        next
+        upper
     }
-}
 
-impl<K: TreeKey, V: Clone, I: Index> Node<K, V, I> {
-    /// Evens out a leaf that is too wide with its emptier neighbour, if that has room.
-    fn share_with_neighbour(&mut self, place: usize) {
-        let Body::Branch {
-            separators,
-            children,
-        } = &mut self.body
-        else {
-            return;
-        };
+    fn rebuild_child(
+        separators: &mut K::Keys,
+        children: &mut Items<Self>,
+        place: usize,
+        right: Option<(K, Self)>,
+    ) {
+        if let Some((separator, upper)) = children[place].rebuild(right) {
+            separators.insert(place, separator);
+            children.add(place + 1, upper);
+        }
+    }
+
+    /// Evens out a leaf that is too wide with its emptier neighbour. Returns false if the child is
+    /// a branch, or no neighbour has room.
+    fn share_with_neighbour(separators: &mut K::Keys, children: &mut [Self], place: usize) -> bool {
         let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
         let with_room =
             neighbours.filter(|it| children.get(*it).is_some_and(|it| it.len + ROOM <= MAX));
         let other = with_room.min_by_key(|it| children[*it].len);
         let Some(other) = other.filter(|_| matches!(children[place].node.body, Body::Leaf(_)))
         else {
-            return;
+            return false;
         };
         let first = place.min(other);
         let [left, right, ..] = &mut children[first..] else {
@@ -516,73 +370,53 @@ impl<K: TreeKey, V: Clone, I: Index> Node<K, V, I> {
         let (Body::Leaf(lower), Body::Leaf(upper)) = (&mut left.body, &mut right.body) else {
             unreachable!("neighbours have equal height");
         };
-        if half > before {
-            lower.extend(upper.drain(..half - before));
-            separators[first] = upper[0].0.clone();
-            right.index.remove(0..half - before);
-            left.index_new(before..half);
-        } else {
-            upper.splice(..0, lower.drain(half..));
-            separators[first] = upper[0].0.clone();
-            left.index.remove(half..before);
-            right.index_new(0..before - half);
+        for place in before..half {
+            left.keys.insert(place, right.keys.remove(0));
+            lower.add(place, upper.delete(0));
         }
-        self.index.remove(first..first + 1);
-        self.index_new(first..first + 1);
-    }
-
-    fn split_child(&mut self, place: usize) {
-        if let Body::Branch {
-            separators,
-            children,
-        } = &mut self.body
-            && let Some((separator, right)) = children[place].split_if_too_wide()
-        {
-            separators.insert(place, separator);
-            children.insert(place + 1, right);
-            self.index_new(place..place + 1);
+        for place in (half..before).rev() {
+            right.keys.insert(0, left.keys.remove(place));
+            upper.add(0, lower.delete(place));
         }
+        separators.remove(first);
+        separators.insert(first, right.keys.at(0).borrow().clone());
+        true
     }
-}
 
-fn reallocate<T>(items: &mut Vec<T>) {
-    let mut moved = Vec::with_capacity(items.capacity());
-    moved.append(items);
-    *items = moved;
-}
-
-/// As `binary_search`. An index has already ruled out all but its `candidates`.
-#[inline]
-fn search<T, K, Q: Lookup<K> + ?Sized>(
-    items: &[T],
-    candidates: Option<Range<usize>>,
-    key: &Q,
-    key_of: impl Fn(&T) -> &K,
-) -> Result<usize, usize> {
-    let compare = key.comparator();
-    let compare = |item: &T| compare(key_of(item));
-    if let Some(Range { start, end }) = candidates {
-        let found = items[start..end].binary_search_by(compare);
-        return found.map(|it| start + it).map_err(|it| start + it);
+    /// Moves the leaf that holds `rank` to new memory, and the branches that begin with that leaf.
+    /// `visit` gets their entries, and their separators without a value. It may replace a key only
+    /// by an equal one. Returns the rank of the next leaf. Shared nodes are skipped, because moving
+    /// one would only duplicate it.
+    pub fn reallocate(
+        &mut self,
+        rank: usize,
+        visit: &mut impl FnMut(&mut K, Option<&mut V>),
+    ) -> usize {
+        let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < self.len) else {
+            return self.len;
+        };
+        let mut next = self.len;
+        if let Body::Branch(children) = &mut node.body {
+            let mut inner = rank;
+            let place = child_at(children, &mut inner);
+            next = rank - inner + children[place].reallocate(inner, visit);
+            if rank > 0 {
+                return next;
+            }
+        }
+        let (mut keys, mut values, children) = self.take();
+        let mut rest = values.iter_mut();
+        keys.iter_mut().for_each(|key| visit(key, rest.next()));
+        *self = match children.is_empty() {
+            true => Self::leaf(keys, values),
+            false => Self::branch(keys, children),
+        };
+        next
     }
-    let place = count_while(items, |item| compare(item).is_lt());
-    match items.get(place) {
-        Some(item) if compare(item).is_eq() => Ok(place),
-        _ => Err(place),
-    }
-}
-
-/// As `partition_point`, in two passes whose loads do not depend on each other. A binary search
-/// would wait for one cache miss after the other.
-fn count_while<T>(items: &[T], holds: impl Fn(&T) -> bool) -> usize {
-    let groups = items.chunks_exact(STRIDE);
-    let start = STRIDE * groups.filter(|group| holds(&group[STRIDE - 1])).count();
-    let group = items[start..].iter().take(STRIDE - 1);
-    start + group.filter(|item| holds(item)).count()
 }
 
 /// The child that holds `rank`, which becomes the rank within that child.
-fn child_at<K, V, I>(children: &[Tree<K, V, I>], rank: &mut usize) -> usize {
+fn child_at<K: TreeKey, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
     let mut place = 0;
     while let Some(rest) = children.get(place).and_then(|it| rank.checked_sub(it.len)) {
         (*rank, place) = (rest, place + 1);
@@ -591,17 +425,22 @@ fn child_at<K, V, I>(children: &[Tree<K, V, I>], rank: &mut usize) -> usize {
 }
 
 /// Entries in ascending order.
-pub(in crate::kv) struct Iter<'a, K, V, I> {
+pub(in crate::kv) struct Iter<'a, K: TreeKey, V> {
     /// The children still to visit at each level, from the root down.
-    branches: Vec<slice::Iter<'a, Tree<K, V, I>>>,
-    leaf: slice::Iter<'a, (K, V)>,
+    branches: Vec<slice::Iter<'a, Tree<K, V>>>,
+    /// The current leaf, and the next entry in it.
+    keys: &'a K::Keys,
+    values: &'a [V],
+    place: usize,
 }
 
-impl<'a, K, V, I> Iter<'a, K, V, I> {
-    fn descend(&mut self, tree: &'a Tree<K, V, I>, mut rank: usize) {
+impl<'a, K: TreeKey, V> Iter<'a, K, V> {
+    fn descend(&mut self, tree: &'a Tree<K, V>, mut rank: usize) {
         match &tree.node.body {
-            Body::Leaf(entries) => self.leaf = entries[rank..].iter(),
-            Body::Branch { children, .. } => {
+            Body::Leaf(values) => {
+                (self.keys, self.values, self.place) = (&tree.node.keys, values, rank);
+            }
+            Body::Branch(children) => {
                 let place = child_at(children, &mut rank);
                 self.branches.push(children[place + 1..].iter());
                 self.descend(&children[place], rank);
@@ -610,13 +449,14 @@ impl<'a, K, V, I> Iter<'a, K, V, I> {
     }
 }
 
-impl<'a, K, V, I> Iterator for Iter<'a, K, V, I> {
-    type Item = (&'a K, &'a V);
+impl<'a, K: TreeKey, V> Iterator for Iter<'a, K, V> {
+    type Item = (KeyRef<'a, K>, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some((key, value)) = self.leaf.next() {
-                return Some((key, value));
+            if let Some(value) = self.values.get(self.place) {
+                self.place += 1;
+                return Some((self.keys.at(self.place - 1), value));
             }
             match self.branches.last_mut()?.next() {
                 Some(child) => self.descend(child, 0),

@@ -27,6 +27,7 @@ use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::Stamp;
 use crate::kv::policy::budget;
+use crate::kv::policy::quota::SHORT_VALUE;
 
 /// A shorter value is copied when a part of it is overwritten. That is as fast as copying a page,
 /// and saves the memory of a rope.
@@ -471,6 +472,13 @@ impl Value {
             Self::Large(large) => large.collection().map(Collection::size),
         };
         collection.unwrap_or_else(|| self.len())
+    }
+
+    /// Whether this is a string of at most [`SHORT_VALUE`] bytes.
+    #[inline]
+    pub fn is_short(&self) -> bool {
+        matches!(self, Self::Small(bytes)
+            if bytes[0] & COLLECTION == 0 && split(bytes).1.len() <= SHORT_VALUE)
     }
 
     /// Moves a part of the value to new memory, beginning at the piece `from`. Returns the next

@@ -246,12 +246,12 @@ impl<'a> Executor<'a> {
     /// For one key, fails only before it changes anything.
     fn delete(self, store: &mut Store, keys: &Keys, keep: bool) -> Result<Outcome, Refusal> {
         let reader = self.reader(store, self.at.index);
-        let (mut names, mut previous) = (Vec::new(), Vec::new());
+        let (mut names, mut previous) = (Vec::<Key>::new(), Vec::new());
         for (key, value) in reader.current(keys).1 {
             budget::allocate(NAME + key.len());
-            names.push(Key::new(key));
+            names.push(key.convert());
             if keep {
-                previous.push(reader.result(key, value.by_ref(), false)?);
+                previous.push(reader.result(&key, value.by_ref(), false)?);
             }
         }
         for name in &names {

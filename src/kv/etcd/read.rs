@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::request::{Compare, Field, Keys, Range, Test};
 use super::response::{KeyValue, Outcome, Refusal};
 use super::{View, lease_ids};
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::{Revision, Stamp};
 use crate::kv::data::value::{Value, ValueRef};
 use crate::kv::history::History;
@@ -26,7 +26,7 @@ const ITEM: usize = 128;
 /// The fewest bytes of a key in an encoded reply, besides its name and value.
 const ENCODED_ITEM: usize = 6;
 
-type Entry<'a> = (&'a [u8], ValueRef<'a>);
+type Entry<'a> = (MapKey, ValueRef<'a>);
 
 /// What the keys that have changed since a revision held at that revision.
 type Undone<'a> = BTreeMap<&'a [u8], Option<ValueRef<'a>>>;
@@ -53,23 +53,19 @@ impl<'a> Reader<'a> {
 
     /// The number of keys in the range, and these keys in order. They end early if the budget is
     /// exceeded.
-    pub fn current<'k>(
+    pub fn current(
         self,
-        keys: &'k Keys,
-    ) -> (
-        usize,
-        impl Iterator<Item = (&'k [u8], &'a Value)> + use<'a, 'k>,
-    )
-    where
-        'a: 'k,
-    {
+        keys: &Keys,
+    ) -> (usize, impl Iterator<Item = (MapKey, &'a Value)> + use<'a>) {
         let one = keys.is_one().then(|| self.store.value(&keys.key)).flatten();
         let ranks = (!keys.is_one()).then(|| self.ranks(keys));
         let count = ranks.map_or(usize::from(one.is_some()), |(_, count)| count);
         let map = self.store.map();
         let many = (ranks.into_iter()).flat_map(|(start, count)| map.iter_from(start).take(count));
-        let many = many.map(|(key, value): (&Key, _)| (&key[..], value));
-        let all = one.map(|it| (&keys.key[..], it)).into_iter().chain(many);
+        let all = one
+            .map(|it| (MapKey::new(&keys.key), it))
+            .into_iter()
+            .chain(many);
         (count, all.take_while(|_| visit(0)))
     }
 
@@ -146,7 +142,7 @@ impl<'a> Reader<'a> {
         } else if range.sort == Field::Key && !range.is_descending {
             self.first(range, entries)?
         } else {
-            self.first(range, self.sorted(range, entries)?.into_iter())?
+            self.first(range, self.sorted(range, entries)?)?
         };
         budget::check()?;
         let count = count as u64;
@@ -183,7 +179,7 @@ impl<'a> Reader<'a> {
         self,
         range: &Range,
         entries: impl Iterator<Item = Entry<'k>>,
-    ) -> Result<Vec<Entry<'k>>, Refusal> {
+    ) -> Result<impl Iterator<Item = Entry<'k>>, Refusal> {
         let (mut keyed, mut bytes) = (Vec::new(), 0);
         for (place, (key, value)) in (0..).zip(entries) {
             budget::allocate(2 * ITEM);
@@ -195,14 +191,15 @@ impl<'a> Reader<'a> {
                 Field::Value => (0, value.to_bytes()),
             };
             bytes += order.1.len();
-            keyed.push((order, (key, value)));
+            keyed.push((order, place, (key, value)));
         }
         budget::sort(keyed.len(), bytes)?;
-        keyed.sort_by(|(a, _), (b, _)| match range.is_descending {
-            true => b.cmp(a),
-            false => a.cmp(b),
+        // A stable sort would take memory that the budget does not count.
+        keyed.sort_unstable_by(|(a, place, _), (b, other, _)| match range.is_descending {
+            true => b.cmp(a).then(place.cmp(other)),
+            false => a.cmp(b).then(place.cmp(other)),
         });
-        Ok(keyed.into_iter().map(|(_, entry)| entry).collect())
+        Ok(keyed.into_iter().map(|(_, _, entry)| entry))
     }
 
     /// The entries up to the limit, and whether there are more.
@@ -216,7 +213,7 @@ impl<'a> Reader<'a> {
             if range.limit != 0 && found.len() as u64 == range.limit {
                 return Ok((found, true));
             }
-            found.push(self.result(key, value, range.keys_only)?);
+            found.push(self.result(&key, value, range.keys_only)?);
         }
         Ok((found, false))
     }
@@ -284,14 +281,14 @@ fn overlaid<'k>(
     let (mut current, mut undone) = (current.peekable(), undone.into_iter().peekable());
     std::iter::from_fn(move || {
         loop {
-            let next = current.peek().map(|(key, _)| *key);
+            let next = current.peek().map(|(key, _)| &key[..]);
             let is_first = |(key, _): &(&[u8], _)| next.is_none_or(|next| *key <= next);
             let Some((key, previous)) = undone.next_if(is_first) else {
                 return current.next();
             };
-            current.next_if(|(next, _)| *next == key);
+            current.next_if(|(next, _)| **next == *key);
             if let Some(previous) = previous {
-                return Some((key, previous));
+                return Some((MapKey::new(key), previous));
             }
         }
     })

@@ -7,9 +7,9 @@
 //! revision, so an answer can be too late but never too early. The keys that merge are those below
 //! the most crowded prefixes, so the deletions of one application do not blur those of another.
 
-use crate::kv::data::key::Key;
+use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::stamp::Revision;
-use crate::kv::data::tree::{Builder, Heads, Tree};
+use crate::kv::data::tree::{Builder, Tree};
 
 /// Beyond this many spans, they are merged into half as many.
 pub(in crate::kv) const MAX_SPANS: usize = if cfg!(test) { 64 } else { 8192 };
@@ -24,7 +24,7 @@ pub(in crate::kv) type Span = (Key, (Key, Revision));
 pub(in crate::kv) struct Deletions {
     /// Any key may have been deleted up to this revision.
     pub unknown: Revision,
-    spans: Tree<Key, (Key, Revision), Heads>,
+    spans: Tree<MapKey, (Key, Revision)>,
 }
 
 fn shortened(key: &[u8]) -> &[u8] {
@@ -35,7 +35,7 @@ impl Deletions {
     /// `spans` must ascend without overlap.
     pub fn new(unknown: Revision, spans: impl IntoIterator<Item = Span>) -> Self {
         let mut builder = Builder::new();
-        (spans.into_iter()).for_each(|(first, rest)| builder.push(first, rest));
+        (spans.into_iter()).for_each(|(first, rest)| builder.push(first.convert(), rest));
         let spans = builder.finish();
         Self { unknown, spans }
     }
@@ -44,12 +44,12 @@ impl Deletions {
         self.spans.len()
     }
 
-    pub fn spans(&self) -> impl Iterator<Item = (&Key, &(Key, Revision))> {
+    pub fn spans(&self) -> impl Iterator<Item = (MapKey, &(Key, Revision))> {
         self.spans.iter()
     }
 
     /// The spans that end at `key` or after it.
-    fn from<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a Key, &'a (Key, Revision))> {
+    fn from<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (MapKey, &'a (Key, Revision))> {
         let near = self.spans.iter_from(self.spans.rank(key).saturating_sub(1));
         near.skip_while(move |(_, (last, _))| **last < *key)
     }
@@ -57,17 +57,19 @@ impl Deletions {
     /// `revision` must not be below that of an earlier call.
     pub fn add(&mut self, key: &[u8], revision: Revision) {
         let key = shortened(key);
-        let span = self.from(key).next().filter(|(first, _)| ***first <= *key);
-        match span.map(|(first, (_, latest))| (first.clone(), *latest)) {
+        let span = self.from(key).next().filter(|(first, _)| **first <= *key);
+        match span.map(|(first, (_, latest))| (first, *latest)) {
             Some((_, latest)) if latest == revision => {}
             Some((first, _)) => self.spans.get_mut(&first).expect("it was just found").1 = revision,
             None => {
                 let key = Key::new(key);
-                self.spans.insert(key.clone(), (key, revision));
+                self.spans.insert(key.convert(), (key, revision));
             }
         }
         if self.len() > MAX_SPANS {
-            let spans = self.spans().map(|(key, rest)| (key.clone(), rest.clone()));
+            let spans = self
+                .spans()
+                .map(|(key, rest)| (key.convert(), rest.clone()));
             let mut merged = Vec::new();
             merge(&Vec::from_iter(spans), MAX_SPANS / 2, &mut merged);
             merged.sort_unstable();
@@ -78,7 +80,7 @@ impl Deletions {
     /// No key in `start..end` was deleted after this revision.
     pub fn latest(&self, start: &[u8], end: Option<&[u8]>) -> Revision {
         let spans = self.from(shortened(start));
-        let within = spans.take_while(|(first, _)| end.is_none_or(|end| ***first < *end));
+        let within = spans.take_while(|(first, _)| end.is_none_or(|end| **first < *end));
         within.fold(self.unknown, |latest, (_, span)| latest.max(span.1))
     }
 }

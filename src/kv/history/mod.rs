@@ -11,7 +11,7 @@ use imbl::Vector;
 
 use crate::kv::api::watch::Watch;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::rope::CHUNK;
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
@@ -168,11 +168,16 @@ impl History {
     }
 
     /// Records that a key was deleted or has expired.
-    pub fn remove(&mut self, revision: Revision, key: Key, now: Now, previous: Value) {
+    pub fn remove(&mut self, revision: Revision, key: &MapKey, now: Now, previous: Value) {
         if let Batch::Heavy(changes) = &mut self.batch {
-            return changes.add(key, Some(previous), None, matches!(now, Now::Expired));
+            return changes.add(
+                key.convert(),
+                Some(previous),
+                None,
+                matches!(now, Now::Expired),
+            );
         }
-        let event = Event::new(revision, &key, now, Some(previous.by_ref()));
+        let event = Event::new(revision, key, now, Some(previous.by_ref()));
         self.push_light(event, None);
     }
 

@@ -47,7 +47,7 @@ impl Retention {
         }
         digest.number(self.paused_until_ms);
         for (first, (last, revision)) in self.deletions.spans() {
-            digest.bytes(first);
+            digest.bytes(&first);
             digest.number(*revision);
             digest.bytes(last);
         }

@@ -17,12 +17,12 @@ use super::Keyspace;
 use super::eviction::{Eviction, Order, Scope};
 use super::shares::Share;
 use crate::kv::data::digest::mix;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Effect, Notices};
 use crate::kv::policy::budget;
-use crate::kv::policy::quota::{KEY_OVERHEAD, margin};
+use crate::kv::policy::quota::margin;
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::Reader;
@@ -35,10 +35,10 @@ const MIN_VICTIMS: u64 = 1024;
 const MAX_VICTIMS: u64 = 8192;
 
 /// A key with its database.
-type Name = (u8, Key);
+type Name = (u8, MapKey);
 
 /// A key in its database, with its value if that was found on the way.
-type Drawn<'a> = (&'a Store, &'a Key, Option<&'a Value>);
+type Drawn<'a> = (&'a Store, MapKey, Option<&'a Value>);
 
 /// The write that needs room.
 pub(in crate::kv) struct Write {
@@ -53,7 +53,7 @@ impl Write {
     pub fn new(usage_before: u64, notices: &[u8]) -> Self {
         let changes = Notices(Reader(notices))
             .filter(|it| matches!(it.effect, Effect::Set | Effect::Changed(..) | Effect::Ttl));
-        let keys = changes.map(|it| (it.database, Key::new(it.name)));
+        let keys = changes.map(|it| (it.database, MapKey::new(it.name)));
         Self {
             usage_before,
             keys: keys.collect(),
@@ -158,7 +158,8 @@ pub(in crate::kv) fn make_room(
     if !keyspace.may_evict_in(share) || growth > quota {
         return false;
     }
-    let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / KEY_OVERHEAD), 0);
+    let least = keyspace.first.least_overhead();
+    let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
     for group in Group::all_in(keyspace, share) {
         let mut chooser = Chooser {
             group,
@@ -181,8 +182,8 @@ pub(in crate::kv) fn make_room(
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
     let excess = keyspace.usage_in(share).saturating_sub(quota);
-    let can_wait = excess <= left as u64 * KEY_OVERHEAD
-        && write.usage_before <= quota.saturating_add(margin(quota));
+    let can_wait =
+        excess <= left as u64 * least && write.usage_before <= quota.saturating_add(margin(quota));
     can_wait || keyspace.usage_in(share) <= quota.max(write.usage_before)
 }
 
@@ -211,7 +212,7 @@ impl Chooser<'_> {
             let store = keyspace
                 .database(*database)
                 .filter(|_| self.group.has(*database));
-            store.is_some_and(|store| self.score(keyspace, (store, key, None)).is_some())
+            store.is_some_and(|store| self.score(keyspace, &(store, key.clone(), None)).is_some())
         };
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
@@ -228,14 +229,10 @@ impl Chooser<'_> {
         // Loading all keys and values first lets their cache misses overlap.
         let load = |(_, key, value): &Drawn| key.sample() ^ value.map_or(0, Value::sample);
         hint::black_box(drawn.iter().map(load).fold(0, |all, it| all ^ it));
-        let name = |(store, key, _): Drawn| (store.database(), key.clone());
-        let others = drawn.into_iter().filter(|it| !self.is_spared(*it));
+        let name = |(store, key, _): &Drawn| (store.database(), key.clone());
+        let others = drawn.iter().filter(|it| !self.spared.contains(&name(it)));
         let scored = others.filter_map(|it| Some((self.score(keyspace, it)?, it)));
         scored.min_by_key(|(score, _)| *score).map(|it| name(it.1))
-    }
-
-    fn is_spared(&self, (store, key, _): Drawn) -> bool {
-        self.spared.contains(&(store.database(), key.clone()))
     }
 
     /// Draws uniformly from the keys of the group, or from those with a TTL.
@@ -268,7 +265,7 @@ impl Chooser<'_> {
     }
 
     /// The key with the lowest score is evicted. `None` if the key is not in the scope.
-    fn score(&self, keyspace: &Keyspace, (store, key, value): Drawn) -> Option<(u64, u64)> {
+    fn score(&self, keyspace: &Keyspace, (store, key, value): &Drawn) -> Option<(u64, u64)> {
         let (database, details) = (store.database(), store.details()?);
         let eviction = keyspace.eviction_of(database);
         // A replay must exceed the budget exactly when the first execution did, so the search is

@@ -138,7 +138,7 @@ impl Reader<'_> {
                     room.map_err(|failure| failure.to_string())?;
                 }
                 match until {
-                    Until::Time(end) => expiring.push((end, key.clone())),
+                    Until::Time(end) => expiring.push((end, key.convert())),
                     _ => deadlines.moved(key, Until::Deleted, until),
                 }
                 Ok(())

@@ -79,7 +79,7 @@ impl Writer<'_> {
             self.u64(number)?;
         }
         for (first, (last, revision)) in deletions.spans() {
-            for key in [first, last] {
+            for key in [&first[..], last] {
                 self.bytes(&[key.len() as u8])?;
                 self.bytes(key)?;
             }
@@ -180,7 +180,7 @@ impl Reader<'_> {
             }
             let change = self.change(revision, (details, last), |key| {
                 let known = later.remove(key);
-                store.map(|store| known.or_else(|| store.map().get(key).cloned()))
+                store.map(|store| known.or_else(|| store.map().get(&key[..]).cloned()))
             })?;
             let Some(change) = change.filter(|_| store.is_some()) else {
                 continue;

@@ -76,7 +76,7 @@ use super::store::Store;
 use crate::kv::api::command::Reply;
 use crate::kv::api::maintenance::MaintenanceState;
 use crate::kv::api::transaction::{MAX_STEPS, OUTCOME_OVERHEAD};
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::Stamp;
 use crate::kv::data::tree::Builder;
 use crate::kv::data::value::Value;
@@ -301,7 +301,7 @@ impl Writer<'_> {
             let len = value.len() | if value.is_paged() { PAGED } else { 0 };
             self.u32(collection.as_ref().map_or(len, |_| COLLECTION))?;
             stamp(self, value)?;
-            self.bytes(key)?;
+            self.bytes(&key)?;
             collection.iter().try_for_each(|it| self.collection(it))?;
             value.pieces().try_for_each(|piece| self.bytes(piece))?;
         }
@@ -464,10 +464,10 @@ impl<'a> Reader<'a> {
     fn store(
         &mut self,
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
-        mut noted: impl FnMut(&Key, Option<Stamp>) -> Result<(), String>,
+        mut noted: impl FnMut(&MapKey, Option<Stamp>) -> Result<(), String>,
     ) -> io::Result<Store> {
         let (mut map, mut bytes, mut collections) = (Builder::new(), 0, 0);
-        let mut last = Key::new(b"");
+        let (mut last, mut short_values) = (MapKey::new(b""), 0);
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
@@ -480,7 +480,7 @@ impl<'a> Reader<'a> {
                     .map_err(in_item)?;
             }
             let stamp = stamp(self)?;
-            let key = self.with_bytes(key_len, Key::new)?;
+            let key = self.with_bytes(key_len, MapKey::new)?;
             if key <= last {
                 return Err(in_item("it does not follow the one before it".into()));
             }
@@ -496,9 +496,12 @@ impl<'a> Reader<'a> {
             }
             bytes += (key_len + value.size()) as u64;
             collections += usize::from(is_collection);
+            short_values += usize::from(value.is_short());
             map.push(key, value);
         }
-        Ok(Store::restored(map.finish(), bytes, collections))
+        let mut store = Store::restored(map.finish(), bytes, collections, short_values);
+        store.charges_short_values = self.cluster_version >= cluster_version::DATABASES;
+        Ok(store)
     }
 
     /// The length of a key's value, and whether the value is paged.

@@ -66,7 +66,7 @@ impl Snapshot {
         let records = self.keyspace.all().flat_map(move |store| {
             store.iter().map(move |(key, value)| Record {
                 database: store.database(),
-                key: Bytes::copy_from_slice(key),
+                key: Bytes::copy_from_slice(&key),
                 content: match value.collection() {
                     Some(collection) => Content::Collection(collection),
                     None => Content::String(value.to_bytes()),

@@ -51,7 +51,7 @@ impl Store {
         if collection.is_changed {
             self.bytes -= (before - value.size()) as u64;
             if let Some(details) = &mut self.details {
-                details.deadlines.fields_moved(stored, first_end, None);
+                details.deadlines.fields_moved(&stored, first_end, None);
             }
             self.replace(at, key, collection, event);
         } else {

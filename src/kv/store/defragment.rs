@@ -5,7 +5,7 @@
 //! empties the others.
 
 use super::Store;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 
@@ -18,7 +18,7 @@ pub(in crate::kv) struct Cursor {
     /// The rank of the next key.
     rank: usize,
     /// The keys of large values that are left from the last leaf, each with its next piece.
-    large: Vec<(Key, usize)>,
+    large: Vec<(MapKey, usize)>,
     /// The next rank in the index of TTLs, once all keys were moved.
     index_rank: Option<usize>,
 }
@@ -42,13 +42,13 @@ impl Store {
     }
 
     /// Returns the rank of the next leaf.
-    fn reallocate_leaf(&mut self, rank: usize, large: &mut Vec<(Key, usize)>) -> usize {
-        let mut visit = |key: &mut Key, value: Option<&mut Value>| {
-            let is_long = key.reallocate();
+    fn reallocate_leaf(&mut self, rank: usize, large: &mut Vec<(MapKey, usize)>) -> usize {
+        let mut visit = |key: &mut MapKey, value: Option<&mut Value>| {
+            key.reallocate();
             let Some(value) = value else {
                 return;
             };
-            if is_long && let Some(details) = &mut self.details {
+            if let Some(details) = &mut self.details {
                 let until = value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
                 (details.deadlines).share_key(key, until, value.first_field_end());
             }

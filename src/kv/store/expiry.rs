@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use crate::kv::api::transaction::{Failure, MAX_LEASE_KEYS};
 use crate::kv::data::digest::Digest;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::stamp::{LeaseId, Revision, Until};
 use crate::kv::data::tree::{Builder, Journaled, Tree};
 use crate::kv::policy::quota::DEADLINE_OVERHEAD;
+use crate::kv::store::deadline::Deadline;
 use crate::users::UserId;
 
 /// A lease, and the keys that end with it.
@@ -33,7 +34,7 @@ pub(in crate::kv) struct Lease {
 /// An expired key or lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::kv) enum Due {
-    Key(Key),
+    Key(MapKey),
     Lease(LeaseId),
 }
 
@@ -43,13 +44,13 @@ pub(in crate::kv) enum Due {
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Deadlines {
     /// A long key shares its memory with the map's, here and in the other indexes.
-    keys_by_end: Journaled<(u64, Key), ()>,
+    keys_by_end: Journaled<Deadline, ()>,
     /// Each lease is in an `Arc`, so that changing one copies no other one while a snapshot shares
     /// the map.
     leases: Tree<LeaseId, Arc<Lease>>,
     leases_by_end: Tree<(u64, LeaseId), ()>,
     /// Each hash with field TTLs, under the earliest of them.
-    hashes_by_end: Journaled<(u64, Key), ()>,
+    hashes_by_end: Journaled<Deadline, ()>,
     leased_keys: usize,
     index_bytes: u64,
     /// The sum of the times in `keys_by_end`.
@@ -113,26 +114,28 @@ impl Deadlines {
         for (end, key) in keys {
             self.index_bytes += DEADLINE_OVERHEAD + key.len() as u64;
             self.end_sum += u128::from(end);
-            index.push((end, key), ());
+            index.push(Deadline::new(end, &key.convert()), ());
         }
         self.keys_by_end = index.finish().into();
     }
 
-    /// Makes the indexes share a key that has moved to new memory.
-    pub fn share_key(&mut self, key: &Key, until: Until, field_end: Option<u64>) {
-        let share = |index: &mut Journaled<(u64, Key), ()>, end| {
-            let new = (end, key.clone());
-            if let Some((old, ())) = index.tree_mut().entry_mut(&new) {
-                *old = new;
+    /// Makes the indexes share a key that has moved to new memory, or move their own copy.
+    pub fn share_key(&mut self, key: &MapKey, until: Until, field_end: Option<u64>) {
+        let share = |index: &mut Journaled<Deadline, ()>, end| {
+            if matches!(key, MapKey::Shared(_)) {
+                index.remove(&Deadline::new(end, key));
+                index.insert(Deadline::new(end, key), ());
             }
         };
         match until {
             Until::Deleted => {}
             Until::Time(end) => share(&mut self.keys_by_end, end),
             Until::Lease(id) => {
-                let lease = self.leases.get_mut(&id).map(Arc::make_mut);
-                if let Some((old, ())) = lease.and_then(|it| it.keys.entry_mut(key)) {
-                    *old = key.clone();
+                if let key @ Key::Shared(_) = key.convert()
+                    && let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut)
+                {
+                    lease.keys.remove(&key);
+                    lease.keys.insert(key, ());
                 }
             }
         }
@@ -144,10 +147,10 @@ impl Deadlines {
     /// [Reallocates](Tree::reallocate) a leaf of the index of TTLs. Returns the rank of the next
     /// leaf, if there is one.
     pub fn reallocate(&mut self, rank: usize) -> Option<usize> {
-        let mut visit = |(_, key): &mut (u64, Key), value: Option<&mut ()>| {
+        let mut visit = |deadline: &mut Deadline, value: Option<&mut ()>| {
             // A separator may be the last user of a key's former memory.
             if value.is_none() {
-                key.reallocate();
+                deadline.reallocate();
             }
         };
         let next = self.keys_by_end.tree_mut().reallocate(rank, &mut visit);
@@ -156,36 +159,36 @@ impl Deadlines {
 
     /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
-        let key = self.keys_by_end.nth(0).map(|((end, _), ())| *end);
+        let key = self.keys_by_end.nth(0).map(|(it, ())| it.end());
         let lease = self.leases_by_end.nth(0).map(|((end, _), ())| *end);
-        let field = self.hashes_by_end.nth(0).map(|((end, _), ())| *end);
+        let field = self.hashes_by_end.nth(0).map(|(it, ())| it.end());
         let end = key.into_iter().chain(lease).chain(field).min()?;
         end.checked_add(1)
     }
 
     /// The hash with the field that has expired first at `now_ms`.
-    pub fn due_hash(&self, now_ms: u64) -> Option<&Key> {
-        let ((end, key), ()) = self.hashes_by_end.nth(0)?;
-        (*end < now_ms).then_some(key)
+    pub fn due_hash(&self, now_ms: u64) -> Option<MapKey> {
+        let (first, ()) = self.hashes_by_end.nth(0)?;
+        (first.end() < now_ms).then(|| first.key())
     }
 
     /// Updates the index for a key whose earliest field deadline changes.
     #[inline]
-    pub fn fields_moved(&mut self, key: &Key, from: Option<u64>, to: Option<u64>) {
+    pub fn fields_moved(&mut self, key: &MapKey, from: Option<u64>, to: Option<u64>) {
         let bytes = DEADLINE_OVERHEAD + key.len() as u64;
         if let Some(end) = from {
-            self.hashes_by_end.remove(&(end, key.clone()));
+            self.hashes_by_end.remove(&Deadline::new(end, key));
             self.index_bytes -= bytes;
         }
         if let Some(end) = to {
-            self.hashes_by_end.insert((end, key.clone()), ());
+            self.hashes_by_end.insert(Deadline::new(end, key), ());
             self.index_bytes += bytes;
         }
     }
 
     /// The key or lease that has expired first at `now_ms`; of equals, the lease.
     pub fn due(&self, now_ms: u64) -> Option<Due> {
-        let first_key = self.keys_by_end.nth(0).map(|((end, _), ())| *end);
+        let first_key = self.keys_by_end.nth(0).map(|(it, ())| it.end());
         match self.leases_by_end.nth(0) {
             Some((&(end, id), ())) if first_key.is_none_or(|key| end <= key) => {
                 (end < now_ms).then_some(Due::Lease(id))
@@ -204,13 +207,13 @@ impl Deadlines {
 
     /// The key that has expired first at `now_ms`.
     pub fn due_key(&self, now_ms: u64) -> Option<Due> {
-        let ((end, key), ()) = self.keys_by_end.nth(0)?;
-        (*end < now_ms).then(|| Due::Key(key.clone()))
+        let (first, ()) = self.keys_by_end.nth(0)?;
+        (first.end() < now_ms).then(|| Due::Key(first.key()))
     }
 
     /// Whether more than `count` keys, or more than `count` leases, have expired at `now_ms`.
     pub fn are_more_due(&self, count: usize, now_ms: u64) -> bool {
-        let key = self.keys_by_end.nth(count).map(|((end, _), ())| *end);
+        let key = self.keys_by_end.nth(count).map(|(it, ())| it.end());
         let lease = self.leases_by_end.nth(count).map(|((end, _), ())| *end);
         key.into_iter().chain(lease).any(|end| end < now_ms)
     }
@@ -221,7 +224,7 @@ impl Deadlines {
     }
 
     /// Updates the indexes for a key whose expiry changes.
-    pub fn moved(&mut self, key: &Key, from: Until, to: Until) {
+    pub fn moved(&mut self, key: &MapKey, from: Until, to: Until) {
         if from == to {
             return;
         }
@@ -240,21 +243,21 @@ impl Deadlines {
         self.leased_keys -= usize::from(matches!(from, Until::Lease(_)));
         match from {
             Until::Deleted => {}
-            Until::Time(end) => drop(self.keys_by_end.remove(&(end, key.clone()))),
+            Until::Time(end) => drop(self.keys_by_end.remove(&Deadline::new(end, key))),
             // The lease is gone if its end is what removes the key.
             Until::Lease(id) => {
                 if let Some(lease) = self.leases.get_mut(&id) {
-                    Arc::make_mut(lease).keys.remove(key);
+                    Arc::make_mut(lease).keys.remove(&key[..]);
                 }
             }
         }
         match to {
             Until::Deleted => {}
-            Until::Time(end) => self.keys_by_end.insert((end, key.clone()), ()),
+            Until::Time(end) => self.keys_by_end.insert(Deadline::new(end, key), ()),
             Until::Lease(id) => {
                 let lease = self.leases.get_mut(&id);
                 let lease = lease.expect("a key gets a lease only if there is room in it");
-                Arc::make_mut(lease).keys.insert(key.clone(), ());
+                Arc::make_mut(lease).keys.insert(key.convert(), ());
             }
         }
     }
@@ -347,8 +350,8 @@ impl Deadlines {
     }
 
     /// The key with a TTL that has this rank in the order of expiry.
-    pub fn nth_key(&self, rank: usize) -> Option<&Key> {
-        self.keys_by_end.nth(rank).map(|((_, key), ())| key)
+    pub fn nth_key(&self, rank: usize) -> Option<MapKey> {
+        self.keys_by_end.nth(rank).map(|(it, ())| it.key())
     }
 
     /// How many keys have a lease.

@@ -2,7 +2,7 @@
 
 use super::Store;
 use crate::kv::collection::{Collection, Kind};
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::machine::At;
 
 const EVENT: &str = "hexpired";
@@ -30,8 +30,8 @@ impl Store {
     }
 
     /// The hash with the field that has expired first.
-    pub fn due_hash(&self, at: At) -> Option<Key> {
-        self.details()?.deadlines.due_hash(at.time_ms).cloned()
+    pub fn due_hash(&self, at: At) -> Option<MapKey> {
+        self.details()?.deadlines.due_hash(at.time_ms)
     }
 
     /// Removes those of the named fields that have expired, or the hash if all its fields have.
@@ -63,7 +63,7 @@ impl Store {
         };
         for (key, value) in self.map.iter() {
             let first = value.first_field_end();
-            details.deadlines.fields_moved(key, None, first);
+            details.deadlines.fields_moved(&key, None, first);
         }
     }
 }

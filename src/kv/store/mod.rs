@@ -9,9 +9,9 @@ use super::history::{History, Now, Unshared, unshared_by_append, unshared_by_ove
 use crate::kv::api::command::{OpOf, Reply};
 use crate::kv::api::transaction::Failure;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
-use crate::kv::data::tree::{Heads, Journaled, Tree};
+use crate::kv::data::tree::{Journaled, Tree};
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Cause, Effect, Notice};
 use crate::kv::policy::budget;
@@ -22,6 +22,7 @@ use crate::users::UserId;
 
 mod allowance;
 mod collections;
+mod deadline;
 pub(super) mod defragment;
 mod derived;
 pub(super) mod expiry;
@@ -44,13 +45,13 @@ const CHANGE_WORK: usize = 1000;
 /// The capacity that the buffer of notices keeps between commands.
 const NOTICE_BUFFER: usize = 4096;
 
-pub(super) type Map = Tree<Key, Value, Heads>;
+pub(super) type Map = Tree<MapKey, Value>;
 
 /// The keys and values of the store. The map is persistent: a clone takes O(1) and shares its nodes
 /// with the original until one of the two changes them. This makes a snapshot cheap.
 #[derive(Clone, Default)]
 pub(super) struct Store {
-    map: Journaled<Key, Value, Heads>,
+    map: Journaled<MapKey, Value>,
     /// How many bytes all keys and values have together.
     bytes: u64,
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
@@ -58,6 +59,10 @@ pub(super) struct Store {
     details: Option<Details>,
     /// How many keys hold a collection.
     collections: usize,
+    /// How many keys hold a [short](Value::is_short) string.
+    short_values: usize,
+    /// Whether short strings have their lower charge, as from cluster version 7.
+    pub charges_short_values: bool,
     /// The Redis database. Only 0 is visible to native clients, so only 0 keeps a history.
     database: u8,
     /// The encoded [`Notice`]s of the current command, until its caller takes them.
@@ -281,10 +286,9 @@ impl Store {
         make: impl FnOnce(Option<&Value>, Option<Stamp>) -> (Value, Option<Unshared>),
     ) -> u64 {
         self.charge_change(name);
-        let mut new_key = None;
         let (key, place) = match self.map.entry_mut(name) {
             Some((key, place)) => (key, Some(place)),
-            None => (&*new_key.insert(Key::new(name)), None),
+            None => (MapKey::new(name), None),
         };
         let mut stamps = None;
         if let Some(details) = &self.details {
@@ -299,21 +303,23 @@ impl Store {
         let previous = place.as_deref();
         self.bytes += value.size() as u64;
         self.bytes -= previous.map_or(0, Value::size) as u64;
+        self.short_values += usize::from(value.is_short());
+        self.short_values -= usize::from(previous.is_some_and(Value::is_short));
         let (new, old) = (value.placeholder(), previous.and_then(Value::placeholder));
         self.collections =
             self.collections + usize::from(new.is_some()) - usize::from(old.is_some());
         if let (Some(details), Some((stamp, stayed))) = (&mut self.details, stamps) {
-            details.deadlines.moved(key, stayed, stamp.until);
+            details.deadlines.moved(&key, stayed, stamp.until);
             let (from, to) = (
                 previous.and_then(Value::first_field_end),
                 value.first_field_end(),
             );
-            details.deadlines.fields_moved(key, from, to);
+            details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
                 let (value, previous) = (new.as_ref().unwrap_or(&value), old.as_ref().or(previous));
                 details
                     .history
-                    .set((at.index, key), (value, previous), unshared);
+                    .set((at.index, name), (value, previous), unshared);
             }
         }
         let cause = Cause {
@@ -329,7 +335,7 @@ impl Store {
             Some(place) => *place = value,
             None => {
                 self.bytes += name.len() as u64;
-                self.map.insert(new_key.expect("the key is new"), value);
+                self.map.insert(key, value);
             }
         }
         self.notify_with(at, name, effect, cause);
@@ -399,7 +405,7 @@ impl Store {
         };
         let former = details.former_stamp(value, Some(until));
         value.restamp(Some(Stamp { until, ..former }));
-        details.deadlines.moved(stored, former.until, until);
+        details.deadlines.moved(&stored, former.until, until);
         if former.until != until {
             let event = if until == Until::Deleted {
                 "persist"
@@ -431,6 +437,7 @@ impl Store {
             return false;
         };
         self.bytes -= (key.len() + previous.size()) as u64;
+        self.short_values -= usize::from(previous.is_short());
         let placeholder = previous.placeholder();
         self.collections -= usize::from(placeholder.is_some());
         self.notify(at, &key, effect);
@@ -441,7 +448,7 @@ impl Store {
             details.deadlines.fields_moved(&key, first, None);
             if self.database == 0 {
                 let previous = placeholder.unwrap_or(previous);
-                details.history.remove(at.index, key, now, previous);
+                details.history.remove(at.index, &key, now, previous);
             }
         }
         true
@@ -526,7 +533,7 @@ impl Store {
     }
 
     /// All keys of the store and their values, in ascending order of the keys.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Value)> {
+    pub fn iter(&self) -> impl Iterator<Item = (MapKey, &Value)> {
         self.map.iter()
     }
 
@@ -536,11 +543,12 @@ impl Store {
     }
 
     /// A store of cluster version 1 with these keys and values, which have `bytes` bytes together.
-    pub fn restored(map: Map, bytes: u64, collections: usize) -> Self {
+    pub fn restored(map: Map, bytes: u64, collections: usize, short_values: usize) -> Self {
         Self {
             map: map.into(),
             bytes,
             collections,
+            short_values,
             ..Self::default()
         }
     }
@@ -568,7 +576,7 @@ impl Store {
         digest.number(self.map.len() as u64);
         for (key, value) in self.map.iter() {
             digest.number(key.len() as u64);
-            digest.bytes(key);
+            digest.bytes(&key);
             value.digest(digest);
             if let Some(details) = &self.details {
                 details.stored_stamp(value).digest(digest);

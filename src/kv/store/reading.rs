@@ -31,7 +31,7 @@ impl Store {
             let value_len = if scan.keys_only { 0 } else { value.len() };
             let fits = items.parts.len() < max_items && key.len() + value_len <= room;
             if !fits && !items.parts.is_empty() {
-                page.next = Some(Bytes::copy_from_slice(key));
+                page.next = Some(Bytes::copy_from_slice(&key));
                 break;
             }
             room = room.saturating_sub(key.len() + value_len);
@@ -39,7 +39,7 @@ impl Store {
             if weight > max_weight {
                 return None;
             }
-            items.push(key, (!scan.keys_only).then_some(value));
+            items.push(&key, (!scan.keys_only).then_some(value));
         }
         page.items = items.finish();
         Some(page)
@@ -67,7 +67,7 @@ impl Store {
         let mut page = Page::default();
         for (key, ()) in lease.keys.range(start, None) {
             if !page.items.is_empty() && key.len() > room {
-                page.next = Some(Bytes::copy_from_slice(key));
+                page.next = Some(Bytes::copy_from_slice(&key));
                 break;
             }
             room = room.saturating_sub(Item::OVERHEAD + key.len());

@@ -6,6 +6,7 @@ use super::{Details, Store, expiry};
 pub(in crate::kv) struct Savepoint {
     bytes: u64,
     collections: usize,
+    short_values: usize,
     notices: Vec<u8>,
     deadlines: Option<expiry::Savepoint>,
 }
@@ -19,6 +20,8 @@ impl Store {
             bytes,
             details,
             collections,
+            short_values,
+            charges_short_values: _,
             database: _,
             notices,
             event: _,
@@ -37,6 +40,7 @@ impl Store {
         Savepoint {
             bytes: *bytes,
             collections: *collections,
+            short_values: *short_values,
             notices: notices.clone(),
             deadlines,
         }
@@ -53,6 +57,7 @@ impl Store {
     pub fn roll_back(&mut self, saved: Savepoint) {
         self.map.roll_back();
         (self.bytes, self.collections) = (saved.bytes, saved.collections);
+        self.short_values = saved.short_values;
         self.notices = saved.notices;
         if let Some((details, deadlines)) = self.details.as_mut().zip(saved.deadlines) {
             details.deadlines.roll_back(deadlines);

@@ -149,7 +149,9 @@ impl Store {
     pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
-            (self.map).prefetch(keys, |key, value| key.sample() ^ value.sample());
+            (self.map).prefetch(keys, |long, value| {
+                long.map_or(0, |it| it[0].into()) ^ value.sample()
+            });
         }
     }
 
@@ -265,7 +267,7 @@ impl Store {
             }
             *keys_left -= 1;
             *bytes_left = bytes_left.saturating_sub(bytes);
-            keys.push(key.clone());
+            keys.push(key);
         }
         for key in &keys {
             self.remove(at, key, Now::Deleted);
@@ -356,14 +358,14 @@ impl Store {
             let is_full = allowance.is_whole && weight + limits.max_key_bytes > allowance.answers;
             if !records.is_empty() && (records.len() == most || is_full) {
                 allowance.take(key.len())?;
-                next = Some(Bytes::copy_from_slice(key));
+                next = Some(Bytes::copy_from_slice(&key));
                 break;
             }
             let too_many = Failure::TooManyKeys(limits.max_scan_items as u64);
             allowance.records = allowance.records.checked_sub(1).ok_or(too_many)?;
             allowance.take(weight)?;
             let found = self.versioned(value, now_ms, keys_only);
-            records.push((Bytes::copy_from_slice(key), found));
+            records.push((Bytes::copy_from_slice(&key), found));
         }
         Ok(Outcome::Records { records, next })
     }

@@ -255,7 +255,7 @@ impl Restore<'_> {
 
     fn forecast(&self) -> Result<Effect, Failure> {
         let bar = progress_bar("checking {spinner} {pos} keys, {elapsed}");
-        let mut forecast = Forecast::new(self.clerk);
+        let mut forecast = Forecast::new(self.clerk, self.version());
         let selected = self.select(self.args.database, |key, content, life| {
             bar.inc(1);
             let footprint = footprint(&key, &content, life);

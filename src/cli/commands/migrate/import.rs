@@ -324,7 +324,8 @@ impl Import<'_> {
             database: args.database,
             version: self.version,
             origins: may_merge.then(HashMap::new),
-            forecast: (loader.is_none() && self.is_online).then(|| Forecast::new(self.clerk)),
+            forecast: (loader.is_none() && self.is_online)
+                .then(|| Forecast::new(self.clerk, self.version)),
             loader,
             max_collection_bytes: (self.capacity.and_then(|it| it.quota))
                 .unwrap_or(MAX_COLLECTION_BYTES),

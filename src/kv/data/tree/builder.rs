@@ -2,20 +2,22 @@
 
 use std::mem;
 
-use super::{Body, CAPACITY, Index, MAX, ROOM, Tree, TreeKey};
+use super::{MAX, ROOM, Tree, TreeKey};
 
 /// Takes linear time, and compares no keys.
-pub(in crate::kv) struct Builder<K, V, I = ()> {
+pub(in crate::kv) struct Builder<K: TreeKey, V> {
     /// The complete leaves, each with its first key.
-    leaves: Vec<(K, Tree<K, V, I>)>,
-    entries: Vec<(K, V)>,
+    leaves: Vec<(K, Tree<K, V>)>,
+    keys: Vec<K>,
+    values: Vec<V>,
 }
 
-impl<K: TreeKey, V, I: Index> Builder<K, V, I> {
+impl<K: TreeKey, V> Builder<K, V> {
     pub fn new() -> Self {
         Self {
             leaves: Vec::new(),
-            entries: Vec::new(),
+            keys: Vec::new(),
+            values: Vec::new(),
         }
     }
 
@@ -23,22 +25,23 @@ impl<K: TreeKey, V, I: Index> Builder<K, V, I> {
     pub fn push(&mut self, key: K, value: V) {
         // Full leaves would all split at the first writes after a restart.
         const FILL: usize = MAX - ROOM / 2;
-        self.entries.reserve_exact(CAPACITY - self.entries.len());
-        self.entries.push((key, value));
-        if self.entries.len() == FILL {
+        self.keys.reserve_exact(FILL - self.keys.len());
+        self.values.reserve_exact(FILL - self.values.len());
+        self.keys.push(key);
+        self.values.push(value);
+        if self.keys.len() == FILL {
             self.end_leaf();
         }
     }
 
     fn end_leaf(&mut self) {
-        let entries = mem::take(&mut self.entries);
-        if let Some((first, _)) = entries.first() {
-            let first = first.clone();
-            self.leaves.push((first, Tree::of(Body::Leaf(entries))));
+        let (keys, values) = (mem::take(&mut self.keys), mem::take(&mut self.values));
+        if let Some(first) = keys.first().cloned() {
+            self.leaves.push((first, Tree::leaf(keys, values)));
         }
     }
 
-    pub fn finish(mut self) -> Tree<K, V, I> {
+    pub fn finish(mut self) -> Tree<K, V> {
         self.end_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {
@@ -49,11 +52,7 @@ impl<K: TreeKey, V, I: Index> Builder<K, V, I> {
                 let share = rest.len() / remaining;
                 let (mut separators, children): (Vec<_>, _) = rest.by_ref().take(share).unzip();
                 let first = separators.remove(0);
-                let branch = Body::Branch {
-                    separators,
-                    children,
-                };
-                (first, Tree::of(branch))
+                (first, Tree::branch(separators, children))
             };
             level = (1..=parents).rev().map(parent).collect();
         }

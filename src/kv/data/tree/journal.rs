@@ -3,30 +3,31 @@
 //! A clone would allow that too, but makes the next change copy a node at each level. So the first
 //! few changes are recorded instead, and only a longer series gets a clone.
 
+use std::borrow::Borrow;
 use std::mem;
 use std::ops::Deref;
 
-use super::{Index, Lookup, Tree, TreeKey};
+use super::{KeyRef, Lookup, Tree, TreeKey};
 
 /// The most keys in a journal. Each change searches it, and each clone of the state copies it.
 pub(in crate::kv) const MAX_JOURNAL: usize = if cfg!(test) { 4 } else { 32 };
 
 /// Reads go to the tree. A clone takes O(1).
-pub(in crate::kv) struct Journaled<K, V, I = ()> {
-    tree: Tree<K, V, I>,
-    undo: Undo<K, V, I>,
+pub(in crate::kv) struct Journaled<K: TreeKey, V> {
+    tree: Tree<K, V>,
+    undo: Undo<K, V>,
 }
 
 #[derive(Clone)]
-enum Undo<K, V, I> {
+enum Undo<K: TreeKey, V> {
     Off,
     /// Each changed key once, with its first value. Keeping later values would keep every
     /// intermediate result of a transaction in memory.
     Journal(Vec<(K, Option<V>)>),
-    Copy(Tree<K, V, I>),
+    Copy(Tree<K, V>),
 }
 
-impl<K: Clone, V: Clone, I: Clone> Clone for Journaled<K, V, I> {
+impl<K: TreeKey, V: Clone> Clone for Journaled<K, V> {
     fn clone(&self) -> Self {
         Self {
             tree: self.tree.clone(),
@@ -35,28 +36,28 @@ impl<K: Clone, V: Clone, I: Clone> Clone for Journaled<K, V, I> {
     }
 }
 
-impl<K, V, I> From<Tree<K, V, I>> for Journaled<K, V, I> {
-    fn from(tree: Tree<K, V, I>) -> Self {
+impl<K: TreeKey, V> From<Tree<K, V>> for Journaled<K, V> {
+    fn from(tree: Tree<K, V>) -> Self {
         let undo = Undo::Off;
         Self { tree, undo }
     }
 }
 
-impl<K: TreeKey, V, I: Index> Default for Journaled<K, V, I> {
+impl<K: TreeKey, V> Default for Journaled<K, V> {
     fn default() -> Self {
         Tree::default().into()
     }
 }
 
-impl<K, V, I> Deref for Journaled<K, V, I> {
-    type Target = Tree<K, V, I>;
+impl<K: TreeKey, V> Deref for Journaled<K, V> {
+    type Target = Tree<K, V>;
 
     fn deref(&self) -> &Self::Target {
         &self.tree
     }
 }
 
-impl<K: TreeKey, V: Clone, I: Index> Undo<K, V, I> {
+impl<K: TreeKey, V: Clone> Undo<K, V> {
     fn record(&mut self, key: &K, value: Option<&V>) {
         if let Self::Journal(journal) = self
             && journal.iter().all(|(other, _)| other != key)
@@ -65,7 +66,7 @@ impl<K: TreeKey, V: Clone, I: Index> Undo<K, V, I> {
         }
     }
 
-    fn apply(self, tree: &mut Tree<K, V, I>) {
+    fn apply(self, tree: &mut Tree<K, V>) {
         match self {
             Self::Off => {}
             Self::Copy(copy) => *tree = copy,
@@ -81,7 +82,7 @@ impl<K: TreeKey, V: Clone, I: Index> Undo<K, V, I> {
     }
 }
 
-impl<K: TreeKey, V: Clone, I: Index> Journaled<K, V, I> {
+impl<K: TreeKey, V: Clone> Journaled<K, V> {
     /// Sets the state to which [`roll_back`](Self::roll_back) returns.
     pub fn save(&mut self) {
         self.undo = Undo::Journal(Vec::new());
@@ -106,15 +107,15 @@ impl<K: TreeKey, V: Clone, I: Index> Journaled<K, V, I> {
     }
 
     /// The tree, for a change that a journal cannot record.
-    pub fn tree_mut(&mut self) -> &mut Tree<K, V, I> {
+    pub fn tree_mut(&mut self) -> &mut Tree<K, V> {
         self.copy_from(0);
         &mut self.tree
     }
 
-    pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(&K, &mut V)> {
+    pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(KeyRef<'_, K>, &mut V)> {
         self.copy_from(MAX_JOURNAL);
         let (key, value) = self.tree.entry_mut(key)?;
-        self.undo.record(key, Some(value));
+        self.undo.record(key.borrow(), Some(value));
         Some((key, value))
     }
 

@@ -4,9 +4,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::{MAX_PACKED, MapKey};
 
-impl TreeKey for u16 {}
+impl TreeKey for u16 {
+    type Keys = Items<Self>;
+}
 
 type Model = BTreeMap<u16, u32>;
 
@@ -14,15 +16,12 @@ type Model = BTreeMap<u16, u32>;
 fn height(tree: &Tree<u16, u32>) -> usize {
     assert!(tree.width() <= MAX);
     match &tree.node.body {
-        Body::Leaf(entries) => {
-            assert_eq!(tree.len, entries.len());
+        Body::Leaf(values) => {
+            assert_eq!(tree.len, values.len());
             1
         }
-        Body::Branch {
-            separators,
-            children,
-        } => {
-            assert!(children.len() >= 2 && children.len() == separators.len() + 1);
+        Body::Branch(children) => {
+            assert!(children.len() >= 2 && children.len() == tree.node.keys.len() + 1);
             assert!(children.iter().all(|child| child.len > 0));
             assert_eq!(tree.len, children.iter().map(Tree::len).sum::<usize>());
             let heights: Vec<_> = children.iter().map(height).collect();
@@ -102,8 +101,8 @@ fn a_tree_of_any_size_is_built_and_can_be_emptied_in_any_order() {
 
 fn leaf_capacities(tree: &Tree<u16, u32>) -> Vec<usize> {
     match &tree.node.body {
-        Body::Leaf(entries) => vec![entries.capacity()],
-        Body::Branch { children, .. } => children.iter().flat_map(leaf_capacities).collect(),
+        Body::Leaf(values) => vec![values.capacity()],
+        Body::Branch(children) => children.iter().flat_map(leaf_capacities).collect(),
     }
 }
 
@@ -127,18 +126,21 @@ fn leaves_have_one_capacity_and_stay_mostly_full_in_any_order_of_inserts() {
 #[test]
 fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
     let mut tree = Tree::default();
-    let read = |tree: &Tree<Key, u16, Heads>, keys: &[u16]| {
-        let keys: Vec<_> = keys.iter().map(|it| Key::new(&it.to_be_bytes())).collect();
+    let read = |tree: &Tree<MapKey, u16>, keys: &[u16]| {
+        let keys: Vec<_> = keys.iter().map(|it| it.to_be_bytes()).collect();
         let values = std::cell::RefCell::new(Vec::new());
-        tree.prefetch(&Vec::from_iter(&keys), |_, value| {
-            values.borrow_mut().push(*value);
-            0
-        });
+        tree.prefetch(
+            &Vec::from_iter(keys.iter().map(|it| &it[..])),
+            |_, value| {
+                values.borrow_mut().push(*value);
+                0
+            },
+        );
         values.into_inner()
     };
     assert!(read(&tree, &[1]).is_empty());
     for key in 0..500_u16 {
-        tree.insert(Key::new(&(2 * key).to_be_bytes()), key);
+        tree.insert(MapKey::new(&(2 * key).to_be_bytes()), key);
     }
     assert!(read(&tree, &[]).is_empty());
     assert_eq!(read(&tree, &[998, 7, 0, 2000, 40]), [499, 0, 20]);
@@ -147,7 +149,7 @@ fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
 
 /// Keys that share prefixes and heads, with the bytes that padding could be mistaken for.
 fn similar_key() -> impl Strategy<Value = Vec<u8>> {
-    let prefix = prop::sample::select(vec![0, 3, 5, 7, 12, 30]);
+    let prefix = prop::sample::select(vec![0, 3, 9, 12, 30, MAX_PACKED - 2, 200]);
     let rest = vec(prop::sample::select(vec![0, 1, 255]), 0..6);
     (prefix, rest).prop_map(|(len, rest)| [vec![1; len], rest].concat())
 }
@@ -156,25 +158,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_tree_with_heads_matches_the_standard_map(
+    fn a_tree_with_packed_keys_matches_the_standard_map(
         operations in vec((0..5u8, similar_key()), 0..1000),
     ) {
-        let (mut tree, mut model) = (Tree::<Key, usize, Heads>::default(), BTreeMap::new());
+        let (mut tree, mut model) = (Tree::<MapKey, usize>::default(), BTreeMap::new());
         let (half, mut next) = (operations.len() / 2, 0);
         for (step, (kind, key)) in operations.into_iter().enumerate() {
             assert_eq!(tree.rank(&key[..]), model.range(..key.clone()).count());
             assert_eq!(tree.get(&key[..]), model.get(&key));
             // The tree grows at first, and then shrinks.
             if kind == 0 || kind < 4 && step < half {
-                assert_eq!(tree.insert(Key::new(&key), step), model.insert(key, step));
+                assert_eq!(tree.insert(MapKey::new(&key), step), model.insert(key, step));
             } else if let Some((key, _)) = model.range(key..).next() {
                 let key = key.clone();
                 assert_eq!(tree.remove(&key[..]).map(|it| it.1), model.remove(&key));
             }
             next = tree.reallocate(next, &mut |_, _| {}) % tree.len().max(1);
         }
-        let entries = tree.iter().map(|(key, value)| (&key[..], value));
-        assert!(entries.eq(model.iter().map(|(key, value)| (&key[..], value))));
+        let entries = tree.iter().map(|(key, value)| (key.to_vec(), *value));
+        assert!(entries.eq(model));
     }
 }
 

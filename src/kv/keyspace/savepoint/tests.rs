@@ -87,8 +87,8 @@ fn summary(keyspace: &Keyspace) -> u64 {
             .into_iter()
             .flat_map(|it| it.keys.iter());
         let expiring = (0..deadlines.keys()).filter_map(|rank| deadlines.nth_key(rank));
-        for key in leased.map(|(key, ())| key).chain(expiring) {
-            digest.bytes(key);
+        for key in leased.map(|(key, ())| key.convert()).chain(expiring) {
+            digest.bytes(&key);
         }
         // Hashing the values would take most of the test's time.
         for (key, value) in store.iter() {

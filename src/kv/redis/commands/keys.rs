@@ -191,7 +191,14 @@ fn memory(cx: &mut Context, words: Words) -> Outcome {
     let Some(key) = words.get(2).filter(|_| is(words[1], "usage")) else {
         return unknown_subcommand(cx, words);
     };
-    let usage =
-        |value: &value::Value| Value::count(key.len() + value.size() + KEY_OVERHEAD as usize);
+    let least = cx.keyspace.first.least_overhead();
+    let usage = |value: &value::Value| {
+        let overhead = if value.is_short() {
+            least
+        } else {
+            KEY_OVERHEAD
+        };
+        Value::count(key.len() + value.size() + overhead as usize)
+    };
     Ok(cx.value(key)?.map_or(Value::Null, usage))
 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use super::keys::type_name;
 use super::prelude::*;
-use crate::kv::data::key::Key;
+use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::kv::history::Now;
@@ -68,7 +68,7 @@ fn candidates(cx: &Context, pattern: &Pattern) -> Outcome<(Map, Range<usize>)> {
 }
 
 /// The keys from a rank on, until the budget is exceeded.
-fn keys_from(map: &Map, rank: usize) -> impl Iterator<Item = (&Key, &value::Value)> {
+fn keys_from(map: &Map, rank: usize) -> impl Iterator<Item = (MapKey, &value::Value)> {
     budget::search(map.len(), 0);
     map.iter_from(rank).take_while(|(key, _)| {
         budget::work(60 + key.len());
@@ -82,10 +82,10 @@ fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcom
     for (key, value) in keys_from(map, ranks.start).take(ranks.len()) {
         cx.charge_v5(1 + key.len() / 64)?;
         if cx.is_live(value)?
-            && scan.matches(key)
+            && scan.matches(&key)
             && scan.kind.is_none_or(|kind| is(kind, type_name(value)))
         {
-            room.push(&mut found, Value::copied(key))?;
+            room.push(&mut found, Value::copied(&key))?;
         }
     }
     Ok(found)
@@ -122,7 +122,7 @@ fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome
             let end = (near + BUCKET + margin).min(ranks.end);
             for (rank, (key, _)) in (start..end).zip(keys_from(map, start)) {
                 cx.charge_v5(1 + key.len() / 64)?;
-                if hash_of(key) == hash {
+                if hash_of(&key) == hash {
                     return Ok(rank);
                 }
             }
@@ -158,11 +158,11 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     Ok(match map.nth(end).filter(|_| end < ranks.end) {
         Some((key, _)) => {
             let bucket = ((end - ranks.start) % PERIOD / BUCKET) as u64;
-            let cursor = bucket << HASH_BITS | hash_of(key);
+            let cursor = bucket << HASH_BITS | hash_of(&key);
             if let Some(known) = known {
-                known.set(Some(((cx.database, cursor), key.clone())));
+                known.set(Some(((cx.database, cursor), key.convert())));
             }
-            (Scan::reply(cursor, found), Value::copied(key))
+            (Scan::reply(cursor, found), Value::copied(&key))
         }
         None => (Scan::reply(0, found), Value::Null),
     })
@@ -192,7 +192,7 @@ fn randomkey(cx: &mut Context, _: Words) -> Outcome {
     for (key, value) in keys_from(&map, rank).chain(keys_from(&map, 0).take(rank)) {
         cx.charge_v5(1)?;
         if cx.is_live(value)? {
-            return Ok(Value::copied(key));
+            return Ok(Value::copied(&key));
         }
     }
     Ok(Value::Null)
@@ -216,13 +216,13 @@ fn contents(cx: &Context, database: u8) -> Map {
 }
 
 /// Deletes the first keys of a database, as long as `admits` accepts them.
-fn drain(cx: &mut Context, database: u8, mut admits: impl FnMut(&Key) -> bool) {
+fn drain(cx: &mut Context, database: u8, mut admits: impl FnMut(&[u8]) -> bool) {
     while let Some(keys) = cx.keyspace.database(database)
         && let Some((key, _)) = keys.map().nth(0)
-        && admits(key)
+        && admits(&key)
         && budget::check().is_ok()
     {
-        let (at, key) = (cx.at, key.clone());
+        let at = cx.at;
         let keys = cx.keyspace.database_mut(database);
         keys.with_event(FLUSH, |keys| keys.remove(at, &key, Now::Deleted));
     }
@@ -304,7 +304,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     for (database, keys) in pair.into_iter().rev().zip(contents) {
         for (key, value) in keys_from(&keys, 0) {
             cx.within(database, |cx| {
-                cx.put(key, value.clone(), until(value), "move_to")
+                cx.put(&key, value.clone(), until(value), "move_to")
             })?;
         }
     }
