@@ -20,6 +20,24 @@ tests:
               summary: "The clocks of raftkv differ by 2m 0s"
               action: "`kvcli doctor` names the node. Synchronize all clocks with NTP."
 
+  - name: The log archive of one node stops.
+    interval: 1m
+    input_series:
+      - series: 'raftkv_archive_lag_seconds{job="raftkv",instance="n1"}'
+        values: "1+60x20"
+      - series: 'raftkv_archive_lag_seconds{job="raftkv",instance="n2"}'
+        values: "1x20"
+    alert_rule_test:
+      - alertname: RaftkvArchiveBehind
+        eval_time: 9m
+      - alertname: RaftkvArchiveBehind
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftkv, instance: n1}
+            exp_annotations:
+              summary: "The log archive of n1 is behind"
+              action: "The node's log says why. Check its backup directory for space and permissions."
+
   - name: One node has never written a backup, and the other stops after a while.
     interval: 5m
     input_series:

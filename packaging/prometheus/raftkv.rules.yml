@@ -202,6 +202,15 @@ groups:
           summary: "The scheduled backup of {{ $labels.instance }} is overdue"
           action: "The node's log says why. Check its backup directory for space and permissions, and that it has a quorum."
 
+      - alert: RaftkvArchiveBehind
+        expr: raftkv_archive_lag_seconds > 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log archive of {{ $labels.instance }} is behind"
+          action: "The node's log says why. Check its backup directory for space and permissions."
+
       - alert: RaftkvNoRecentBackup
         expr: min by (job) (raftkv_backup_age_seconds / raftkv_backup_interval_seconds) > 2
         for: 30m

@@ -49,10 +49,11 @@ pub(crate) enum Event {
     Delete,
     Compact,
     Leader,
+    Restore,
 }
 
 impl Event {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Login,
         Self::User,
         Self::Member,
@@ -62,6 +63,7 @@ impl Event {
         Self::Delete,
         Self::Compact,
         Self::Leader,
+        Self::Restore,
     ];
 
     fn name(self) -> &'static str {
@@ -75,6 +77,7 @@ impl Event {
             Self::Delete => "delete",
             Self::Compact => "compact",
             Self::Leader => "leader",
+            Self::Restore => "restore",
         }
     }
 }

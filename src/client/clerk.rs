@@ -400,6 +400,21 @@ impl Clerk {
         self.shared.maintain(Maintenance::HistorySize { bytes })
     }
 
+    /// Has the cluster record that a restore of keys begins. See [`Maintenance::Restore`].
+    #[cfg(feature = "cli")]
+    pub(crate) fn announce_restore(
+        &self,
+        database: u8,
+        keys: u64,
+        revision: Revision,
+    ) -> Result<Revision, Error> {
+        self.shared.maintain(Maintenance::Restore {
+            database,
+            keys,
+            revision,
+        })
+    }
+
     /// Returns a handle by which another thread can cancel this Clerk's calls.
     pub fn canceller(&self) -> Canceller {
         Canceller {

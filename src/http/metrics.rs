@@ -383,6 +383,30 @@ impl Page {
         let help = "Failed attempts at a scheduled backup.";
         let failures = status.gauge(gauge::BACKUP_FAILURES);
         self.optional("raftkv_backup_failures_total", help, failures);
+        let help = "The time that the log archive covers without a gap; absent without an archive.";
+        self.optional(
+            "raftkv_archive_window_seconds",
+            help,
+            seconds(gauge::ARCHIVE_WINDOW_MS),
+        );
+        let help = "The time since the log archive last held all committed entries.";
+        self.optional(
+            "raftkv_archive_lag_seconds",
+            help,
+            seconds(gauge::ARCHIVE_LAG_MS),
+        );
+        let help = "Parts of the log that are missing from the archive.";
+        self.optional(
+            "raftkv_archive_gaps",
+            help,
+            status.gauge(gauge::ARCHIVE_GAPS),
+        );
+        let help = "The size of the archived log.";
+        self.optional(
+            "raftkv_archive_bytes",
+            help,
+            status.gauge(gauge::ARCHIVE_BYTES),
+        );
     }
 
     fn store(&mut self, overview: &Overview) {

@@ -68,7 +68,7 @@ pub(crate) use data::digest::Digest;
 pub use history::query::Events;
 pub(crate) use policy::cluster_version::BUDGET as EVICTION_VERSION;
 #[cfg(feature = "cli")]
-pub(crate) use policy::cluster_version::DATABASES as SHORT_VALUE_VERSION;
+pub(crate) use policy::cluster_version::DATABASES as DATABASES_VERSION;
 pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use policy::quota::Quota;
 #[cfg(feature = "cli")]

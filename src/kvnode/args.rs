@@ -30,9 +30,9 @@ const MIN_MEMORY: u64 = 64 << 20;
 /// units: 64MB, 1GiB, 250ms, 1h30m, 7d.
 ///
 /// Offline commands, each with its own --help:
-///   kvnode inspect DIR          show and verify the contents of a data directory
+///   kvnode inspect DIR          show and verify a data directory, or backups
 ///   kvnode backup DIR FILE      back up a data directory
-///   kvnode restore FILE ...     create a data directory for a new cluster from a backup
+///   kvnode restore FILE ...     create a data directory for a new cluster from backups
 ///   kvnode recover DIR...       force a one-node cluster after permanent quorum loss
 ///
 /// Exit codes: 0 clean shutdown, 1 failure, 2 usage error, 3 data directory in use, 4 data
@@ -230,7 +230,7 @@ fn ordinal_id(host: &str) -> Result<NodeId, String> {
     id.ok_or_else(|| format!("the host name {host:?} does not end in an ordinal, as in raftkv-0"))
 }
 
-fn bytes(text: &str) -> Result<usize, String> {
+pub(super) fn bytes(text: &str) -> Result<usize, String> {
     let bytes = text.parse().ok().or(parse_size::parse_size(text).ok());
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
     bytes.ok_or_else(|| "expected a size such as 65536, 64KiB or 8MB".into())

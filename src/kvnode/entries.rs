@@ -1,15 +1,20 @@
 //! `kvnode inspect --entries`: lists the log, one line for each command.
 
+use std::ffi::OsString;
 use std::io::{self, BufWriter, Write as _};
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::archived::Archived;
 use super::exit::{Done, Exit, failed};
+use super::stop_point::parse_time;
 use crate::kv::Kv;
-use crate::kv::describe::{self, UserNames};
+use crate::kv::describe::{self, LogContext};
+use crate::machine::At;
 use crate::raft::{Entry, Index, Payload};
-use crate::storage::{LogReader, ReadOnlyDisk, StorageError, UnixMs, WallClock};
+use crate::storage::{LogReader, ReadOnlyDisk, SnapshotReader, StorageError, UnixMs, WallClock};
 
 /// Which entries to list.
 #[derive(clap::Args)]
@@ -24,21 +29,68 @@ pub struct Selection {
     /// List the entries up to this index, inclusive.
     #[arg(long, value_name = "INDEX")]
     to: Option<Index>,
-    /// List only the last COUNT entries, or those that end with --to.
+    /// List only among the last COUNT entries, or those that end with --to.
     #[arg(long, value_name = "COUNT", conflicts_with = "from")]
     tail: Option<u64>,
+    /// List the entries from this time on: RFC 3339 with a zone, or Unix seconds.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<UnixMs>,
+    /// List the entries before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<UnixMs>,
+    /// List only the entries of this user.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// List only the commands whose description has these words, such as flushall or delete.
+    #[arg(long, value_name = "WORDS")]
+    command: Option<String>,
+    /// List only the commands whose first key begins with this. Compares up to 40 bytes.
+    #[arg(long, value_name = "PREFIX")]
+    key: Option<OsString>,
 }
 
 impl Selection {
     pub fn is_given(&self) -> bool {
-        self.entries || self.from.or(self.to).or(self.tail).is_some()
+        self.entries || self.from.or(self.to).or(self.tail).is_some() || self.has_filters()
+    }
+
+    fn has_filters(&self) -> bool {
+        self.since.or(self.until).is_some()
+            || self.user.is_some()
+            || self.command.is_some()
+            || self.key.is_some()
+    }
+
+    /// An entry of unknown time passes, because it may be the one that is sought.
+    fn admits(&self, listed: &Listed<'_>) -> bool {
+        let is_within =
+            |time| self.since.is_none_or(|it| it <= time) && self.until.is_none_or(|it| time < it);
+        let is_user = |name: &String| {
+            let shown = listed.user();
+            shown == *name || shown == format!("\"{}\"", name.as_bytes().escape_ascii())
+        };
+        listed.time.is_none_or(is_within) && self.user.as_ref().is_none_or(is_user)
+    }
+
+    /// `command` is a description, which has its key in quotes.
+    fn admits_command(&self, command: &str) -> bool {
+        let (before, rest) = command.split_once('"').unwrap_or((command, ""));
+        let has_key = |prefix: &OsString| {
+            let shown = &prefix.as_bytes()[..prefix.len().min(describe::SHOWN)];
+            !rest.is_empty() && rest.starts_with(&shown.escape_ascii().to_string())
+        };
+        let has_words = |words: &String| {
+            let after = rest.rsplit_once('"').map_or("", |it| it.1);
+            format!(" {before}{after} ").contains(&format!(" {} ", words.trim().to_lowercase()))
+        };
+        self.key.as_ref().is_none_or(has_key) && self.command.as_ref().is_none_or(has_words)
     }
 }
 
-/// The log of a data directory, with the times and users of its entries.
-pub(super) struct Log {
-    pub reader: LogReader,
-    clock: WallClock,
+/// The log of a data directory or of a backup directory, with the times and users of its entries.
+pub(super) enum Log<'a> {
+    Node(&'a Path, Box<LogReader>, WallClock),
+    Archived(&'a Archived),
 }
 
 /// An entry as the operator sees it.
@@ -46,38 +98,84 @@ pub(super) struct Listed<'a> {
     pub entry: &'a Entry,
     pub time: Option<UnixMs>,
     /// `None` if the state machine is not the store.
-    names: Option<&'a UserNames>,
+    names: Option<&'a LogContext>,
 }
 
-impl Log {
-    pub fn open(folder: &Path) -> Result<Self, StorageError> {
+impl<'a> Log<'a> {
+    pub fn open(folder: &'a Path) -> Result<Self, StorageError> {
         let disk = Arc::new(ReadOnlyDisk::new(folder));
-        Ok(Self {
-            reader: LogReader::open(disk.clone())?,
-            clock: WallClock::read(disk),
-        })
+        let reader = LogReader::open(disk.clone())?;
+        Ok(Self::Node(folder, reader.into(), WallClock::read(disk)))
     }
 
+    pub fn path(&self) -> &Path {
+        match self {
+            Self::Node(path, ..) => path,
+            Self::Archived(it) => &it.directory,
+        }
+    }
+
+    fn last(&self) -> Index {
+        match self {
+            Self::Node(_, reader, _) => reader.last().index,
+            Self::Archived(it) => it.archive.last(),
+        }
+    }
+
+    /// The first snapshot that the log from `index` on continues; `None` if it needs none.
+    fn snapshot_from(&self, index: Index) -> Option<SnapshotReader> {
+        match self {
+            Self::Node(_, reader, _) => reader.oldest_snapshot(),
+            Self::Archived(it) => {
+                let bases = it.archive.bases().iter();
+                let mut later = bases.filter(|base| index > 1 && base.index() + 1 >= index);
+                later.find_map(|base| base.read().ok())
+            }
+        }
+    }
+
+    /// Visits the entries in order. It may skip those before `from`. An archive may have gaps.
     pub fn for_each(
         &self,
+        from: Index,
         mut visit: impl FnMut(Listed<'_>) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let store = Kv::of_identity(&self.reader.identity().machine);
-        let mut names = store.map(|store| {
-            let snapshot = self.reader.oldest_snapshot();
-            let names = snapshot.and_then(|mut it| UserNames::of(&mut it, store.limits()).ok());
-            names.unwrap_or_default()
-        });
-        let mut clock = self.clock.clone();
-        self.reader.for_each(|entry| {
+        let (machine, mut clock) = match self {
+            Self::Node(_, reader, clock) => (&reader.identity().machine, clock.clone()),
+            Self::Archived(it) => (
+                &it.archive.bases()[0].identity.machine,
+                WallClock::default(),
+            ),
+        };
+        let (store, mut names, mut next) = (Kv::of_identity(machine), None, 0);
+        let visit = |entry: &Entry| {
+            let (index, time_ms) = (entry.id.index, entry.time_ms);
+            if std::mem::replace(&mut next, index + 1) != index {
+                names = store.as_ref().map(|store| {
+                    let read = |mut it| LogContext::of(&mut it, store.limits()).ok();
+                    self.snapshot_from(index).and_then(read).unwrap_or_default()
+                });
+            }
             let mut sent_ms = None;
             if let (Some(names), Payload::Command(command)) = (&mut names, &entry.payload) {
-                names.follow(entry.id.index, command);
+                names.follow(index, command);
                 sent_ms = describe::sent_ms(command);
             }
-            let (time, names) = (clock.time_of(entry, sent_ms), names.as_ref());
+            let (local, names) = (clock.time_of(entry, sent_ms), names.as_ref());
+            // The cluster's clock comes first, so that a time means the same entry on every node.
+            let common = names.and_then(|it| it.unix_ms(At { index, time_ms }));
+            let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
             visit(Listed { entry, time, names })
-        })
+        };
+        match self {
+            Self::Node(_, reader, _) => reader.for_each(visit),
+            Self::Archived(it) => {
+                let base = it.archive.bases().iter().rfind(|base| base.index() <= from);
+                it.archive
+                    .for_each(base.map_or(0, |base| base.index()), visit);
+                Ok(())
+            }
+        }
     }
 }
 
@@ -88,7 +186,9 @@ impl Listed<'_> {
 
     fn user(&self) -> String {
         match (&self.entry.payload, self.names) {
-            (Payload::Command(command), Some(names)) => describe::user(command, |id| names.get(id)),
+            (Payload::Command(command), Some(names)) => {
+                describe::user(command, |id| names.user_name(id))
+            }
             _ => "-".into(),
         }
     }
@@ -111,20 +211,24 @@ impl Listed<'_> {
         )
     }
 
-    fn print(&self, out: &mut impl io::Write) -> io::Result<()> {
+    /// Prints the selected commands. Returns whether there were any.
+    fn print(&self, selection: &Selection, out: &mut impl io::Write) -> io::Result<bool> {
         let (id, time, user) = (self.entry.id, self.time(), self.user());
         let head = columns(&id.index.to_string(), &id.term.to_string(), &time, &user);
-        let (mut printed, mut is_empty) = (Ok(()), true);
+        let (mut printed, mut has_parts) = (Ok(false), false);
+        let mut print = |part: String| {
+            if printed.is_ok() && selection.admits_command(&part) {
+                printed = writeln!(out, "{head} {part}").map(|()| true);
+            }
+        };
         if let (Payload::Command(command), Some(_)) = (&self.entry.payload, self.names) {
             describe::each_part(command, &mut |part| {
-                is_empty = false;
-                if printed.is_ok() {
-                    printed = writeln!(out, "{head} {part}");
-                }
+                has_parts = true;
+                print(part);
             });
         }
-        if is_empty {
-            printed = writeln!(out, "{head} {}", self.command());
+        if !has_parts {
+            print(self.command());
         }
         printed
     }
@@ -134,23 +238,33 @@ fn columns(index: &str, term: &str, time: &str, user: &str) -> String {
     format!("{index:<9} {term:<5} {time:<24} {user:<12}")
 }
 
-pub(super) fn list(folder: &Path, selection: &Selection) -> Done {
-    let log = Log::open(folder).map_err(failed)?;
-    let last = log.reader.last().index;
+pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
+    let last = log.last();
     let to = selection.to.unwrap_or(last).min(last);
     let tail = selection.tail.map(|count| (to + 1).saturating_sub(count));
     let from = selection.from.or(tail).unwrap_or(0);
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = writeln!(out, "{} command", columns("index", "term", "time", "user"));
-    let (mut first, mut is_empty) = (None, true);
-    let listed = log.for_each(|listed| {
+    let (mut first, mut is_empty, mut next) = (None, true, None);
+    let listed = log.for_each(from, |listed| {
         let index = listed.entry.id.index;
         first.get_or_insert(index);
+        if let Some(next) = next
+            .replace(index + 1)
+            .filter(|it| *it < index && index > from && *it <= to)
+        {
+            eprintln!(
+                "kvnode: warning: entries {next} to {} are missing",
+                index - 1
+            );
+        }
         if index > to || printed.is_err() {
             return ControlFlow::Break(());
         }
-        if index >= from {
-            (printed, is_empty) = (listed.print(&mut out), false);
+        if index >= from && selection.admits(&listed) {
+            printed = listed
+                .print(selection, &mut out)
+                .map(|any| is_empty &= !any);
         }
         ControlFlow::Continue(())
     });
@@ -161,7 +275,16 @@ pub(super) fn list(folder: &Path, selection: &Selection) -> Done {
         return Err((Exit::Failed, format!("cannot write the list: {error}")));
     }
     listed.map_err(failed)?;
+    if let Log::Archived(it) = log {
+        it.archive
+            .damage()
+            .iter()
+            .for_each(|damage| eprintln!("kvnode: warning: {damage}"));
+    }
     match first {
+        Some(first) if is_empty && selection.has_filters() => {
+            eprintln!("kvnode: note: nothing matches. The log has entries {first} to {last}");
+        }
         None => eprintln!("kvnode: note: the log has no entries"),
         Some(first) if is_empty => eprintln!("kvnode: note: the log has entries {first} to {last}"),
         Some(_) => {}

@@ -3,10 +3,11 @@
 //! `args` declares the options, with `auth` and `tls`; `settings` merges flags, environment and
 //! config file; `dev` adds the defaults of `--dev`. This file starts the node and handles signals.
 //! `backups` writes the scheduled backups. `offline`, `recover`, `entries` and `stop_point` work on
-//! data directories without a node.
+//! data directories without a node, and `archived` on backup directories.
 //!
 //! The program is a library function so that tests can run it on a disk that loses unsynced writes.
 
+mod archived;
 mod args;
 mod auth;
 mod backups;

@@ -2,23 +2,28 @@
 //!
 //! The first argument alone selects them, so server options in the environment do not interfere.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
 
+use super::archived::Archived;
 use super::args::members;
-use super::entries::{self, Selection};
+use super::entries::{self, Log, Selection};
 use super::exit::{Done, Exit, failed};
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::recover;
 use super::stop_point::{StopPoint, describe_cut};
-use crate::kv::Kv;
+use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
-use crate::raft::{Configuration, NodeId};
+use crate::raft::{Configuration, LoggedConfiguration, NodeId};
+use crate::storage::archive::Base;
 use crate::storage::{ApplyMark, StoredState};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
+use crate::storage::{Identity, UnixMs, check_restorable, restore_state};
 use crate::storage::{back_up, check_absent, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
@@ -28,11 +33,14 @@ pub enum Command {
     /// Show the contents of a data directory, verify all checksums, and list log entries that this
     /// version cannot execute. Read-only. If a node is running, the log's tail may look incomplete.
     ///
+    /// Also verifies a backup file, or a --backup-dir, for which it shows the points to which the
+    /// log archive can restore.
+    ///
     /// Exit codes: 0 intact, 1 I/O error, 2 no such directory, 4 damaged, not a data directory, or
     /// holds a command that cannot be executed.
     #[command(verbatim_doc_comment)]
     Inspect {
-        /// The data directory to inspect.
+        /// A data directory, a backup directory or a backup file.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         #[command(flatten)]
@@ -40,9 +48,10 @@ pub enum Command {
     },
     /// Write the state of a data directory to a file: its newest snapshot and all log entries after
     /// it. Reports up to which entry the state is known to be committed. A node may run on the
-    /// directory. From a damaged directory, what can be read is saved, with a warning.
+    /// directory. From a damaged directory, what can be read is saved, with a warning. A point before
+    /// the start of the log is taken from the node's log archive.
     Backup {
-        /// The data directory to back up.
+        /// A data directory, or a backup directory with its log archive.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// The backup file, which must not exist yet.
@@ -51,9 +60,10 @@ pub enum Command {
         stop: StopPoint,
     },
     /// Create the data directory of a new cluster's node from a backup. Restore every node from the
-    /// same file before starting any of them.
+    /// same file, or from the same directory and point, before starting any of them.
     Restore {
-        /// A file written by kvcli backup or kvnode backup.
+        /// A backup file, or a --backup-dir, whose log archive is replayed to its end or to
+        /// --before-time or --before-index.
         file: PathBuf,
         /// The node's data directory, as in its settings: empty, a fresh volume, or missing.
         #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
@@ -72,6 +82,8 @@ pub enum Command {
             value_name = "NAME"
         )]
         cluster_name: String,
+        #[command(flatten)]
+        stop: StopPoint,
     },
     /// Force a one-node cluster from a surviving node's data directory, after permanent quorum
     /// loss. Writes that only the lost nodes had are lost. Shows its plan and asks for
@@ -112,10 +124,7 @@ impl Command {
 
 pub fn run(command: Command) -> Exit {
     let done = match command {
-        Command::Inspect { folder, selection } if selection.is_given() => {
-            entries::list(&folder, &selection)
-        }
-        Command::Inspect { folder, .. } => run_inspect(&folder),
+        Command::Inspect { folder, selection } => run_inspect(&folder, &selection),
         Command::Backup { folder, file, stop } => run_backup(&folder, &file, &stop),
         Command::Restore {
             file,
@@ -123,7 +132,8 @@ pub fn run(command: Command) -> Exit {
             id,
             cluster,
             cluster_name,
-        } => run_restore(&file, &data, id, &cluster, &cluster_name),
+            stop,
+        } => run_restore((&file, &stop), &data, id, &cluster, &cluster_name),
         Command::Recover {
             folders,
             address,
@@ -137,7 +147,65 @@ pub fn run(command: Command) -> Exit {
     })
 }
 
-fn run_inspect(folder: &Path) -> Done {
+fn run_inspect(path: &Path, selection: &Selection) -> Done {
+    if path.is_file() {
+        return match selection.is_given() {
+            true => Err(has_no_log(path)),
+            false => inspect_backup(path),
+        };
+    }
+    match (Archived::open(path)?, selection.is_given()) {
+        (Some(archived), true) => entries::list(&Log::Archived(&archived), selection),
+        (Some(archived), false) => archived.inspect(),
+        (None, true) => entries::list(&Log::open(path).map_err(failed)?, selection),
+        (None, false) => inspect_data(path),
+    }
+}
+
+fn has_no_log(file: &Path) -> (Exit, String) {
+    let advice = "Name the directory of the scheduled backups, which has the log archive";
+    (
+        Exit::Usage,
+        format!("{} is a file, and holds no log. {advice}", file.display()),
+    )
+}
+
+fn inspect_backup(file: &Path) -> Done {
+    let base = Base::open(file).map_err(failed)?;
+    base.verify().map_err(failed)?;
+    let Identity {
+        cluster, machine, ..
+    } = &base.identity;
+    let (info, written) = (Described(&base.info), UnixMs(base.info.created_ms));
+    let mut text = format!(
+        "backup     of cluster {cluster:?}: {info}\nmachine    {machine}\nwritten    {written}\n"
+    );
+    if let Some(store) = Kv::of_identity(machine) {
+        let mut reader = base.read().map_err(failed)?;
+        let counts = describe_keys(&mut reader, &store);
+        let unreadable = |error| {
+            (
+                Exit::Folder,
+                format!("cannot read {}: {error}", file.display()),
+            )
+        };
+        text += &counts.map_err(unreadable)?;
+    }
+    say(&(text + "sound: all checksums hold\n"));
+    Ok(Exit::Stopped)
+}
+
+/// Counts the keys of each database, without loading the state.
+fn describe_keys(state: &mut dyn io::Read, store: &Kv) -> io::Result<String> {
+    let mut counts = BTreeMap::from([(0, 0_u64)]);
+    for record in Records::new(state, store.limits())? {
+        *counts.entry(record?.database).or_default() += 1;
+    }
+    let line = |(database, count)| format!("keys       {count} in database {database}\n");
+    Ok(counts.into_iter().map(line).collect())
+}
+
+fn inspect_data(folder: &Path) -> Done {
     let disk = Arc::new(ReadOnlyDisk::new(folder));
     let inspection = inspect_with(disk.clone(), validator).map_err(failed)?;
     let mut text = String::new();
@@ -164,13 +232,25 @@ fn validator(machine: &str) -> CommandValidator {
 
 fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     check_absent(file).map_err(failed)?;
+    if let Some(archived) = Archived::open(folder)? {
+        return back_up_archived(&archived, file, stop);
+    }
     let mut stored = StoredState::read(Arc::new(ReadOnlyDisk::new(folder))).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
     let (committed, end) = (stored.committed(), stored.last().index);
-    let stop = stop.index(folder)?;
-    if let Some(index) = stop {
-        stored.stop_before(index).map_err(failed)?;
-    }
+    let cut = stop.index(folder).and_then(|index| {
+        let stopped = index.map(|index| stored.stop_before(index));
+        stopped.transpose().map(|_| index).map_err(failed)
+    });
+    let stop = match cut {
+        Ok(index) => index,
+        Err((exit, message)) => {
+            drop(stored);
+            let archived = Archived::of_node(folder).ok_or((exit, message.clone()))?;
+            let done = back_up_archived(&archived, file, stop);
+            return done.map_err(|(exit, more)| (exit, format!("{message}\nkvnode: {more}")));
+        }
+    };
     let snapshot = stored.take_snapshot();
     let has_snapshot = snapshot.is_some();
     let state = match recover::execute(&stored.identity().machine, snapshot, stored.entries()) {
@@ -209,6 +289,22 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     Ok(Exit::Stopped)
 }
 
+fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done {
+    let replayed = archived.replay(stop)?;
+    let write = |out: &mut dyn io::Write| Kv::write_snapshot(&replayed.state.snapshot(), out);
+    let info = replayed
+        .base
+        .write_later(file, replayed.meta.clone(), write)
+        .map_err(failed)?;
+    say(&format!(
+        "{}: {}\n{}",
+        file.display(),
+        Described(&info),
+        replayed.report
+    ));
+    Ok(Exit::Stopped)
+}
+
 /// Backs up a directory whose log this version cannot execute.
 fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     let backup = back_up(folder, file).map_err(failed)?;
@@ -220,10 +316,44 @@ fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     Ok(Exit::Stopped)
 }
 
-fn run_restore(file: &Path, data: &Path, id: NodeId, list: &str, name: &str) -> Done {
+fn run_restore(
+    (from, stop): (&Path, &StopPoint),
+    data: &Path,
+    id: NodeId,
+    list: &str,
+    name: &str,
+) -> Done {
     let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
     let founding = Configuration::founding(members);
-    let info = restore(file, data, name, id, founding).map_err(failed)?;
+    let restored = match Archived::open(from)? {
+        Some(archived) => {
+            // The replay may take long.
+            check_restorable(data).map_err(failed)?;
+            let mut replayed = archived.replay(stop)?;
+            say(&replayed.report);
+            replayed.meta.configuration = LoggedConfiguration::founding(founding);
+            let identity = Identity {
+                cluster: name.into(),
+                node: id,
+                machine: replayed.base.identity.machine.clone(),
+            };
+            let state = replayed.state.snapshot();
+            restore_state(data, &identity, replayed.meta, |out| {
+                Kv::write_snapshot(&state, out)
+            })
+        }
+        None if from.is_dir() => {
+            let advice = "Name a backup file, or the --backup-dir of a node. From a data directory, \
+                          make a file with kvnode backup";
+            return Err((
+                Exit::Usage,
+                format!("{} has no scheduled backups. {advice}", from.display()),
+            ));
+        }
+        None if stop.is_given() && from.exists() => return Err(has_no_log(from)),
+        None => restore(from, data, name, id, founding),
+    };
+    let info = restored.map_err(failed)?;
     let (path, info) = (data.display(), Described(&info));
     say(&format!(
         "{path}: node {id} of cluster {name:?}, from the {info}\n"

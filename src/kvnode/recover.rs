@@ -12,7 +12,7 @@ use crate::machine::{At, StateMachine};
 use crate::node::parse_members;
 use crate::raft::{Entry, LoggedConfiguration, Member, NodeId, Payload};
 use crate::storage::{
-    SnapshotReader, StorageError, Survivor, finish_recovery, interrupted_recovery,
+    SnapshotReader, StorageError, Survivor, archive, finish_recovery, interrupted_recovery,
 };
 
 pub(super) fn recover(
@@ -28,9 +28,15 @@ pub(super) fn recover(
     }
     let (folder, mut survivor) = choose(folders)?;
     let address = address_of(&survivor, address)?;
-    let (end, stop) = (survivor.last().index, stop.index(folder)?);
+    let stop = stop
+        .index(folder)
+        .map_err(|it| with_archive_hint(folder, it))?;
+    let end = survivor.last().index;
     if let Some(index) = stop {
-        survivor.stop_before(index).map_err(failed)?;
+        survivor
+            .stop_before(index)
+            .map_err(failed)
+            .map_err(|it| with_archive_hint(folder, it))?;
     }
     let snapshot = survivor.open_snapshot().map_err(failed)?;
     let state = execute(&survivor.identity().machine, snapshot, survivor.entries())?;
@@ -55,6 +61,15 @@ pub(super) fn recover(
     ));
     note_root_owner(folder);
     Ok(Exit::Stopped)
+}
+
+fn with_archive_hint(folder: &Path, (exit, mut message): (Exit, String)) -> (Exit, String) {
+    if let Some(archive) = archive::location(folder) {
+        let archive = archive.display();
+        message +=
+            &format!(". For an earlier point, use the log archive: kvnode restore {archive}");
+    }
+    (exit, message)
 }
 
 /// Reads all directories and returns the most up-to-date one. An unusable directory is an error and
@@ -167,6 +182,13 @@ pub(super) fn execute(
     snapshot: Option<SnapshotReader>,
     entries: &[Entry],
 ) -> Result<Kv, (Exit, String)> {
+    let mut state = load(machine, snapshot)?;
+    entries.iter().try_for_each(executor(&mut state))?;
+    Ok(state)
+}
+
+/// The store that a snapshot holds, or an empty one.
+pub(super) fn load(machine: &str, snapshot: Option<SnapshotReader>) -> Result<Kv, (Exit, String)> {
     let empty = Kv::of_identity(machine).ok_or_else(|| {
         let message = format!(
             "this version cannot execute the commands of \"{machine}\". Use the version of kvnode \
@@ -174,30 +196,31 @@ pub(super) fn execute(
         );
         (Exit::Folder, message)
     })?;
-    let mut state = match snapshot {
-        Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
-            let message = format!("cannot load the snapshot: {error}");
-            (Exit::Folder, message)
-        })?,
-        None => empty,
-    };
-    let gate = state.gate();
-    for entry in entries {
-        let Payload::Command(command) = &entry.payload else {
-            continue;
-        };
-        gate(command).map_err(|reason| {
-            let index = entry.id.index;
-            let message = format!("entry {index} cannot be executed: {reason}");
-            (Exit::Folder, message)
-        })?;
-        let at = At {
-            index: entry.id.index,
-            time_ms: entry.time_ms,
-        };
-        state.apply(at, command);
+    match snapshot {
+        Some(mut reader) => (empty.restore(&mut reader))
+            .map_err(|error| (Exit::Folder, format!("cannot load the snapshot: {error}"))),
+        None => Ok(empty),
     }
-    Ok(state)
+}
+
+/// A function that applies the next entry to `state`.
+pub(super) fn executor(state: &mut Kv) -> impl FnMut(&Entry) -> Result<(), (Exit, String)> {
+    let gate = state.gate();
+    move |entry| {
+        let Payload::Command(command) = &entry.payload else {
+            return Ok(());
+        };
+        let (index, time_ms) = (entry.id.index, entry.time_ms);
+        let refused = |why| {
+            (
+                Exit::Folder,
+                format!("entry {index} cannot be executed: {why}"),
+            )
+        };
+        gate(command).map_err(refused)?;
+        state.apply(At { index, time_ms }, command);
+        Ok(())
+    }
 }
 
 /// The plan that the operator has to confirm. `end` is the last index in the directory.

@@ -1,4 +1,4 @@
-//! `--before-index` and `--before-time`: where `recover` and `backup` stop in the log.
+//! `--before-index` and `--before-time`: where `recover`, `backup` and `restore` stop in the log.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::entries::Log;
 use super::exit::{Exit, failed};
 use crate::raft::{Index, Payload};
+use crate::storage::archive::Base;
 use crate::storage::{ApplyMark, ReadOnlyDisk, UnixMs};
 
 /// The first entry to leave out.
@@ -23,7 +24,7 @@ pub struct StopPoint {
     before_time: Option<UnixMs>,
 }
 
-fn parse_time(text: &str) -> Result<UnixMs, String> {
+pub(super) fn parse_time(text: &str) -> Result<UnixMs, String> {
     let ms = match text.parse::<jiff::Timestamp>() {
         Ok(time) => u64::try_from(time.as_millisecond()).ok(),
         Err(_) => (text.parse::<f64>().ok())
@@ -37,11 +38,24 @@ fn parse_time(text: &str) -> Result<UnixMs, String> {
     })
 }
 
+/// By how much a backup's own time, from one node's clock, may precede that of its last entry.
+const MAX_SKEW_MS: u64 = 3_600_000;
+
 impl StopPoint {
+    pub(super) fn is_given(&self) -> bool {
+        self.before_index.is_some() || self.before_time.is_some()
+    }
+
+    /// As [`index`](Self::index), in any log.
+    pub(super) fn index_in(&self, log: &Log<'_>) -> Result<Option<Index>, (Exit, String)> {
+        let at_time = self.before_time.map(|time| first_at(log, time));
+        Ok(at_time.transpose()?.or(self.before_index))
+    }
+
     /// The index of the first entry to leave out; `None` if the whole log is wanted.
     pub(super) fn index(&self, folder: &Path) -> Result<Option<Index>, (Exit, String)> {
         let index = match self.before_time {
-            Some(time) => Some(first_at(folder, time)?),
+            Some(time) => Some(first_at(&Log::open(folder).map_err(failed)?, time)?),
             None => self.before_index,
         };
         // Applying the entry may kill this process too, so the warning comes first.
@@ -60,14 +74,27 @@ impl StopPoint {
 }
 
 /// The first entry at or after `time`. Fails unless the commands before it are known to be earlier.
-fn first_at(folder: &Path, time: UnixMs) -> Result<Index, (Exit, String)> {
-    let log = Log::open(folder).map_err(failed)?;
-    let earliest = log.reader.earliest_stop().map_err(failed)?.unwrap_or(0);
+fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
+    let (earliest, from) = match log {
+        Log::Node(_, reader, _) => (reader.earliest_stop().map_err(failed)?.unwrap_or(0), 0),
+        Log::Archived(it) => {
+            let is_earlier = |it: &&Base| it.info.created_ms.saturating_add(MAX_SKEW_MS) < time.0;
+            let bases = it.archive.bases();
+            (
+                bases[0].index() + 1,
+                bases.iter().rfind(is_earlier).map_or(0, Base::index),
+            )
+        }
+    };
     // The last entry before `time`, the first command of unknown time after it, and the result.
     let (mut earlier, mut unknown, mut found) = (None, None, None);
-    let mut earliest_time = None;
-    let read = log.for_each(|listed| {
+    let (mut earliest_time, mut next) = (None, 0);
+    let read = log.for_each(from, |listed| {
         let index = listed.entry.id.index;
+        // An entry in a gap may be the first from `time` on.
+        if std::mem::replace(&mut next, index + 1) != index && found.is_none() {
+            (earlier, unknown) = (None, None);
+        }
         if index == earliest {
             earliest_time = listed.time;
         }
@@ -86,6 +113,11 @@ fn first_at(folder: &Path, time: UnixMs) -> Result<Index, (Exit, String)> {
     read.map_err(failed)?;
     let problem = match (earlier, unknown, found) {
         (Some(_), None, Some(index)) if index >= earliest => return Ok(index),
+        (None, _, Some(_)) | (None, None, _) | (Some(_), None, Some(_))
+            if let Log::Archived(it) = log =>
+        {
+            format!("it does not have the state at {time}: {}", it.choices())
+        }
         (_, Some(index), _) => format!(
             "the time of entry {index} is unknown, because this node did not record its clock in \
              that term"
@@ -101,7 +133,7 @@ fn first_at(folder: &Path, time: UnixMs) -> Result<Index, (Exit, String)> {
             )
         }
     };
-    let folder = folder.display();
+    let folder = log.path().display();
     let advice = "Choose an entry with kvnode inspect --entries, and use --before-index";
     let message = format!("{folder}: {problem}. {advice}. Nothing was changed");
     Err((Exit::Usage, message))
@@ -109,24 +141,35 @@ fn first_at(folder: &Path, time: UnixMs) -> Result<Index, (Exit, String)> {
 
 /// The lines that show the operator where the log is cut. `last` is its end before the cut.
 pub(super) fn describe_cut(folder: &Path, index: Index, last: Index) -> String {
-    let mut text = String::new();
     // A backup can be made from a damaged log, which cannot be listed.
-    let _ = Log::open(folder).and_then(|log| {
-        log.for_each(|listed| {
-            let at = listed.entry.id.index;
-            if at + 1 == index {
-                text += &format!("last kept  {}\n", listed.summary());
-            } else if at == index {
-                text += &format!("first cut  {}\n", listed.summary());
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })
+    match Log::open(folder) {
+        Ok(log) => describe_cut_in(&log, index, last),
+        Err(_) => left_out(index, last),
+    }
+}
+
+pub(super) fn describe_cut_in(log: &Log<'_>, index: Index, last: Index) -> String {
+    let mut text = String::new();
+    let _ = log.for_each(index.saturating_sub(1), |listed| {
+        let at = listed.entry.id.index;
+        if at + 1 == index {
+            text += &format!("last kept  {}\n", listed.summary());
+        } else if at == index {
+            text += &format!("first cut  {}\n", listed.summary());
+        }
+        match at < index {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
     });
+    text + &left_out(index, last)
+}
+
+fn left_out(index: Index, last: Index) -> String {
     if index > last {
-        text + &format!("left out   nothing: the log ends with entry {last}\n")
+        format!("left out   nothing: the log ends with entry {last}\n")
     } else {
-        text + &format!("left out   entries {index} to {last}, even if they were acknowledged\n")
+        format!("left out   entries {index} to {last}, even if they were acknowledged\n")
     }
 }
 

@@ -1,4 +1,5 @@
-//! Writes a backup from a running node's memory, for the scheduled backups of `kvnode`.
+//! Writes a backup from a running node's memory, for the scheduled backups of `kvnode`, and gives
+//! its log archive the committed entries.
 //!
 //! It does not take a snapshot. That would need space in the data directory, and would discard the
 //! log that point-in-time recovery reads.
@@ -17,7 +18,8 @@ use super::snapshot::pipe::pipe;
 use super::snapshot::throttle::{Pace, Throttled};
 use crate::machine::StateMachine;
 use crate::net::ConfirmTimeout;
-use crate::storage::{Identity, SnapshotInfo, StorageError, write_backup};
+use crate::raft::{EntryId, Raft};
+use crate::storage::{Identity, OldEntries, SnapshotInfo, StorageError, write_backup};
 use crate::wire::replica::gauge;
 
 /// How long a backup waits for a leader, and for the node to catch up with it.
@@ -32,7 +34,7 @@ pub(crate) enum BackupError {
 }
 
 /// What a node's status reports about its scheduled backups.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BackupStatus {
     pub interval_ms: u64,
     /// The Unix time of the newest backup.
@@ -40,6 +42,19 @@ pub(crate) struct BackupStatus {
     pub failures: u64,
     /// See [`gauge::EARLIER_BACKUPS`].
     pub earlier: u64,
+    /// `None` if the log is not archived.
+    pub archive: Option<ArchiveStatus>,
+}
+
+/// What a node's status reports about its log archive. Times are Unix times.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ArchiveStatus {
+    /// The time of the oldest backup from which the log is complete.
+    pub since_ms: Option<u64>,
+    /// When the archive last held all entries that the node knew to be committed.
+    pub until_ms: u64,
+    pub gaps: u64,
+    pub bytes: u64,
 }
 
 impl BackupStatus {
@@ -51,6 +66,18 @@ impl BackupStatus {
         gauges.extend((self.earlier > 0).then_some((gauge::EARLIER_BACKUPS, self.earlier)));
         if let Some(newest_ms) = self.newest_ms {
             gauges.push((gauge::BACKUP_AGE_MS, now_ms.saturating_sub(newest_ms)));
+        }
+        if let Some(archive) = self.archive {
+            let window = (archive.since_ms).map_or(0, |it| archive.until_ms.saturating_sub(it));
+            gauges.extend([
+                (gauge::ARCHIVE_WINDOW_MS, window),
+                (
+                    gauge::ARCHIVE_LAG_MS,
+                    now_ms.saturating_sub(archive.until_ms),
+                ),
+                (gauge::ARCHIVE_GAPS, archive.gaps),
+                (gauge::ARCHIVE_BYTES, archive.bytes),
+            ]);
         }
         gauges
     }
@@ -146,8 +173,24 @@ impl<S: StateMachine> Handle<S> {
         free.is_some_and(|free| free < needed)
     }
 
-    pub(crate) fn set_backup_status(&self, status: BackupStatus) {
-        *self.shared.backup_status.lock() = Some(status);
+    /// The free space that files in this directory must leave for the data directory.
+    pub(crate) fn space_needed_beside(&self, directory: &Path) -> u64 {
+        let is_on_data_disk = device(directory) == device(&self.shared.config.data);
+        2 * self.shared.files.reserve_bytes() * u64::from(is_on_data_disk)
+    }
+
+    /// A reader of the log on disk.
+    pub(crate) fn log_reader(&self) -> OldEntries {
+        self.shared.files.old_entries.lock().another()
+    }
+
+    /// The last entry that [`log_reader`](Self::log_reader) can read as committed, if it is known.
+    pub(crate) fn durable_commit(&self) -> Option<EntryId> {
+        self.shared.with_raft(Raft::durable_commit)
+    }
+
+    pub(crate) fn update_backup_status(&self, update: impl FnOnce(&mut BackupStatus)) {
+        update(self.shared.backup_status.lock().get_or_insert_default());
     }
 
     /// The wall clock, in Unix milliseconds.

@@ -47,7 +47,7 @@ pub use {
 };
 
 pub(crate) use extension::Extension;
-pub(crate) use log::on_disk::LogRead;
+pub(crate) use log::on_disk::{LogRead, OnDisk};
 
 #[cfg(test)]
 mod tests;

@@ -203,6 +203,15 @@ impl Raft {
         member.silent_ms >= u64::from(config.election_ticks) * config.tick_ms
     }
 
+    /// The last entry that is both committed and on this node's disk, if its term is still known.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) fn durable_commit(&self) -> Option<super::EntryId> {
+        let log = &self.common.log;
+        let index = log.committed().min(log.durable());
+        let term = log.term_at(index)?;
+        Some(super::EntryId { term, index })
+    }
+
     /// Up to this index, inclusive, the log is known to be on this node's disk.
     pub fn durable_index(&self) -> Index {
         self.common.log.durable()

@@ -257,24 +257,48 @@ pub fn restore(
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
     open(from)?;
+    let (source, file) = (Arc::new(ReadOnlyDisk::new(parent(from))), file_name(from)?);
+    let options = Options::default();
+    create(folder, |to| {
+        restore_in(source, file, to, cluster, node, members, options)
+    })
+}
+
+/// As [`restore`], from the state that `write_state` writes. `meta` has the new cluster's members.
+#[cfg(feature = "cli")]
+pub(crate) fn restore_state(
+    folder: &Path,
+    identity: &Identity,
+    meta: SnapshotMeta,
+    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<SnapshotInfo, StorageError> {
+    create(folder, |to| {
+        check_empty(&Folder::new(to.clone()))?;
+        let fill = |new| fill_with(new, Options::default(), identity, meta, write_state);
+        in_place::replace(to, None, fill)
+    })
+}
+
+/// Refuses a directory that [`restore`] would refuse.
+pub(crate) fn check_restorable(folder: &Path) -> Result<(), StorageError> {
     RealDisk::prepare(folder)?;
-    let existed = folder.exists();
-    if existed {
+    if folder.exists() {
         check_empty(&Folder::new(Arc::new(ReadOnlyDisk::new(folder))))?;
     }
+    Ok(())
+}
+
+/// Opens an empty or missing directory for `fill`. Removes one that it has created in vain.
+fn create(
+    folder: &Path,
+    fill: impl FnOnce(Arc<dyn Disk>) -> Result<SnapshotInfo, StorageError>,
+) -> Result<SnapshotInfo, StorageError> {
+    check_restorable(folder)?;
+    let existed = folder.exists();
     let owner = Owner::of_new(folder);
     let to = Arc::new(RealDisk::open_for(folder.to_path_buf(), owner)?);
     owner.give_dir(folder);
-    let (source, file) = (Arc::new(ReadOnlyDisk::new(parent(from))), file_name(from)?);
-    let restored = restore_in(
-        source,
-        file,
-        to.clone(),
-        cluster,
-        node,
-        members,
-        Options::default(),
-    );
+    let restored = fill(to.clone());
     if restored.is_err() && !existed && to.list().is_ok_and(|names| names.is_empty()) {
         let _ = fs::remove_dir_all(folder);
     }
@@ -337,6 +361,17 @@ pub(super) fn fill(
         configuration: LoggedConfiguration::founding(members),
         ..reader.info().meta.clone()
     };
+    let copy = |out: &mut dyn io::Write| io::copy(&mut reader, out).map(drop);
+    fill_with(disk, options, identity, meta, copy)
+}
+
+fn fill_with(
+    disk: Arc<dyn Disk>,
+    options: Options,
+    identity: &Identity,
+    meta: SnapshotMeta,
+    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<SnapshotInfo, StorageError> {
     let folder = disk.folder().to_path_buf();
     let (mut storage, _) = Storage::open(disk, identity, options)?;
     // The node's term must be at least the snapshot's. No node of the new cluster leads in this
@@ -353,7 +388,7 @@ pub(super) fn fill(
     })?;
     let last = meta.last;
     let mut writer = OriginWriter::new(storage.snapshots().create(meta)?, last);
-    io::copy(&mut reader, &mut writer).map_err(|error| match error.downcast() {
+    write_state(&mut writer).map_err(|error| match error.downcast() {
         Ok(error) => for_backup(error),
         Err(error) => at(&folder, "write to")(error),
     })?;
@@ -362,7 +397,7 @@ pub(super) fn fill(
 
 /// Opens a snapshot's file, which may lie anywhere, and returns the cluster and the state machine
 /// that it belongs to.
-fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotReader), StorageError> {
+pub(super) fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotReader), StorageError> {
     snapshot::open_any(open_file(path)?).map_err(|error| {
         let mut head = Vec::new();
         let _ = fs::File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
@@ -405,7 +440,7 @@ fn file_name(path: &Path) -> Result<&str, StorageError> {
 }
 
 /// Replaces the usual advice for a damaged snapshot, which does not apply to a backup.
-fn for_backup(error: StorageError) -> StorageError {
+pub(super) fn for_backup(error: StorageError) -> StorageError {
     match error {
         StorageError::Damaged {
             path,

@@ -14,6 +14,9 @@ use super::{apply_marker, snapshot, wall_clock};
 /// The lock file. It holds the process id, for the error that a second node reports.
 pub(super) const LOCK: &str = "lock";
 
+/// The file with the path of the node's log archive.
+pub(super) const ARCHIVE: &str = "archive";
+
 /// The directory at the root of an ext4 volume, which only root may read.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
@@ -24,6 +27,7 @@ pub(super) const BEFORE_RECOVER: &str = "before-recover";
 /// Whether a node writes a file of this name. The lock file does not count.
 pub(super) fn is_node_file(name: &str) -> bool {
     let small = [
+        ARCHIVE,
         apply_marker::NAME,
         identity::NAME,
         members::NAME,

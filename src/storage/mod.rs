@@ -12,6 +12,7 @@
 //! | `store.rs` | opens the directory and orders its writes | |
 //! | `recovery.rs` | chooses the snapshot to start from, and fits the log to it | |
 //! | `backup.rs` | makes backups, and data directories from backups | |
+//! | `archive/` | writes and reads the log archive in a backup directory | `archive` |
 //! | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
 //! | `log_reader.rs` | lists the log, and finds the state before an entry | |
 //! | `apply_marker.rs` | records the entry on which a node dies | `applying` |
@@ -73,6 +74,8 @@
 //! - The directory is replaced by an older copy of itself.
 
 mod apply_marker;
+#[cfg(feature = "cli")]
+pub(crate) mod archive;
 mod backup;
 mod block;
 mod disk;
@@ -96,11 +99,9 @@ mod voter;
 mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
-#[cfg(feature = "cli")]
-pub(crate) use backup::cluster_of_backup;
-#[cfg(feature = "cli")]
-pub(crate) use backup::foreign_snapshot;
 pub(crate) use backup::write_backup;
+#[cfg(feature = "cli")]
+pub(crate) use backup::{check_restorable, cluster_of_backup, foreign_snapshot, restore_state};
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub(crate) use layout::HeldIdentity;

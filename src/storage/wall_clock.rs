@@ -1,4 +1,5 @@
-//! The file `clock`: maps the cluster time of entries to this node's wall clock, for operators.
+//! The file `clock`: maps the cluster time of entries to this node's wall clock, for operators. It
+//! serves where the cluster's own Unix clock is unknown, as below cluster version 7.
 //!
 //! Cluster time stands still while there is no leader, so its offset from the wall clock changes
 //! with each term. Within a term it changes only if the leader pauses or the clock is set. The node
@@ -125,15 +126,24 @@ impl WallClock {
         let first = of_term.next();
         let anchor = of_term.filter(|it| it.from_ms <= from_ms).last().or(first);
         let anchor = anchor.or(self.inferred.as_ref().filter(|it| it.term == term))?;
-        let mapped = from_ms.saturating_add(anchor.offset_ms);
-        let sent = sent_ms.filter(|sent| sent.abs_diff(mapped) <= DELAY_MS / 2);
-        Some(UnixMs(sent.unwrap_or(mapped)))
+        Some(UnixMs::near(
+            from_ms.saturating_add(anchor.offset_ms),
+            sent_ms,
+        ))
     }
 }
 
 /// A wall-clock time, shown in UTC as RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UnixMs(pub u64);
+
+impl UnixMs {
+    /// `sent_ms` if that is close to `mapped_ms`; see [`WallClock::time_of`].
+    pub fn near(mapped_ms: u64, sent_ms: Option<u64>) -> Self {
+        let sent_ms = sent_ms.filter(|sent| sent.abs_diff(mapped_ms) <= DELAY_MS / 2);
+        Self(sent_ms.unwrap_or(mapped_ms))
+    }
+}
 
 impl fmt::Display for UnixMs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

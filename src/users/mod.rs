@@ -260,6 +260,24 @@ impl Users {
         self.authorize(principal, |_| Ok(()))
     }
 
+    /// Checks that the principal may write at least one key of a database.
+    pub(crate) fn allow_some_write(
+        &self,
+        principal: Principal,
+        database: u8,
+    ) -> Result<(), String> {
+        self.authorize(principal, |user| {
+            let mut grants = self.key_grants(user, Some(database));
+            if user.is_admin() || grants.any(|grant| grant.right >= Right::Write) {
+                return Ok(());
+            }
+            let name = &user.name;
+            Err(format!(
+                "user \"{name}\" may write no key of database {database}"
+            ))
+        })
+    }
+
     /// Whether the principal is a user who may access no key at all.
     pub(crate) fn lacks_grants(&self, principal: Principal) -> bool {
         let user = principal.user().and_then(|id| self.get(id));

@@ -62,6 +62,15 @@ pub mod gauge {
     pub const BACKUP_FAILURES: &str = "backup_failures";
     /// How many backups in the directory are of an earlier cluster, if this one started empty.
     pub(crate) const EARLIER_BACKUPS: &str = "earlier_backups";
+    /// The time that the log archive covers without a gap. Absent, like the next three, if the log
+    /// is not archived.
+    pub(crate) const ARCHIVE_WINDOW_MS: &str = "archive_window_ms";
+    /// The time since the archive last held all committed entries.
+    pub(crate) const ARCHIVE_LAG_MS: &str = "archive_lag_ms";
+    /// How many parts of the log are missing from the archive.
+    pub(crate) const ARCHIVE_GAPS: &str = "archive_gaps";
+    /// The size of the archived log.
+    pub(crate) const ARCHIVE_BYTES: &str = "archive_bytes";
     /// The client connections, without those of members and reserved ones.
     pub const CLIENTS: &str = "clients";
     /// The limit on them.

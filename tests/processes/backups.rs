@@ -1,5 +1,6 @@
 //! Backups that kvcli makes of a running cluster, over the network.
 
+mod archive;
 mod offline;
 mod scheduled;
 
@@ -108,6 +109,56 @@ fn a_backup_can_be_read_and_its_keys_restored_to_the_cluster() {
     );
     assert_eq!(restore(&[]), "restored=3 leased=1\n");
     assert_eq!(present("scan"), "a 1\nb/1 x\nb/2 y\n");
+}
+
+#[test]
+fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
+    let cluster = Cluster::start(1);
+    let (mut client, element) = (cluster.redis(1), "x".repeat(200_000));
+    let mut each = |commands: &[&str]| {
+        let replies = commands.iter().map(|it| client.ask(it));
+        replies.collect::<String>().replace("\r\n", " ")
+    };
+    for name in ["lost", "kept"] {
+        let large = format!("rpush {name}:large {element} {element} {element}");
+        each(&[
+            &format!("set {name}:string old"),
+            &format!("sadd {name}:set old"),
+            &large,
+        ]);
+        each(&[&format!("expire {name}:set 5000")]);
+    }
+    let file = cluster.back_up("backup");
+    each(&[
+        "del lost:string lost:set lost:large",
+        "set kept:string new",
+        "sadd kept:set new",
+    ]);
+    each(&["lpop kept:large"]);
+    let restore = |more: &[&str]| said(cluster.cli().arg("restore").arg(&file).args(more));
+    let plan = "valid=3 leased=0 overwritten=0 databases=0 existing=3\n";
+    assert_eq!(restore(&["--missing", "--dry-run"]), plan);
+    assert_eq!(restore(&["--missing"]), "restored=3 leased=0 existing=3\n");
+    let lost = each(&[
+        "get lost:string",
+        "scard lost:set",
+        "llen lost:large",
+        "persist lost:set",
+    ]);
+    assert_eq!(lost, "$3 old :1 :3 :1 ");
+    let kept = each(&[
+        "get kept:string",
+        "scard kept:set",
+        "llen kept:large",
+        "dbsize",
+    ]);
+    assert_eq!(kept, "$3 new :2 :2 :6 ");
+    cluster.await_that("one audit record", || {
+        let log = fs::read_to_string(cluster.log(1)).unwrap();
+        let is_restore = |line: &&str| line.contains("event=restore outcome=started");
+        let records = Vec::from_iter(log.lines().filter(is_restore));
+        matches!(records[..], [it] if it.contains("action=keys keys=6") && it.contains(" index="))
+    });
 }
 
 #[test]

@@ -40,6 +40,15 @@ impl Open {
         self.unsent.drain(..).map(command).collect()
     }
 
+    /// The commands that give the complete staging key its TTL and its name.
+    fn rename_commands(&self, staging: Bytes, keeps_existing: bool) -> Vec<Vec<Bytes>> {
+        let rename = if keeps_existing { "renamenx" } else { "rename" };
+        let rename = vec![rename.into(), staging.clone(), self.key.name.clone()];
+        let mut commands = vec![self.expiry_command(&staging), rename];
+        commands.extend(keeps_existing.then(|| vec!["del".into(), staging]));
+        commands
+    }
+
     fn expiry_command(&self, key: &Bytes) -> Vec<Bytes> {
         match ttl_ms(self.life) {
             Some(ms) => vec!["pexpire".into(), key.clone(), ms],
@@ -84,6 +93,12 @@ impl Loader<'_> {
             return self.stage(true);
         };
         let name = open.key.name.clone();
+        if self.existing.is_some() {
+            let staging = staging_key(&name);
+            let mut commands = open.take_commands(&staging);
+            commands.extend(open.rename_commands(staging, true));
+            return self.queue(open.key, commands);
+        }
         let mut commands = vec![vec!["del".into(), name.clone()]];
         commands.extend(open.take_commands(&name));
         commands.extend(ttl_ms(open.life).map(|_| open.expiry_command(&name)));
@@ -120,17 +135,19 @@ impl Loader<'_> {
             .clone();
         let mut commands = open.take_commands(&staging);
         if is_last {
-            commands.push(open.expiry_command(&staging));
-            commands.push(vec!["rename".into(), staging, key.name.clone()]);
+            commands.extend(open.rename_commands(staging, self.existing.is_some()));
         } else {
             commands.push(vec!["pexpire".into(), staging, STAGING_TTL_MS.into()]);
         }
         let mut job = transaction(key.database, commands);
         job.mode = Mode::Transaction(watched.into_iter().collect());
         let results = self.send(vec![job]);
-        match results.and_then(|all| all.into_iter().try_for_each(|it| it.map(drop))) {
-            Ok(()) if is_last => (self.open, self.written) = (None, self.written + 1),
-            Ok(()) => {}
+        match results.and_then(|mut all| all.pop().unwrap_or(Ok(Vec::new()))) {
+            Ok(replies) if is_last => {
+                self.open = None;
+                self.count(&replies);
+            }
+            Ok(_) => {}
             Err(error) if is_about_keys(&error) => {
                 self.abandon();
                 (self.on_refusal)(key, error, self.written)?;

@@ -11,8 +11,8 @@ use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::{
-    DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE,
-    SHORT_VALUE_VERSION, Transaction,
+    DATABASES_VERSION, DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, SHORT_KEY_OVERHEAD,
+    SHORT_VALUE, Transaction,
 };
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -263,6 +263,8 @@ pub struct Forecast<'a> {
     total: Change,
     changes: [Change; DATABASES as usize],
     is_known: bool,
+    /// Whether the load leaves existing keys as they are.
+    pub keeps_existing: bool,
 }
 
 impl<'a> Forecast<'a> {
@@ -277,11 +279,12 @@ impl<'a> Forecast<'a> {
             total: Change::default(),
             changes: Default::default(),
             is_known: true,
+            keeps_existing: false,
         }
     }
 
     pub fn add(&mut self, key: Key, mut footprint: Footprint) -> Result<(), Failure> {
-        if footprint.is_short_string && self.cluster_version >= Some(SHORT_VALUE_VERSION) {
+        if footprint.is_short_string && self.cluster_version >= Some(DATABASES_VERSION) {
             footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
         }
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
@@ -336,6 +339,7 @@ impl<'a> Forecast<'a> {
         };
         for ((key, footprint), replies) in batch.into_iter().zip(results) {
             match replies.as_deref() {
+                Ok([Value::Int(_), _]) if self.keeps_existing => self.overwritten += 1,
                 Ok([Value::Int(bytes), Value::Int(ttl)]) => {
                     self.overwritten += 1;
                     self.replace(

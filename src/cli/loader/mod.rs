@@ -18,6 +18,7 @@ use crate::client::{Clerk, Error, Kind, Replies, transaction};
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, MAX_STEPS, Step, Transaction};
+use crate::resp::Value;
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
 const BATCH_BYTES: usize = 256 << 10;
@@ -79,6 +80,8 @@ pub struct Loader<'a> {
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
+    /// If set, keys that exist are left as they are, and counted here.
+    pub existing: Option<u64>,
 }
 
 impl<'a> Loader<'a> {
@@ -99,12 +102,14 @@ impl<'a> Loader<'a> {
             bytes: 0,
             open: None,
             written: 0,
+            existing: None,
         }
     }
 
     pub fn put(&mut self, key: Key, value: Bytes, life: Life) -> Result<(), Failure> {
-        if key.database != 0 {
+        if key.database != 0 || self.existing.is_some() {
             let mut words = vec!["set".into(), key.name.clone(), value];
+            words.extend(self.existing.map(|_| "nx".into()));
             words.extend(ttl_ms(life).into_iter().flat_map(|ms| ["px".into(), ms]));
             return self.queue(key, vec![words]);
         }
@@ -150,7 +155,10 @@ impl<'a> Loader<'a> {
         let (keys, jobs): (Vec<_>, Vec<_>) = self.jobs.drain(..).unzip();
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-        self.written += results.iter().filter(|result| result.is_ok()).count() as u64;
+        results
+            .iter()
+            .flatten()
+            .for_each(|replies| self.count(replies));
         for (key, result) in keys.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
@@ -159,6 +167,15 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Counts a key by the replies to its transaction.
+    fn count(&mut self, replies: &[Value]) {
+        match (&mut self.existing, replies) {
+            // `SET NX` has refused, or `RENAMENX` has left the staging key to be deleted.
+            (Some(existing), [Value::Null] | [.., Value::Int(0), Value::Int(1)]) => *existing += 1,
+            _ => self.written += 1,
+        }
     }
 
     fn send(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {

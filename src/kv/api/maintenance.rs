@@ -81,6 +81,17 @@ pub enum Maintenance {
     /// Makes the history give back borrowed memory, because nodes lack disk space or memory. Only
     /// nodes may submit it. Needs cluster version 7.
     ReleaseHistory,
+    /// Announces that a client begins to restore keys from a backup, for the audit log. Changes
+    /// nothing. Needs the right to write some key of `database`, and cluster version 7. The reply
+    /// is as for a checkpoint.
+    Restore {
+        /// The first database with keys to restore.
+        database: u8,
+        /// How many keys are selected in all databases.
+        keys: u64,
+        /// The backup's revision.
+        revision: Revision,
+    },
 }
 
 impl Maintenance {

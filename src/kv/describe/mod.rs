@@ -2,7 +2,7 @@
 //! escape keys and omit values, because more people can read logs than the store.
 
 #[cfg(feature = "cli")]
-mod user_names;
+mod log_context;
 
 use std::fmt;
 
@@ -21,10 +21,10 @@ use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::users::{Principal, UserId};
 use crate::wire::codec;
 #[cfg(feature = "cli")]
-pub(crate) use user_names::UserNames;
+pub(crate) use log_context::LogContext;
 
 /// How many bytes of a key are shown.
-const SHOWN: usize = 40;
+pub(crate) const SHOWN: usize = 40;
 
 /// What a command does: `put "user:17"`.
 pub(crate) fn command(bytes: &[u8]) -> String {
@@ -41,6 +41,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             }
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
             Maintenance::Clock { .. } => "an adjustment of the clock".into(),
+            Maintenance::Restore { .. } => "the start of a restore of keys".into(),
             Maintenance::ReleaseHistory => "a reduction of the history".into(),
             Maintenance::HistorySize { .. } => "a change of the history's size".into(),
             _ => "a change of the quota".into(),

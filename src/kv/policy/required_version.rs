@@ -54,7 +54,12 @@ fn of_anonymous(command: &[u8]) -> u32 {
             match Maintenance::decode(command) {
                 Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,
                 Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => BUDGET,
-                Some((_, Maintenance::ShortFork { .. } | Maintenance::ReleaseHistory)) => DATABASES,
+                Some((
+                    _,
+                    Maintenance::ShortFork { .. }
+                    | Maintenance::ReleaseHistory
+                    | Maintenance::Restore { .. },
+                )) => DATABASES,
                 _ => MAINTENANCE,
             }
         }

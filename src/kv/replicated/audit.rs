@@ -109,6 +109,23 @@ pub(super) fn compaction(principal: Principal, users: &Users, revision: Revision
     Record::new(Event::Compact, principal, users).with("before", revision)
 }
 
+/// The record of a restored or recovered cluster, whose old history ends before `revision`.
+pub(super) fn cluster_restore(revision: Revision) -> Record {
+    let record = Record::new(Event::Restore, Principal::Node, &Users::default());
+    record.with("action", "cluster").with("before", revision)
+}
+
+pub(super) fn key_restore(
+    (keys, revision): (u64, Revision),
+    principal: Principal,
+    users: &Users,
+    reply: &Reply,
+) -> Record {
+    let record = Record::new(Event::Restore, principal, users).with("action", "keys");
+    let record = record.with("keys", keys).with("backup_revision", revision);
+    concluded(record.started(), reply)
+}
+
 fn concluded(record: Record, reply: &Reply) -> Record {
     match reply {
         Reply::Denied(why) => record.refused(Outcome::Denied, why),

@@ -53,11 +53,14 @@ impl Kv {
             {
                 Reply::Denied("only a node can start a new history".into())
             }
-            Maintenance::ShortFork { .. } if self.version < cluster_version::DATABASES => {
+            Maintenance::ShortFork { .. } | Maintenance::Restore { .. }
+                if self.version < cluster_version::DATABASES =>
+            {
                 Reply::NotYet
             }
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
                 let revision = command.revision(self.last.index);
+                self.audited.push(audit::cluster_restore(self.last.index));
                 state.offset += revision - self.last.index;
                 self.last.index = revision;
                 self.keyspace.fork(self.last);
@@ -100,6 +103,19 @@ impl Kv {
                 offset_ms,
                 may_go_back,
             } => self.set_clock(principal, offset_ms, may_go_back),
+            Maintenance::Restore {
+                database,
+                keys,
+                revision,
+            } => {
+                let reply = match self.users.allow_some_write(principal, database) {
+                    Ok(()) => self.empty_transaction(),
+                    Err(why) => Reply::Denied(why),
+                };
+                let record = audit::key_restore((keys, revision), principal, &self.users, &reply);
+                self.audited.push(record);
+                reply
+            }
             Maintenance::ReleaseHistory => self.release_history(principal),
             Maintenance::HistorySize { bytes } => {
                 let before = self.limits.history_bytes;

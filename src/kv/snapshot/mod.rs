@@ -11,6 +11,7 @@
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
 //! | 8, 8, 8 | *from version 7 on:* revision of the raise to cluster version 6; revision of the last etcd compaction; size of the history, or 0 |
+//! | 8 | *from version 8 on:* the first half of the Unix clock below, for tools that read only the start |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
@@ -211,6 +212,9 @@ impl Snapshot {
         };
         if state.version >= cluster_version::DATABASES {
             input.databases(&mut state)?;
+            if input.unix_offset_ms != state.keyspace.clock.offset_ms {
+                return Err(invalid("it has two offsets of the Unix clock"));
+            }
         }
         state.sessions = input.sessions(last, !state.users.is_empty())?;
         input.end()?;
@@ -239,6 +243,16 @@ impl Writer<'_> {
                 self.bytes(&quota)?;
             }
             (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
+            if state.version >= cluster_version::DATABASES {
+                self.u64(
+                    state
+                        .keyspace
+                        .clock
+                        .offset_ms
+                        .unwrap_or(i64::MIN)
+                        .cast_unsigned(),
+                )?;
+            }
         }
         let details = state.keyspace.first.details();
         let has_users = !state.users.is_empty();
@@ -340,6 +354,8 @@ struct Reader<'a> {
     /// Set by [`version`](Self::version), from the format version of the state.
     cluster_version: u32,
     etcd: Option<etcd::State>,
+    /// The offset of the Unix clock; `None` below cluster version 7.
+    unix_offset_ms: Option<i64>,
     /// The database that is being read.
     database: u8,
 }
@@ -352,6 +368,7 @@ impl<'a> Reader<'a> {
             is_forked: false,
             cluster_version: cluster_version::PLAIN,
             etcd: None,
+            unix_offset_ms: None,
             database: 0,
         };
         if reader.array()? != MAGIC {
@@ -394,6 +411,9 @@ impl<'a> Reader<'a> {
                 compacted: self.u64()?,
                 history_bytes: Some(self.u64()?).filter(|bytes| *bytes != 0),
             });
+        }
+        if self.cluster_version >= cluster_version::DATABASES {
+            self.unix_offset_ms = Some(self.u64()?.cast_signed()).filter(|it| *it != i64::MIN);
         }
         self.is_forked = maintenance.offset > 0;
         match self.u32()? {

@@ -48,17 +48,19 @@ fn expiry(stamp: Option<Stamp>, now_ms: u64) -> Expiry {
 }
 
 impl Snapshot {
-    /// Reads only the start of a state: its users, its last revision, and its index offset.
+    /// Reads only the start of a state: its users, its last revision, its index offset, and the
+    /// offset of its Unix clock.
     pub(in crate::kv) fn head(
         input: &mut dyn Read,
         limits: &Limits,
-    ) -> io::Result<(Users, Revision, u64)> {
+    ) -> io::Result<(Users, Revision, u64, Option<i64>)> {
         let mut reader = Reader::new(input, limits)?;
         let (version, maintenance) = reader.version()?;
         let last = reader.at()?;
         let users = (version == WITH_USERS).then(|| reader.users(last));
         let users = users.transpose()?.unwrap_or_default();
-        Ok((users, last.index, maintenance.map_or(0, |it| it.offset)))
+        let offset = maintenance.map_or(0, |it| it.offset);
+        Ok((users, last.index, offset, reader.unix_offset_ms))
     }
 
     /// As [`Records`], for a state in memory. TTLs count from the cluster time `now_ms`.

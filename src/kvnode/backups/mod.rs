@@ -1,30 +1,45 @@
-//! Scheduled backups: the options, and the `backup` thread.
+//! Scheduled backups: the options, and the `backup` thread. [`archiver`] archives the log beside
+//! them.
 //!
 //! The files are the only state. The schedule and the reported age follow from the newest one, so a
 //! restart changes neither. Old files are deleted only after a new one is verified.
 
+mod archiver;
 mod series;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, never, select};
+use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 
-use super::args::seconds;
+use super::args::{bytes, seconds};
 use crate::audit::{Event, Record};
 use crate::kv::Kv;
 use crate::node::Handle;
-use crate::node::backup::{BackupError, BackupStatus};
+use crate::node::backup::{ArchiveStatus, BackupError};
+use crate::raft::Index;
 use crate::storage::{SnapshotInfo, StorageError};
 use crate::users::{Principal, Users};
 use crate::wire::replica::gauge;
+use archiver::{Archiver, Backup};
+pub(super) use series::Lineage;
 use series::{Series, failure};
 
 const DEFAULT_INTERVAL_SECONDS: u64 = 86_400;
 const DEFAULT_KEEP: u32 = 7;
+const DEFAULT_ARCHIVE_BYTES: usize = 10 << 30;
+/// A smaller size has probably lost its unit.
+const MIN_ARCHIVE_BYTES: usize = 1 << 20;
+
+/// How many extra backups the archive keeps. One is written when no backup leads to the end of the
+/// archived log. They are kept apart, so that repeated gaps cannot displace the scheduled backups.
+const EXTRA_BACKUPS: usize = 2;
+/// After an extra backup, the next one waits for this many times its duration.
+const EXTRA_PAUSE: u32 = 10;
 
 /// The delay after a failure doubles from the first to the second.
 const MIN_RETRY: Duration = Duration::from_secs(1);
@@ -49,6 +64,11 @@ pub(super) struct BackupArgs {
     #[arg(long, env = "RAFTKV_BACKUP_KEEP", default_value_t = DEFAULT_KEEP, value_name = "COUNT",
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
     backup_keep: u32,
+    /// The most space that this node's log archive takes in --backup-dir. With the archive, any
+    /// moment since the oldest backup can be restored. 0 turns it off [default: 10GiB].
+    #[arg(long, env = "RAFTKV_BACKUP_ARCHIVE_SIZE", default_value_t = DEFAULT_ARCHIVE_BYTES,
+          hide_default_value = true, value_name = "BYTES", value_parser = bytes)]
+    backup_archive_size: usize,
 }
 
 impl BackupArgs {
@@ -57,6 +77,9 @@ impl BackupArgs {
     /// It does not access the backup directory: a hung mount must not keep the node from starting.
     pub fn schedule(&self, data: &Path) -> Result<Option<Schedule>, String> {
         let Some(directory) = &self.backup_dir else {
+            if ![0, DEFAULT_ARCHIVE_BYTES].contains(&self.backup_archive_size) {
+                return Err("--backup-archive-size needs --backup-dir".into());
+            }
             if self.backup_interval == DEFAULT_INTERVAL_SECONDS && self.backup_keep == DEFAULT_KEEP
             {
                 return Ok(None);
@@ -68,6 +91,9 @@ impl BackupArgs {
                            and --backup-dir";
             return Err(message.into());
         }
+        if (1..MIN_ARCHIVE_BYTES).contains(&self.backup_archive_size) {
+            return Err("--backup-archive-size must be 0 or at least 1MiB: add a unit".into());
+        }
         let (directory, data) = (absolute(directory), absolute(data));
         check_outside(&directory, &data)?;
         Ok(Some(Schedule {
@@ -75,6 +101,7 @@ impl BackupArgs {
             data,
             interval: Duration::from_secs(self.backup_interval),
             keep: self.backup_keep as usize,
+            archive_bytes: self.backup_archive_size as u64,
         }))
     }
 }
@@ -103,11 +130,14 @@ fn resolved(path: &Path) -> PathBuf {
     real.unwrap_or_else(|| path.into())
 }
 
+#[derive(Clone)]
 pub(super) struct Schedule {
     directory: PathBuf,
     data: PathBuf,
     interval: Duration,
     keep: usize,
+    /// 0 if the log is not archived.
+    archive_bytes: u64,
 }
 
 impl Schedule {
@@ -130,22 +160,50 @@ impl Schedule {
         check_outside(&resolved(&self.directory), &resolved(&self.data))
     }
 
+    /// `None` until the node belongs to a cluster.
+    fn series(&self, node: &Handle<Kv>) -> Option<Series> {
+        let status = node.status();
+        let lineage = status.gauge(gauge::LINEAGE).filter(|it| *it != 0)?;
+        Some(Series::new(
+            &self.directory,
+            &status.cluster,
+            status.id,
+            lineage,
+        ))
+    }
+
     pub fn start(self, node: Arc<Handle<Kv>>) -> io::Result<BackupThread> {
         let (stop, stopped) = bounded(0);
         let (running, ended) = bounded(0);
-        let status = BackupStatus {
-            interval_ms: u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX),
-            newest_ms: None,
-            failures: 0,
-            earlier: 0,
-        };
-        // Before the directory is touched, so that the alert also fires if that hangs.
-        node.set_backup_status(status);
+        // Before the directory is touched, so that the alerts also fire if that hangs.
+        let until_ms = node.now_ms();
+        node.update_backup_status(|status| {
+            status.interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
+            status.archive = (self.archive_bytes > 0).then(|| ArchiveStatus {
+                until_ms,
+                ..ArchiveStatus::default()
+            });
+        });
         let worker = Worker {
             schedule: self,
             node,
-            status,
+            newest_ms: None,
+            earlier: 0,
+            backups: Arc::default(),
+            requests: bounded(1),
+            wanted: 0,
+            next_extra: Instant::now(),
         };
+        if worker.schedule.archive_bytes > 0 {
+            let archiver = Archiver::new(&worker);
+            let (stopped, running) = (stopped.clone(), running.clone());
+            thread::Builder::new()
+                .name("archive".into())
+                .spawn(move || {
+                    archiver.run(&stopped);
+                    drop(running);
+                })?;
+        }
         thread::Builder::new()
             .name("backup".into())
             .spawn(move || {
@@ -167,7 +225,9 @@ impl BackupThread {
     pub fn stop(self) {
         drop(self.stop);
         if self.ended.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-            log::warn!("the backup directory is slow: an unfinished backup may be left in it");
+            log::warn!(
+                "the backup directory is slow: it may have an unfinished backup, and lack the last entries"
+            );
         }
     }
 }
@@ -175,7 +235,16 @@ impl BackupThread {
 struct Worker {
     schedule: Schedule,
     node: Arc<Handle<Kv>>,
-    status: BackupStatus,
+    /// The Unix time of the newest scheduled backup.
+    newest_ms: Option<u64>,
+    /// See [`gauge::EARLIER_BACKUPS`].
+    earlier: u64,
+    /// For the archiver, ascending by index. Empty until the directory was read.
+    backups: Arc<Mutex<Vec<Backup>>>,
+    /// The archiver asks for a backup that reaches this index.
+    requests: (Sender<Index>, Receiver<Index>),
+    wanted: Index,
+    next_extra: Instant,
 }
 
 impl Worker {
@@ -191,48 +260,99 @@ impl Worker {
                 Err(error) => {
                     let wait = retry.min(self.schedule.interval);
                     retry = (2 * retry).min(MAX_RETRY);
-                    self.status.failures += 1;
-                    self.node.set_backup_status(self.status);
+                    self.node
+                        .update_backup_status(|status| status.failures += 1);
                     log::error!("the scheduled backup failed: {error}. Next attempt in {wait:?}");
                     wait
                 }
             };
-            if stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
-                return;
+            // A request must not cut the delay after a failure short.
+            let requests = Some(&self.requests.1).filter(|_| retry == MIN_RETRY);
+            select! {
+                recv(stopped) -> _ => return,
+                recv(requests.unwrap_or(&never())) -> index => self.wanted = index.unwrap_or(0),
+                default(wait) => {}
             }
         }
     }
 
     /// Returns how long to wait before the next call.
     fn back_up_if_due(&mut self) -> Result<Duration, String> {
-        let Some(series) = self.series() else {
+        let Some(series) = self.schedule.series(&self.node) else {
             return Ok(MIN_RETRY);
         };
         let now_ms = self.node.now_ms();
-        if self.status.newest_ms.is_none() || self.status.earlier > 0 {
+        if self.newest_ms.is_none() || self.earlier > 0 {
             self.look_for_earlier(&series)?;
         }
         // The directory is not read again while the newest backup is known, so that another
         // program may move the files away.
-        if self.status.newest_ms.is_none_or(|newest| newest > now_ms) {
-            self.set_newest(series.list(now_ms)?.last().copied());
+        if self.newest_ms.is_none_or(|newest| newest > now_ms) {
+            self.set_newest(series.list(now_ms)?.last().map(|(time, _)| *time));
+            self.publish(&series, None);
         }
-        let age = (self.status.newest_ms).map(|newest| Duration::from_millis(now_ms - newest));
+        let age = (self.newest_ms).map(|newest| Duration::from_millis(now_ms - newest));
         if let Some(age) = age.filter(|age| *age < self.schedule.interval) {
-            return Ok(self.schedule.interval - age);
+            return Ok(self
+                .write_extra_if_wanted(&series)?
+                .min(self.schedule.interval - age));
         }
+        let written = self.write(&series, true)?;
+        self.set_newest(Some(written.time_ms));
+        if let Err(error) = series.delete_oldest(self.schedule.keep, written.time_ms) {
+            log::warn!("old backups were not deleted: {error}");
+        }
+        self.publish(&series, Some(written));
+        Ok(Duration::ZERO)
+    }
+
+    /// Returns how long to wait before the next call.
+    fn write_extra_if_wanted(&mut self, series: &Series) -> Result<Duration, String> {
+        let newest = self.backups.lock().last().map_or(0, |it| it.index);
+        let started = Instant::now();
+        if newest >= self.wanted {
+            return Ok(MAX_WAIT);
+        } else if started < self.next_extra {
+            return Ok(self.next_extra - started);
+        }
+        let written = self.write(&series.of_archive(), false);
+        // Two backups within a second would have the same name.
+        self.next_extra = Instant::now() + MIN_RETRY + EXTRA_PAUSE * started.elapsed();
+        self.publish(series, Some(written?));
+        Ok(Duration::ZERO)
+    }
+
+    fn write(&self, series: &Series, is_scheduled: bool) -> Result<Backup, String> {
         // File names have whole seconds.
-        let time_ms = now_ms - now_ms % 1000;
+        let time_ms = self.node.now_ms() / 1000 * 1000;
         self.schedule.check_links()?;
         series.prepare()?;
         let file = series.path(time_ms);
         let info = self.node.back_up(&file).map_err(describe)?;
         self.audit(&file, &info);
-        self.set_newest(Some(time_ms));
-        if let Err(error) = series.delete_oldest(self.schedule.keep, time_ms) {
+        Ok(Backup::of(time_ms, &info, is_scheduled))
+    }
+
+    /// Deletes the extra backups that are not needed, and tells the archiver which backups exist.
+    /// `written` counts even if another program has moved it away.
+    fn publish(&self, series: &Series, written: Option<Backup>) {
+        let (extra, now_ms) = (series.of_archive(), self.node.now_ms());
+        let list = |series: &Series, is_scheduled| {
+            let all = series.list(now_ms).unwrap_or_default().into_iter();
+            Vec::from_iter(all.map(|(time, base)| Backup::of(time, &base.info, is_scheduled)))
+        };
+        let mut backups = list(series, true);
+        let oldest = backups.first().map_or(0, |it| it.index);
+        let needed = list(&extra, false)
+            .into_iter()
+            .filter(|it| it.index > oldest);
+        let needed = Vec::from_iter(needed.rev().take(EXTRA_BACKUPS));
+        if let Err(error) = extra.delete_oldest(needed.len(), now_ms) {
             log::warn!("old backups were not deleted: {error}");
         }
-        Ok(Duration::ZERO)
+        backups.extend(needed.into_iter().chain(written));
+        backups.sort_by_key(|it| it.index);
+        *self.backups.lock() = backups;
     }
 
     /// Nodes whose volumes are not mounted found a new cluster, which looks healthy. Only the
@@ -246,23 +366,16 @@ impl Worker {
         } else {
             series.count_earlier(&status.cluster)?
         };
-        if std::mem::replace(&mut self.status.earlier, count) == 0 && count > 0 {
+        if std::mem::replace(&mut self.earlier, count) == 0 && count > 0 {
             let directory = self.schedule.directory.display();
             log::warn!(
                 "this cluster started empty, but {directory} has backups of an earlier one with \
                  its name. If that is not intended, see kvcli doctor"
             );
         }
-        self.node.set_backup_status(self.status);
+        self.node
+            .update_backup_status(|status| status.earlier = count);
         Ok(())
-    }
-
-    /// `None` until the node belongs to a cluster.
-    fn series(&self) -> Option<Series> {
-        let status = self.node.status();
-        let lineage = status.gauge(gauge::LINEAGE).filter(|it| *it != 0)?;
-        let directory = &self.schedule.directory;
-        Some(Series::new(directory, &status.cluster, status.id, lineage))
     }
 
     fn audit(&self, file: &Path, info: &SnapshotInfo) {
@@ -277,8 +390,9 @@ impl Worker {
     }
 
     fn set_newest(&mut self, time_ms: Option<u64>) {
-        self.status.newest_ms = time_ms;
-        self.node.set_backup_status(self.status);
+        self.newest_ms = time_ms;
+        self.node
+            .update_backup_status(|status| status.newest_ms = time_ms);
     }
 }
 

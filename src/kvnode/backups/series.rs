@@ -3,16 +3,21 @@
 //! A file is named `CLUSTER-TIME-nodeID-LINEAGE.backup`. The lineage changes when a cluster is
 //! founded again, restored or recovered. A cluster that has lost its data therefore starts a new
 //! series, and never deletes the backups that still have that data.
+//!
+//! The node's log archive is the directory `CLUSTER-nodeID-LINEAGE.archive` beside them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 
 use crate::raft::NodeId;
-use crate::storage::{cluster_of_backup, open_backup};
+use crate::storage::archive::Base;
+use crate::storage::{Disk, ReadOnlyDisk, cluster_of_backup};
 
 /// The suffix of a file until it is complete and verified.
 const UNFINISHED: &str = ".new";
@@ -20,6 +25,10 @@ const UNFINISHED: &str = ".new";
 /// How much of the cluster's name is in a file name.
 const MAX_CLUSTER_CHARS: usize = 64;
 
+const BACKUP: &str = ".backup";
+const ARCHIVE: &str = ".archive";
+
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Series {
     directory: PathBuf,
     /// What precedes and follows the time in a file name.
@@ -37,7 +46,21 @@ impl Series {
         Self {
             directory: directory.into(),
             prefix: cluster.chain(['-']).collect(),
-            suffix: format!("-node{node}-{lineage:013x}.backup"),
+            suffix: format!("-node{node}-{lineage:013x}{BACKUP}"),
+        }
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The extra backups in the directory of the log archive.
+    pub fn of_archive(&self) -> Self {
+        let stem = self.suffix[1..].trim_end_matches(BACKUP);
+        let name = format!("{}{stem}{ARCHIVE}", self.prefix);
+        Self {
+            directory: self.directory.join(name),
+            ..self.clone()
         }
     }
 
@@ -76,14 +99,19 @@ impl Series {
         Ok(names)
     }
 
-    /// The times of the backups up to `until_ms`, oldest first. A later time comes from a wrong
+    /// The backups up to `until_ms` with their times, oldest first. A later time comes from a wrong
     /// clock. Such a file, or a truncated one, must not delay or displace a good backup.
-    pub fn list(&self, until_ms: u64) -> Result<Vec<u64>, String> {
+    pub fn list(&self, until_ms: u64) -> Result<Vec<(u64, Base)>, String> {
         let names = self.names()?;
         let mut times: Vec<u64> = names.iter().filter_map(|it| self.time_of(it)).collect();
-        times.retain(|time| *time <= until_ms && self.is_readable(*time));
+        times.retain(|time| *time <= until_ms);
         times.sort_unstable();
-        Ok(times)
+        let open = |time| {
+            let base = Base::open(&self.path(time));
+            let warn = |error: &_| log::warn!("a file does not count as a backup: {error}");
+            Some((time, base.inspect_err(warn).ok()?))
+        };
+        Ok(times.into_iter().filter_map(open).collect())
     }
 
     /// How many backups are of another cluster with this name.
@@ -93,7 +121,7 @@ impl Series {
             let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
             let time = rest.split_once("-node").map(|it| it.0.parse::<Timestamp>());
             time.is_some_and(|it| it.is_ok())
-                && name.ends_with(".backup")
+                && name.ends_with(BACKUP)
                 && lineage(name) != lineage(&self.suffix)
                 // Different names can have the same prefix.
                 && cluster_of_backup(&self.directory.join(name)).is_ok_and(|it| it == cluster)
@@ -101,21 +129,19 @@ impl Series {
         Ok(self.names()?.iter().filter(is_earlier).count() as u64)
     }
 
-    /// Checks the header and the footer of a backup.
-    fn is_readable(&self, time_ms: u64) -> bool {
-        open_backup(&self.path(time_ms))
-            .inspect_err(|error| log::warn!("a file does not count as a backup: {error}"))
-            .is_ok()
+    /// A missing parent is an error, because it is probably a volume that is not mounted.
+    pub fn create_directory(&self) -> Result<(), String> {
+        match DirBuilder::new().mode(0o700).create(&self.directory) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                Err(failure("create", &self.directory, &error))
+            }
+            _ => Ok(()),
+        }
     }
 
-    /// Creates the directory, and deletes what an interrupted backup has left. A missing parent is
-    /// an error, because it is probably a volume that is not mounted.
+    /// Creates the directory, and deletes what an interrupted backup has left.
     pub fn prepare(&self) -> Result<(), String> {
-        if let Err(error) = DirBuilder::new().mode(0o700).create(&self.directory)
-            && error.kind() != ErrorKind::AlreadyExists
-        {
-            return Err(failure("create", &self.directory, &error));
-        }
+        self.create_directory()?;
         for name in self.names()? {
             let finished = name.strip_suffix(UNFINISHED);
             if finished.and_then(|name| self.time_of(name)).is_some() {
@@ -129,11 +155,61 @@ impl Series {
     pub fn delete_oldest(&self, keep: usize, newest_ms: u64) -> Result<(), String> {
         let times = self.list(newest_ms)?;
         let mut result = Ok(());
-        for time in &times[..times.len().saturating_sub(keep)] {
+        for (time, _) in &times[..times.len().saturating_sub(keep)] {
             // One file that cannot be deleted must not make the others pile up.
             result = result.and(delete(&self.path(*time)));
         }
         result
+    }
+}
+
+/// The files that all nodes of one cluster have written since it was founded or restored.
+#[derive(Default)]
+pub(in crate::kvnode) struct Lineage {
+    pub backups: Vec<PathBuf>,
+    /// The directories of the log archives.
+    pub archives: Vec<PathBuf>,
+}
+
+impl Lineage {
+    /// The lineages in a backup directory, by their numbers. Empty for any other directory.
+    pub fn all_in(directory: &Path) -> BTreeMap<String, Self> {
+        let paths = |directory: &Path| {
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
+            paths.sort_unstable();
+            paths
+        };
+        let mut all = BTreeMap::<String, Self>::new();
+        for path in paths(directory) {
+            if let Some(number) = Self::number_in(&path, BACKUP) {
+                all.entry(number).or_default().backups.push(path);
+            } else if let Some(number) = Self::of_archive(&path) {
+                let is_own = |it: &PathBuf| Self::number_in(it, BACKUP).as_ref() == Some(&number);
+                let extra = Vec::from_iter(paths(&path).into_iter().filter(is_own));
+                let lineage = all.entry(number).or_default();
+                lineage.backups.extend(extra);
+                lineage.archives.push(path);
+            }
+        }
+        all
+    }
+
+    /// The archives, for reading.
+    pub fn disks(&self) -> impl Iterator<Item = Arc<dyn Disk>> {
+        (self.archives.iter()).map(|path| Arc::new(ReadOnlyDisk::new(path)) as _)
+    }
+
+    /// The number of the lineage that an archive's directory belongs to.
+    pub fn of_archive(path: &Path) -> Option<String> {
+        Self::number_in(path, ARCHIVE)
+    }
+
+    fn number_in(path: &Path, extension: &str) -> Option<String> {
+        let stem = path.file_name()?.to_str()?.strip_suffix(extension)?;
+        let (node, number) = stem.rsplit_once("-node")?.1.split_once('-')?;
+        let is_number = number.len() >= 13 && u64::from_str_radix(number, 16).is_ok();
+        (is_number && node.parse::<NodeId>().is_ok()).then(|| number.into())
     }
 }
 

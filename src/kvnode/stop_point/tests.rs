@@ -33,7 +33,8 @@ fn stops<const N: usize>(log: &[(Term, u64)], times: [u64; N]) -> [Result<Index,
     clock.observe(1, 0, 1000);
     clock.observe(3, 0, 1000);
     clock.write(disk).unwrap();
-    times.map(|time| first_at(directory.path(), UnixMs(time)).map_err(|(_, message)| message))
+    let log = Log::open(directory.path()).unwrap();
+    times.map(|time| first_at(&log, UnixMs(time)).map_err(|(_, message)| message))
 }
 
 #[test]

@@ -1,12 +1,19 @@
-//! The segment list that the log writer shares with the scrubber.
+//! The segment list that the log writer shares with the readers of a running node's log.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// The segments by number. The log writer updates them; the scrubber reads them.
+use super::outline::Outline;
+
+/// Only the log writer updates this.
 #[derive(Default)]
-pub(in crate::storage) struct LogFiles(Mutex<BTreeMap<u64, LogFile>>);
+pub(in crate::storage) struct LogFiles {
+    /// By number.
+    segments: Mutex<BTreeMap<u64, LogFile>>,
+    /// Of the durable records.
+    pub(super) outline: Mutex<Outline>,
+}
 
 #[derive(Clone, Copy, Default)]
 struct LogFile {
@@ -19,37 +26,37 @@ struct LogFile {
 impl LogFiles {
     /// The segment has durable records up to `end`.
     pub fn note(&self, number: u64, end: u64) {
-        self.0.lock().entry(number).or_default().end = end;
+        self.segments.lock().entry(number).or_default().end = end;
     }
 
     /// The segment is not part of the log any more. To be called before its file is changed.
     pub fn remove(&self, number: u64) {
-        self.0.lock().remove(&number);
+        self.segments.lock().remove(&number);
     }
 
     /// Whether the writer must roll over from this segment.
     pub fn must_roll(&self, number: u64) -> bool {
-        let files = self.0.lock();
+        let files = self.segments.lock();
         files.get(&number).is_some_and(|file| file.must_roll)
     }
 
     pub fn give_up(&self, number: u64) {
-        if let Some(file) = self.0.lock().get_mut(&number) {
+        if let Some(file) = self.segments.lock().get_mut(&number) {
             file.must_roll = true;
         }
     }
 
     pub fn end(&self, number: u64) -> Option<u64> {
-        self.0.lock().get(&number).map(|file| file.end)
+        self.segments.lock().get(&number).map(|file| file.end)
     }
 
     /// The first segment from `number` on.
     pub fn next(&self, number: u64) -> Option<u64> {
-        let files = self.0.lock();
+        let files = self.segments.lock();
         files.range(number..).next().map(|(number, _)| *number)
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.lock().values().map(|file| file.end).sum()
+        self.segments.lock().values().map(|file| file.end).sum()
     }
 }

@@ -26,8 +26,8 @@
 //! | [`record`] | the format of a record |
 //! | [`sectors`] | the marks that tell whether a sector has been written |
 //! | [`outline`] | the first index of each term, by which a write is checked against the log |
-//! | [`files`] | the segment list for the scrubber |
-//! | [`old_entries`] | reads entries for a follower that is behind |
+//! | [`files`] | the segment list and the outline, for other threads |
+//! | [`old_entries`] | reads entries for a follower that is behind, and for the log archive |
 //! | [`spares`] | files that are prepared to become segments |
 
 pub(super) mod files;
@@ -42,5 +42,7 @@ pub(super) mod writer;
 
 pub(crate) use old_entries::OldEntries;
 pub(super) use record::check_records;
+#[cfg(feature = "cli")]
+pub(super) use record::{decode_entries, encode_entries};
 pub use spares::{Shortage, Spares};
 pub use writer::ObsoleteSegments;

@@ -1,4 +1,4 @@
-//! Reads entries that have left memory, for a follower that is behind.
+//! Reads entries that have left memory, for a follower that is behind or for the log archive.
 //!
 //! This runs concurrently with the log writer, and reads only durable records. A segment may be
 //! removed and its file reused at any time. Checksums and salts then make the read fail.
@@ -10,7 +10,7 @@ use super::files::LogFiles;
 use super::record::RecordHeader;
 use super::replay;
 use super::segment::{self, SegmentHeader};
-use crate::raft::{Entry, Index, LogRead, NodeId};
+use crate::raft::{Entry, EntryId, Index, LogRead, NodeId};
 use crate::storage::block::BLOCK;
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
@@ -88,6 +88,43 @@ impl OldEntries {
         }
         self.cursors.insert(read.to, cursor);
         Ok(entries)
+    }
+
+    /// Another reader of the same log.
+    pub fn another(&self) -> Self {
+        Self::new(&self.folder, &self.owner, self.files.clone())
+    }
+
+    /// Reads committed entries up to `last`, beginning with `from` or else with the first that the
+    /// log still has. Returns none if the log on disk does not hold `last` yet.
+    pub fn read_committed(
+        &mut self,
+        from: Index,
+        last: EntryId,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, String> {
+        // A log that holds `last` has the committed entries before it. Its records also hold
+        // replaced entries, which only their terms tell apart.
+        let Some(terms) = self.files.outline.lock().up_to(last) else {
+            return Ok(Vec::new());
+        };
+        let mut read = LogRead {
+            to: self.owner.node,
+            from: from.max(terms.base().index + 1),
+            max_bytes,
+            terms,
+        };
+        if read.from > last.index {
+            return Ok(Vec::new());
+        }
+        self.read(&read).or_else(|error| {
+            let oldest = self.open(self.files.next(0).ok_or(GONE)?)?.1;
+            if oldest.previous.index < read.from {
+                return Err(error);
+            }
+            read.from = oldest.previous.index + 1;
+            self.read(&read)
+        })
     }
 
     /// Starts at the last segment that began while the log ended before `index`.

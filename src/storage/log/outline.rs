@@ -3,11 +3,11 @@
 //! From the outline alone, without the entries, recovery and the writer can tell whether a write
 //! continues the log.
 
-use crate::raft::{Entry, EntryId, Index, Term};
+use crate::raft::{Entry, EntryId, Index, OnDisk, Term};
 
 /// A log without its entries. The log's indexes are those above `base.index`, up to `last.index`,
 /// with `base.index <= last.index`. Terms never go down.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Outline {
     /// The last entry before the log. Its term is 0 if the records that are left on disk do not
     /// tell the term: see [`append`](Self::append).
@@ -130,6 +130,26 @@ impl Outline {
         }
         (self.base, self.last) = (base, previous);
         Ok((first - 1 - self.base.index) as usize)
+    }
+
+    /// Becomes equal to `other`, without an allocation unless that has more terms.
+    pub(super) fn copy_from(&mut self, other: &Self) {
+        self.terms.clone_from(&other.terms);
+        (self.base, self.cut, self.last) = (other.base, other.cut, other.last);
+    }
+
+    /// The terms of the entries up to `last`; `None` unless the log holds that very entry.
+    pub(super) fn up_to(&self, last: EntryId) -> Option<OnDisk> {
+        let is_held = last.index > self.base.index && self.agrees(last);
+        let mut terms = is_held.then(|| OnDisk::after(self.base))?;
+        for pair in self.terms.windows(2) {
+            let (term, index) = (pair[0].term, pair[1].index - 1);
+            if index < last.index {
+                terms.push(EntryId { term, index });
+            }
+        }
+        terms.push(last);
+        Some(terms)
     }
 
     fn term_at(&self, index: Index) -> Term {

@@ -90,14 +90,7 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
         out.extend_from_slice(&term.to_le_bytes());
         out.extend_from_slice(&index.to_le_bytes());
     }
-    for entry in entries {
-        let start = out.len();
-        out.extend_from_slice(&[0; 4]);
-        codec::encode(entry, out);
-        let len = out.len() - start - 4;
-        assert!(len <= MAX_ENTRY, "an entry over any limit reached the disk");
-        out[start..start + 4].copy_from_slice(&(len as u32).to_le_bytes());
-    }
+    encode_entries(entries, out);
     let payload_len = u32::try_from(out.len() - HEADER).expect("a write stays below 4 GiB");
     out.resize(out.len().next_multiple_of(DATA), 0);
     let payload_checksum = crc32c::crc32c(&out[HEADER..]);
@@ -108,6 +101,18 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
     });
     out[4..8].copy_from_slice(&payload_len.to_le_bytes());
     out[24..28].copy_from_slice(&payload_checksum.to_le_bytes());
+}
+
+/// Appends entries in the form of a payload.
+pub(in crate::storage) fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
+    for entry in entries {
+        let start = out.len();
+        out.extend_from_slice(&[0; 4]);
+        codec::encode(entry, out);
+        let len = out.len() - start - 4;
+        assert!(len <= MAX_ENTRY, "an entry over any limit reached the disk");
+        out[start..start + 4].copy_from_slice(&(len as u32).to_le_bytes());
+    }
 }
 
 /// Completes a record with the sequence number, the salt of the file that it is written to, and the
@@ -205,12 +210,12 @@ impl RecordHeader {
         } else {
             (None, payload)
         };
-        let entries = entries(rest)?;
+        let entries = decode_entries(rest)?;
         Ok(RecordContents { restart, entries })
     }
 }
 
-fn entries(mut payload: &[u8]) -> Result<Vec<Entry>, String> {
+pub(in crate::storage) fn decode_entries(mut payload: &[u8]) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     while !payload.is_empty() {
         let (len, rest) = payload.split_first_chunk().ok_or("a length is cut off")?;

@@ -151,6 +151,7 @@ impl LogWriter {
         let options = options.within(space);
         let spares = Spares::new(folder, options.segment_bytes.max(BLOCK as u64));
         let files = Arc::<LogFiles>::default();
+        files.outline.lock().copy_from(&replay.outline);
         for extent in &replay.extents {
             files.note(extent.number, BLOCK as u64 + extent.record_bytes);
         }
@@ -210,6 +211,7 @@ impl LogWriter {
         self.end += len;
         self.sequence += 1;
         self.files.note(self.header.number, self.end);
+        self.files.outline.lock().copy_from(&self.outline);
         segment::note_record(&mut self.extents, restart, entries, len);
         self.spares.pace(self.header.number + 1, self.end);
         if self.record.len() > KEPT_BUFFER {

@@ -335,6 +335,34 @@ fn a_second_vote_in_one_term_is_a_broken_invariant() {
 }
 
 #[test]
+fn only_the_committed_entries_are_read_for_the_archive() {
+    let disk = SimDisk::new(1);
+    let (mut storage, _) = open(&disk);
+    let (mut expected, mut reader) = (Memory::default(), storage.old_entries());
+    let mut read = |from, (term, index)| {
+        let entries = reader.read_committed(from, EntryId { term, index }, usize::MAX);
+        entries.unwrap()
+    };
+    for write in (1..=20).map(|index| write(1, index, 1, 400)) {
+        storage.write(&write).unwrap();
+        expected = expected.after(&write);
+    }
+    assert_eq!(read(1, (1, 8)), expected.entries[..8]);
+    assert_eq!(
+        read(9, (2, 12)),
+        [],
+        "an entry of a deposed leader was read"
+    );
+    for write in [write(2, 11, 4, 300), write(4, 13, 6, 300)] {
+        storage.write(&write).unwrap();
+        expected = expected.after(&write);
+    }
+    assert_eq!(read(9, (4, 15)), expected.entries[8..15]);
+    assert_eq!(read(16, (4, 15)), []);
+    assert_eq!(read(1, (2, 11)), expected.entries[..11]);
+}
+
+#[test]
 fn old_entries_are_read_across_segments_without_the_replaced_ones() {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);

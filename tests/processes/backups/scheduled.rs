@@ -14,7 +14,7 @@ use crate::common::processes::{Cluster, kvcli, text};
 const OFTEN: [&str; 4] = ["--backup-interval", "1s", "--backup-keep", "2"];
 
 /// Starts nodes that share a backup directory.
-fn start(size: u64, directory: &str, options: &[&str]) -> (Cluster, PathBuf) {
+pub fn start(size: u64, directory: &str, options: &[&str]) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
     let directory = cluster.folder().join(directory);
     for id in 1..=size {
@@ -26,7 +26,7 @@ fn start(size: u64, directory: &str, options: &[&str]) -> (Cluster, PathBuf) {
 }
 
 /// A node's backups, oldest first.
-fn backups(directory: &Path, id: NodeId) -> Vec<PathBuf> {
+pub fn backups(directory: &Path, id: NodeId) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let names = names.filter(|it| it.contains(&format!("-node{id}-")) && it.ends_with(".backup"));
@@ -36,7 +36,7 @@ fn backups(directory: &Path, id: NodeId) -> Vec<PathBuf> {
 }
 
 /// Waits until a node has written and deleted a backup that did not exist before.
-fn await_rotation(cluster: &Cluster, directory: &Path, id: NodeId) {
+pub fn await_rotation(cluster: &Cluster, directory: &Path, id: NodeId) {
     let (before, mut next) = (backups(directory, id), None);
     cluster.await_that("a new backup is written and deleted", || {
         let now = backups(directory, id);
@@ -47,7 +47,7 @@ fn await_rotation(cluster: &Cluster, directory: &Path, id: NodeId) {
     });
 }
 
-fn reported(cluster: &Cluster, id: NodeId, name: &str) -> Option<u64> {
+pub fn reported(cluster: &Cluster, id: NodeId, name: &str) -> Option<u64> {
     let status = cluster.clerk().status_of(&cluster.address(id).to_string());
     status.ok()?.gauge(name)
 }
@@ -210,7 +210,12 @@ fn backup_settings_that_would_protect_nothing_are_refused() {
     let cluster = Cluster::not_started(1);
     let inside = cluster.data(1).join("backups");
     let inside = inside.to_str().unwrap();
-    let cases: [(&[&str], &str); 4] = [
+    let cases: [(&[&str], &str); 6] = [
+        (&["--backup-archive-size=1GiB"], "needs --backup-dir"),
+        (
+            &["--backup-dir=b", "--backup-archive-size=10"],
+            "add a unit",
+        ),
         (&["--backup-interval=1h"], "need --backup-dir"),
         (&["--backup-dir", inside], "is inside the data directory"),
         (&["--backup-dir=b", "--backup-interval=0"], "at least 1s"),

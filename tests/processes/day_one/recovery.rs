@@ -1,7 +1,7 @@
 //! docs/recovery.md, command by command, on the cluster that docs/day-one.md sets up.
 //!
-//! The nodes run with the packaged settings file and the unit's command line. If the test runs as
-//! root, so do the operator's commands, and the nodes run as an unprivileged user. Every command
+//! The nodes run with the packaged settings file, under a supervisor that has the unit's command
+//! line and restart policy. If the test runs as root, so do the operator's commands, and the nodes run as an unprivileged user. Every command
 //! must succeed; its output is compared where the page shows one.
 
 use raftkv::testkit::free_addresses;
@@ -50,17 +50,31 @@ apt-get() {
         chmod 500 "$machine/var/lib/raftkv"
     fi
 }
+unit() { sed -n "s#^$1=##p" "$PACKAGING/raftkv.service"; }
+supervise() {
+    [ "$(unit Restart)" = on-failure ]
+    until [ -e "$machine/stopping" ]; do
+        $as_service $(unit ExecStart | sed 's#^/usr/bin#.#' | rooted) >>"$machine/log" 2>&1 &
+        echo $! >"$machine/pid"
+        if [ -e "$machine/stopping" ]; then kill $!; fi
+        local code=0
+        wait $! || code=$?
+        if [[ " 0 $(unit RestartPreventExitStatus) " == *" $code "* ]]; then break; fi
+        [ -e "$machine/stopping" ] || sleep "$(unit RestartSec)"
+    done
+    rm "$machine/active"
+}
 systemctl() {
-    if [ -e "$machine/pid" ]; then
+    if [ -e "$machine/active" ]; then
         if [ "$1" = start ]; then return; fi
-        kill "$(cat "$machine/pid")"
-        flock "$machine/var/lib/raftkv/node/lock" rm "$machine/pid"
+        touch "$machine/stopping"
+        kill "$(cat "$machine/pid")" || true
+        eventually test ! -e "$machine/active"
     fi
     if [ "$1" = stop ]; then return; fi
-    $as_service $(sed -n 's#^ExecStart=/usr/bin#.#p' "$PACKAGING/raftkv.service" | rooted) \
-        >"$machine/log" 2>&1 &
-    echo $! >"$machine/pid"
-    eventually grep -qx $! "$machine/var/lib/raftkv/node/lock"
+    rm -f "$machine/stopping"
+    : >"$machine/log" >"$machine/active"
+    supervise >/dev/null 2>&1 &
     eventually grep -q 'starts in term' "$machine/log"
 }
 eventually() {
@@ -69,6 +83,13 @@ eventually() {
 }
 on() { ssh "root@10.0.0.$1" "${@:2}"; }
 lose() { on "$1" 'systemctl stop; find /var/lib/raftkv/node -maxdepth 1 -type f -delete'; }
+lose_running() {
+    local pid
+    pid=$(cat "machines/10.0.0.$1/pid")
+    on "$1" 'find /var/lib/raftkv/node -maxdepth 1 -type f -delete'
+    eventually test ! -e "/proc/$pid"
+    eventually on "$1" "test ! -e machines/10.0.0.$1/active || ! grep -qx $pid machines/10.0.0.$1/pid"
+}
 votes() {
     local own members
     own=$(on "$1" kvnode inspect /var/lib/raftkv/node | sed -n 's/^folder *//p')
@@ -81,6 +102,7 @@ healthy() { # The value of config/colour.
 }
 finish() {
     set +e
+    for machine in machines/*; do touch "$machine/stopping"; done
     kill $(cat machines/*/pid)
     tail -n 8 machines/*/log >&2
     chmod -R u+rwx machines
@@ -89,7 +111,7 @@ trap finish EXIT
 "#;
 
 /// A section of the page, what has happened before it, and what must hold after it.
-const PROCEDURES: [[&str; 3]; 8] = [
+const PROCEDURES: [[&str; 3]; 9] = [
     [
         "Backups",
         "kvcli put config/colour green; healthy green",
@@ -109,12 +131,21 @@ const PROCEDURES: [[&str; 3]; 8] = [
         "healthy green",
     ],
     [
+        "Recovery from the log archive",
+        "archived() { on 3 kvnode inspect /var/backups/raftkv --key accident | grep accident; }
+         kvcli put config/colour yellow; sleep 0.2; kvcli put accident yes
+         kvcli put config/colour red
+         eventually archived
+         time=$(archived | awk '{ print $3 }')",
+        "[ $(kvcli --backup archived.backup get config/colour) = yellow ]",
+    ],
+    [
         "Restoring a cluster",
         "kvcli put config/colour red; lose 3
          if [ $LAYOUT = plain ]; then on 3 rmdir /var/lib/raftkv/node; fi",
         "healthy green",
     ],
-    ["A lost data directory", "lose 2", "healthy green"],
+    ["A lost data directory", "lose_running 2", "healthy green"],
     [
         "A damaged data directory",
         "on 2 'systemctl stop; echo damage >/var/lib/raftkv/node/vote'",
@@ -129,7 +160,7 @@ const PROCEDURES: [[&str; 3]; 8] = [
     ],
     [
         "A lost majority",
-        "true",
+        "on 1 systemctl start; on 2 systemctl start",
         "healthy blue; kvcli put config/colour red",
     ],
 ];

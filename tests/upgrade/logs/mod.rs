@@ -164,8 +164,8 @@ impl Effects {
         let gauge = |name| gauges.iter().find(|it| it.0 == name).expect(name).1;
         let records = store.take_audit_records();
         // The recorded release did not audit these events.
-        let is_newer =
-            |it: &String| it.starts_with("event=delete") || it.starts_with("event=compact");
+        let newer = ["event=delete", "event=compact", "event=restore"];
+        let is_newer = |it: &String| newer.iter().any(|event| it.starts_with(event));
         let records = records.iter().map(ToString::to_string);
         Self {
             required_version: Kv::level_of(&entry.command),

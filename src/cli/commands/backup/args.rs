@@ -44,15 +44,17 @@ pub const RESTORE: Spec = Spec {
               the exit code is 1. Keys not in the backup are unchanged. Restored keys get a new \
               revision and the TTL they had left. Leased and expired keys are skipped. Keys over \
               the cluster's size limits are listed at the end, with exit code 1. Without KEY, \
-              --prefix and --db, the function libraries are restored too. An interrupted restore \
-              is safe to repeat.",
+              --prefix, --db and --missing, the function libraries are restored too. An \
+              interrupted restore is safe to repeat.",
     examples: &[
         "restore monday.backup --prefix config/",
+        "restore monday.backup --missing",
         "restore monday.backup --prefix config/ --db 0 --dry-run",
     ],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "only keys of this database; default: all"),
+        Opt::flag("--missing", "only keys that the cluster does not have"),
         Opt::flag("--dry-run", "count and check, but write nothing"),
         Opt::flag("--yes", "overwrite keys without asking"),
     ],
@@ -60,8 +62,11 @@ pub const RESTORE: Spec = Spec {
     required: 1,
     build: |arguments| {
         let args = RestoreArgs::parse(arguments)?;
-        if args.database.is_some() || args.is_dry_run {
-            return Err("a Request cannot represent --db or --dry-run: use cli::batch::run".into());
+        if args.database.is_some() || args.is_dry_run || args.is_missing_only {
+            return Err(
+                "a Request cannot represent --db, --missing or --dry-run: use cli::batch::run"
+                    .into(),
+            );
         }
         let (file, start, end) = (args.file, args.start, args.end);
         Ok(Command::Backup(BackupCommand::Restore { file, start, end }))
@@ -78,6 +83,7 @@ pub(crate) struct RestoreArgs {
     pub end: Option<Bytes>,
     /// `None`: every database.
     pub database: Option<u8>,
+    pub is_missing_only: bool,
     pub is_dry_run: bool,
     pub is_confirmed: bool,
 }
@@ -102,6 +108,7 @@ impl RestoreArgs {
             start,
             end,
             database: arguments.take("--db").map(|it| database(&it)).transpose()?,
+            is_missing_only: arguments.flag("--missing"),
             is_dry_run: arguments.flag("--dry-run"),
             is_confirmed: arguments.flag("--yes"),
         })
@@ -109,7 +116,10 @@ impl RestoreArgs {
 
     /// Whether the whole backup is restored, with its function libraries.
     pub fn is_whole(&self) -> bool {
-        self.start.is_empty() && self.end.is_none() && self.database.is_none()
+        self.start.is_empty()
+            && self.end.is_none()
+            && self.database.is_none()
+            && !self.is_missing_only
     }
 }
 

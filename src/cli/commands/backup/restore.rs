@@ -17,7 +17,7 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
-use crate::kv::{Content, Expiry, Life};
+use crate::kv::{Content, DATABASES_VERSION, Expiry, Life};
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
@@ -32,6 +32,8 @@ pub struct Restored {
     leased: u64,
     /// Keys skipped because they had expired when the backup was taken.
     expired: u64,
+    /// Keys skipped because the cluster has them; `None` without `--missing`.
+    existing: Option<u64>,
     /// The databases of the restored keys.
     databases: BTreeSet<u8>,
     /// Set in a dry run, in which the counts say what would be restored.
@@ -64,14 +66,16 @@ impl Restored {
 impl Forms for Restored {
     fn raw(&self) -> Vec<String> {
         let (keys, leased) = (self.keys, self.leased);
+        let existing = (self.existing).map_or(String::new(), |it| format!(" existing={it}"));
         let Some(effect) = self.dry_run else {
-            return vec![format!("restored={keys} leased={leased}")];
+            return vec![format!("restored={keys} leased={leased}{existing}")];
         };
         let overwritten = effect.overwritten;
         let overwritten = overwritten.map_or("unknown".into(), |count| count.to_string());
         let databases = join(&self.databases, ",");
         vec![format!(
-            "valid={keys} leased={leased} overwritten={overwritten} databases={databases}"
+            "valid={keys} leased={leased} overwritten={overwritten} \
+             databases={databases}{existing}"
         )]
     }
 
@@ -81,6 +85,9 @@ impl Forms for Restored {
             "libraries": self.libraries, "databases": self.databases,
             "dry_run": self.dry_run.is_some(),
         });
+        if let Some(existing) = self.existing {
+            fields["existing"] = json!(existing);
+        }
         if let Some(effect) = self.dry_run {
             fields["overwritten"] = json!(effect.overwritten);
         }
@@ -96,12 +103,15 @@ impl Forms for Restored {
         if self.databases.iter().any(|database| *database != 0) {
             text += &format!(" in {}", named(&self.databases));
         }
-        if let Some(count) = self.dry_run.and_then(|effect| effect.overwritten) {
+        if let Some(count) = self.dry_run.and_then(|effect| effect.overwritten)
+            && self.existing.is_none()
+        {
             text += &format!("; {count} existing keys would be overwritten");
         }
         for (count, why) in [
             (self.leased, "belonged to leases"),
             (self.expired, "had expired"),
+            (self.existing.unwrap_or(0), "existed"),
         ] {
             if count > 0 {
                 text += &format!("; {count} {why} and {were} skipped");
@@ -148,10 +158,14 @@ pub(crate) fn run(
         true => libraries::names(&source)?,
         false => Vec::new(),
     };
-    let plan = restore.check(&names, may_ask && !args.is_confirmed)?;
+    let plan = restore.check(
+        &names,
+        may_ask && !args.is_confirmed && !args.is_missing_only,
+    )?;
     if args.is_dry_run {
         return Ok(plan);
     }
+    restore.announce(&plan)?;
     let mut restored = restore.copy()?;
     if args.is_whole() {
         match libraries::copy(&source, clerk) {
@@ -196,7 +210,7 @@ impl Restore<'_> {
         plan.libraries = library_names.len();
         let capacity = self.status.as_ref().and_then(Capacity::of);
         let is_tight = capacity.is_some_and(|capacity| !capacity.has_room_for(bytes));
-        let effect = match is_tight || asks || args.is_dry_run {
+        let mut effect = match is_tight || asks || args.is_dry_run {
             true => self.forecast()?,
             false => Effect::default(),
         };
@@ -211,11 +225,31 @@ impl Restore<'_> {
                 let code = exit::NO;
                 return Err(Failure::Unfinished { sentence, code });
             }
+            if args.is_missing_only {
+                plan.existing = effect.overwritten.replace(0);
+                plan.keys -= plan.existing.unwrap_or(0);
+            }
             plan.dry_run = Some(effect);
         } else if asks {
             self.confirm(&plan, effect, library_names)?;
         }
         Ok(plan)
+    }
+
+    /// Leaves an audit record, whose index is the point from which to undo the restore.
+    fn announce(&self, plan: &Restored) -> Result<(), Failure> {
+        if self.version().is_some_and(|it| it < DATABASES_VERSION) {
+            return Ok(());
+        }
+        let database = plan.databases.first().copied().unwrap_or(0);
+        match self
+            .clerk
+            .announce_restore(database, plan.keys, self.backup.revision())
+        {
+            // The cluster is older, or will deny the first key with a better message.
+            Ok(_) | Err(Error::No { .. } | Error::Denied { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn version(&self) -> Option<u32> {
@@ -256,6 +290,7 @@ impl Restore<'_> {
     fn forecast(&self) -> Result<Effect, Failure> {
         let bar = progress_bar("checking {spinner} {pos} keys, {elapsed}");
         let mut forecast = Forecast::new(self.clerk, self.version());
+        forecast.keeps_existing = self.args.is_missing_only;
         let selected = self.select(self.args.database, |key, content, life| {
             bar.inc(1);
             let footprint = footprint(&key, &content, life);
@@ -333,6 +368,7 @@ impl Restore<'_> {
             }
         };
         let mut loader = Loader::new(self.clerk, self.interrupt, "restored", &mut on_refusal);
+        loader.existing = self.args.is_missing_only.then_some(0);
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
             match self.unsupported(&content) {
@@ -342,7 +378,7 @@ impl Restore<'_> {
         })?;
         loader.flush()?;
         bar.finish_and_clear();
-        restored.keys = loader.written;
+        (restored.keys, restored.existing) = (loader.written, loader.existing);
         drop(loader);
         restored.refused = refusals.refused;
         Ok(restored)

@@ -3,12 +3,14 @@
 //! | file | findings about |
 //! | --- | --- |
 //! | `quorum` | the cluster's health, and members that do not work |
+//! | `archive` | the log archives |
 //! | `history` | nodes whose history or state differs |
 //! | `membership` | blocked changes and outdated member lists |
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
 //! | `service` | reads through each node |
 
+mod archive;
 mod history;
 mod membership;
 mod memory;
@@ -23,6 +25,7 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::Spec;
 use crate::client::cause::ConnectionFailure;
 use crate::client::{Clerk, Error};
+use crate::raft::NodeId;
 use crate::wire::members::MembersReport;
 
 /// The `doctor` command.
@@ -66,7 +69,11 @@ struct Finding {
 
 /// All findings, most severe first.
 #[derive(Debug)]
-pub struct Findings(Vec<Finding>);
+pub struct Findings(
+    Vec<Finding>,
+    /// The node whose log archive reaches back furthest, and how many milliseconds.
+    Option<(NodeId, u64)>,
+);
 
 /// Queries all nodes and runs the checks. Fails only with [`Error::Denied`].
 pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
@@ -99,7 +106,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         std::thread::sleep(RECHECK_DELAY);
         report = Report::survey(clerk)?;
     }
-    let Findings(mut findings) = Findings::of(&report, members.as_ref());
+    let Findings(mut findings, window) = Findings::of(&report, members.as_ref());
     findings.extend(memory::shared_database(&report, clerk));
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));
@@ -114,7 +121,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         None if defaults::are_used(clerk) => findings[0].advice = defaults::HINT.into(),
         _ => {}
     }
-    Ok(Findings(findings))
+    Ok(Findings(findings, window))
 }
 
 impl Findings {
@@ -125,9 +132,10 @@ impl Findings {
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
         findings.extend(node::findings(report));
+        findings.extend(archive::findings(report));
         findings.extend(membership::stale_lists(report));
         findings.sort_by_key(|finding| finding.severity);
-        Self(findings)
+        Self(findings, archive::longest_window(report))
     }
 }
 

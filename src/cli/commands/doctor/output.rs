@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Finding, Findings, Severity};
 use crate::cli::error::exit;
+use crate::cli::output::format::duration;
 use crate::cli::output::{Forms, escape};
 use crate::cli::parse::lexer;
 
@@ -50,12 +51,20 @@ impl Forms for Findings {
                 "advice": it.advice,
             })
         };
-        json!({"findings": self.0.iter().map(one).collect::<Vec<_>>()})
+        let mut all = json!({"findings": self.0.iter().map(one).collect::<Vec<_>>()});
+        if let Some((node, window_ms)) = self.1 {
+            all["archive"] = json!({"node": node, "window_ms": window_ms});
+        }
+        all
     }
 
     fn table(&self) -> String {
+        let window = self.1.map_or(String::new(), |(node, ms)| {
+            let time = duration(ms);
+            format!("\n\nthe log archive of node {node} can restore any moment of the last {time}")
+        });
         if self.0.is_empty() {
-            return "all is well".into();
+            return format!("all is well{window}");
         }
         let one = |it: &Finding| {
             let Finding {
@@ -71,6 +80,6 @@ impl Forms for Findings {
             )
         };
         let all: Vec<_> = self.0.iter().map(one).collect();
-        all.join("\n\n")
+        all.join("\n\n") + &window
     }
 }

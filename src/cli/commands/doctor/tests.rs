@@ -72,6 +72,37 @@ fn a_scheduled_backup_that_is_overdue_or_has_never_succeeded_is_reported() {
 }
 
 #[test]
+fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
+    let reporting = |gaps: [u64; 3], lag_ms| {
+        let mut answers = sound();
+        for (status, gaps) in answers.iter_mut().flatten().zip(gaps) {
+            let gauges = [
+                (gauge::BACKUP_AGE_MS, 0),
+                (gauge::ARCHIVE_GAPS, gaps),
+                (gauge::ARCHIVE_WINDOW_MS, status.id * 7_200_000),
+                (gauge::ARCHIVE_LAG_MS, lag_ms * u64::from(status.id == 3)),
+            ];
+            status
+                .gauges
+                .extend(gauges.map(|(name, value)| (name.into(), value)));
+        }
+        found(answers)
+    };
+    let [four, six] = [4, 6].map(|hours| crate::cli::output::format::duration(hours * 3_600_000));
+    let window = format!("the log archive of node 3 can restore any moment of the last {six}");
+    assert_eq!(
+        reporting([1, 1, 0], 1000).table(),
+        format!("all is well\n\n{window}")
+    );
+    let gaps = format!("a gap: at most the last {six} are complete, at node 3");
+    assert!(reporting([1, 2, 1], 0).0[0].what.ends_with(&gaps));
+    let behind = reporting([0; 3], 4 * 3_600_000);
+    let what = format!("the log archive of node 3 is {four} behind");
+    check(&behind, &[(Severity::Warning, &what)]);
+    assert_eq!(behind.json()["archive"]["node"], 2);
+}
+
+#[test]
 fn a_healthy_cluster_has_no_findings() {
     let findings = found(sound());
     check(&findings, &[]);

@@ -26,6 +26,15 @@ fn series_of(times_ms: &[u64]) -> (Series, TempDir) {
     (series, directory)
 }
 
+fn times(series: &Series, until_ms: u64) -> Vec<u64> {
+    series
+        .list(until_ms)
+        .unwrap()
+        .iter()
+        .map(|it| it.0)
+        .collect()
+}
+
 #[test]
 fn retention_keeps_exactly_the_newest_backups() {
     let (series, _directory) = series_of(&[2000, 3000, 1000]);
@@ -35,22 +44,22 @@ fn retention_keeps_exactly_the_newest_backups() {
         (1, &[3000]),
     ] {
         series.delete_oldest(keep, 3000).unwrap();
-        assert_eq!(series.list(3000).unwrap(), left);
+        assert_eq!(times(&series, 3000), left);
     }
 }
 
 #[test]
 fn backups_dated_in_the_future_neither_count_nor_are_deleted() {
-    let times = [1000, 2000, 3000, 4000, 4_000_000_000_000];
-    let (series, _directory) = series_of(&times);
+    let all = [1000, 2000, 3000, 4000, 4_000_000_000_000];
+    let (series, _directory) = series_of(&all);
     series.delete_oldest(2, 3000).unwrap();
-    let exist = times.map(|time| series.path(time).exists());
+    let exist = all.map(|time| series.path(time).exists());
     assert_eq!(
         exist,
         [false, true, true, true, true],
         "a good backup was displaced"
     );
-    assert_eq!(series.list(3999).unwrap(), [2000, 3000]);
+    assert_eq!(times(&series, 3999), [2000, 3000]);
 }
 
 #[test]
@@ -60,7 +69,7 @@ fn a_truncated_backup_and_a_link_displace_no_good_backup() {
     fs::write(series.path(2000), &whole[..whole.len() - 1]).unwrap();
     std::os::unix::fs::symlink(series.path(4000), series.path(3000)).unwrap();
     series.delete_oldest(2, 4000).unwrap();
-    assert_eq!(series.list(4000).unwrap(), [1000, 4000]);
+    assert_eq!(times(&series, 4000), [1000, 4000]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Finds the names of the users in a log, whose entries carry only ids, without building the store.
+//! What the entries of a log do not say themselves: the names of their users, and their Unix time.
+//! Follows the log without building the store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,23 +7,30 @@ use std::io;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::Maintenance;
+use crate::kv::keyspace::clock::Clock;
 use crate::kv::{Limits, Snapshot};
+use crate::machine::At;
 use crate::users::{Change, Principal, UserId};
 
-/// The users of a snapshot and of the log after it, including those that were removed since.
+/// Of a snapshot and of the log after it.
 #[derive(Default)]
-pub(crate) struct UserNames {
+pub(crate) struct LogContext {
+    /// Includes the users that were removed since.
     names: BTreeMap<UserId, String>,
+    clock: Clock,
     /// The log index of the snapshot's last command.
     covered: u64,
     /// Revision minus log index.
     offset: u64,
 }
 
-impl UserNames {
+impl LogContext {
     pub fn of(snapshot: &mut dyn io::Read, limits: &Limits) -> io::Result<Self> {
-        let (users, revision, offset) = Snapshot::head(snapshot, limits)?;
+        let (users, revision, offset, unix_offset_ms) = Snapshot::head(snapshot, limits)?;
+        let mut clock = Clock::default();
+        clock.offset_ms = unix_offset_ms;
         Ok(Self {
+            clock,
             names: users.iter().map(|it| (it.id, it.name.clone())).collect(),
             covered: revision.saturating_sub(offset),
             offset,
@@ -38,6 +46,13 @@ impl UserNames {
         let revision = index + self.offset;
         if let Some((Principal::Node, command)) = Maintenance::decode(command) {
             self.offset = command.revision(revision) - index;
+            if let Maintenance::Clock {
+                offset_ms,
+                may_go_back,
+            } = command
+            {
+                self.clock.set(offset_ms, may_go_back);
+            }
         }
         if let Some((_, command)) = Administration::decode(command)
             && let Some((_, Change::Add { name, .. })) = command.user_change()
@@ -56,7 +71,13 @@ impl UserNames {
         }
     }
 
-    pub fn get(&self, id: UserId) -> Option<&str> {
+    /// The cluster's Unix time at the entry that was followed last. It is the same on all nodes.
+    pub fn unix_ms(&self, at: At) -> Option<u64> {
+        let offset_ms = self.clock.offset_ms.filter(|_| at.index >= self.covered)?;
+        Some(at.time_ms.saturating_add_signed(offset_ms))
+    }
+
+    pub fn user_name(&self, id: UserId) -> Option<&str> {
         self.names.get(&id).map(String::as_str)
     }
 }

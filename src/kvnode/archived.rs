@@ -1,0 +1,278 @@
+//! The offline commands on a backup directory: its backups, and the log archive between them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use super::backups::Lineage;
+use super::entries::Log;
+use super::exit::{Done, Exit, failed};
+use super::output::say;
+use super::recover;
+use super::stop_point::{StopPoint, describe_cut_in};
+use crate::kv::Kv;
+use crate::raft::{Entry, Index, LoggedConfiguration, Payload, SnapshotMeta};
+use crate::storage::UnixMs;
+use crate::storage::archive::{self, Archive, Base, Span, merged};
+
+type Failure = (Exit, String);
+
+/// What one cluster has written to a backup directory.
+pub(super) struct Archived {
+    pub directory: PathBuf,
+    /// It has at least one backup.
+    pub archive: Archive,
+}
+
+/// A state that was replayed from a backup directory.
+pub(super) struct Replayed<'a> {
+    pub base: &'a Base,
+    pub state: Kv,
+    pub meta: SnapshotMeta,
+    /// The lines that say where the state comes from, and where it ends.
+    pub report: String,
+}
+
+impl Archived {
+    /// Opens a backup directory, or the one that holds this archive directory. `None` for any other
+    /// path.
+    pub fn open(path: &Path) -> Result<Option<Self>, Failure> {
+        let Some(real) = path
+            .canonicalize()
+            .ok()
+            .filter(|it| !it.join("identity").exists())
+        else {
+            return Ok(None);
+        };
+        let number = Lineage::of_archive(&real);
+        let directory = number.as_ref().and(real.parent()).unwrap_or(path);
+        let mut all = Lineage::all_in(directory);
+        all.retain(|it, _| number.as_ref().is_none_or(|wanted| wanted == it));
+        if all.len() > 1 {
+            return Err(ambiguous(directory, &all));
+        }
+        let Some(lineage) = all.into_values().next() else {
+            return Ok(None);
+        };
+        let archive = Archive::open(&lineage.backups, lineage.disks());
+        if archive.bases().is_empty() {
+            let mut problems = vec!["it has no backup of this cluster".to_string()];
+            problems.extend(archive.damage());
+            let (directory, problems) = (directory.display(), problems.join("; "));
+            let advice = "The log archive needs one to start from: put the *.backup files back";
+            return Err((Exit::Folder, format!("{directory}: {problems}. {advice}")));
+        }
+        let directory = directory.into();
+        Ok(Some(Self { directory, archive }))
+    }
+
+    /// The backup directory that a node has last used, if it is still there.
+    pub fn of_node(data: &Path) -> Option<Self> {
+        Self::open(&archive::location(data)?).ok()?
+    }
+
+    /// The entries after which the state can be rebuilt from these backups and entries.
+    fn windows<'a>(bases: impl Iterator<Item = &'a Base>, logged: &[Span]) -> Vec<Span> {
+        merged(bases.map(|base| {
+            let run = logged.iter().find(|run| run.contains(&(base.index() + 1)));
+            base.index()..=run.map_or(base.index(), |run| *run.end())
+        }))
+    }
+
+    /// Says which points can be chosen, for an error.
+    pub fn choices(&self) -> String {
+        let windows = Self::windows(self.archive.bases().iter(), &self.archive.spans());
+        let range = |it: &Span| format!("{} to {}", it.start() + 1, it.end() + 1);
+        let ranges = Vec::from_iter(windows.iter().map(range)).join(", ");
+        format!("--before-index can be {ranges}; kvnode inspect shows the times")
+    }
+
+    /// Rebuilds the state before the stop point, or else the last one.
+    pub fn replay(&self, stop: &StopPoint) -> Result<Replayed<'_>, Failure> {
+        let (log, end) = (Log::Archived(self), self.archive.last());
+        let cut = stop.index_in(&log)?;
+        let last = cut.map_or(end, |index| index.saturating_sub(1));
+        let logged = self.archive.spans();
+        let leads_there = |base: &&Base| {
+            let windows = Self::windows([*base].into_iter(), &logged);
+            windows.iter().any(|it| it.contains(&last))
+        };
+        let mut failure = None;
+        for base in self.archive.bases().iter().rev().filter(leads_there) {
+            let snapshot = base.read().map_err(failed);
+            match snapshot.and_then(|it| recover::load(&base.identity.machine, Some(it))) {
+                Ok(state) => {
+                    let mut replayed = self.replay_from(base, state, last)?;
+                    replayed.report += &describe_cut_in(&log, last + 1, end);
+                    for damage in self.archive.damage() {
+                        eprintln!("kvnode: warning: {damage}");
+                    }
+                    return Ok(replayed);
+                }
+                Err((exit, why)) => {
+                    eprintln!("kvnode: warning: {} is skipped: {why}", base.path.display());
+                    failure = Some((exit, "no backup before that point is intact".into()));
+                }
+            }
+        }
+        let (directory, choices) = (self.directory.display(), self.choices());
+        let problem = match cut {
+            Some(index) => format!("it does not have the state before entry {index}"),
+            None => format!("no backup leads to its last entry, {end}"),
+        };
+        let message = format!("{directory}: {problem}. {choices}. Nothing was changed");
+        Err(failure.unwrap_or((Exit::Usage, message)))
+    }
+
+    fn replay_from<'a>(
+        &self,
+        base: &'a Base,
+        mut state: Kv,
+        last: Index,
+    ) -> Result<Replayed<'a>, Failure> {
+        let (mut meta, mut result) = (base.info.meta.clone(), Ok(()));
+        let mut execute = recover::executor(&mut state);
+        let mut next = |entry: &Entry| {
+            // The same index in another term belongs to another history.
+            if entry.id == meta.last {
+                return ControlFlow::Continue(());
+            }
+            let follows = entry.id.index == meta.last.index + 1 && entry.id.term >= meta.last.term;
+            if !follows || entry.id.index > last {
+                return ControlFlow::Break(());
+            }
+            result = execute(entry);
+            (meta.last, meta.time_ms) = (entry.id, entry.time_ms);
+            if let Payload::Configuration(members) = &entry.payload {
+                meta.configuration = LoggedConfiguration {
+                    index: entry.id.index,
+                    configuration: (**members).clone(),
+                };
+            }
+            match result {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        };
+        self.archive.for_each(base.index(), &mut next);
+        drop(execute);
+        result?;
+        if meta.last.index < last {
+            let (directory, next) = (self.directory.display(), meta.last.index + 1);
+            let damage = self.archive.damage().join("; ");
+            let why = match damage.is_empty() {
+                true => "the log does not continue the backup",
+                false => &damage,
+            };
+            let message = format!(
+                "{directory}: entry {next} is missing: {why}. Use --before-index {next}, or \
+                 another node's archive. Nothing was changed"
+            );
+            return Err((Exit::Folder, message));
+        }
+        let (path, count) = (base.path.display(), last - base.index());
+        let report = format!("made from  {path} and {count} archived entries\n");
+        Ok(Replayed {
+            base,
+            state,
+            meta,
+            report,
+        })
+    }
+
+    /// Verifies all files, and shows to which points they can restore.
+    pub fn inspect(&self) -> Done {
+        let (bases, mut text) = (self.archive.bases(), String::new());
+        let mut line = |name: &str, value: String| {
+            writeln!(text, "{name:<10} {value}").expect("writing into a string does not fail");
+        };
+        line("cluster", format!("{:?}", bases[0].identity.cluster));
+        let (mut intact, mut damage) = (Vec::new(), Vec::new());
+        for base in bases {
+            let path = base
+                .path
+                .strip_prefix(&self.directory)
+                .unwrap_or(&base.path);
+            let (path, index, bytes) = (path.display(), base.index(), base.info.bytes);
+            line(
+                "backup",
+                format!("{path}: up to entry {index}, {bytes} bytes"),
+            );
+            match base.verify() {
+                Ok(()) => intact.push(base),
+                Err(error) => damage.push(error.to_string()),
+            }
+        }
+        // The times of the backups' last entries, and of the last entry of each run.
+        let created = |it: &Base| (it.index(), UnixMs(it.info.created_ms));
+        let mut times = BTreeMap::from_iter(bases.iter().map(created));
+        let (mut logged, mut ends) = (Vec::<Span>::new(), Vec::new());
+        let listed = Log::Archived(self).for_each(0, |listed| {
+            let index = listed.entry.id.index;
+            let run = logged.pop_if(|run| run.end() + 1 == index);
+            ends.truncate(logged.len());
+            logged.push(run.map_or(index, |run| *run.start())..=index);
+            ends.push(listed.time.map(|time| (index, time)));
+            if let Some((known, time)) = times.get_mut(&index).zip(listed.time) {
+                *known = time;
+            }
+            ControlFlow::Continue(())
+        });
+        listed.map_err(failed)?;
+        times.extend(ends.into_iter().flatten());
+        let point = |index: &Index| match times.get(index) {
+            Some(time) => format!("entry {index} ({time})"),
+            None => format!("entry {index}"),
+        };
+        let mut next = None;
+        for window in Self::windows(intact.into_iter(), &logged) {
+            if let Some(next) = next {
+                line("gap", format!("entries {next} to {}", window.start() - 1));
+            }
+            line(
+                "window",
+                format!("from {} to {}", point(window.start()), point(window.end())),
+            );
+            next = Some(window.end() + 1);
+        }
+        if let Some(next) = next.filter(|next| *next <= self.archive.last()) {
+            line("gap", format!("entries {next} to {}", self.archive.last()));
+        }
+        damage.extend(self.archive.damage());
+        damage.iter().for_each(|it| line("damage", it.clone()));
+        let (verdict, exit) = match damage.is_empty() {
+            true => ("sound: all checksums hold\n", Exit::Stopped),
+            false => ("damaged: see above\n", Exit::Folder),
+        };
+        say(&(text + verdict));
+        Ok(exit)
+    }
+}
+
+/// Choosing the newest lineage would be wrong just when it matters: empty nodes may have founded
+/// it after the data was lost.
+fn ambiguous(directory: &Path, all: &BTreeMap<String, Lineage>) -> Failure {
+    let mut message = format!(
+        "{} has the files of several clusters, or of one before and after a restore. Name one of \
+         these instead:",
+        directory.display()
+    );
+    for lineage in all.values() {
+        let bases = lineage.backups.iter().filter_map(|it| Base::open(it).ok());
+        let newest = bases.max_by_key(Base::index);
+        let path = lineage
+            .archives
+            .first()
+            .or(newest.as_ref().map(|it| &it.path));
+        let Some(path) = path.or(lineage.backups.last()) else {
+            continue;
+        };
+        message += &format!("\n  {}", path.display());
+        if let Some(base) = &newest {
+            let (time, bytes) = (UnixMs(base.info.created_ms), base.info.bytes);
+            message += &format!(" (last backup {time}, {bytes} bytes)");
+        }
+    }
+    (Exit::Usage, message)
+}

@@ -1,0 +1,214 @@
+//! Reads the archives of one cluster's nodes as one log. Nothing is changed, and nodes may run.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{Span, file_name, frames, merged, parse_name};
+use crate::raft::{Entry, Index, SnapshotMeta};
+use crate::storage::disk::{Disk, Folder, NamedFile, Owner};
+use crate::storage::error::StorageError;
+use crate::storage::{Identity, SnapshotInfo, SnapshotReader, backup};
+
+/// A backup from which entries can be replayed.
+pub(crate) struct Base {
+    pub path: PathBuf,
+    pub info: SnapshotInfo,
+    /// Its node is 0: a backup belongs to none.
+    pub identity: Identity,
+}
+
+impl Base {
+    /// Checks the header and the footer.
+    pub fn open(path: &Path) -> Result<Self, StorageError> {
+        let (owner, reader) = backup::open(path)?;
+        Ok(Self {
+            path: path.into(),
+            info: reader.info().clone(),
+            identity: Identity {
+                cluster: owner.cluster,
+                node: 0,
+                machine: owner.machine,
+            },
+        })
+    }
+
+    /// The last entry in the backup.
+    pub fn index(&self) -> Index {
+        self.info.meta.last.index
+    }
+
+    pub fn read(&self) -> Result<SnapshotReader, StorageError> {
+        Ok(backup::open(&self.path)?.1)
+    }
+
+    pub fn verify(&self) -> Result<(), StorageError> {
+        self.read()?.verify().map(drop).map_err(backup::for_backup)
+    }
+
+    /// Writes and verifies a backup of a later state, with the same owner as this one.
+    pub fn write_later(
+        &self,
+        to: &Path,
+        meta: SnapshotMeta,
+        write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<SnapshotInfo, StorageError> {
+        let owner = Owner::of(self.path.parent().unwrap_or(&self.path));
+        backup::write(to, owner, &self.identity, meta, write_state)
+    }
+}
+
+struct LogFile {
+    folder: Folder,
+    span: Span,
+    /// An incomplete file is kept open, because its node may rename it.
+    open: Option<NamedFile>,
+}
+
+/// The backups and the archived entries of one lineage.
+#[derive(Default)]
+pub(crate) struct Archive {
+    /// Oldest first.
+    bases: Vec<Base>,
+    files: Vec<LogFile>,
+    damage: RefCell<BTreeSet<String>>,
+}
+
+impl Archive {
+    /// What cannot be read is left out, and reported as [`damage`](Self::damage).
+    pub fn open(backups: &[PathBuf], logs: impl IntoIterator<Item = Arc<dyn Disk>>) -> Self {
+        let mut archive = Self::default();
+        for path in backups {
+            match Base::open(path) {
+                Ok(base) => archive.bases.push(base),
+                Err(error) => archive.note_damage(error.to_string()),
+            }
+        }
+        archive.bases.sort_by_key(Base::index);
+        for folder in logs.into_iter().map(Folder::new) {
+            // A running node renames and deletes files.
+            let found = archive.list(&folder).or_else(|_| archive.list(&folder));
+            match found {
+                Ok(files) => archive.files.extend(files),
+                Err(error) => archive.note_damage(error.to_string()),
+            }
+        }
+        archive
+    }
+
+    fn list(&self, folder: &Folder) -> Result<Vec<LogFile>, StorageError> {
+        let mut files = Vec::new();
+        for name in folder.list()? {
+            let Some((first, mut last)) = parse_name(&name) else {
+                continue;
+            };
+            let open = last.is_none().then(|| folder.open(&name)).transpose()?;
+            if let Some(file) = &open {
+                let mut bytes = Vec::new();
+                file.read_all(&mut bytes)?;
+                let (frames, rest) = frames(&bytes, first);
+                last = frames.last().map(|frame| *frame.span.end());
+                if rest > 0 {
+                    let (path, next) = (file.path().display(), last.map_or(first, |it| it + 1));
+                    self.note_damage(format!(
+                        "{path}: its last {rest} bytes, from entry {next} on, are incomplete or \
+                         damaged"
+                    ));
+                }
+            }
+            files.extend(last.map(|last| LogFile {
+                folder: folder.clone(),
+                span: first..=last,
+                open,
+            }));
+        }
+        Ok(files)
+    }
+
+    fn note_damage(&self, damage: String) {
+        self.damage.borrow_mut().insert(damage);
+    }
+
+    /// What could not be read so far.
+    pub fn damage(&self) -> Vec<String> {
+        self.damage.borrow().iter().cloned().collect()
+    }
+
+    /// Oldest first.
+    pub fn bases(&self) -> &[Base] {
+        &self.bases
+    }
+
+    /// The entries that the files' names promise, ascending.
+    pub fn spans(&self) -> Vec<Span> {
+        merged(self.files.iter().map(|file| file.span.clone()))
+    }
+
+    /// The last entry in a backup or in the log.
+    pub fn last(&self) -> Index {
+        let logged = self.files.iter().map(|file| *file.span.end());
+        let all = logged.chain(self.bases.iter().map(Base::index));
+        all.max().unwrap_or(0)
+    }
+
+    /// Visits the entries from `from` on, in order. Skips those that no file has intact, so the
+    /// caller must look for gaps.
+    pub fn for_each(&self, from: Index, mut visit: impl FnMut(&Entry) -> ControlFlow<()>) {
+        let (mut next, mut unread) = (from, Vec::from_iter(&self.files));
+        loop {
+            unread.retain(|file| *file.span.end() >= next);
+            let start = |place: &usize| (*unread[*place].span.start()).max(next);
+            let Some(place) = (0..unread.len()).min_by_key(start) else {
+                return;
+            };
+            let file = unread.swap_remove(place);
+            match Self::read(file, &mut next, &mut visit) {
+                Ok(ControlFlow::Break(())) => return,
+                Ok(ControlFlow::Continue(())) => {}
+                Err(damage) => self.note_damage(damage),
+            }
+        }
+    }
+
+    /// Visits the entries of one file from `next` on, and advances that.
+    fn read(
+        file: &LogFile,
+        next: &mut Index,
+        visit: &mut impl FnMut(&Entry) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, String> {
+        let (first, last, mut bytes) = (*file.span.start(), *file.span.end(), Vec::new());
+        let name = file_name(first, file.open.is_none().then_some(last));
+        let read = match &file.open {
+            Some(open) => open.read_all(&mut bytes),
+            None => (file.folder.open(&name)).and_then(|it| it.read_all(&mut bytes)),
+        };
+        read.map_err(|error| error.to_string())?;
+        let mut valid = first - 1;
+        for frame in frames(&bytes, first).0 {
+            if frame.span.end() >= next && valid < last {
+                let Some(entries) = frame.entries() else {
+                    break;
+                };
+                let skipped = next.saturating_sub(*frame.span.start()) as usize;
+                *next = frame.span.end() + 1;
+                if entries[skipped..]
+                    .iter()
+                    .try_for_each(&mut *visit)
+                    .is_break()
+                {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            valid = *frame.span.end();
+        }
+        if valid < last {
+            let (path, from) = (file.folder.path().join(name), valid + 1);
+            let path = path.display();
+            return Err(format!("{path}: entries {from} to {last} cannot be read"));
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}

@@ -1,0 +1,103 @@
+use std::ops::ControlFlow;
+
+use super::*;
+use crate::raft::{EntryId, Payload};
+use crate::storage::SimDisk;
+
+const FILE_BYTES: u64 = BLOCK as u64 + 1000;
+
+fn entries(span: Span) -> Vec<Entry> {
+    let entry = |index: Index| Entry {
+        id: EntryId { term: 1, index },
+        time_ms: index,
+        payload: Payload::Command((0..99).map(|it| (it * it * index) as u8).collect()),
+    };
+    span.map(entry).collect()
+}
+
+/// Archives the entries of `span` that follow the archive's end, three at a time. `done` gets the
+/// last one that was acknowledged.
+fn archive(disk: &Arc<SimDisk>, span: Span, done: &mut Index) -> Result<(), StorageError> {
+    let mut writer = ArchiveWriter::open(disk.clone())?;
+    for frame in entries((*span.start()).max(writer.last() + 1)..=*span.end()).chunks(3) {
+        writer.append(frame, FILE_BYTES)?;
+        *done = writer.last();
+    }
+    Ok(())
+}
+
+fn disk_with(spans: &[Span]) -> Arc<SimDisk> {
+    let disk = Arc::new(SimDisk::new(1));
+    (spans.iter()).for_each(|span| archive(&disk, span.clone(), &mut 0).unwrap());
+    disk
+}
+
+fn read(disks: &[&Arc<SimDisk>], from: Index) -> (Vec<Entry>, Vec<String>) {
+    let archive = Archive::open(&[], disks.iter().map(|disk| Arc::clone(disk) as _));
+    let mut found = Vec::new();
+    archive.for_each(from, |entry| {
+        found.push(entry.clone());
+        ControlFlow::Continue(())
+    });
+    (found, archive.damage())
+}
+
+#[test]
+fn a_crash_at_any_operation_loses_no_archived_entry_and_leaves_no_gap() {
+    for operation in 0..disk_with(&[1..=30]).operations() {
+        for seed in 0..4 {
+            let (disk, mut done) = (Arc::new(SimDisk::new(seed)), 0);
+            disk.stop_at(operation);
+            let _ = archive(&disk, 1..=30, &mut done);
+            let disk = Arc::new(disk.crash());
+            let found = read(&[&disk], 1).0;
+            assert!(found.len() as u64 >= done, "an archived entry is lost");
+            assert_eq!(found, entries(1..=found.len() as u64));
+            archive(&disk, 1..=30, &mut done).unwrap();
+            assert_eq!(read(&[&disk], 1), (entries(1..=30), Vec::new()));
+        }
+    }
+}
+
+#[test]
+fn the_archive_of_another_node_fills_a_gap() {
+    let (one, other) = (disk_with(&[1..=10, 21..=40]), disk_with(&[8..=25]));
+    assert_eq!(
+        read(&[&one], 9).0,
+        [entries(9..=10), entries(21..=40)].concat()
+    );
+    for from in 1..=41 {
+        assert_eq!(read(&[&one, &other], from).0, entries(from..=40));
+    }
+}
+
+#[test]
+fn a_changed_byte_is_reported_and_the_entries_come_from_another_node() {
+    let (disk, other) = (disk_with(&[1..=20]), disk_with(&[1..=20]));
+    for name in disk.list().unwrap() {
+        let len = disk.contents(&name).unwrap().len();
+        for offset in [20].into_iter().chain(BLOCK..len) {
+            let disk = Arc::new(disk.fork());
+            disk.flip_bit(&name, offset, 1);
+            let (found, damage) = read(&[&disk], 1);
+            assert!(
+                found.len() < 20 && damage.len() == 1,
+                "{name} at {offset}: unnoticed"
+            );
+            assert!(found.iter().all(|it| entries(1..=20).contains(it)));
+            assert_eq!(read(&[&disk, &other], 1).0, entries(1..=20));
+        }
+    }
+}
+
+#[test]
+fn deleting_keeps_the_open_file_and_the_position() {
+    let mut writer = ArchiveWriter::open(disk_with(&[1..=30])).unwrap();
+    writer.append(&entries(31..=31), FILE_BYTES).unwrap();
+    assert_eq!(writer.delete_while(|_, _| true).unwrap(), Some(30));
+    writer.refresh().unwrap();
+    assert!(writer.spans().eq([31..=31]));
+    writer.complete_file().unwrap();
+    assert_eq!(writer.delete_while(|_, _| true).unwrap(), Some(31));
+    assert_eq!((writer.last(), writer.bytes_after(0)), (31, 0));
+}

@@ -1,0 +1,154 @@
+//! Appends to one node's archive, and deletes its oldest files.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::{Frame, Header, MAGIC, Span, file_name, frames, parse_name};
+use crate::raft::{Entry, Index};
+use crate::storage::block::{self, BLOCK};
+use crate::storage::disk::{Disk, Folder, NamedFile};
+use crate::storage::error::StorageError;
+
+/// After an error, drop this and open the archive again.
+pub(crate) struct ArchiveWriter {
+    folder: Folder,
+    /// The entries and the bytes of each file, oldest first.
+    files: VecDeque<(Span, u64)>,
+    /// The last of `files`, unless that is complete.
+    open: Option<NamedFile>,
+    /// The last entry that was archived, even if its file was deleted since.
+    last: Index,
+}
+
+impl ArchiveWriter {
+    /// Completes the file that an earlier writer has left, up to its last valid frame.
+    pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
+        let folder = Folder::new(disk);
+        for name in folder.list()? {
+            if name.strip_suffix(".new").and_then(parse_name).is_some() {
+                folder.remove(&name)?;
+            } else if let Some((first, None)) = parse_name(&name) {
+                let (file, mut bytes) = (folder.open(&name)?, Vec::new());
+                // The name must not promise frames that only the page cache has.
+                file.sync()?;
+                file.forget(0, file.len()?);
+                file.read_all(&mut bytes)?;
+                match frames(&bytes, first).0.last() {
+                    Some(it) => folder.rename(&name, &file_name(first, Some(*it.span.end())))?,
+                    None => folder.remove(&name)?,
+                }
+            }
+        }
+        let mut writer = Self {
+            folder,
+            files: VecDeque::new(),
+            open: None,
+            last: 0,
+        };
+        writer.refresh()?;
+        writer.last = writer.spans().map(|it| *it.end()).max().unwrap_or(0);
+        Ok(writer)
+    }
+
+    /// Lists the complete files again, some of which the operator may have deleted.
+    pub fn refresh(&mut self) -> Result<(), StorageError> {
+        let mut names = self.folder.list()?;
+        names.sort_unstable();
+        let open = self.files.pop_back().filter(|_| self.open.is_some());
+        self.files.clear();
+        for name in names {
+            if let Some((first, Some(last))) = parse_name(&name) {
+                let bytes = self.folder.open(&name)?.len()?;
+                self.files.push_back((first..=last, bytes));
+            }
+        }
+        self.files.extend(open);
+        Ok(())
+    }
+
+    /// 0 if the archive was empty.
+    pub fn last(&self) -> Index {
+        self.last
+    }
+
+    pub fn spans(&self) -> impl Iterator<Item = Span> {
+        self.files.iter().map(|(span, _)| span.clone())
+    }
+
+    /// The size of the files with entries after `index`.
+    pub fn bytes_after(&self, index: Index) -> u64 {
+        let later = self.files.iter().filter(|(span, _)| *span.end() > index);
+        later.map(|(_, bytes)| bytes).sum()
+    }
+
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.folder.free_bytes()
+    }
+
+    /// Writes consecutive entries after [`last`](Self::last), syncs them, and reads them back.
+    /// Completes the file once it has `file_bytes`.
+    pub fn append(&mut self, entries: &[Entry], file_bytes: u64) -> Result<(), StorageError> {
+        let Some((first, last)) = entries.first().zip(entries.last()) else {
+            return Ok(());
+        };
+        let (first, last) = (first.id.index, last.id.index);
+        if first != self.last + 1 {
+            self.complete_file()?;
+        }
+        if self.open.is_none() {
+            let header = block::seal(MAGIC, &Header { first });
+            let fill = |file: &NamedFile| file.write(&header, 0);
+            self.open = Some(self.folder.create(&file_name(first, None), fill)?);
+            self.files.push_back((first..=last, BLOCK as u64));
+        }
+        let (file, (span, bytes)) =
+            (self.open.as_ref().zip(self.files.back_mut())).expect("a file was just opened");
+        let frame = Frame::encode(entries);
+        file.write(&frame, *bytes)?;
+        file.sync()?;
+        // By name, because writes to a file that was deleted still succeed.
+        let again = self.folder.open(&file_name(*span.start(), None))?;
+        let mut read = vec![0; frame.len()];
+        again.forget(0, *bytes + frame.len() as u64);
+        again.read(&mut read, *bytes)?;
+        if read != frame {
+            return Err(StorageError::Damaged {
+                path: again.path().into(),
+                offset: *bytes,
+                problem: "it does not hold what was just written".into(),
+                advice: "Check that disk",
+            });
+        }
+        (*span, *bytes) = (*span.start()..=last, *bytes + frame.len() as u64);
+        self.last = last;
+        if *bytes >= file_bytes {
+            self.complete_file()?;
+        }
+        Ok(())
+    }
+
+    /// Makes the next entry begin a new file.
+    pub fn complete_file(&mut self) -> Result<(), StorageError> {
+        if let Some((_, (span, _))) = self.open.take().zip(self.files.back()) {
+            let [from, to] = [None, Some(*span.end())].map(|last| file_name(*span.start(), last));
+            self.folder.rename(&from, &to)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest complete files for as long as `is_unwanted` holds, which gets a file's
+    /// entries and its size. Returns the last entry that was deleted.
+    pub fn delete_while(
+        &mut self,
+        mut is_unwanted: impl FnMut(&Span, u64) -> bool,
+    ) -> Result<Option<Index>, StorageError> {
+        let mut deleted = None;
+        while self.files.len() > usize::from(self.open.is_some())
+            && let Some((span, _)) = self.files.pop_front_if(|it| is_unwanted(&it.0, it.1))
+        {
+            deleted = Some(*span.end());
+            self.folder.remove(&file_name(*span.start(), deleted))?;
+        }
+        Ok(deleted)
+    }
+}
