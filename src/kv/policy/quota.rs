@@ -14,7 +14,8 @@ use crate::memory::replicated;
 /// The memory that a key takes besides its name and value, in bytes.
 pub(crate) const KEY_OVERHEAD: u64 = 96;
 /// From cluster version 7, what a key takes instead if its value is a string of at most
-/// [`SHORT_VALUE`] bytes. Such a value fits into the tree's leaf with its stamp.
+/// [`SHORT_VALUE`] bytes. Such a value fits into the tree's leaf with its stamp, unless that has a
+/// TTL, which is charged besides.
 pub(crate) const SHORT_KEY_OVERHEAD: u64 = 48;
 pub(crate) const SHORT_VALUE: usize = 6;
 /// What a key's entry in the index of TTLs or of a lease takes besides the name.

@@ -9,15 +9,23 @@ use super::{CAPACITY, Keys, MAX, MIN, TreeKey};
 /// The square root of [`MAX`], roughly.
 const STRIDE: usize = MAX.isqrt() + 1;
 
-/// A vector with room for [`CAPACITY`] items, or for fewer in a narrow root. With one size, the
-/// allocator can reuse every node that a snapshot releases.
+/// A node with fewer items than this gets room for only half of [`CAPACITY`]. Otherwise deletions
+/// could leave a key with twice the memory that the quota charges for it.
+const SPARSE: usize = CAPACITY / 2 - CAPACITY / 16;
+
+/// A vector with room for [`CAPACITY`] items or half as many, or for fewer in a narrow root. With so
+/// few sizes, the allocator can reuse every node that a snapshot releases.
 pub(in crate::kv) struct Items<T>(Vec<T>);
 
 impl<T> From<Vec<T>> for Items<T> {
     /// Always moves the items to new memory, on which defragmentation relies.
     fn from(mut items: Vec<T>) -> Self {
         let len = items.len();
-        let mut moved = Vec::with_capacity(if len < MIN { len } else { CAPACITY });
+        let mut moved = Vec::with_capacity(match len {
+            ..MIN => len,
+            MIN..SPARSE => CAPACITY / 2,
+            _ => CAPACITY,
+        });
         moved.append(&mut items);
         Self(moved)
     }
@@ -56,9 +64,12 @@ impl<T> Items<T> {
 
     pub(super) fn delete(&mut self, place: usize) -> T {
         let item = self.0.remove(place);
-        // Only the root gets this small.
-        if self.len() < self.0.capacity() / 8 {
-            self.0.shrink_to_fit();
+        let (len, capacity) = (self.len(), self.0.capacity());
+        // Only the root gets as small as an eighth.
+        if size_of::<T>() > 0
+            && (len < capacity / 8 || len + 1 == SPARSE && capacity > CAPACITY / 2)
+        {
+            *self = self.take_all().into();
         }
         item
     }

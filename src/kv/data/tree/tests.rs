@@ -124,6 +124,16 @@ fn leaves_have_one_capacity_and_stay_mostly_full_in_any_order_of_inserts() {
 }
 
 #[test]
+fn leaves_that_deletions_have_thinned_give_memory_back() {
+    let (mut tree, model) = built(600);
+    for key in model.keys().filter(|key| *key % 6 != 0) {
+        tree.remove(key);
+    }
+    let room: usize = leaf_capacities(&tree).iter().sum();
+    assert!(room <= 9 * tree.len() / 4, "room for {room} keys");
+}
+
+#[test]
 fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
     let mut tree = Tree::default();
     let read = |tree: &Tree<MapKey, u16>, keys: &[u16]| {
