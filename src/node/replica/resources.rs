@@ -12,6 +12,9 @@ use super::Replica;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
+/// How long writes wait for a snapshot or a defragmentation before the state releases memory.
+const RELEASE_AFTER_MS: u64 = 2000;
+
 /// Whether a node has its disk's [reserve](crate::node::disk::reserve) free, and memory to spare.
 /// Ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +87,8 @@ pub(crate) struct MemberResources {
     reports: BTreeMap<NodeId, Report>,
     /// What growing commands meet, as of the last tick.
     cluster_space: Space,
+    /// The last tick at which that was [`Space::Enough`].
+    enough_at: u64,
     /// The last memory limit or release that this node proposed.
     proposed: EntryId,
 }
@@ -98,6 +103,7 @@ impl Default for MemberResources {
             memory_space: Space::Enough,
             reports: BTreeMap::new(),
             cluster_space: Space::Enough,
+            enough_at: 0,
             proposed: EntryId::ZERO,
         }
     }
@@ -226,7 +232,7 @@ impl<W> Replica<W> {
         let members = &self.raft.configuration().configuration;
         (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
-            self.resources.cluster_space = Space::Enough;
+            (self.resources.cluster_space, self.resources.enough_at) = (Space::Enough, self.ticks);
             return;
         }
         let quorum_has = |space| members.has_quorum(|member| self.space_of(member) <= space);
@@ -260,6 +266,9 @@ impl<W> Replica<W> {
     /// silent one may be the smallest. With the right limit, proposes a
     /// [release](Resources::release) if space is short.
     fn propose_limits(&mut self) {
+        if self.resources.cluster_space == Space::Enough {
+            self.resources.enough_at = self.ticks;
+        }
         let resources = &self.resources;
         let (Some(command), Some(own)) = (resources.limit_memory, resources.own_report()) else {
             return;
@@ -276,7 +285,13 @@ impl<W> Replica<W> {
         let reports = others.map(|member| resources.reports.get(&member.id));
         let limits = reports.map(|report| report.map_or(logged, |report| report.memory()));
         let smallest = limits.chain([own.memory()]).flatten().min();
-        let lacks_space = resources.cluster_space != Space::Enough;
+        // Writes that outrun a snapshot wait briefly, which must not cost watchers their history.
+        let short_ms = (self.ticks - resources.enough_at) * self.raft.tick_ms();
+        let lacks_space = match resources.cluster_space {
+            Space::Enough => false,
+            Space::Compacting => short_ms >= RELEASE_AFTER_MS,
+            Space::NoMemory | Space::Low => true,
+        };
         let release = resources
             .own
             .and_then(|own| own.release.filter(|_| lacks_space));

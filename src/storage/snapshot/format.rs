@@ -16,11 +16,11 @@
 //!    | --- | --- | --- |
 //!    | 0 | 4 | how many bytes of the file the piece takes after these 12, at least 1 |
 //!    | 4 | 4 | how many bytes of the state the piece holds, before compression |
-//!    | 8 | 4 | CRC-32C of the salt, the piece's number from 0 on (8 bytes each), the two lengths
-//! and the bytes |    | 12 | | the bytes: the state, compressed if that makes it shorter | 3. The
-//! footer, a block with the magic `rkvsend\n` in the last 4096 bytes of the file. Its body    is,
-//! in this order: the salt, the number of pieces, the length of the state, and a CRC-32C of    the
-//! checksums of all the pieces (4 bytes each).
+//!    | 8 | 4 | CRC-32C of the salt, the piece's number from 0 on (8 bytes each), the two lengths and the bytes |
+//!    | 12 | | the bytes: the state, compressed if that makes it shorter |
+//! 3. The footer, a block with the magic `rkvsend\n` in the last 4096 bytes of the file. Its body
+//!    is, in this order: the salt, the number of pieces, the length of the state, and a CRC-32C of
+//!    the checksums of all the pieces (4 bytes each).
 //!
 //! The checksum of a piece covers the salt and the piece's number. So a piece that was changed,
 //! moved, or taken from another snapshot is noticed before a byte of it is used. The footer is read
