@@ -389,7 +389,7 @@ impl Page {
             help,
             seconds(gauge::ARCHIVE_WINDOW_MS),
         );
-        let help = "The time since the log archive last held all committed entries.";
+        let help = "The time since the log archive last held all that this node has committed.";
         self.optional(
             "raftkv_archive_lag_seconds",
             help,

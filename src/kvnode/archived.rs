@@ -92,6 +92,14 @@ impl Archived {
     pub fn replay(&self, stop: &StopPoint) -> Result<Replayed<'_>, Failure> {
         let (log, end) = (Log::Archived(self), self.archive.last());
         let cut = stop.index_in(&log)?;
+        if cut.is_none() && self.archive.may_end_later {
+            let (damage, next) = (self.archive.damage().join("; "), end + 1);
+            let advice = format!("To go on without that directory, use --before-index {next}");
+            return Err((
+                Exit::Folder,
+                format!("{damage}. {advice}. Nothing was changed"),
+            ));
+        }
         let last = cut.map_or(end, |index| index.saturating_sub(1));
         let logged = self.archive.spans();
         let leads_there = |base: &&Base| {
@@ -105,6 +113,13 @@ impl Archived {
                 Ok(state) => {
                     let mut replayed = self.replay_from(base, state, last)?;
                     replayed.report += &describe_cut_in(&log, last + 1, end);
+                    if !logged.iter().any(|run| *run.end() >= end) && last == end {
+                        let time = UnixMs(base.info.created_ms);
+                        eprintln!(
+                            "kvnode: warning: no archived log follows this backup of {time}, so \
+                             all later writes are missing"
+                        );
+                    }
                     for damage in self.archive.damage() {
                         eprintln!("kvnode: warning: {damage}");
                     }

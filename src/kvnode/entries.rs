@@ -281,6 +281,9 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
             .iter()
             .for_each(|damage| eprintln!("kvnode: warning: {damage}"));
     }
+    if selection.key.is_some() {
+        eprintln!("kvnode: note: --key compares only the first key of each command");
+    }
     match first {
         Some(first) if is_empty && selection.has_filters() => {
             eprintln!("kvnode: note: nothing matches. The log has entries {first} to {last}");

@@ -123,7 +123,10 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
              that term"
         ),
         (Some((index, at)), None, None) => {
-            format!("no entry is from {time} or later: entry {index} at the end is from {at}")
+            format!(
+                "no entry is from {time} or later: entry {index} at the end is from {at}. To keep \
+                 all entries, omit --before-time"
+            )
         }
         _ => {
             let at = earliest_time.map_or(String::new(), |at| format!(", which is from {at}"));
@@ -162,7 +165,13 @@ pub(super) fn describe_cut_in(log: &Log<'_>, index: Index, last: Index) -> Strin
             false => ControlFlow::Break(()),
         }
     });
-    text + &left_out(index, last)
+    match log {
+        // Unlike a node's log, an archive may end before the cluster's last write.
+        Log::Archived(_) if index > last => {
+            text + &format!("left out   any later writes: the archive ends with entry {last}\n")
+        }
+        _ => text + &left_out(index, last),
+    }
 }
 
 fn left_out(index: Index, last: Index) -> String {

@@ -119,7 +119,7 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
         let replies = commands.iter().map(|it| client.ask(it));
         replies.collect::<String>().replace("\r\n", " ")
     };
-    for name in ["lost", "kept"] {
+    for name in ["lost", "saved"] {
         let large = format!("rpush {name}:large {element} {element} {element}");
         each(&[
             &format!("set {name}:string old"),
@@ -131,10 +131,12 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
     let file = cluster.back_up("backup");
     each(&[
         "del lost:string lost:set lost:large",
-        "set kept:string new",
-        "sadd kept:set new",
+        "set saved:string new",
+        "sadd saved:set new",
     ]);
-    each(&["lpop kept:large"]);
+    each(&["lpop saved:large"]);
+    // There is room for the lost list, but not for a second copy of the kept one.
+    said(cluster.cli().args(["quota", "1200000"]));
     let restore = |more: &[&str]| said(cluster.cli().arg("restore").arg(&file).args(more));
     let plan = "valid=3 leased=0 overwritten=0 databases=0 existing=3\n";
     assert_eq!(restore(&["--missing", "--dry-run"]), plan);
@@ -147,9 +149,9 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
     ]);
     assert_eq!(lost, "$3 old :1 :3 :1 ");
     let kept = each(&[
-        "get kept:string",
-        "scard kept:set",
-        "llen kept:large",
+        "get saved:string",
+        "scard saved:set",
+        "llen saved:large",
         "dbsize",
     ]);
     assert_eq!(kept, "$3 new :2 :2 :6 ");

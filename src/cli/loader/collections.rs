@@ -69,7 +69,7 @@ impl Loader<'_> {
         });
     }
 
-    /// Does nothing after the cluster has refused the collection.
+    /// Does nothing after the collection was refused or skipped.
     pub fn row(&mut self, row_type: RowType, row: Vec<Bytes>) -> Result<(), Failure> {
         let bytes: usize = row.iter().map(|word| word.len() + WORD_BYTES).sum();
         let is_full = |open: &Open| open.bytes > 0 && open.bytes + bytes > BATCH_BYTES;
@@ -118,6 +118,11 @@ impl Loader<'_> {
     /// Sends the unsent rows to the staging key, and renames that after the last ones.
     fn stage(&mut self, is_last: bool) -> Result<(), Failure> {
         self.flush()?;
+        let unsent = self.open.as_ref().filter(|open| open.staging.is_none());
+        let key = unsent.map(|open| open.key.clone());
+        if self.skip_existing(key.iter())? == [true] {
+            self.open = None;
+        }
         let Some(open) = &mut self.open else {
             return Ok(());
         };

@@ -152,7 +152,10 @@ impl<'a> Loader<'a> {
 
     fn write_jobs(&mut self) -> Result<(), Failure> {
         self.job_keys.clear();
-        let (keys, jobs): (Vec<_>, Vec<_>) = self.jobs.drain(..).unzip();
+        let jobs = mem::take(&mut self.jobs);
+        let is_skipped = self.skip_existing(jobs.iter().map(|(key, _)| key))?;
+        let jobs = jobs.into_iter().zip(is_skipped).filter(|it| !it.1);
+        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|it| it.0).unzip();
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
         results
@@ -167,6 +170,28 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns for each key whether it is to be left as it is, and counts those. Writing one to its
+    /// staging key first could evict other keys, or exceed the quota.
+    fn skip_existing<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k Key>,
+    ) -> Result<Vec<bool>, Failure> {
+        let Some(existing) = self.existing else {
+            return Ok(keys.map(|_| false).collect());
+        };
+        let exists =
+            |key: &Key| transaction(key.database, [vec!["exists".into(), key.name.clone()]]);
+        let results = self.send(keys.map(exists).collect());
+        let results = results.map_err(|error| self.failure(error))?;
+        let found = Vec::from_iter(
+            results
+                .iter()
+                .map(|it| matches!(it.as_deref(), Ok([Value::Int(1)]))),
+        );
+        self.existing = Some(existing + found.iter().filter(|it| **it).count() as u64);
+        Ok(found)
     }
 
     /// Counts a key by the replies to its transaction.

@@ -4,6 +4,7 @@
 //! The node never waits for this thread. If it compacts its log first, the archive has a gap, and
 //! an extra backup makes the entries after the gap usable.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
 use super::series::{Lineage, Series};
-use super::{MIN_RETRY, Schedule, Worker, describe};
+use super::{MIN_ARCHIVE_BYTES, MIN_RETRY, Schedule, Worker, describe};
 use crate::kv::Kv;
 use crate::node::Handle;
 use crate::node::backup::ArchiveStatus;
@@ -45,6 +46,13 @@ pub(super) struct Backup {
 }
 
 impl Backup {
+    pub fn path_in(&self, series: &Series) -> PathBuf {
+        match self.is_scheduled {
+            true => series.path(self.time_ms),
+            false => series.of_archive().path(self.time_ms),
+        }
+    }
+
     pub fn of(time_ms: u64, info: &SnapshotInfo, is_scheduled: bool) -> Self {
         Self {
             index: info.meta.last.index,
@@ -64,6 +72,8 @@ pub(super) struct Archiver {
     status: ArchiveStatus,
     /// The last entry that was deleted for lack of space.
     dropped: Index,
+    /// While the disk is short of space, the size that the archive had when that began.
+    frozen_bytes: Option<u64>,
 }
 
 /// The archive while it can be written.
@@ -98,6 +108,7 @@ impl Archiver {
                 ..ArchiveStatus::default()
             },
             dropped: 0,
+            frozen_bytes: None,
         }
     }
 
@@ -203,14 +214,14 @@ impl Archiver {
     /// Writes the pending entries, within the bounds.
     fn write(&mut self, open: &mut Open) -> Result<(), String> {
         self.follow_backups(open).map_err(failed)?;
-        let made = self.make_room(open);
+        let size = self.make_room(open);
         self.survey(open).map_err(failed)?;
-        made?;
-        let file_bytes = MAX_FILE_BYTES.min(self.schedule.archive_bytes / 8);
+        let size = size?;
+        let file_bytes = MAX_FILE_BYTES.min(size / 8);
         (open.writer.append(&open.pending, file_bytes)).map_err(failed)?;
         (open.pending, open.pending_bytes) = Default::default();
         open.written = Instant::now();
-        self.request_backup(open);
+        self.request_backup(open, size);
         self.survey(open).map_err(failed)
     }
 
@@ -228,48 +239,85 @@ impl Archiver {
         Ok(())
     }
 
-    /// Deletes the oldest files until the pending entries fit the size, and leave room for the next
-    /// backups and for the data directory. Both matter more than the archive.
-    fn make_room(&mut self, open: &mut Open) -> Result<(), String> {
-        let (directory, size) = (open.series.directory(), self.schedule.archive_bytes);
-        let backup = open.backups.last().map_or(0, |it| it.bytes);
+    /// Deletes the oldest files until the pending entries fit. Returns the size that is in force.
+    ///
+    /// The archive stops growing while there is still room for the next backups and for the data
+    /// directory, which matter more. It shrinks only for those, since a shortage may be brief.
+    fn make_room(&mut self, open: &mut Open) -> Result<u64, String> {
+        let (backup, for_node) = self.needs(open);
         let used = self.node.status().gauge(gauge::USED_BYTES).unwrap_or(0);
-        let spare = (SPARE_BACKUPS * backup).max(used) + self.node.space_needed_beside(directory);
+        let spare = (SPARE_BACKUPS * backup).max(used) + for_node;
         let (held, more) = (open.writer.bytes_after(0), open.pending_bytes as u64);
         let free = open.writer.free_bytes().unwrap_or(u64::MAX);
-        let lacking = (spare + more).saturating_sub(free);
-        let (excess, mut freed) = (lacking.max((held + more).saturating_sub(size)), 0);
-        if lacking > 0 {
+        let lacking = (backup + backup / 2 + for_node).saturating_sub(free);
+        // Every byte helps the node to go on writing, but a backup needs all of its room.
+        let given = if lacking <= held || free < for_node {
+            lacking.min(held)
+        } else {
+            0
+        };
+        let frozen = (self.frozen_bytes)
+            .filter(|_| given == 0)
+            .unwrap_or(held - given);
+        self.frozen_bytes = (free < spare + more).then_some(frozen);
+        let size = (self.schedule.archive_bytes).min(self.frozen_bytes.unwrap_or(u64::MAX));
+        let can_write = size >= MIN_ARCHIVE_BYTES as u64 && lacking == given;
+        let excess = if can_write {
+            (held + more).saturating_sub(size)
+        } else {
+            given
+        };
+        if given > 0 {
             open.writer.complete_file().map_err(failed)?;
         }
+        let mut freed = 0;
         let deleted = open.writer.delete_while(|_, bytes| {
-            let is_needed = freed < excess;
-            freed += bytes * u64::from(is_needed);
-            is_needed
+            freed += bytes;
+            freed - bytes < excess
         });
-        self.dropped = deleted.map_err(failed)?.unwrap_or(self.dropped);
-        if freed < lacking {
-            return Err(format!(
+        if let Some(last) = deleted.map_err(failed)? {
+            let newest = open.backups.iter().rfind(|it| it.is_scheduled);
+            if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
+                log::warn!(
+                    "the log archive no longer reaches back to the newest scheduled backup, \
+                     because it may take only {size} bytes. Give it more space, or shorten \
+                     --backup-interval"
+                );
+            }
+            self.dropped = last;
+        }
+        can_write.then_some(size).ok_or_else(|| {
+            format!(
                 "{} has {free} bytes free, and the next backups and the node need {spare}. Make \
                  room, or turn the archive off with --backup-archive-size 0",
-                directory.display()
-            ));
-        }
-        Ok(())
+                open.series.directory().display()
+            )
+        })
+    }
+
+    /// The space that a backup needs in the directory, and that the node needs on the same disk.
+    fn needs(&self, open: &Open) -> (u64, u64) {
+        let backup = open.backups.last().map_or(0, |it| it.bytes);
+        (
+            backup,
+            self.node.space_needed_beside(open.series.directory()),
+        )
     }
 
     /// Asks for a backup if none leads to the end of the log, or the size will soon cut that path.
-    fn request_backup(&self, open: &Open) {
-        let (Some(newest), Some(run)) = (open.backups.last(), merged(open.writer.spans()).pop())
-        else {
+    fn request_backup(&self, open: &Open, size: u64) {
+        let Some(newest) = open.backups.last() else {
             return;
         };
-        let is_long = open.writer.bytes_after(newest.index) > self.schedule.archive_bytes / 2;
-        if is_long || newest.index + 1 < *run.start() {
+        let run = merged(open.writer.spans()).pop();
+        let needed = run.map_or(self.dropped, |run| run.start() - 1);
+        let is_long = open.writer.bytes_after(newest.index) > size / 2;
+        // An extra backup must not take the room of a scheduled one.
+        let (backup, for_node) = self.needs(open);
+        let has_room = (open.writer.free_bytes()).is_none_or(|it| it >= 5 * backup / 2 + for_node);
+        if has_room && (is_long || newest.index < needed) {
             // If the channel is full, the next write asks again.
-            let _ = self
-                .requests
-                .try_send((newest.index + 1).max(*run.start() - 1));
+            let _ = self.requests.try_send(needed.max(newest.index + 1));
         }
     }
 
@@ -295,7 +343,8 @@ impl Archiver {
         let leads_to_end =
             |it: &&Backup| runs.last().is_some_and(|run| it.index + 1 >= *run.start());
         let scheduled = open.backups.iter().rfind(|it| it.is_scheduled);
-        let is_cut = scheduled.is_some_and(|it| it.index < self.dropped);
+        let is_cut = scheduled
+            .is_some_and(|it| it.index < self.dropped && (start == 0 || it.index + 1 < start));
         self.status.since_ms = open.backups.iter().find(leads_to_end).map(|it| it.time_ms);
         self.status.gaps = runs.len().saturating_sub(1) as u64 + u64::from(is_cut);
         self.status.bytes = open.writer.bytes_after(0);

@@ -239,7 +239,8 @@ struct Worker {
     newest_ms: Option<u64>,
     /// See [`gauge::EARLIER_BACKUPS`].
     earlier: u64,
-    /// For the archiver, ascending by index. Empty until the directory was read.
+    /// For the archiver, ascending by index. Empty until the directory was read, or if all
+    /// were moved away.
     backups: Arc<Mutex<Vec<Backup>>>,
     /// The archiver asks for a backup that reaches this index.
     requests: (Sender<Index>, Receiver<Index>),
@@ -289,7 +290,12 @@ impl Worker {
         // program may move the files away.
         if self.newest_ms.is_none_or(|newest| newest > now_ms) {
             self.set_newest(series.list(now_ms)?.last().map(|(time, _)| *time));
-            self.publish(&series, None);
+            self.publish(&series);
+        }
+        let is_gone = |it: &Backup| !it.path_in(&series).exists();
+        let known = self.backups.lock().clone();
+        if self.schedule.archive_bytes > 0 && known.iter().any(is_gone) {
+            self.publish(&series);
         }
         let age = (self.newest_ms).map(|newest| Duration::from_millis(now_ms - newest));
         if let Some(age) = age.filter(|age| *age < self.schedule.interval) {
@@ -297,12 +303,12 @@ impl Worker {
                 .write_extra_if_wanted(&series)?
                 .min(self.schedule.interval - age));
         }
-        let written = self.write(&series, true)?;
-        self.set_newest(Some(written.time_ms));
-        if let Err(error) = series.delete_oldest(self.schedule.keep, written.time_ms) {
+        let time_ms = self.write(&series)?;
+        self.set_newest(Some(time_ms));
+        if let Err(error) = series.delete_oldest(self.schedule.keep, time_ms) {
             log::warn!("old backups were not deleted: {error}");
         }
-        self.publish(&series, Some(written));
+        self.publish(&series);
         Ok(Duration::ZERO)
     }
 
@@ -315,14 +321,18 @@ impl Worker {
         } else if started < self.next_extra {
             return Ok(self.next_extra - started);
         }
-        let written = self.write(&series.of_archive(), false);
+        let written = self.write(&series.of_archive());
         // Two backups within a second would have the same name.
         self.next_extra = Instant::now() + MIN_RETRY + EXTRA_PAUSE * started.elapsed();
-        self.publish(series, Some(written?));
+        written?;
+        // Once, even if another program removes the file.
+        self.wanted = 0;
+        self.publish(series);
         Ok(Duration::ZERO)
     }
 
-    fn write(&self, series: &Series, is_scheduled: bool) -> Result<Backup, String> {
+    /// Returns the time in the backup's name.
+    fn write(&self, series: &Series) -> Result<u64, String> {
         // File names have whole seconds.
         let time_ms = self.node.now_ms() / 1000 * 1000;
         self.schedule.check_links()?;
@@ -330,12 +340,11 @@ impl Worker {
         let file = series.path(time_ms);
         let info = self.node.back_up(&file).map_err(describe)?;
         self.audit(&file, &info);
-        Ok(Backup::of(time_ms, &info, is_scheduled))
+        Ok(time_ms)
     }
 
     /// Deletes the extra backups that are not needed, and tells the archiver which backups exist.
-    /// `written` counts even if another program has moved it away.
-    fn publish(&self, series: &Series, written: Option<Backup>) {
+    fn publish(&self, series: &Series) {
         let (extra, now_ms) = (series.of_archive(), self.node.now_ms());
         let list = |series: &Series, is_scheduled| {
             let all = series.list(now_ms).unwrap_or_default().into_iter();
@@ -350,7 +359,7 @@ impl Worker {
         if let Err(error) = extra.delete_oldest(needed.len(), now_ms) {
             log::warn!("old backups were not deleted: {error}");
         }
-        backups.extend(needed.into_iter().chain(written));
+        backups.extend(needed);
         backups.sort_by_key(|it| it.index);
         *self.backups.lock() = backups;
     }

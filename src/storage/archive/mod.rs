@@ -145,6 +145,24 @@ fn frames(file: &[u8], first: Index) -> (Vec<Frame<'_>>, usize) {
     (frames, rest.len())
 }
 
+/// The last entry of the valid frames in `rest`, which follows damage. A crash tears only the last
+/// frame, so if there is one, archived entries are lost.
+fn last_after_damage(mut rest: &[u8], mut next: Index) -> Option<Index> {
+    let mut last = None;
+    while let Some(header) = rest.first_chunk::<FRAME_HEADER>() {
+        let first = Index::from_le_bytes(std::array::from_fn(|place| header[8 + place]));
+        let is_plausible = first >= next && first - next <= u32::MAX.into();
+        match is_plausible
+            .then(|| Frame::take(&mut rest, first))
+            .flatten()
+        {
+            Some(frame) => (last, next) = (Some(*frame.span.end()), frame.span.end() + 1),
+            None => rest = &rest[1..],
+        }
+    }
+    last
+}
+
 /// A directory that other processes may use too.
 pub(crate) fn shared_disk(path: &Path) -> Result<Arc<dyn Disk>, StorageError> {
     let disk = RealDisk::unlocked(path, Owner::of(path)).map_err(at(path, "open the directory"))?;

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Span, file_name, frames, merged, parse_name};
+use super::{Span, file_name, frames, last_after_damage, merged, parse_name};
 use crate::raft::{Entry, Index, SnapshotMeta};
 use crate::storage::disk::{Disk, Folder, NamedFile, Owner};
 use crate::storage::error::StorageError;
@@ -74,6 +74,8 @@ pub(crate) struct Archive {
     /// Oldest first.
     bases: Vec<Base>,
     files: Vec<LogFile>,
+    /// Whether a directory could not be read, so that [`last`](Self::last) may be too low.
+    pub may_end_later: bool,
     damage: RefCell<BTreeSet<String>>,
 }
 
@@ -93,7 +95,10 @@ impl Archive {
             let found = archive.list(&folder).or_else(|_| archive.list(&folder));
             match found {
                 Ok(files) => archive.files.extend(files),
-                Err(error) => archive.note_damage(error.to_string()),
+                Err(error) => {
+                    archive.note_damage(error.to_string());
+                    archive.may_end_later = true;
+                }
             }
         }
         archive
@@ -111,8 +116,11 @@ impl Archive {
                 file.read_all(&mut bytes)?;
                 let (frames, rest) = frames(&bytes, first);
                 last = frames.last().map(|frame| *frame.span.end());
-                if rest > 0 {
-                    let (path, next) = (file.path().display(), last.map_or(first, |it| it + 1));
+                let next = last.map_or(first, |it| it + 1);
+                let later = last_after_damage(&bytes[bytes.len() - rest..], next);
+                last = later.or(last);
+                if rest > 0 && later.is_none() {
+                    let path = file.path().display();
                     self.note_damage(format!(
                         "{path}: its last {rest} bytes, from entry {next} on, are incomplete or \
                          damaged"

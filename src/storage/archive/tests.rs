@@ -91,6 +91,22 @@ fn a_changed_byte_is_reported_and_the_entries_come_from_another_node() {
 }
 
 #[test]
+fn damage_in_the_open_file_is_not_taken_for_its_end() {
+    let disk = Arc::new(SimDisk::new(1));
+    let mut writer = ArchiveWriter::open(disk.clone()).unwrap();
+    (entries(1..=9).chunks(3)).for_each(|frame| writer.append(frame, u64::MAX).unwrap());
+    for offset in [20, BLOCK, BLOCK + 5, BLOCK + 30] {
+        let disk = Arc::new(disk.fork());
+        disk.flip_bit(&file_name(1, None), offset, 1);
+        assert_eq!(
+            Archive::open(&[], [disk as _]).last(),
+            9,
+            "the archive seems to end early"
+        );
+    }
+}
+
+#[test]
 fn deleting_keeps_the_open_file_and_the_position() {
     let mut writer = ArchiveWriter::open(disk_with(&[1..=30])).unwrap();
     writer.append(&entries(31..=31), FILE_BYTES).unwrap();

@@ -315,6 +315,60 @@ fn the_archive_keeps_to_its_size_and_still_restores_the_last_moments() {
 }
 
 #[test]
+#[ignore = "needs mount"]
+fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
+    let mut cluster = Cluster::not_started(1);
+    let directory = cluster.folder().join("backups");
+    fs::create_dir(&directory).unwrap();
+    said(
+        Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=8m", "backups"])
+            .arg(&directory),
+    );
+    scopeguard::defer!(drop(
+        Command::new("umount")
+            .arg("--lazy")
+            .arg(&directory)
+            .status()
+    ));
+    cluster.restart([1]).unwrap();
+    write_much(&cluster);
+    cluster.kill([1]).unwrap();
+    cluster.give(1, &["--backup-dir", directory.to_str().unwrap()]);
+    cluster.restart([1]).unwrap();
+    cluster.await_that("the first backup", || !backups(&directory, 1).is_empty());
+    let (index, _) = archived_put(&cluster, &directory, "k1");
+    let filler = directory.join("filler");
+    fs::write(&filler, vec![1; 9 << 20]).unwrap_err();
+    cluster.clerk().put("k2", "v").unwrap();
+    cluster.await_that("the failure is logged", || {
+        let log = fs::read_to_string(cluster.log(1)).unwrap();
+        log.contains("the log is not archived")
+    });
+    fs::remove_file(filler).unwrap();
+    archived_put(&cluster, &directory, "k3");
+    assert_eq!(keys_before(&directory, &[]).unwrap(), "k1 k2 k3 ");
+    assert_eq!(
+        keys_before(&directory, &["--before-index", &index]).unwrap(),
+        ""
+    );
+}
+
+#[test]
+fn backups_without_their_archive_are_restored_with_a_warning() {
+    let (mut cluster, directory) = started(1, &[]);
+    archived_put(&cluster, &directory, "k");
+    cluster.kill([1]).unwrap();
+    fs::remove_dir_all(archive_of(&directory, 1)).unwrap();
+    let mut backup = kvnode();
+    backup
+        .arg("backup")
+        .arg(&directory)
+        .arg(cluster.folder().join("last"));
+    refused(&backup.output().unwrap(), 0, "all later writes are missing");
+}
+
+#[test]
 fn the_log_before_the_oldest_backup_is_deleted() {
     let (cluster, directory) = started(1, &["--backup-interval", "1s", "--backup-keep", "3"]);
     cluster.clerk().put("k1", "v").unwrap();

@@ -14,15 +14,10 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let mut findings = Vec::from_iter(report.statuses().filter_map(stalled));
     // A node that was down often has a gap, which harms nothing while another has none.
     let gaps = |status: &Status| status.gauge(gauge::ARCHIVE_GAPS);
-    if report.statuses().filter_map(gaps).min() > Some(0)
-        && let Some((id, window_ms)) = longest_window(report)
-    {
+    if report.statuses().filter_map(gaps).min() > Some(0) {
         findings.push(finding(
             Severity::Warning,
-            format!(
-                "every node's log archive has a gap: at most the last {} are complete, at node {id}",
-                duration(window_ms)
-            ),
+            "every node's log archive has a gap",
             "a point in a gap cannot be restored",
             "kvnode inspect on a backup directory lists the gaps. If they repeat, raise \
              --backup-archive-size, or give that directory more space or a faster disk",
@@ -48,5 +43,8 @@ fn stalled(status: &Status) -> Option<Finding> {
 pub(super) fn longest_window(report: &Report) -> Option<(NodeId, u64)> {
     let window = |status: &Status| Some((status.id, status.gauge(gauge::ARCHIVE_WINDOW_MS)?));
     let current = report.statuses().filter(|it| stalled(it).is_none());
-    current.filter_map(window).max_by_key(|it| it.1)
+    current
+        .filter_map(window)
+        .filter(|it| it.1 > 0)
+        .max_by_key(|it| it.1)
 }

@@ -94,8 +94,8 @@ fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
         reporting([1, 1, 0], 1000).table(),
         format!("all is well\n\n{window}")
     );
-    let gaps = format!("a gap: at most the last {six} are complete, at node 3");
-    assert!(reporting([1, 2, 1], 0).0[0].what.ends_with(&gaps));
+    let gaps = "every node's log archive has a gap";
+    check(&reporting([1, 2, 1], 0), &[(Severity::Warning, gaps)]);
     let behind = reporting([0; 3], 4 * 3_600_000);
     let what = format!("the log archive of node 3 is {four} behind");
     check(&behind, &[(Severity::Warning, &what)]);
