@@ -91,7 +91,8 @@ pub async fn renew(client: usize, line: &Line, tally: &RefCell<Tally>) -> Result
 }
 
 /// Has all clients watch one key, and puts it again once all have been notified. Measures
-/// the time from the put's reply to each notification: 0 if the notification comes first.
+/// the time from sending the put to each notification. Counting from its reply would favour a
+/// server that replies late.
 pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failure> {
     let (tell, mut told) = channel(plan.clients);
     let mut open_streams = Vec::new();
@@ -121,12 +122,12 @@ pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failur
     while tally.next(Instant::now()).is_some() {
         tokio::time::sleep(PAUSE).await;
         let (channel, _) = lines[0].channel().await;
+        let sent = Instant::now();
         let put = lines[0].call(channel, etcd::Request::new(plan, WATCHED));
         put.await.map_err(|_| "etcd does not take a put")?;
-        let answered = Instant::now();
         for _ in 0..plan.clients {
             let (client, at) = told.recv().await.ok_or("nobody watches any more")?;
-            tally.ended(client, answered, at, true);
+            tally.ended(client, sent, at, true);
         }
     }
     Ok(tally.report(Instant::now()))

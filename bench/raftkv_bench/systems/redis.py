@@ -109,6 +109,11 @@ class RaftkvResp(Raftkv):
         super().__init__(name=name, size=size)
         self.via, self.benchmark = via, RedisBenchmark()
 
+    def probe(self) -> bool:
+        # A native write would make the history grow, which a cluster of Redis clients never pays.
+        ports = (self.port(node) for node in self.nodes.keys() - self.exited())
+        return resp.pipeline(next(ports), [b"SET probe x\r\n"])
+
     def fill(self, keys: int) -> None:
         resp.fill(self.port(self.leader()), keys)
 
