@@ -48,8 +48,8 @@ pub enum Command {
     },
     /// Write the state of a data directory to a file: its newest snapshot and all log entries after
     /// it. Reports up to which entry the state is known to be committed. A node may run on the
-    /// directory. From a damaged directory, what can be read is saved, with a warning. A point before
-    /// the start of the log is taken from the node's log archive.
+    /// directory. From a damaged directory, what can be read is saved, with a warning. A point
+    /// before the start of the log is taken from the node's log archive.
     Backup {
         /// A data directory, or a backup directory with its log archive.
         #[arg(value_name = "DIR")]
@@ -343,8 +343,8 @@ fn run_restore(
             })
         }
         None if from.is_dir() => {
-            let advice = "Name a backup file, or the --backup-dir of a node. From a data directory, \
-                          make a file with kvnode backup";
+            let advice = "Name a backup file, or the --backup-dir of a node. From a data \
+                          directory, make a file with kvnode backup";
             return Err((
                 Exit::Usage,
                 format!("{} has no scheduled backups. {advice}", from.display()),

@@ -226,7 +226,8 @@ impl BackupThread {
         drop(self.stop);
         if self.ended.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             log::warn!(
-                "the backup directory is slow: it may have an unfinished backup, and lack the last entries"
+                "the backup directory is slow: it may have an unfinished backup, and lack the last \
+                 entries"
             );
         }
     }

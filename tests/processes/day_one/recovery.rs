@@ -1,8 +1,9 @@
 //! docs/recovery.md, command by command, on the cluster that docs/day-one.md sets up.
 //!
 //! The nodes run with the packaged settings file, under a supervisor that has the unit's command
-//! line and restart policy. If the test runs as root, so do the operator's commands, and the nodes run as an unprivileged user. Every command
-//! must succeed; its output is compared where the page shows one.
+//! line and restart policy. If the test runs as root, so do the operator's commands, and the nodes
+//! run as an unprivileged user. Every command must succeed; its output is compared where the page
+//! shows one.
 
 use raftkv::testkit::free_addresses;
 

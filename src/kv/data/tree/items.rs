@@ -13,8 +13,8 @@ const STRIDE: usize = MAX.isqrt() + 1;
 /// could leave a key with twice the memory that the quota charges for it.
 const SPARSE: usize = CAPACITY / 2 - CAPACITY / 16;
 
-/// A vector with room for [`CAPACITY`] items or half as many, or for fewer in a narrow root. With so
-/// few sizes, the allocator can reuse every node that a snapshot releases.
+/// A vector with room for [`CAPACITY`] items or half as many, or for fewer in a narrow root. With
+/// so few sizes, the allocator can reuse every node that a snapshot releases.
 pub(in crate::kv) struct Items<T>(Vec<T>);
 
 impl<T> From<Vec<T>> for Items<T> {
