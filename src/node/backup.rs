@@ -173,10 +173,10 @@ impl<S: StateMachine> Handle<S> {
         free.is_some_and(|free| free < needed)
     }
 
-    /// The free space that files in this directory must leave for the data directory.
-    pub(crate) fn space_needed_beside(&self, directory: &Path) -> u64 {
+    /// The node's disk reserve if this directory is on the data directory's disk, and else 0.
+    pub(crate) fn reserve_beside(&self, directory: &Path) -> u64 {
         let is_on_data_disk = device(directory) == device(&self.shared.config.data);
-        2 * self.shared.files.reserve_bytes() * u64::from(is_on_data_disk)
+        self.shared.files.reserve_bytes() * u64::from(is_on_data_disk)
     }
 
     /// A reader of the log on disk.

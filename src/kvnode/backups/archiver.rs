@@ -4,8 +4,10 @@
 //! The node never waits for this thread. If it compacts its log first, the archive has a gap, and
 //! an extra backup makes the entries after the gap usable.
 
+use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
@@ -33,6 +35,8 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
 /// The archive leaves room for this many backups, because the nodes may share a directory.
 const SPARE_BACKUPS: u64 = 3;
+/// How long a backup or the node must lack space before the archive shrinks.
+pub(super) const LASTING: Duration = Duration::from_secs(7);
 
 /// One of this node's backups.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,10 +67,19 @@ impl Backup {
     }
 }
 
+/// What the `backup` thread tells the archiver.
+#[derive(Default)]
+pub(super) struct Link {
+    /// Ascending by index. Empty until the directory was read, or if all were moved away.
+    pub backups: Mutex<Vec<Backup>>,
+    /// Set after each failure of a backup, once they have been [lasting](LASTING).
+    pub are_backups_failing: AtomicBool,
+}
+
 pub(super) struct Archiver {
     schedule: Schedule,
     node: Arc<Handle<Kv>>,
-    backups: Arc<Mutex<Vec<Backup>>>,
+    link: Arc<Link>,
     requests: Sender<Index>,
     log: OldEntries,
     status: ArchiveStatus,
@@ -74,6 +87,8 @@ pub(super) struct Archiver {
     dropped: Index,
     /// While the disk is short of space, the size that the archive had when that began.
     frozen_bytes: Option<u64>,
+    /// Since when the data directory on the same disk is close to its reserve.
+    short_since: Option<Instant>,
 }
 
 /// The archive while it can be written.
@@ -100,7 +115,7 @@ impl Archiver {
         Self {
             schedule: worker.schedule.clone(),
             node: worker.node.clone(),
-            backups: worker.backups.clone(),
+            link: worker.link.clone(),
             requests: worker.requests.0.clone(),
             log: worker.node.log_reader(),
             status: ArchiveStatus {
@@ -109,6 +124,7 @@ impl Archiver {
             },
             dropped: 0,
             frozen_bytes: None,
+            short_since: None,
         }
     }
 
@@ -221,13 +237,13 @@ impl Archiver {
         (open.writer.append(&open.pending, file_bytes)).map_err(failed)?;
         (open.pending, open.pending_bytes) = Default::default();
         open.written = Instant::now();
-        self.request_backup(open, size);
+        self.request_backup(open);
         self.survey(open).map_err(failed)
     }
 
     /// Deletes the log before the oldest backup.
     fn follow_backups(&self, open: &mut Open) -> Result<(), StorageError> {
-        let backups = self.backups.lock().clone();
+        let backups = self.link.backups.lock().clone();
         if backups != open.backups {
             // Otherwise a quiet cluster would keep deleted data in one file for ever.
             open.writer.complete_file()?;
@@ -242,50 +258,33 @@ impl Archiver {
     /// Deletes the oldest files until the pending entries fit. Returns the size that is in force.
     ///
     /// The archive stops growing while there is still room for the next backups and for the data
-    /// directory, which matter more. It shrinks only for those, since a shortage may be brief.
+    /// directory, which matter more.
     fn make_room(&mut self, open: &mut Open) -> Result<u64, String> {
-        let (backup, for_node) = self.needs(open);
+        let directory = open.series.directory();
+        let backup = open.backups.last().map_or(0, |it| it.bytes);
+        let reserve = self.node.reserve_beside(directory);
         let used = self.node.status().gauge(gauge::USED_BYTES).unwrap_or(0);
-        let spare = (SPARE_BACKUPS * backup).max(used) + for_node;
+        let spare = (SPARE_BACKUPS * backup).max(used) + 2 * reserve;
         let (held, more) = (open.writer.bytes_after(0), open.pending_bytes as u64);
         let free = open.writer.free_bytes().unwrap_or(u64::MAX);
-        let lacking = (backup + backup / 2 + for_node).saturating_sub(free);
-        // Every byte helps the node to go on writing, but a backup needs all of its room.
-        let given = if lacking <= held || free < for_node {
-            lacking.min(held)
-        } else {
-            0
-        };
-        let frozen = (self.frozen_bytes)
+        let given = self.give_way(open, free, spare).min(held);
+        let frozen = self
+            .frozen_bytes
             .filter(|_| given == 0)
             .unwrap_or(held - given);
-        self.frozen_bytes = (free < spare + more).then_some(frozen);
+        self.frozen_bytes = (free < spare + more).then_some(frozen.max(MIN_ARCHIVE_BYTES as u64));
         let size = (self.schedule.archive_bytes).min(self.frozen_bytes.unwrap_or(u64::MAX));
-        let can_write = size >= MIN_ARCHIVE_BYTES as u64 && lacking == given;
+        let can_write = free >= backup + reserve * 3 / 2 + more;
         let excess = if can_write {
             (held + more).saturating_sub(size)
         } else {
-            given
+            0
         };
         if given > 0 {
             open.writer.complete_file().map_err(failed)?;
         }
-        let mut freed = 0;
-        let deleted = open.writer.delete_while(|_, bytes| {
-            freed += bytes;
-            freed - bytes < excess
-        });
-        if let Some(last) = deleted.map_err(failed)? {
-            let newest = open.backups.iter().rfind(|it| it.is_scheduled);
-            if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
-                log::warn!(
-                    "the log archive no longer reaches back to the newest scheduled backup, \
-                     because it may take only {size} bytes. Give it more space, or shorten \
-                     --backup-interval"
-                );
-            }
-            self.dropped = last;
-        }
+        self.delete_oldest(open, excess.max(given))
+            .map_err(failed)?;
         can_write.then_some(size).ok_or_else(|| {
             format!(
                 "{} has {free} bytes free, and the next backups and the node need {spare}. Make \
@@ -295,27 +294,62 @@ impl Archiver {
         })
     }
 
-    /// The space that a backup needs in the directory, and that the node needs on the same disk.
-    fn needs(&self, open: &Open) -> (u64, u64) {
+    /// Returns how many bytes of log must go for a backup or for the node, and deletes the extra
+    /// backups before that. Only a lasting shortage counts, because the log cannot be had again.
+    fn give_way(&mut self, open: &Open, free: u64, spare: u64) -> u64 {
         let backup = open.backups.last().map_or(0, |it| it.bytes);
-        (
-            backup,
-            self.node.space_needed_beside(open.series.directory()),
-        )
+        let reserve = self.node.reserve_beside(open.series.directory());
+        let is_node_short = free < reserve * 3 / 2;
+        let since = self.short_since.unwrap_or_else(Instant::now);
+        self.short_since = is_node_short.then_some(since);
+        let extra = || open.backups.iter().filter(|it| !it.is_scheduled);
+        let own = open.writer.bytes_after(0) + extra().map(|it| it.bytes).sum::<u64>();
+        let has_failed = self.link.are_backups_failing.swap(false, Ordering::Relaxed);
+        let needed = if is_node_short && since.elapsed() >= LASTING {
+            2 * reserve
+        } else if has_failed && free.saturating_add(own) >= backup + reserve * 3 / 2 {
+            spare
+        } else {
+            0
+        };
+        let mut lacking = needed.saturating_sub(free);
+        for it in extra() {
+            if lacking > 0 && fs::remove_file(it.path_in(&open.series)).is_ok() {
+                lacking = lacking.saturating_sub(it.bytes);
+            }
+        }
+        lacking
+    }
+
+    fn delete_oldest(&mut self, open: &mut Open, excess: u64) -> Result<(), StorageError> {
+        let mut freed = 0;
+        let deleted = open.writer.delete_while(|_, bytes| {
+            freed += bytes;
+            freed - bytes < excess
+        });
+        if let Some(last) = deleted? {
+            let newest = open.backups.iter().rfind(|it| it.is_scheduled);
+            if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
+                log::warn!(
+                    "the log archive no longer reaches back to the newest scheduled backup. Raise \
+                     --backup-archive-size, make room on its disk, or shorten --backup-interval"
+                );
+            }
+            self.dropped = last;
+        }
+        Ok(())
     }
 
     /// Asks for a backup if none leads to the end of the log, or the size will soon cut that path.
-    fn request_backup(&self, open: &Open, size: u64) {
-        let Some(newest) = open.backups.last() else {
+    fn request_backup(&self, open: &Open) {
+        // On a disk that is short of space, an extra backup would take the room of a scheduled one.
+        let Some(newest) = open.backups.last().filter(|_| self.frozen_bytes.is_none()) else {
             return;
         };
         let run = merged(open.writer.spans()).pop();
         let needed = run.map_or(self.dropped, |run| run.start() - 1);
-        let is_long = open.writer.bytes_after(newest.index) > size / 2;
-        // An extra backup must not take the room of a scheduled one.
-        let (backup, for_node) = self.needs(open);
-        let has_room = (open.writer.free_bytes()).is_none_or(|it| it >= 5 * backup / 2 + for_node);
-        if has_room && (is_long || newest.index < needed) {
+        let is_long = open.writer.bytes_after(newest.index) > self.schedule.archive_bytes / 2;
+        if is_long || newest.index < needed {
             // If the channel is full, the next write asks again.
             let _ = self.requests.try_send(needed.max(newest.index + 1));
         }

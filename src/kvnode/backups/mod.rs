@@ -9,11 +9,11 @@ mod series;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, never, select};
-use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 
 use super::args::{bytes, seconds};
@@ -25,7 +25,7 @@ use crate::raft::Index;
 use crate::storage::{SnapshotInfo, StorageError};
 use crate::users::{Principal, Users};
 use crate::wire::replica::gauge;
-use archiver::{Archiver, Backup};
+use archiver::{Archiver, Backup, LASTING, Link};
 pub(super) use series::Lineage;
 use series::{Series, failure};
 
@@ -189,7 +189,7 @@ impl Schedule {
             node,
             newest_ms: None,
             earlier: 0,
-            backups: Arc::default(),
+            link: Arc::default(),
             requests: bounded(1),
             wanted: 0,
             next_extra: Instant::now(),
@@ -240,9 +240,7 @@ struct Worker {
     newest_ms: Option<u64>,
     /// See [`gauge::EARLIER_BACKUPS`].
     earlier: u64,
-    /// For the archiver, ascending by index. Empty until the directory was read, or if all
-    /// were moved away.
-    backups: Arc<Mutex<Vec<Backup>>>,
+    link: Arc<Link>,
     /// The archiver asks for a backup that reaches this index.
     requests: (Sender<Index>, Receiver<Index>),
     wanted: Index,
@@ -261,6 +259,7 @@ impl Worker {
                 Err(_) if self.node.is_stopping() => return,
                 Err(error) => {
                     let wait = retry.min(self.schedule.interval);
+                    (self.link.are_backups_failing).store(retry >= LASTING, Ordering::Relaxed);
                     retry = (2 * retry).min(MAX_RETRY);
                     self.node
                         .update_backup_status(|status| status.failures += 1);
@@ -294,7 +293,7 @@ impl Worker {
             self.publish(&series);
         }
         let is_gone = |it: &Backup| !it.path_in(&series).exists();
-        let known = self.backups.lock().clone();
+        let known = self.link.backups.lock().clone();
         if self.schedule.archive_bytes > 0 && known.iter().any(is_gone) {
             self.publish(&series);
         }
@@ -315,7 +314,7 @@ impl Worker {
 
     /// Returns how long to wait before the next call.
     fn write_extra_if_wanted(&mut self, series: &Series) -> Result<Duration, String> {
-        let newest = self.backups.lock().last().map_or(0, |it| it.index);
+        let newest = self.link.backups.lock().last().map_or(0, |it| it.index);
         let started = Instant::now();
         if newest >= self.wanted {
             return Ok(MAX_WAIT);
@@ -362,7 +361,7 @@ impl Worker {
         }
         backups.extend(needed);
         backups.sort_by_key(|it| it.index);
-        *self.backups.lock() = backups;
+        *self.link.backups.lock() = backups;
     }
 
     /// Nodes whose volumes are not mounted found a new cluster, which looks healthy. Only the

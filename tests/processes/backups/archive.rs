@@ -314,23 +314,45 @@ fn the_archive_keeps_to_its_size_and_still_restores_the_last_moments() {
     assert_eq!(backups(&directory, 1).len(), 1);
 }
 
+/// Mounts a file system of 8 MiB until the result is dropped.
+fn small_disk(directory: &Path) -> impl Sized {
+    fs::create_dir(directory).unwrap();
+    said(
+        Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=8m", "backups"])
+            .arg(directory),
+    );
+    scopeguard::guard(directory.to_owned(), |directory| {
+        let _ = Command::new("umount").arg("--lazy").arg(directory).status();
+    })
+}
+
+#[test]
+#[ignore = "needs mount"]
+fn the_archive_gives_its_space_to_a_backup_that_needs_it() {
+    let mut cluster = Cluster::not_started(1);
+    let directory = cluster.folder().join("backups");
+    let _disk = small_disk(&directory);
+    cluster.give(1, &["--backup-dir", directory.to_str().unwrap()]);
+    cluster.restart([1]).unwrap();
+    cluster.await_that("the first backup", || !backups(&directory, 1).is_empty());
+    said(cluster.cli().args(["history", "1MiB"]));
+    (0..3).for_each(|_| write_much(&cluster));
+    archived_put(&cluster, &directory, "k");
+    cluster.kill([1]).unwrap();
+    fs::write(directory.join("filler"), vec![1; 9 << 20]).unwrap_err();
+    let first = backups(&directory, 1);
+    cluster.give(1, &["--backup-interval", "1s"]);
+    cluster.restart([1]).unwrap();
+    cluster.await_that("another backup", || backups(&directory, 1) != first);
+}
+
 #[test]
 #[ignore = "needs mount"]
 fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
     let mut cluster = Cluster::not_started(1);
     let directory = cluster.folder().join("backups");
-    fs::create_dir(&directory).unwrap();
-    said(
-        Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=8m", "backups"])
-            .arg(&directory),
-    );
-    scopeguard::defer!(drop(
-        Command::new("umount")
-            .arg("--lazy")
-            .arg(&directory)
-            .status()
-    ));
+    let _disk = small_disk(&directory);
     cluster.restart([1]).unwrap();
     write_much(&cluster);
     cluster.kill([1]).unwrap();
