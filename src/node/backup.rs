@@ -102,7 +102,8 @@ impl<S: StateMachine> Handle<S> {
             if shared.is_stopping() {
                 Err(io::Error::other(Stale::Stopping))
             } else if is_on_data_disk && self.is_near_disk_reserve() {
-                Err(io::Error::other(
+                Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
                     "the data directory is on the same disk, and needs the remaining space",
                 ))
             } else {

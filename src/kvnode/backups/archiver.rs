@@ -14,7 +14,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
 use super::series::{Lineage, Series};
-use super::{MIN_ARCHIVE_BYTES, MIN_RETRY, Schedule, Worker, describe};
+use super::{MIN_RETRY, Schedule, Worker, describe};
 use crate::kv::Kv;
 use crate::node::Handle;
 use crate::node::backup::ArchiveStatus;
@@ -33,8 +33,6 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// How often the directories are read for changes by others.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
-/// The archive leaves room for this many backups, because the nodes may share a directory.
-const SPARE_BACKUPS: u64 = 3;
 /// How long a backup or the node must lack space before the archive shrinks.
 pub(super) const LASTING: Duration = Duration::from_secs(7);
 
@@ -72,8 +70,32 @@ impl Backup {
 pub(super) struct Link {
     /// Ascending by index. Empty until the directory was read, or if all were moved away.
     pub backups: Mutex<Vec<Backup>>,
-    /// Set after each failure of a backup, once they have been [lasting](LASTING).
-    pub are_backups_failing: AtomicBool,
+    /// The store's usage at the last backup since the node's start.
+    pub used_at_backup: Mutex<Option<u64>>,
+    /// Set after each backup that fails for lack of space, once that is [lasting](LASTING).
+    pub backup_lacks_room: AtomicBool,
+}
+
+/// The bytes that are free on the archive's disk, and those that others need there.
+#[derive(Clone, Copy)]
+struct Space {
+    free: u64,
+    /// The estimated size of the next backup.
+    backup: u64,
+    /// The node's reserve if its data directory is on the same disk.
+    reserve: u64,
+}
+
+impl Space {
+    /// Below this, the archive is not written. A backup leaves 1.5 reserves.
+    fn least(self) -> u64 {
+        self.backup + self.reserve * 3 / 2
+    }
+
+    /// Enough for three backups at once, because the nodes may share a directory.
+    fn comfortable(self) -> u64 {
+        3 * self.backup + 2 * self.reserve
+    }
 }
 
 pub(super) struct Archiver {
@@ -85,8 +107,9 @@ pub(super) struct Archiver {
     status: ArchiveStatus,
     /// The last entry that was deleted for lack of space.
     dropped: Index,
-    /// While the disk is short of space, the size that the archive had when that began.
-    frozen_bytes: Option<u64>,
+    has_spare_room: bool,
+    /// Since when the free space is not [comfortable](Space::comfortable).
+    tight_since: Option<Instant>,
     /// Since when the data directory on the same disk is close to its reserve.
     short_since: Option<Instant>,
 }
@@ -123,7 +146,8 @@ impl Archiver {
                 ..ArchiveStatus::default()
             },
             dropped: 0,
-            frozen_bytes: None,
+            has_spare_room: false,
+            tight_since: None,
             short_since: None,
         }
     }
@@ -230,10 +254,10 @@ impl Archiver {
     /// Writes the pending entries, within the bounds.
     fn write(&mut self, open: &mut Open) -> Result<(), String> {
         self.follow_backups(open).map_err(failed)?;
-        let size = self.make_room(open);
+        let made = self.make_room(open);
         self.survey(open).map_err(failed)?;
-        let size = size?;
-        let file_bytes = MAX_FILE_BYTES.min(size / 8);
+        made?;
+        let file_bytes = MAX_FILE_BYTES.min(self.schedule.archive_bytes / 8);
         (open.writer.append(&open.pending, file_bytes)).map_err(failed)?;
         (open.pending, open.pending_bytes) = Default::default();
         open.written = Instant::now();
@@ -255,77 +279,89 @@ impl Archiver {
         Ok(())
     }
 
-    /// Deletes the oldest files until the pending entries fit. Returns the size that is in force.
-    ///
-    /// The archive stops growing while there is still room for the next backups and for the data
-    /// directory, which matter more.
-    fn make_room(&mut self, open: &mut Open) -> Result<u64, String> {
-        let directory = open.series.directory();
-        let backup = open.backups.last().map_or(0, |it| it.bytes);
-        let reserve = self.node.reserve_beside(directory);
-        let used = self.node.status().gauge(gauge::USED_BYTES).unwrap_or(0);
-        let spare = (SPARE_BACKUPS * backup).max(used) + 2 * reserve;
+    /// Keeps the archive within its size, and fails if the pending entries would take the room of
+    /// the next backup or of the node.
+    fn make_room(&mut self, open: &mut Open) -> Result<(), String> {
+        let space = self.space(open);
         let (held, more) = (open.writer.bytes_after(0), open.pending_bytes as u64);
-        let free = open.writer.free_bytes().unwrap_or(u64::MAX);
-        let given = self.give_way(open, free, spare).min(held);
-        let frozen = self
-            .frozen_bytes
-            .filter(|_| given == 0)
-            .unwrap_or(held - given);
-        self.frozen_bytes = (free < spare + more).then_some(frozen.max(MIN_ARCHIVE_BYTES as u64));
-        let size = (self.schedule.archive_bytes).min(self.frozen_bytes.unwrap_or(u64::MAX));
-        let can_write = free >= backup + reserve * 3 / 2 + more;
-        let excess = if can_write {
-            (held + more).saturating_sub(size)
-        } else {
-            0
-        };
-        if given > 0 {
-            open.writer.complete_file().map_err(failed)?;
-        }
-        self.delete_oldest(open, excess.max(given))
+        let excess = (held + more).saturating_sub(self.schedule.archive_bytes);
+        self.delete_oldest(open, excess, Index::MAX)
             .map_err(failed)?;
-        can_write.then_some(size).ok_or_else(|| {
-            format!(
-                "{} has {free} bytes free, and the next backups and the node need {spare}. Make \
-                 room, or turn the archive off with --backup-archive-size 0",
-                open.series.directory().display()
-            )
-        })
+        self.give_way(open, space).map_err(failed)?;
+        self.has_spare_room = space.free >= space.comfortable();
+        if space.free < space.least() + more {
+            return Err(format!(
+                "{} has {} bytes free, and the next backup and the node need {}. Make room, or \
+                 turn the archive off with --backup-archive-size 0",
+                open.series.directory().display(),
+                space.free,
+                space.least()
+            ));
+        }
+        Ok(())
     }
 
-    /// Returns how many bytes of log must go for a backup or for the node, and deletes the extra
-    /// backups before that. Only a lasting shortage counts, because the log cannot be had again.
-    fn give_way(&mut self, open: &Open, free: u64, spare: u64) -> u64 {
-        let backup = open.backups.last().map_or(0, |it| it.bytes);
-        let reserve = self.node.reserve_beside(open.series.directory());
-        let is_node_short = free < reserve * 3 / 2;
-        let since = self.short_since.unwrap_or_else(Instant::now);
-        self.short_since = is_node_short.then_some(since);
-        let extra = || open.backups.iter().filter(|it| !it.is_scheduled);
-        let own = open.writer.bytes_after(0) + extra().map(|it| it.bytes).sum::<u64>();
-        let has_failed = self.link.are_backups_failing.swap(false, Ordering::Relaxed);
-        let needed = if is_node_short && since.elapsed() >= LASTING {
-            2 * reserve
-        } else if has_failed && free.saturating_add(own) >= backup + reserve * 3 / 2 {
-            spare
-        } else {
-            0
+    fn space(&self, open: &Open) -> Space {
+        let last = open.backups.last().map_or(0, |it| it.bytes);
+        let now = self.node.status().gauge(gauge::USED_BYTES).unwrap_or(0);
+        let then = self.link.used_at_backup.lock().unwrap_or(now);
+        Space {
+            free: open.writer.free_bytes().unwrap_or(u64::MAX / 2),
+            backup: match now.checked_sub(then) {
+                Some(growth) => last + growth,
+                None => (u128::from(last) * u128::from(now) / u128::from(then)) as u64,
+            },
+            reserve: self.node.reserve_beside(open.series.directory()),
+        }
+    }
+
+    /// Frees space during a lasting shortage. A brief one deletes nothing, because the log cannot
+    /// be had again.
+    fn give_way(&mut self, open: &mut Open, space: Space) -> Result<(), StorageError> {
+        let lasts = |since: &mut Option<Instant>, is_short: bool| {
+            *since = is_short.then(|| since.unwrap_or_else(Instant::now));
+            since.is_some_and(|since| since.elapsed() >= LASTING)
         };
-        let mut lacking = needed.saturating_sub(free);
-        for it in extra() {
-            if lacking > 0 && fs::remove_file(it.path_in(&open.series)).is_ok() {
+        let is_tight = lasts(&mut self.tight_since, space.free < space.comfortable());
+        let is_node_short = lasts(&mut self.short_since, space.free < space.reserve * 3 / 2);
+        let extra = Vec::from_iter(open.backups.iter().filter(|it| !it.is_scheduled).copied());
+        let own = open.writer.bytes_after(0) + extra.iter().map(|it| it.bytes).sum::<u64>();
+        let has_failed = self.link.backup_lacks_room.swap(false, Ordering::Relaxed);
+        let mut lacking = if is_node_short {
+            2 * space.reserve - space.free
+        } else if has_failed && space.free + own >= space.least() {
+            // If the estimate is too low, each further failure frees another file.
+            space.least().saturating_sub(space.free).max(1)
+        } else if is_tight {
+            // The entries after the newest backup stay, or no later entry could be restored.
+            let newest = open.backups.last().map_or(0, |it| it.index);
+            return self.delete_oldest(open, space.comfortable() - space.free, newest);
+        } else {
+            return Ok(());
+        };
+        for it in extra {
+            let path = it.path_in(&open.series);
+            if lacking > 0 && fs::remove_file(&path).is_ok() {
+                log::warn!("{} was deleted for lack of space", path.display());
+                self.link.backups.lock().retain(|other| *other != it);
                 lacking = lacking.saturating_sub(it.bytes);
             }
         }
-        lacking
+        open.writer.complete_file()?;
+        self.delete_oldest(open, lacking, Index::MAX)
     }
 
-    fn delete_oldest(&mut self, open: &mut Open, excess: u64) -> Result<(), StorageError> {
+    /// Deletes files of at least `bytes` together, of those that end before the entry `kept`.
+    fn delete_oldest(
+        &mut self,
+        open: &mut Open,
+        bytes: u64,
+        kept: Index,
+    ) -> Result<(), StorageError> {
         let mut freed = 0;
-        let deleted = open.writer.delete_while(|_, bytes| {
-            freed += bytes;
-            freed - bytes < excess
+        let deleted = open.writer.delete_while(|span, size| {
+            freed += size;
+            freed - size < bytes && *span.end() < kept
         });
         if let Some(last) = deleted? {
             let newest = open.backups.iter().rfind(|it| it.is_scheduled);
@@ -343,7 +379,7 @@ impl Archiver {
     /// Asks for a backup if none leads to the end of the log, or the size will soon cut that path.
     fn request_backup(&self, open: &Open) {
         // On a disk that is short of space, an extra backup would take the room of a scheduled one.
-        let Some(newest) = open.backups.last().filter(|_| self.frozen_bytes.is_none()) else {
+        let Some(newest) = open.backups.last().filter(|_| self.has_spare_room) else {
             return;
         };
         let run = merged(open.writer.spans()).pop();

@@ -193,6 +193,7 @@ impl Schedule {
             requests: bounded(1),
             wanted: 0,
             next_extra: Instant::now(),
+            full_since: None,
         };
         if worker.schedule.archive_bytes > 0 {
             let archiver = Archiver::new(&worker);
@@ -245,6 +246,8 @@ struct Worker {
     requests: (Sender<Index>, Receiver<Index>),
     wanted: Index,
     next_extra: Instant,
+    /// Since when backups fail for lack of space.
+    full_since: Option<Instant>,
 }
 
 impl Worker {
@@ -259,7 +262,6 @@ impl Worker {
                 Err(_) if self.node.is_stopping() => return,
                 Err(error) => {
                     let wait = retry.min(self.schedule.interval);
-                    (self.link.are_backups_failing).store(retry >= LASTING, Ordering::Relaxed);
                     retry = (2 * retry).min(MAX_RETRY);
                     self.node
                         .update_backup_status(|status| status.failures += 1);
@@ -332,13 +334,22 @@ impl Worker {
     }
 
     /// Returns the time in the backup's name.
-    fn write(&self, series: &Series) -> Result<u64, String> {
+    fn write(&mut self, series: &Series) -> Result<u64, String> {
         // File names have whole seconds.
         let time_ms = self.node.now_ms() / 1000 * 1000;
         self.schedule.check_links()?;
         series.prepare()?;
         let file = series.path(time_ms);
-        let info = self.node.back_up(&file).map_err(describe)?;
+        let used = self.node.status().gauge(gauge::USED_BYTES);
+        let written = self.node.back_up(&file);
+        let is_full = written.as_ref().is_err_and(lacks_room);
+        self.full_since = is_full.then(|| self.full_since.unwrap_or_else(Instant::now));
+        let lasts = self
+            .full_since
+            .is_some_and(|since| since.elapsed() >= LASTING);
+        self.link.backup_lacks_room.store(lasts, Ordering::Relaxed);
+        let info = written.map_err(describe)?;
+        *self.link.used_at_backup.lock() = used;
         self.audit(&file, &info);
         Ok(time_ms)
     }
@@ -403,6 +414,12 @@ impl Worker {
         self.node
             .update_backup_status(|status| status.newest_ms = time_ms);
     }
+}
+
+fn lacks_room(error: &BackupError) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error, BackupError::Storage(StorageError::Io { source, .. })
+        if matches!(source.kind(), StorageFull | QuotaExceeded))
 }
 
 /// Replaces the advice of a storage error, which is about a data directory.

@@ -367,7 +367,13 @@ fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
         let log = fs::read_to_string(cluster.log(1)).unwrap();
         log.contains("the log is not archived")
     });
-    fs::remove_file(filler).unwrap();
+    // Room for one backup, but not for three.
+    let (file, backup) = (
+        fs::File::options().write(true).open(&filler).unwrap(),
+        &backups(&directory, 1)[0],
+    );
+    file.set_len(file.metadata().unwrap().len() - 2 * backup.metadata().unwrap().len())
+        .unwrap();
     archived_put(&cluster, &directory, "k3");
     assert_eq!(keys_before(&directory, &[]).unwrap(), "k1 k2 k3 ");
     assert_eq!(
