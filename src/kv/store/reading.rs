@@ -67,7 +67,7 @@ impl Store {
         let mut page = Page::default();
         for (key, ()) in lease.keys.range(start, None) {
             if !page.items.is_empty() && key.len() > room {
-                page.next = Some(Bytes::copy_from_slice(&key));
+                page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
             room = room.saturating_sub(Item::OVERHEAD + key.len());

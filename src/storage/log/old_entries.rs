@@ -97,6 +97,7 @@ impl OldEntries {
 
     /// Reads committed entries up to `last`, beginning with `from` or else with the first that the
     /// log still has. Returns none if the log on disk does not hold `last` yet.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub fn read_committed(
         &mut self,
         from: Index,

@@ -40,7 +40,7 @@ fn entries(path: &Path, key: &str) -> Vec<(String, String)> {
 
 /// Writes a key, and returns the index and the time of its entry once that is archived.
 fn archived_put(cluster: &Cluster, directory: &Path, key: &str) -> (String, String) {
-    cluster.clerk().put(key.to_owned(), "v").unwrap();
+    cluster.clerk().put(key, "v").unwrap();
     cluster.await_that("the entry is archived", || {
         !entries(directory, key).is_empty()
     });
@@ -67,7 +67,7 @@ fn write_much(cluster: &Cluster) {
 fn compact_past(cluster: &Cluster, key: &str, mut pace: impl FnMut()) {
     let clerk = cluster.clerk();
     cluster.await_that("the log is compacted", || {
-        (0..8).for_each(|_| drop(clerk.put("large", vec![0; 1 << 20]).unwrap()));
+        (0..8).for_each(|_| clerk.put("large", vec![0; 1 << 20]).unwrap());
         pace();
         entries(&cluster.data(1), key).is_empty()
     });
