@@ -182,9 +182,8 @@ fn the_times_of_native_writes_follow_the_wall_clock_across_a_restart() {
     let point = ["--before-time", &times[1]];
     assert_eq!(keys(&backup(&cluster, point).unwrap()), ["a"]);
 
-    // As in a directory of 0.3.0.
+    // The cluster's clock is in the log.
     cluster.stop(1).unwrap();
     fs::remove_file(cluster.data(1).join("clock")).unwrap();
-    let refused = backup(&cluster, point).unwrap_err();
-    assert!(refused.contains("is unknown"), "{refused}");
+    assert_eq!(keys(&backup(&cluster, point).unwrap()), ["a"]);
 }

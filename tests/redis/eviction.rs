@@ -152,7 +152,9 @@ fn a_write_that_needs_several_steps_is_accepted_only_if_they_can_make_room() {
     let mut node = cache("volatile-random");
     node.ask("CONFIG SET maxmemory 4mb; SETRANGE permanent 2500000 x");
     // These take 1.4 MB, and are more than one write evicts.
-    let commands: Vec<_> = (0..9000).map(|it| format!("SET {it} v EX 100")).collect();
+    let commands: Vec<_> = (0..9000)
+        .map(|it| format!("SET {it} a-value EX 100"))
+        .collect();
     node.ask(&commands.join(";"));
     let reply = node.ask("SETRANGE large 3000000 x");
     assert!(reply.starts_with("-OOM"), "{reply}");
@@ -164,9 +166,28 @@ fn a_write_that_needs_several_steps_is_accepted_only_if_they_can_make_room() {
 }
 
 #[test]
+fn a_string_of_up_to_six_bytes_is_charged_less_however_it_came_about() {
+    let mut node = Alone::new();
+    let saved = node.save();
+    for (commands, bytes) in [
+        ("SET k 999999", 48 + 7),
+        ("INCR k", 96 + 8),
+        ("DECR k; RENAME k l; MOVE l 3", 48 + 7),
+        ("SELECT 3; APPEND l x", 96 + 8),
+        ("SET l 1", 48 + 2),
+    ] {
+        node.ask(commands);
+        assert_eq!(node.gauge("used_bytes"), bytes, "{commands}");
+    }
+    node.check_replica(&saved);
+}
+
+#[test]
 fn a_lower_quota_is_reached_in_bounded_steps() {
     let mut node = Alone::new();
-    let pairs: String = (0..3000).map(|number| format!(" {number} v")).collect();
+    let pairs: String = (0..3000)
+        .map(|number| format!(" {number} a-value"))
+        .collect();
     node.ask(&format!("MSET{pairs}"));
     node.ask("CONFIG SET maxmemory 64kb maxmemory-policy allkeys-random");
     let before = node.0.log().len();
@@ -179,7 +200,9 @@ fn a_lower_quota_is_reached_in_bounded_steps() {
 #[test]
 fn steps_on_the_same_state_draw_different_keys() {
     let mut node = Alone::new();
-    let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
+    let pairs: String = (0..1000)
+        .map(|number| format!(" {number} a-value"))
+        .collect();
     node.ask(&format!("MSET{pairs}"));
     node.ask("CONFIG SET maxmemory 64kb maxmemory-policy allkeys-random");
     let [first, second] = [1, 2].map(|later| {
