@@ -25,6 +25,9 @@ use crate::wire::replica::gauge;
 /// How long a backup waits for a leader, and for the node to catch up with it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A backup is compressed in pieces of this size.
+const PIECE: usize = 64 << 10;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error("{0}, so its data may be out of date")]
@@ -154,6 +157,19 @@ impl<S: StateMachine> Handle<S> {
         })?)
     }
 
+    /// About how many bytes a backup would take now. Encodes the whole state, and writes nothing.
+    /// `None` if the node stops or needs its memory meanwhile.
+    pub(crate) fn measure_backup(&self) -> Option<u64> {
+        let shared = &*self.shared;
+        let state = shared.execution.with_machine(S::snapshot);
+        let must_end = || shared.is_stopping() || shared.replica().is_short_for_two_copies();
+        let mut counter = io::BufWriter::with_capacity(PIECE, Counter(0, must_end));
+        S::write_snapshot(&state, &mut counter).ok()?;
+        let bytes = counter.into_inner().ok()?.0;
+        // For the headers, and for growth until the next attempt.
+        Some(bytes + bytes / 16 + PIECE as u64)
+    }
+
     /// Waits until this node has applied all that a quorum has committed by now.
     fn confirm_current(&self) -> Result<(), Stale> {
         let (sender, confirmed) = bounded(1);
@@ -197,6 +213,24 @@ impl<S: StateMachine> Handle<S> {
     /// The wall clock, in Unix milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         self.shared.files.snapshots.now_ms()
+    }
+}
+
+/// Counts the bytes of its input as a backup compresses them, until its function returns true.
+struct Counter<F>(u64, F);
+
+impl<F: Fn() -> bool> io::Write for Counter<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.1() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        let piece = &bytes[..bytes.len().min(PIECE)];
+        self.0 += lz4_flex::block::compress(piece).len().min(piece.len()) as u64;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

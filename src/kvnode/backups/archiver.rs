@@ -21,7 +21,6 @@ use crate::node::backup::ArchiveStatus;
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::archive::{self, Archive, ArchiveWriter, Span, merged, shared_disk};
 use crate::storage::{OldEntries, SnapshotInfo, StorageError};
-use crate::wire::replica::gauge;
 
 /// Far shorter than the time in which a node can write and compact 64 MiB of log.
 const POLL: Duration = Duration::from_millis(100);
@@ -70,8 +69,9 @@ impl Backup {
 pub(super) struct Link {
     /// Ascending by index. Empty until the directory was read, or if all were moved away.
     pub backups: Mutex<Vec<Backup>>,
-    /// The store's usage at the last backup since the node's start.
-    pub used_at_backup: Mutex<Option<u64>>,
+    /// The size of the backup that keeps failing for lack of space. The archive must not take the
+    /// room again that it has made for it.
+    pub failed_backup_bytes: Mutex<Option<u64>>,
     /// Set after each backup that fails for lack of space, once that is [lasting](LASTING).
     pub backup_lacks_room: AtomicBool,
 }
@@ -291,11 +291,11 @@ impl Archiver {
         self.has_spare_room = space.free >= space.comfortable();
         if space.free < space.least() + more {
             return Err(format!(
-                "{} has {} bytes free, and the next backup and the node need {}. Make room, or \
-                 turn the archive off with --backup-archive-size 0",
+                "{} has {} bytes free, and new entries, the next backup and the node need about \
+                 {}. Make room, or turn the archive off with --backup-archive-size 0",
                 open.series.directory().display(),
                 space.free,
-                space.least()
+                space.least() + more
             ));
         }
         Ok(())
@@ -303,14 +303,9 @@ impl Archiver {
 
     fn space(&self, open: &Open) -> Space {
         let last = open.backups.last().map_or(0, |it| it.bytes);
-        let now = self.node.status().gauge(gauge::USED_BYTES).unwrap_or(0);
-        let then = self.link.used_at_backup.lock().unwrap_or(now);
         Space {
             free: open.writer.free_bytes().unwrap_or(u64::MAX / 2),
-            backup: match now.checked_sub(then) {
-                Some(growth) => last + growth,
-                None => (u128::from(last) * u128::from(now) / u128::from(then)) as u64,
-            },
+            backup: self.link.failed_backup_bytes.lock().unwrap_or(last),
             reserve: self.node.reserve_beside(open.series.directory()),
         }
     }
@@ -330,8 +325,7 @@ impl Archiver {
         let mut lacking = if is_node_short {
             2 * space.reserve - space.free
         } else if has_failed && space.free + own >= space.least() {
-            // If the estimate is too low, each further failure frees another file.
-            space.least().saturating_sub(space.free).max(1)
+            space.least().saturating_sub(space.free)
         } else if is_tight {
             // The entries after the newest backup stay, or no later entry could be restored.
             let newest = open.backups.last().map_or(0, |it| it.index);

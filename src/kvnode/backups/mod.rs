@@ -340,16 +340,19 @@ impl Worker {
         self.schedule.check_links()?;
         series.prepare()?;
         let file = series.path(time_ms);
-        let used = self.node.status().gauge(gauge::USED_BYTES);
         let written = self.node.back_up(&file);
         let is_full = written.as_ref().is_err_and(lacks_room);
         self.full_since = is_full.then(|| self.full_since.unwrap_or_else(Instant::now));
         let lasts = self
             .full_since
             .is_some_and(|since| since.elapsed() >= LASTING);
-        self.link.backup_lacks_room.store(lasts, Ordering::Relaxed);
+        // Neither the last backup nor the store's usage tells how well this one compresses.
+        let measured = lasts.then(|| self.node.measure_backup()).flatten();
+        *self.link.failed_backup_bytes.lock() = measured;
+        self.link
+            .backup_lacks_room
+            .store(measured.is_some(), Ordering::Relaxed);
         let info = written.map_err(describe)?;
-        *self.link.used_at_backup.lock() = used;
         self.audit(&file, &info);
         Ok(time_ms)
     }
