@@ -56,6 +56,8 @@ pub struct Model {
     leases: BTreeMap<LeaseId, Lease>,
     changes: Vec<Change>,
     raised: Revision,
+    /// From cluster version 7, a short value counts less against the quota.
+    pub is_v7: bool,
 }
 
 impl Model {
@@ -179,7 +181,8 @@ impl Model {
     /// What keys, values and leases count against the quota, in bytes.
     fn contents(&self) -> u64 {
         let keys = self.keys.iter();
-        let keys = keys.map(|(key, record)| 96 + key.len() + record.value.len());
+        let overhead = |len| if self.is_v7 && len <= 6 { 48 } else { 96 };
+        let keys = keys.map(|(key, it)| overhead(it.value.len()) + key.len() + it.value.len());
         (keys.sum::<usize>() + 256 * self.leases.len()) as u64
     }
 
@@ -190,6 +193,7 @@ impl Model {
             leases: self.leases.clone(),
             changes: Vec::new(),
             raised: self.raised,
+            is_v7: self.is_v7,
         };
         copy.transact(at, transaction)
     }
