@@ -325,7 +325,8 @@ impl Archiver {
         let mut lacking = if is_node_short {
             2 * space.reserve - space.free
         } else if has_failed && space.free + own >= space.least() {
-            space.least().saturating_sub(space.free)
+            // The free space does not show a user's disk quota, so each failure frees something.
+            space.least().saturating_sub(space.free).max(1)
         } else if is_tight {
             // The entries after the newest backup stay, or no later entry could be restored.
             let newest = open.backups.last().map_or(0, |it| it.index);
