@@ -1,5 +1,6 @@
-//! The file `clock`: maps the cluster time of entries to this node's wall clock, for operators. It
-//! serves where the cluster's own Unix clock is unknown, as below cluster version 7.
+//! The file `clock`: maps the cluster time of entries to this node's wall clock. The offline
+//! commands use the file to date entries if the snapshot and the log do not give the cluster's Unix
+//! clock, as below cluster version 7. Without the file, `--before-time` would refuse such entries.
 //!
 //! Cluster time stands still while there is no leader, so its offset from the wall clock changes
 //! with each term. Within a term it changes only if the leader pauses or the clock is set. The node

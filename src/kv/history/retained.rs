@@ -54,8 +54,8 @@ impl Retained {
     }
 
     /// Frees the blocks that are older than [`GRACE_MS`], and all blocks if no watcher has read for
-    /// that long. Watchers can then read only the revisions after `forgotten`, the last revision
-    /// that the replicated history has dropped.
+    /// that long. Otherwise a node without watchers would hold memory that nothing reads.
+    /// `forgotten` is the last revision that the replicated history has dropped.
     pub fn tick(&mut self, now_ms: u64, room: usize, forgotten: Revision) {
         let reads = self.reads.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen_reads, reads) != reads {

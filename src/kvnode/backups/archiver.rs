@@ -1,8 +1,9 @@
 //! The `archive` thread: copies committed entries from the log on disk to the
 //! [log archive](crate::storage::archive), and keeps that within its bounds.
 //!
-//! The node never waits for this thread. If it compacts its log first, the archive has a gap, and
-//! an extra backup makes the entries after the gap usable.
+//! The node never waits for the archiver, so a slow backup directory cannot stop writes. If the
+//! node compacts entries that are not archived yet, the archive has a gap. A replay cannot cross a
+//! gap, so the archiver then requests an extra backup from which later entries can be replayed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -87,12 +88,14 @@ struct Space {
 }
 
 impl Space {
-    /// Below this, the archive is not written. A backup leaves 1.5 reserves.
+    /// Below this much free space the archiver pauses, or the next backup would fail: a backup
+    /// stops before it leaves the node less than 1.5 reserves.
     fn least(self) -> u64 {
         self.backup + self.reserve * 3 / 2
     }
 
-    /// Enough for three backups at once, because the nodes may share a directory.
+    /// Below this much free space, the archiver deletes old log and requests no extra backup. Three
+    /// nodes may share the directory and write their backups at once, which would otherwise fail.
     fn comfortable(self) -> u64 {
         3 * self.backup + 2 * self.reserve
     }
@@ -310,8 +313,8 @@ impl Archiver {
         }
     }
 
-    /// Frees space during a lasting shortage. A brief one deletes nothing, because the log cannot
-    /// be had again.
+    /// Frees space during a lasting shortage. A brief shortage deletes nothing, because the node
+    /// may have compacted the same entries, and could not archive them again.
     fn give_way(&mut self, open: &mut Open, space: Space) -> Result<(), StorageError> {
         let lasts = |since: &mut Option<Instant>, is_short: bool| {
             *since = is_short.then(|| since.unwrap_or_else(Instant::now));

@@ -181,7 +181,8 @@ impl Archive {
         }
     }
 
-    /// Visits the entries of one file from `next` on, and advances that.
+    /// Visits a file's entries from the index `next` on, and moves `next` past each frame. After
+    /// damage, another node's file then continues there, and no entry is visited twice.
     fn read(
         file: &LogFile,
         next: &mut Index,

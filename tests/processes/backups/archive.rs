@@ -63,7 +63,8 @@ fn write_much(cluster: &Cluster) {
     }
 }
 
-/// Writes until node 1 has compacted the entry of `key`. `pace` is called after every 8 MiB.
+/// Writes until node 1 has compacted the entry of `key`. Calls `pace` after every 8 MiB, so that
+/// the caller can wait for the archive: a compaction that overtook the archive would leave a gap.
 fn compact_past(cluster: &Cluster, key: &str, mut pace: impl FnMut()) {
     let clerk = cluster.clerk();
     cluster.await_that("the log is compacted", || {
