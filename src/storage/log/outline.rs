@@ -142,9 +142,10 @@ impl Outline {
     pub(super) fn up_to(&self, last: EntryId) -> Option<OnDisk> {
         let is_held = last.index > self.base.index && self.agrees(last);
         let mut terms = is_held.then(|| OnDisk::after(self.base))?;
-        for pair in self.terms.windows(2) {
-            let (term, index) = (pair[0].term, pair[1].index - 1);
-            if index < last.index {
+        // The first entries can be of the base's term, whose start is not in `terms`.
+        for index in self.terms.iter().map(|start| start.index - 1) {
+            if self.base.index < index && index < last.index {
+                let term = self.term_at(index);
                 terms.push(EntryId { term, index });
             }
         }
@@ -215,6 +216,16 @@ mod tests {
         assert!(outline.append(&entries(7, &[3])).is_err());
         assert_eq!(outline.append(&entries(7, &[4])), Ok(0));
         assert_eq!(outline.last(), EntryId { term: 4, index: 7 });
+    }
+
+    #[test]
+    fn the_entries_after_a_snapshot_keep_its_term() {
+        let mut outline = Outline::after(EntryId::ZERO);
+        outline.append(&entries(1, &[1, 1, 1, 2, 3])).unwrap();
+        outline.start_after(EntryId { term: 1, index: 2 });
+        let on_disk = outline.up_to(outline.last()).unwrap();
+        let terms = [3, 4, 5].map(|index| on_disk.term_at(index));
+        assert_eq!(terms, [Some(1), Some(2), Some(3)]);
     }
 
     proptest! {
