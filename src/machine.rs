@@ -263,6 +263,13 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// The [index offset](Self::index_offset) in a copy of the state, and the part of it that
+    /// imports have added. A wrapper should forward this.
+    #[doc(hidden)]
+    fn offsets_in(_snapshot: &Self::Snapshot) -> Option<(u64, u64)> {
+        None
+    }
+
     /// The audit records of the command that was just applied. A wrapper should forward this.
     #[doc(hidden)]
     fn take_audit_records(&mut self) -> Vec<Record> {

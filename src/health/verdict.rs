@@ -333,8 +333,7 @@ impl Reports<'_> {
     /// The nodes with the data of an earlier cluster that has no quorum left, unless this one was
     /// restored or recovered to replace it.
     fn abandoned(&self) -> Vec<&Status> {
-        let offset = self.reference.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
-        if origin(self.reference) != 0 || offset != 0 {
+        if origin(self.reference) != 0 || self.reference.fork_offset() != 0 {
             return Vec::new();
         }
         // The earlier cluster may have grown beyond its founders. A single voter may have been

@@ -59,8 +59,10 @@ mod store;
 pub(crate) use crate::lua::fit_scripts_into;
 #[cfg(feature = "lua")]
 pub use crate::lua::isolate_script_compiler;
-#[cfg(feature = "cli")]
 pub(crate) use api::administration::{Administration, DatabaseOp, GRANTS_QUERY};
+#[cfg(feature = "cli")]
+#[cfg(feature = "cli")]
+pub(crate) use api::administration::{FIRST_REVISION_QUERY, ROLES_QUERY};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub use api::maintenance::Maintenance;
 pub use api::scan::{Item, Page, Scan};
@@ -69,6 +71,8 @@ pub use history::query::Events;
 pub(crate) use policy::cluster_version::BUDGET as EVICTION_VERSION;
 #[cfg(feature = "cli")]
 pub(crate) use policy::cluster_version::DATABASES as DATABASES_VERSION;
+#[cfg(feature = "cli")]
+pub(crate) use policy::limits::MAX_STRING;
 pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use policy::quota::Quota;
 #[cfg(feature = "cli")]

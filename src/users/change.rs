@@ -207,6 +207,7 @@ impl Users {
             }
             Change::Remove { name } => {
                 let place = self.place(name)?;
+                self.forget_roles_of(name);
                 let table = Arc::make_mut(&mut self.0);
                 table.database_grants.remove(&table.users.remove(place).id);
                 Ok(())
@@ -234,6 +235,7 @@ impl Users {
             grants,
         };
         user.check()?;
+        self.forget_roles_of(name);
         Arc::make_mut(&mut self.0).users.push(user);
         Ok(())
     }

@@ -17,6 +17,7 @@ mod databases;
 mod password;
 mod principal;
 mod range;
+pub(crate) mod roles;
 mod token_keys;
 
 use std::collections::BTreeMap;
@@ -136,6 +137,7 @@ struct Table {
     /// Each list is ascending, and not empty.
     database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
     token_keys: Vec<TokenKey>,
+    roles: Arc<roles::Roles>,
 }
 
 impl Users {

@@ -12,6 +12,9 @@ pub mod gauge {
     pub const LINEAGE: &str = "lineage";
     /// By how much the indexes in the status exceed those in the log.
     pub const INDEX_OFFSET: &str = "index_offset";
+    /// The part of the index offset that restores and recoveries have added. It is absent below
+    /// cluster version 7, where nothing else adds to that offset.
+    pub(crate) const FORK_OFFSET: &str = "fork_offset";
     /// After a restore or a recovery, the leader of the old cluster if that still runs; else 0.
     pub const OLD_LEADER: &str = "old_leader";
     /// The revision of the last checkpoint that the node has hashed; 0 if none.
@@ -87,6 +90,12 @@ impl Status {
     pub fn gauge(&self, name: &str) -> Option<u64> {
         let found = self.gauges.iter().find(|(its, _)| its == name);
         found.map(|(_, value)| *value)
+    }
+
+    /// 0 unless the cluster was restored or recovered. An import moves only the index offset.
+    pub(crate) fn fork_offset(&self) -> u64 {
+        let offset = (self.gauge(gauge::FORK_OFFSET)).or(self.gauge(gauge::INDEX_OFFSET));
+        offset.unwrap_or(0)
     }
 
     /// The keys in all 16 databases.

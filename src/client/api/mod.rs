@@ -2,6 +2,8 @@
 
 #[cfg(feature = "cli")]
 pub(crate) mod database;
+#[cfg(feature = "cli")]
+mod import;
 pub(crate) mod keys;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -145,6 +145,8 @@ enum Write {
     /// The body of an etcd request.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
+    #[cfg(feature = "cli")]
+    Roles(Box<crate::users::roles::RoleChange>),
     /// An empty Redis request in the place of a withdrawn one.
     Inquiry,
 }
@@ -166,6 +168,10 @@ impl Write {
             Self::Redis(body) => numbers.command(body),
             #[cfg(feature = "cli")]
             Self::Etcd(body) => crate::kv::etcd::request::command(numbers, body),
+            #[cfg(feature = "cli")]
+            Self::Roles(change) => {
+                crate::kv::Administration::ChangeRoles(numbers, (**change).clone()).to_bytes()
+            }
             Self::Inquiry => {
                 let empty: Request = Request {
                     unix_us: 0,
@@ -186,6 +192,8 @@ impl Work {
             Self::Write(_, Write::Redis(body), _) => body.len(),
             #[cfg(feature = "cli")]
             Self::Write(_, Write::Etcd(body), _) => body.len(),
+            #[cfg(feature = "cli")]
+            Self::Write(_, Write::Roles(_), _) => 0,
             Self::Other(Ask::Submit(command)) => command.len(),
             Self::Write(_, Write::Inquiry, _) | Self::Open(_) | Self::Other(_) => 0,
         };
@@ -305,6 +313,19 @@ impl<T> Dispatcher<T> {
     #[cfg(feature = "cli")]
     pub(crate) fn begin_etcd(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
         let work = Work::Write(user, Write::Etcd(body), None);
+        self.begin_work(0, now, (Idempotency::Once, work), context);
+    }
+
+    /// As [`begin_for`](Self::begin_for), for a change of etcd's users or roles.
+    #[cfg(feature = "cli")]
+    pub(crate) fn begin_roles(
+        &mut self,
+        user: Principal,
+        now: Duration,
+        change: Box<crate::users::roles::RoleChange>,
+        context: T,
+    ) {
+        let work = Work::Write(user, Write::Roles(change), None);
         self.begin_work(0, now, (Idempotency::Once, work), context);
     }
 

@@ -1,12 +1,16 @@
 //! The administrative requests of cluster version 7. [`Command`](crate::kv::Command) and
 //! [`Query`](crate::kv::Query) are released and cannot grow, so these have their own first byte.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::kv::SessionId;
+use crate::kv::etcd::import::Import;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::limits::check_seq;
 use crate::kv::policy::quota::{MIN_QUOTA, Quota};
+use crate::kv::redis::request::Numbers;
+use crate::users::roles::RoleChange;
 use crate::users::{Change, DATABASES, Principal, TokenKey};
 use crate::wire::codec;
 
@@ -16,6 +20,14 @@ pub(in crate::kv) const PREFIX: u8 = 245;
 /// Asks for the grants in single databases. The reply's value is an encoded list of user ids, each
 /// with its [grants](crate::users::DatabaseGrant).
 pub(crate) const GRANTS_QUERY: &[u8] = &[PREFIX];
+
+/// Asks for etcd's view of the users. The reply's value is an encoded
+/// [`RoleListing`](crate::users::roles::RoleListing).
+pub(crate) const ROLES_QUERY: &[u8] = &[PREFIX, 1];
+
+/// Asks for the lowest revision that a key can have. The reply's value is that number, encoded.
+/// Needs an administrator.
+pub(crate) const FIRST_REVISION_QUERY: &[u8] = &[PREFIX, 2];
 
 /// Add a variant only at the end: logs contain its number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +42,11 @@ pub(crate) enum Administration {
     },
     /// Only nodes may submit it. A repeated copy changes nothing.
     AddTokenKey(TokenKey),
+    /// Changes etcd's users or roles exactly once.
+    ChangeRoles(Numbers, RoleChange),
+    /// Executes the encoded steps of an [import](crate::kv::etcd::import) exactly once. Needs an
+    /// administrator.
+    Import(Numbers, Bytes),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,7 +64,7 @@ pub(crate) enum DatabaseOp {
 
 impl Administration {
     #[cfg(any(test, feature = "cli"))]
-    pub fn to_bytes(&self) -> bytes::Bytes {
+    pub fn to_bytes(&self) -> Bytes {
         codec::to_bytes(&(PREFIX, self))
     }
 
@@ -60,17 +77,15 @@ impl Administration {
 
     /// The gate's check.
     pub(in crate::kv) fn check(&self) -> Result<(), String> {
-        let Self::Execute {
-            seq,
-            lowest_unanswered,
-            database,
-            op,
-            ..
-        } = self
-        else {
-            return Ok(());
+        if let Some(numbers) = self.numbers() {
+            check_seq(numbers.seq, numbers.lowest_unanswered)?;
+        }
+        let (database, op) = match self {
+            Self::Execute { database, op, .. } => (database, op),
+            Self::ChangeRoles(_, change) => return change.check(),
+            // An import is checked when it is applied, which is not on the event loop.
+            Self::AddTokenKey(_) | Self::Import(..) => return Ok(()),
         };
-        check_seq(*seq, *lowest_unanswered)?;
         match op {
             DatabaseOp::ChangeUsers(change) => change.check_in(*database),
             _ if *database >= DATABASES => Err(format!("the databases are 0 to {}", DATABASES - 1)),
@@ -85,6 +100,32 @@ impl Administration {
                 Err(format!("there is no eviction policy {number}"))
             }
             DatabaseOp::SetQuota { .. } => Ok(()),
+        }
+    }
+
+    /// `None` for a command that needs no session.
+    pub(in crate::kv) fn numbers(&self) -> Option<Numbers> {
+        match *self {
+            Self::Execute {
+                session,
+                seq,
+                lowest_unanswered,
+                ..
+            } => Some(Numbers {
+                session,
+                seq,
+                lowest_unanswered,
+            }),
+            Self::ChangeRoles(numbers, _) | Self::Import(numbers, _) => Some(numbers),
+            Self::AddTokenKey(_) => None,
+        }
+    }
+
+    /// The revision after this command from an administrator, if its own is `next`.
+    pub(in crate::kv) fn last_revision(&self, next: u64) -> u64 {
+        match self {
+            Self::Import(_, body) => Import::decode(body).map_or(next, |it| it.last_revision(next)),
+            _ => next,
         }
     }
 

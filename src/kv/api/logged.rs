@@ -51,16 +51,8 @@ impl<'a> Logged<'a> {
             }
             Self::Redis(envelope) => return Some(envelope.numbers),
             Self::Etcd(envelope) => return Some(envelope.numbers),
-            Self::Administration(
-                _,
-                Administration::Execute {
-                    session,
-                    seq,
-                    lowest_unanswered,
-                    ..
-                },
-            ) => (*session, *seq, *lowest_unanswered),
-            Self::Maintenance(..) | Self::Administration(..) | Self::Reads(_) => return None,
+            Self::Administration(_, command) => return command.numbers(),
+            Self::Maintenance(..) | Self::Reads(_) => return None,
         };
         Some(Numbers {
             session,

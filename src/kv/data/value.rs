@@ -70,6 +70,8 @@ pub(in crate::kv) struct Large {
     count: OnceLock<i64>,
     /// See [`Value::is_paged`].
     is_paged: bool,
+    /// See [`Value::marked_long`].
+    is_long: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -163,6 +165,7 @@ impl Value {
             content,
             count,
             is_paged: false,
+            is_long: false,
         }))
     }
 
@@ -259,10 +262,11 @@ impl Value {
             }
             return Self::restored(bytes, stamp);
         }
-        // Whether the value has pages already differs between replicas. So the first change in a
-        // revision always pays for making them.
+        // Replicas may differ in whether an unmarked value has pages. So all of them charge the
+        // first change in a revision for creating the pages.
         let revision = |stamp: Option<Stamp>| stamp.map(|stamp| stamp.modified);
-        let is_paid = old.is_some_and(|old| revision(old.stamp()) == revision(stamp));
+        let is_paid =
+            old.is_some_and(|old| old.is_paged() || revision(old.stamp()) == revision(stamp));
         budget::allocate(2 * CHUNK + if is_paid { len - old_len } else { len });
         let mut rope = old.map(Self::to_rope).unwrap_or_default();
         rope.paginate(len);
@@ -505,9 +509,26 @@ impl Value {
         }
     }
 
-    /// For a collection, the empty string that stands for it in the history.
+    /// Marks a string that exceeds `max_value_bytes`, which only Redis clients can write. The other
+    /// protocols treat it like a collection, because their messages cannot hold it.
+    pub fn marked_long(mut self, max_value_bytes: usize) -> Self {
+        if self.len() > max_value_bytes
+            && let Self::Large(large) = &mut self
+        {
+            Arc::make_mut(large).is_long = true;
+        }
+        self
+    }
+
+    /// Whether only Redis clients can read the value: a collection, or a
+    /// [long](Self::marked_long) string.
+    pub fn is_redis_only(&self) -> bool {
+        self.kind().is_some() || self.by_ref().is_long()
+    }
+
+    /// The empty string that stands for such a value in the history.
     pub fn placeholder(&self) -> Option<Self> {
-        self.kind().map(|_| small(self.stamp(), [b"", b""]))
+        (self.is_redis_only()).then(|| small(self.stamp(), [b"", b""]))
     }
 }
 
@@ -527,6 +548,18 @@ impl Large {
 }
 
 impl<'a> ValueRef<'a> {
+    fn is_long(self) -> bool {
+        matches!(self, Self::Large(large) if large.is_long)
+    }
+
+    /// The value as other protocols than Redis see it, without its stamp.
+    pub fn for_other_protocols(self) -> Self {
+        match self.is_long() {
+            true => Self::Small(&[0]),
+            false => self,
+        }
+    }
+
     /// The stamp of the key that has this value; `None` if the key has not changed since the store
     /// began to stamp keys.
     pub fn stamp(self) -> Option<Stamp> {

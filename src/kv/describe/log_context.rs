@@ -10,6 +10,7 @@ use crate::kv::api::maintenance::Maintenance;
 use crate::kv::keyspace::clock::Clock;
 use crate::kv::{Limits, Snapshot};
 use crate::machine::At;
+use crate::users::roles::RoleChange;
 use crate::users::{Change, Principal, UserId};
 
 /// Of a snapshot and of the log after it.
@@ -54,10 +55,14 @@ impl LogContext {
                 self.clock.set(offset_ms, may_go_back);
             }
         }
-        if let Some((_, command)) = Administration::decode(command)
-            && let Some((_, Change::Add { name, .. })) = command.user_change()
-        {
-            self.names.insert(revision, name.clone());
+        if let Some((_, command)) = Administration::decode(command) {
+            self.offset = command.last_revision(revision) - index;
+            if let (Some((_, Change::Add { name, .. })), _)
+            | (_, Administration::ChangeRoles(_, RoleChange::AddUser { name, .. })) =
+                (command.user_change(), &command)
+            {
+                self.names.insert(revision, name.clone());
+            }
         }
         if let Ok(
             CommandOf::Begin { name, .. }

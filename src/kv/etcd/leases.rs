@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::execute::{Executor, details};
 use super::lease_ids;
 use super::response::{Outcome, Refusal};
-use crate::kv::api::transaction::MAX_LEASE_KEYS;
 use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, LeaseId};
 use crate::kv::history::Now;
 use crate::kv::policy::authorize::Authorizer;
@@ -49,10 +48,11 @@ impl Executor<'_> {
     /// The lease with this id, if `key` can be attached to it.
     pub(super) fn lease_for(self, store: &Store, id: i64, key: &[u8]) -> Result<LeaseId, Refusal> {
         let lease = self.current_lease(store, id)?;
-        match details(store).deadlines.check_room(lease, key) {
+        let most = details(store).max_lease_keys();
+        match details(store).check_room(lease, key) {
             Ok(()) => Ok(lease),
             Err(_) => Err(Refusal::Exceeded(format!(
-                "lease {id:x} has {MAX_LEASE_KEYS} keys, which is the limit; grant another lease"
+                "lease {id:x} has {most} keys, which is the limit; grant another lease"
             ))),
         }
     }

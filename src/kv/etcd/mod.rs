@@ -7,6 +7,7 @@
 pub(crate) mod changes;
 mod duplicates;
 mod execute;
+pub(crate) mod import;
 pub(super) mod lease_ids;
 mod leases;
 mod read;
@@ -125,7 +126,7 @@ impl View {
 
     pub(in crate::kv) fn key_value(&self, key: &[u8], value: ValueRef) -> KeyValue {
         KeyValue {
-            value: value.to_bytes(),
+            value: value.for_other_protocols().to_bytes(),
             ..self.key_only(key, value)
         }
     }

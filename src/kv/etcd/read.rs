@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
                 Field::Version => (self.order_of(value).version, Bytes::new()),
                 Field::Created => (self.order_of(value).created, Bytes::new()),
                 Field::Modified => (self.order_of(value).modified, Bytes::new()),
-                Field::Value => (0, value.to_bytes()),
+                Field::Value => (0, value.for_other_protocols().to_bytes()),
             };
             bytes += order.1.len();
             keyed.push((order, place, (key, value)));
@@ -220,7 +220,8 @@ impl<'a> Reader<'a> {
 
     /// A key for a result, within the budget and the room in the reply.
     pub fn result(self, key: &[u8], value: ValueRef, key_only: bool) -> Result<KeyValue, Refusal> {
-        let bytes = ENCODED_ITEM + key.len() + if key_only { 0 } else { value.len() };
+        let len = value.for_other_protocols().len();
+        let bytes = ENCODED_ITEM + key.len() + if key_only { 0 } else { len };
         let room = self.reply_room.get().checked_sub(bytes);
         (self.reply_room).set(room.ok_or_else(Refusal::reply_too_large)?);
         budget::allocate(ITEM + key.len());
@@ -228,8 +229,8 @@ impl<'a> Reader<'a> {
             return Ok(budget::check().map(|()| self.view.key_only(key, value))?);
         }
         // A value that cannot fit is not copied first.
-        if !budget::has_memory(value.len()) {
-            budget::allocate(value.len());
+        if !budget::has_memory(len) {
+            budget::allocate(len);
         }
         Ok(budget::check().map(|()| self.view.key_value(key, value))?)
     }
@@ -256,7 +257,7 @@ impl<'a> Reader<'a> {
             Test::Lease(wanted) => (stamp.map_or(0, |it| lease_ids::of_key(it.until))).cmp(wanted),
             Test::Value(wanted) => match value {
                 None => return false,
-                Some(value) if value.kind().is_some() => 0.cmp(&wanted.len()),
+                Some(value) if value.is_redis_only() => 0.cmp(&wanted.len()),
                 Some(value) => {
                     budget::work(wanted.len() / 8);
                     value.compare(wanted)

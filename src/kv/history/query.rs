@@ -43,6 +43,8 @@ pub struct Events {
     pub(in crate::kv) last: Revision,
     /// Revision minus log index: the node passes in log indexes.
     offset: u64,
+    /// An import changed the offset at this log index, so earlier indexes have no known revision.
+    offset_since: u64,
     /// For authorization.
     pub(in crate::kv) users: Users,
     /// `None` at cluster version 1.
@@ -67,7 +69,7 @@ struct Lookup {
 impl Events {
     pub(in crate::kv) fn new(
         last: Revision,
-        offset: u64,
+        (offset, offset_since): (u64, u64),
         details: Option<&Details>,
         users: &Users,
         feed: &Feed,
@@ -75,6 +77,7 @@ impl Events {
         Self {
             last,
             offset,
+            offset_since,
             users: users.clone(),
             history: details.map(|details| details.history.clone()),
             lookup: Arc::default(),
@@ -130,6 +133,7 @@ impl Events {
 
     /// Where a watch continues if nothing matched up to the log index `looked`.
     fn position(&self, watch: &Watch, looked: Option<Revision>) -> Position {
+        let looked = looked.filter(|looked| *looked >= self.offset_since);
         let looked = looked.map(|looked| Position::before(looked + self.offset + 1));
         looked.map_or(watch.from, |next| watch.from.max(next))
     }
@@ -274,6 +278,9 @@ impl machine::Events<Reply> for Events {
             return false;
         };
         history.note_watcher();
+        if index < self.offset_since {
+            return false;
+        }
         let revision = index + self.offset;
         let events = history.since(revision + 1, 0);
         events.for_each(|event| tell(event.key));
@@ -362,7 +369,7 @@ mod tests {
         history.trim(history.bytes() / 10 * 8);
         Events {
             history: Some(history),
-            ..Events::new(10, 0, None, &Users::default(), &Feed::default())
+            ..Events::new(10, (0, 0), None, &Users::default(), &Feed::default())
         }
     }
 

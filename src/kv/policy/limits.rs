@@ -13,6 +13,9 @@ use crate::users::{Change, Principal};
 /// the other fields of a request or a response.
 pub const MAX_MESSAGE: usize = 17 << 20;
 
+/// The longest string in Redis.
+pub(crate) const MAX_STRING: usize = 512 << 20;
+
 /// The limits of the store. All nodes of a cluster must have the same limits, because the result of
 /// a command depends on them: with different limits, replicas would diverge.
 ///
@@ -151,6 +154,17 @@ impl Limits {
         let named = self.named().into_iter();
         let default = Self::default().history_bytes as u64;
         named.filter(move |limit| *limit != (HISTORY, default))
+    }
+
+    /// The longest string that a Redis client may write, if a request may use `memory` bytes. A
+    /// read needs a copy of the string and its reply. An operator who has lowered the limit on
+    /// values keeps that limit.
+    pub(crate) fn max_string_bytes(&self, version: u32, memory: u64) -> usize {
+        let is_lowered = self.max_value_bytes < Self::default().max_value_bytes;
+        if is_lowered || version < cluster_version::DATABASES {
+            return self.max_value_bytes;
+        }
+        (memory / 2).clamp(self.max_value_bytes as u64, MAX_STRING as u64) as usize
     }
 
     /// What all answers of one transaction may weigh together, in bytes. There is room for any one

@@ -9,7 +9,7 @@ use crate::kv::api::maintenance::{self, Maintenance};
 use crate::kv::etcd;
 use crate::kv::keyspace::read_sample;
 use crate::kv::redis::request::{self, Envelope};
-use crate::kv::redis::table::SINCE_V6;
+use crate::kv::redis::table::{SINCE_V6, SINCE_V7};
 use crate::users::Principal;
 use crate::wire::codec;
 
@@ -41,6 +41,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
         }
         Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
         Ok(variant) if variant == u32::from(request::PREFIX) => match Envelope::open(command) {
+            Some(envelope) if envelope.traits.are(SINCE_V7) => DATABASES,
             Some(envelope) if envelope.traits.is_costly() || envelope.traits.are(SINCE_V6) => {
                 BUDGET
             }

@@ -89,7 +89,8 @@ impl From<Value> for Stop {
     }
 }
 
-pub(crate) const NEEDS_V6: &str = "ERR this command needs cluster version 6: upgrade all nodes";
+pub(super) const NEEDS_V6: &str = "ERR this command needs cluster version 6: upgrade all nodes";
+pub(super) const NEEDS_V7: &str = "ERR this command needs cluster version 7: upgrade all nodes";
 
 /// The database and the cursor of a script's last `SCAN`, and the key at which that resumes.
 type ScanCursor = ((u8, u64), Key);
@@ -231,6 +232,8 @@ pub(super) struct Context<'a> {
     /// The cluster version.
     pub version: u32,
     pub limits: &'a Limits,
+    /// See [`Limits::max_string_bytes`].
+    pub max_string: usize,
     pub users: &'a Users,
     pub principal: Principal,
     pub has_full_access: bool,
@@ -499,9 +502,9 @@ impl Context<'_> {
     ) -> Outcome<()> {
         self.check_key(key)?;
         self.check_length(value.len())?;
-        let (at, source) = (self.at, self.source);
-        let keys = self.writing(key)?;
-        keys.with_event(event, |keys| keys.put(at, source, key, value, until));
+        let (at, source, most) = (self.at, self.source, self.limits.max_value_bytes);
+        let make = |_: Option<&_>, stamp| value::Value::new(source, value, stamp).marked_long(most);
+        (self.writing(key)?).with_event(event, |keys| keys.set(at, key, until, make));
         Ok(())
     }
 
@@ -509,7 +512,9 @@ impl Context<'_> {
     pub fn padded_length(&self, key: &[u8], len: usize) -> Outcome<usize> {
         let old = self.string(key)?.map_or(0, value::Value::len);
         self.charge_v5(old / 64)?;
-        self.check_length(len)?;
+        if len > old {
+            self.check_length(len)?;
+        }
         self.charge_v5(len / 64)?;
         Ok(len.max(old))
     }
@@ -523,14 +528,16 @@ impl Context<'_> {
         parts: &[(usize, &[u8])],
     ) -> Outcome<()> {
         self.check_key(key)?;
-        let at = self.at;
+        let (at, limits) = (self.at, self.limits);
         let keys = self.writing(key)?;
-        keys.with_event(event, |keys| keys.overwrite_parts(at, key, len, parts));
+        keys.with_event(event, |keys| {
+            keys.overwrite_parts(at, key, len, parts, limits)
+        });
         Ok(())
     }
 
     pub fn check_length(&self, len: usize) -> Outcome<()> {
-        if len > self.limits.max_value_bytes {
+        if len > self.max_string {
             Err(TOO_LONG.into())
         } else {
             Ok(())
@@ -601,9 +608,13 @@ impl Context<'_> {
         Ok(Some(value.collection().ok_or(WRONG_TYPE)?))
     }
 
+    pub fn is_v7(&self) -> bool {
+        self.version >= cluster_version::DATABASES
+    }
+
     /// Whether sets of integers and stream entries get their compact forms.
     pub fn packs(&self) -> bool {
-        self.version >= cluster_version::DATABASES
+        self.is_v7()
     }
 
     /// See [`Store::update`].

@@ -169,6 +169,7 @@ impl<'a> Executor<'a> {
             state,
             version,
             limits,
+            max_string: limits.max_string_bytes(version, budget.map_or(0, |it| it.memory)),
             users,
             principal,
             source,
@@ -638,7 +639,10 @@ impl<'a> Executor<'a> {
     /// Checks all keys first, so that a command on several cannot fail halfway.
     fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
         // Shorter words may be numbers or options, even if values are limited to less.
-        let most = self.cx.limits.max_value_bytes.max(64);
+        let most = match spec.group == "string" || spec.name == "restore" {
+            true => self.cx.max_string.max(64),
+            false => self.cx.limits.max_value_bytes.max(64),
+        };
         let has_values = spec.is(GROW) && !matches!(spec.group, "scripting" | "native");
         if has_values && words.iter().any(|word| word.len() > most) {
             let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();

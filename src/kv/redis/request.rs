@@ -16,7 +16,7 @@
 use bytes::Bytes;
 
 use super::commands::read_only_form;
-use super::table::{self, Flags, GROW, SCRIPT, SINCE_V6, SLOW, WRITE};
+use super::table::{self, Flags, GROW, SCRIPT, SINCE_V6, SINCE_V7, SLOW, WRITE};
 use crate::kv::{Revision, SessionId};
 use crate::resp::binary::{Reader, put_number, put_string};
 pub(crate) use crate::users::DATABASES;
@@ -194,7 +194,7 @@ impl Traits {
     }
 
     pub fn of(flags: Flags) -> Self {
-        Self((flags & (WRITE | GROW | SLOW | SCRIPT | SINCE_V6)) as u8)
+        Self((flags & (WRITE | GROW | SLOW | SCRIPT | SINCE_V7)) as u8)
     }
 
     pub fn are(self, flags: Flags) -> bool {
@@ -203,7 +203,7 @@ impl Traits {
 }
 
 /// The session and the sequence numbers by which retries of a command are detected.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Numbers {
     pub session: SessionId,
     pub seq: u64,

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::commands::database;
-use super::context::{Caller, NEEDS_V6, OVER_MAXMEMORY, Outcome, Room, Stop};
+use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Room, Stop};
 use super::execute::Executor;
 use super::long_scripts::{Overtime, has_no_effect, without_missing_keys};
 use super::request::{Call, Effects, MAX_WORDS};
 use super::state::libraries::{Libraries, Library};
-use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, WRITE};
+use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, WRITE};
 use super::trace::Trace;
 use crate::kv::data::digest::mix;
 use crate::lua::{self, CHECK_ACCESS, Flags, Input, Program, Script, TimeBudget};
@@ -131,6 +131,9 @@ impl Recorder<'_, '_> {
     fn call(&mut self, call: &Call<&[u8]>) -> Result<Value, String> {
         self.calls += 1;
         let flags = call.flags().unwrap_or(0);
+        if flags & SINCE_V7 == SINCE_V7 && !self.executor.cx.is_v7() {
+            return Ok(Value::error(NEEDS_V7));
+        }
         if flags & SINCE_V6 != 0 && self.executor.cx.is_v5() {
             return Ok(Value::error(NEEDS_V6));
         }

@@ -8,7 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::context::{Outcome, Stop};
+use super::context::{MAX_REPLY, Outcome, Stop};
 use crate::kv::policy::budget;
 use crate::resp::{Value, Version};
 
@@ -46,8 +46,23 @@ thread_local! {
     static IS_DIVERTING: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The reads whose reply is one string, which is built as a whole and sent in pieces.
+const STRINGS: [&str; 4] = ["dump", "get", "getrange", "substr"];
+
+fn is_among(names: &[&str], command: &[u8]) -> bool {
+    (names.iter()).any(|name| command.eq_ignore_ascii_case(name.as_bytes()))
+}
+
 pub fn can_stream(command: &[u8]) -> bool {
-    (STREAMED.iter()).any(|name| command.eq_ignore_ascii_case(name.as_bytes()))
+    is_among(&STREAMED, command) || is_among(&STRINGS, command)
+}
+
+/// The most bytes that a streamed command may build as its reply.
+pub(super) fn room_for(command: &[u8]) -> usize {
+    match is_among(&STRINGS, command) {
+        true => MAX_STREAMED,
+        false => MAX_REPLY,
+    }
 }
 
 /// Whether this is the error of a read whose reply is too large to be built in memory.
@@ -97,7 +112,7 @@ impl Spool {
     /// Sends the output if it has at least `len` bytes.
     fn send_from(&mut self, len: usize) -> Outcome<()> {
         if let Some(send) = self.send.as_mut().filter(|_| self.out.len() >= len) {
-            if !send(&self.out) {
+            if !self.out.chunks(2 * PIECE).all(send) {
                 return Err(Stop::Limit("ERR the client does not read".into()));
             }
             self.out.clear();

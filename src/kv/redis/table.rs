@@ -20,9 +20,11 @@ pub const SLOW: Flags = 1 << 3;
 /// Is [`SLOW`] if it has an optional argument.
 pub const COUNTED: Flags = 1 << 4;
 /// Reads several keys and then writes one, so it needs write permission on that one only.
-pub const DERIVE: Flags = GROW | SLOW | 1 << 5;
+pub const DERIVE: Flags = GROW | SLOW | 1 << 13;
 /// Unknown at cluster version 5, so a request with it enters the log only from version 6.
 pub const SINCE_V6: Flags = 1 << 6;
+/// Likewise from cluster version 7.
+pub const SINCE_V7: Flags = SINCE_V6 | 1 << 5;
 /// Needs the Lua engine.
 pub const SCRIPT: Flags = GROW | 1 << 7;
 /// Sent by nodes, and unknown to clients.

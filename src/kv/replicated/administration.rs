@@ -5,8 +5,10 @@ use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::Reply;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::cluster_version;
+use crate::kv::redis::request::Numbers;
 use crate::machine::At;
 use crate::users::Principal;
+use crate::users::roles::RoleChange;
 use crate::wire::codec;
 
 impl Kv {
@@ -26,6 +28,12 @@ impl Kv {
             Administration::AddTokenKey(key) => {
                 self.users.add_token_key(key);
                 return Reply::Done;
+            }
+            Administration::ChangeRoles(numbers, change) => {
+                return self.change_roles(at, (principal, numbers), &change);
+            }
+            Administration::Import(numbers, body) => {
+                return self.import(at, (principal, numbers), &body);
             }
             Administration::Execute {
                 session,
@@ -60,6 +68,40 @@ impl Kv {
         let reply = (self.sessions).once(at, session, number, &self.limits, execute);
         self.limit_replies();
         reply
+    }
+
+    fn change_roles(
+        &mut self,
+        at: At,
+        (principal, numbers): (Principal, Numbers),
+        change: &RoleChange,
+    ) -> Reply {
+        let execute = || {
+            let before = self.users.clone();
+            let allowed = before.allow_role_change(principal, change);
+            let reply = match allowed.map(|()| self.users.change_roles(at.index, principal, change))
+            {
+                Ok(Ok(())) => Reply::Done,
+                Ok(Err(why)) => Reply::Refused(why),
+                Err(why) => Reply::Denied(why),
+            };
+            (self.audited).push(audit::role_change(change, principal, &before, &reply));
+            reply
+        };
+        let (session, number) = (
+            (principal, numbers.session),
+            (numbers.seq, numbers.lowest_unanswered),
+        );
+        let reply = (self.sessions).once(at, session, number, &self.limits, execute);
+        self.limit_replies();
+        reply
+    }
+
+    pub(super) fn list_roles(&self, principal: Principal) -> Reply {
+        match self.users.allow_any(principal) {
+            Ok(()) => Reply::Value(Some(codec::to_bytes(&self.users.list_roles(principal)))),
+            Err(why) => Reply::Denied(why),
+        }
     }
 
     pub(super) fn list_database_grants(&self, principal: Principal) -> Reply {

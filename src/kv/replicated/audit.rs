@@ -11,6 +11,7 @@ use crate::kv::etcd::request::Keys;
 use crate::kv::etcd::response::Refusal;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::quota::Quota;
+use crate::users::roles::RoleChange;
 use crate::users::{Change, Grant, Principal, Right, Users};
 
 /// Whether an operation gets a record.
@@ -222,6 +223,38 @@ fn with_quota(record: Record, setting: Quota) -> Record {
         Quota::Bytes(bytes) => record.with("quota", bytes),
         Quota::Unlimited => record.with("quota", "unlimited"),
     }
+}
+
+/// `users` are those from before the change.
+pub(super) fn role_change(
+    change: &RoleChange,
+    principal: Principal,
+    users: &Users,
+    reply: &Reply,
+) -> Record {
+    let action = match change {
+        RoleChange::Enable => "enable",
+        RoleChange::Disable => "disable",
+        RoleChange::AddUser { .. } => "add",
+        RoleChange::RemoveUser { .. } => "remove",
+        RoleChange::Password { .. } => "passwd",
+        RoleChange::GrantRole { .. } | RoleChange::Grant { .. } => "grant",
+        RoleChange::RevokeRole { .. } | RoleChange::Revoke { .. } => "revoke",
+        RoleChange::AddRole { .. } => "add-role",
+        RoleChange::RemoveRole { .. } => "remove-role",
+    };
+    let mut record = Record::new(Event::User, principal, users).with("action", action);
+    for (field, name) in [("name", change.user()), ("role", change.role())] {
+        if let Some(name) = name {
+            record = record.with_bytes(field, name.as_bytes());
+        }
+    }
+    let record = match change {
+        RoleChange::Grant { grant, .. } => record.with_bytes("rights", &right(grant)),
+        RoleChange::Revoke { prefix, .. } => record.with_bytes("prefix", prefix),
+        _ => record,
+    };
+    concluded(record, reply)
 }
 
 /// `users` are those from before the operation.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Kv, renewals};
+use crate::kv::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::Maintenance;
@@ -200,6 +201,11 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. },
         ) => Effect::Unknown,
         Logged::Maintenance(..) => Effect::Nothing,
+        // Only an administrator's command changes revisions, leases or rights.
+        Logged::Administration(
+            sender,
+            Administration::Import(..) | Administration::ChangeRoles(..),
+        ) if kv.users.allow_all(sender).is_ok() => Effect::Unknown,
         Logged::Administration(_, command) => match command.user_change() {
             Some((_, change)) => Effect::ChangesUser(change.clone()),
             None => Effect::Nothing,

@@ -62,6 +62,7 @@ impl Kv {
                 let revision = command.revision(self.last.index);
                 self.audited.push(audit::cluster_restore(self.last.index));
                 state.offset += revision - self.last.index;
+                state.imported = 0;
                 self.last.index = revision;
                 self.keyspace.fork(self.last);
                 // The subscribers were clients of the old cluster.

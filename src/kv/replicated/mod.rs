@@ -17,7 +17,9 @@ use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
-use crate::kv::api::administration::GRANTS_QUERY;
+use crate::kv::api::administration::{
+    Administration, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
+};
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
@@ -49,6 +51,7 @@ mod early_renewals;
 mod etcd_requests;
 mod eviction;
 mod history_size;
+mod imports;
 mod maintenance_commands;
 mod native_requests;
 pub(super) mod redis_requests;
@@ -109,6 +112,9 @@ pub struct Kv {
     /// `None` below cluster version 6.
     etcd: Option<etcd::State>,
     compactions: etcd::Compactions,
+    /// The log index from which the offset of revisions is known to be the current one. Not
+    /// replicated.
+    offset_since: u64,
     /// Not replicated.
     feed: Feed,
     /// A buffer for the notices of one command.
@@ -167,6 +173,7 @@ impl Kv {
             redis: RedisState::default(),
             etcd: None,
             compactions: Arc::default(),
+            offset_since: 0,
             feed: Feed::default(),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -379,9 +386,7 @@ impl StateMachine for Kv {
             Logged::Etcd(envelope) => self.apply_etcd(at, &envelope),
             Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
             Logged::Maintenance(principal, command) => return self.maintain(principal, command),
-            Logged::Administration(principal, command) => {
-                return self.administer(at, principal, command);
-            }
+            Logged::Administration(principal, command) => self.administer(at, principal, command),
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
         if self.version >= cluster_version::REDIS {
@@ -390,7 +395,7 @@ impl StateMachine for Kv {
             self.keyspace.first.move_notices(&mut self.notices);
         }
         self.feed
-            .push(at.index, &self.notices, self.limits.history_bytes);
+            .push(self.last.index, &self.notices, self.limits.history_bytes);
         self.notices.clear();
         self.notices.shrink_to(4096);
         reply
@@ -405,7 +410,11 @@ impl StateMachine for Kv {
                 Maintenance::HistorySize { .. } | Maintenance::ReleaseHistory
             ),
             Logged::Native => native_requests::is_slow(command),
-            Logged::Administration(..) | Logged::Reads(_) => false,
+            Logged::Administration(_, command) => matches!(
+                command,
+                Administration::Import(..) | Administration::ChangeRoles(..)
+            ),
+            Logged::Reads(_) => false,
         }
     }
 
@@ -505,7 +514,8 @@ impl StateMachine for Kv {
             }
             Logged::Redis(envelope) => envelope.traits.are(GROW),
             Logged::Etcd(envelope) => envelope.may_grow(),
-            Logged::Maintenance(..) | Logged::Administration(..) | Logged::Reads(_) => false,
+            Logged::Administration(_, command) => matches!(command, Administration::Import(..)),
+            Logged::Maintenance(..) | Logged::Reads(_) => false,
         }
     }
 
@@ -515,7 +525,9 @@ impl StateMachine for Kv {
     }
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
-        let offset = self.index_offset();
+        let offset = self
+            .maintenance
+            .map_or(0, MaintenanceState::offset_of_forks);
         let details = self.keyspace.first.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
         let fork = match self.version {
@@ -531,6 +543,10 @@ impl StateMachine for Kv {
 
     fn take_checkpoint(&mut self) -> Option<(u64, Snapshot)> {
         self.checkpoint.take().map(|checkpoint| *checkpoint)
+    }
+
+    fn offsets_in(snapshot: &Snapshot) -> Option<(u64, u64)> {
+        (snapshot.maintenance).map(|state| (state.offset, state.imported))
     }
 
     fn take_audit_records(&mut self) -> Vec<Record> {
@@ -559,6 +575,8 @@ impl StateMachine for Kv {
                 self.query_etcd(now_ms, principal, body, room)
             }
             Ok((principal, GRANTS_QUERY)) => Some(self.list_database_grants(principal)),
+            Ok((principal, ROLES_QUERY)) => Some(self.list_roles(principal)),
+            Ok((principal, FIRST_REVISION_QUERY)) => Some(self.first_revision(principal)),
             _ => self.query_native(now_ms, query, room),
         }
     }
@@ -619,7 +637,7 @@ impl StateMachine for Kv {
     fn events(&self) -> Events {
         Events::new(
             self.last.index,
-            self.index_offset(),
+            (self.index_offset(), self.offset_since),
             self.keyspace.first.details(),
             &self.users,
             &self.feed,
@@ -665,6 +683,7 @@ impl StateMachine for Kv {
             redis,
             etcd,
             compactions,
+            offset_since: maintenance.map_or(0, |it| it.settled_index(last.index)),
             feed: Feed::after(last.index),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -696,6 +715,9 @@ impl StateMachine for Kv {
         if let Some(state) = self.maintenance {
             digest.number(state.offset);
             digest.number(state.checkpoint_ms);
+            if state.imported > 0 {
+                digest.number(state.imported);
+            }
             if let Some(quota) = &state.quota {
                 digest.bytes(&codec::to_bytes(quota));
             }
@@ -756,6 +778,12 @@ impl StateMachine for Kv {
             ),
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
         ];
+        if self.version >= cluster_version::DATABASES {
+            let offset = self
+                .maintenance
+                .map_or(0, MaintenanceState::offset_of_forks);
+            gauges.push(("fork_offset", offset));
+        }
         self.add_history_gauges(&mut gauges);
         self.add_database_gauges(&mut gauges);
         gauges

@@ -272,10 +272,15 @@ pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &By
             offset = command.revision(revision) - index;
         }
         // A refused change leaves the users as they are.
-        if let Some((principal, command)) = Administration::decode(command)
-            && let Some(change) = command.user_change()
-        {
-            let _ = users.change_in(revision, principal, change);
+        if let Some((principal, command)) = Administration::decode(command) {
+            if users.allow_all(principal).is_ok() {
+                offset = command.last_revision(revision) - index;
+            }
+            if let Some(change) = command.user_change() {
+                let _ = users.change_in(revision, principal, change);
+            } else if let Administration::ChangeRoles(_, change) = &command {
+                let _ = users.change_roles(revision, principal, change);
+            }
         }
         let _ = match kv.limits.admit(command) {
             Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),

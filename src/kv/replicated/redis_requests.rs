@@ -13,7 +13,7 @@ use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
 use crate::kv::redis::request::{Body, Envelope, Job, Request, Traits};
 use crate::kv::redis::state::RedisState;
 use crate::kv::redis::state::uploads::LOST;
-use crate::kv::redis::table::{SCRIPT, WRITE};
+use crate::kv::redis::table::{SCRIPT, SINCE_V7, WRITE};
 use crate::kv::redis::upload::{Name, Upload, execution_traits};
 use crate::kv::sessions::session::Admission;
 use crate::machine::At;
@@ -76,12 +76,21 @@ impl Source {
     }
 
     /// Checks an uploaded body as the gate checks others. The error is a refusal.
-    fn body<'a>(&'a self, envelope: &Envelope<'a>, memory: u64) -> Result<Body<'a>, &'static str> {
+    fn body<'a>(
+        &'a self,
+        envelope: &Envelope<'a>,
+        memory: u64,
+        version: u32,
+    ) -> Result<Body<'a>, &'static str> {
         if self.upload.is_none() {
             return Body::open(envelope.body).ok_or(MALFORMED);
         }
         let body = Body::open_uploaded(&self.bytes, memory).ok_or(MALFORMED)?;
-        let traits = execution_traits(body.traits().ok_or(TOO_MANY_WORDS)?);
+        // A replica of an earlier release does not know the newer commands, and gives this refusal.
+        let traits = body
+            .traits()
+            .filter(|it| version >= DATABASES || !it.are(SINCE_V7));
+        let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
         (traits == envelope.traits).then_some(body).ok_or(MALFORMED)
     }
 }
@@ -127,7 +136,7 @@ impl Kv {
             let Some(source) = &source else {
                 return Reply::Refused(LOST.into());
             };
-            let (body, source) = match source.body(envelope, memory) {
+            let (body, source) = match source.body(envelope, memory, self.version) {
                 Ok(body) => (body, &source.bytes),
                 Err(why) => return Reply::Refused(why.into()),
             };
@@ -261,7 +270,7 @@ impl Kv {
         if source.upload.is_some() && !may_split {
             return None;
         }
-        let body = source.body(&envelope, memory).ok()?;
+        let body = source.body(&envelope, memory, self.version).ok()?;
         let mut request = Request::decode(&body, &|part| source.bytes.slice_ref(part))?;
         let (limits, users) = (&self.limits, &self.users);
         let number = (numbers.seq, numbers.lowest_unanswered);

@@ -1,5 +1,5 @@
 //! What cluster version 7 adds to a snapshot: the grants and settings of single databases, the keys
-//! for tokens, the users' compactions, and the records for `WATCH`.
+//! for tokens, the users' compactions and roles, and the records for `WATCH`.
 
 use std::io;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use super::{MAX_USERS_BYTES, Reader, Snapshot, Writer, invalid};
 use crate::kv::Revision;
 use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::unstamped::Unstamped;
+use crate::users::roles::Roles;
 use crate::users::{DATABASES, DatabaseGrant, Principal, TokenKey, UserId};
 use crate::wire::codec;
 
@@ -17,15 +18,17 @@ type OfUsers = (
     Vec<(UserId, Vec<DatabaseGrant>)>,
     Vec<TokenKey>,
     Vec<(UserId, Revision)>,
+    Roles,
 );
 
 impl Snapshot {
-    /// The grants, the keys for tokens and the compactions.
+    /// The grants, the keys for tokens, the compactions and the roles.
     pub(in crate::kv) fn encode_of_users(&self) -> Bytes {
         let all: OfUsers = (
             self.users.told_database_grants(Principal::Node),
             self.users.token_keys().to_vec(),
             self.compactions.iter().map(|it| (*it.0, *it.1)).collect(),
+            self.users.roles().clone(),
         );
         codec::to_bytes(&all)
     }
@@ -47,11 +50,12 @@ impl Reader<'_> {
             return Err(invalid("it has more grants than there can be"));
         }
         let bytes = self.long(len)?;
-        let (grants, keys, compactions): OfUsers =
+        let (grants, keys, compactions, roles): OfUsers =
             codec::decode(&bytes).map_err(|error| invalid(format!("the grants: {error}")))?;
         for (user, grants) in grants {
             (state.users.set_database_grants(user, grants)).map_err(invalid)?;
         }
+        (state.users.restore_roles(roles, state.last.index)).map_err(invalid)?;
         for key in keys {
             state.users.add_token_key(key);
         }

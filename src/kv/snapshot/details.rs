@@ -3,6 +3,7 @@
 use std::io;
 
 use super::{Reader, Writer, invalid};
+use crate::kv::api::transaction::max_lease_keys;
 use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, Stamp, Until};
 use crate::kv::data::value::Value;
 use crate::kv::etcd;
@@ -124,6 +125,7 @@ impl Reader<'_> {
     pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
         let mut details = self.details(last, have_owners)?;
         let (since, first) = (details.ordered_since, details.first_stamp());
+        let most = max_lease_keys(self.cluster_version >= cluster_version::DATABASES);
         let (deadlines, mut expiring) = (&mut details.deadlines, Vec::new());
         let store = self.store(
             |input| match input.stamp(since, last)? {
@@ -134,7 +136,7 @@ impl Reader<'_> {
             |key, stamp| {
                 let until = stamp.map_or(Until::Deleted, |stamp| stamp.until);
                 if let Until::Lease(id) = until {
-                    let room = deadlines.check_room(id, key);
+                    let room = deadlines.check_room(id, key, most);
                     room.map_err(|failure| failure.to_string())?;
                 }
                 match until {

@@ -11,6 +11,7 @@
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
 //! | 8, 8, 8 | *from version 7 on:* revision of the raise to cluster version 6; revision of the last etcd compaction; size of the history, or 0 |
+//! | 8 | *from version 8 on:* the part of the offset that imports have added since the last fork |
 //! | 8 | *from version 8 on:* the first half of the Unix clock below, for tools that read only the start |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
@@ -43,7 +44,7 @@
 //! | 8, 8, 8 | *from version 7 on:* the eviction policy; `maxmemory` or 0; number of keys evicted, ever |
 //! | 8, 8 | *from version 7 on:* the period by which counts of uses decay; number of keys with recorded uses |
 //! | 8, 8, 4, 4 | for each, ascending: hash of database and key, revision of the last use, count, its period |
-//! | 4 | *from version 8 on:* length of the grants in single databases, the keys for tokens and the users' compactions; then these, in the form of [`codec`] |
+//! | 4 | *from version 8 on:* length of the grants in single databases, the keys for tokens, the users' compactions and etcd's roles; then these, in the form of [`codec`] |
 //! | 8 | *from version 8 on:* number of databases with their own settings; for each, ascending, its number (8) and all from the eviction policy to the recorded uses |
 //! | 8 | *from version 8 on:* number of lists of recent deletions and TTL changes |
 //! | 8, 8, 8 | for each, ascending: three times the database, plus 1 for TTL changes or 2 for swaps; the last revision dropped; number of keys |
@@ -183,7 +184,9 @@ impl Snapshot {
             }
         };
         if let Some((maintenance, details)) = maintenance.zip(store.details())
-            && (maintenance.offset >= details.since || maintenance.checkpoint_ms > last.time_ms)
+            && (maintenance.offset_of_forks() >= details.since
+                || maintenance.offset >= last.index
+                || maintenance.checkpoint_ms > last.time_ms)
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
@@ -244,6 +247,7 @@ impl Writer<'_> {
             }
             (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
             if state.version >= cluster_version::DATABASES {
+                self.u64(maintenance.imported)?;
                 self.u64(
                     state
                         .keyspace
@@ -400,8 +404,9 @@ impl<'a> Reader<'a> {
         if self.cluster_version < cluster_version::MAINTENANCE {
             return Ok((version, None));
         }
-        let maintenance = MaintenanceState {
+        let mut maintenance = MaintenanceState {
             offset: self.u64()?,
+            imported: 0,
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
@@ -413,9 +418,13 @@ impl<'a> Reader<'a> {
             });
         }
         if self.cluster_version >= cluster_version::DATABASES {
+            maintenance.imported = self.u64()?;
+            if maintenance.imported > maintenance.offset {
+                return Err(invalid("its imports have added more than its offset"));
+            }
             self.unix_offset_ms = Some(self.u64()?.cast_signed()).filter(|it| *it != i64::MIN);
         }
-        self.is_forked = maintenance.offset > 0;
+        self.is_forked = maintenance.offset_of_forks() > 0;
         match self.u32()? {
             version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),
             inner => Err(invalid(format!(
@@ -495,9 +504,7 @@ impl<'a> Reader<'a> {
             self.limits.check_key_len(key_len).map_err(in_item)?;
             let is_collection = value_len == COLLECTION && self.has_collections();
             if !is_collection {
-                self.limits
-                    .check_value("the value", value_len)
-                    .map_err(in_item)?;
+                self.check_string(value_len).map_err(in_item)?;
             }
             let stamp = stamp(self)?;
             let key = self.with_bytes(key_len, MapKey::new)?;
@@ -511,11 +518,12 @@ impl<'a> Reader<'a> {
                 false if is_paged => self.value(value_len, stamp)?.into_paged(),
                 false => self.value(value_len, stamp)?,
             };
+            let value = value.marked_long(self.limits.max_value_bytes);
             if value.is_paged() != is_paged {
                 return Err(in_item("it is too short for pages".into()));
             }
             bytes += (key_len + value.size()) as u64;
-            collections += usize::from(is_collection);
+            collections += usize::from(value.is_redis_only());
             short_values += usize::from(value.is_short());
             map.push(key, value);
         }
@@ -532,11 +540,22 @@ impl<'a> Reader<'a> {
         Ok((if is_paged { len - PAGED } else { len }, is_paged))
     }
 
+    fn check_string(&self, len: usize) -> Result<(), String> {
+        match len <= self.limits.max_string_bytes(self.cluster_version, u64::MAX) {
+            true => Ok(()),
+            false => self.limits.check_value("the value", len),
+        }
+    }
+
     fn value(&mut self, len: usize, stamp: Option<Stamp>) -> io::Result<Value> {
         if len < BUFFER {
             self.with_bytes(len, |bytes| Value::copied(bytes, stamp))
         } else {
-            Ok(Value::restored(self.bytes(len)?, stamp))
+            let bytes = match len > self.limits.max_value_bytes {
+                true => self.long(len)?,
+                false => self.bytes(len)?,
+            };
+            Ok(Value::restored(bytes, stamp))
         }
     }
 

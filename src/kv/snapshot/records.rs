@@ -161,8 +161,8 @@ impl<'a> Records<'a> {
         let content = if value_len == COLLECTION && reader.has_collections() {
             Content::Collection(reader.collection()?)
         } else {
-            limits.check_value("a value", value_len).map_err(invalid)?;
-            Content::String(reader.bytes(value_len)?.into())
+            reader.check_string(value_len).map_err(invalid)?;
+            Content::String(reader.long(value_len)?.into())
         };
         Ok(Record {
             database,

@@ -2,7 +2,7 @@
 //!
 //! Released clients know only strings. To them such a key exists, has a version and a TTL, can be
 //! deleted or overwritten, and is empty in scans and watches. Reading or extending its value is
-//! refused.
+//! refused. The same holds for a [long](Value::marked_long) string.
 
 use std::ops::Deref;
 
@@ -114,7 +114,17 @@ impl Store {
     }
 
     pub fn refuse_key(&self, key: &[u8]) -> Option<Reply> {
-        let kind = (self.collections > 0).then(|| self.value(key)?.kind())??;
+        let value = (self.collections > 0).then(|| self.value(key))??;
+        let Some(kind) = value.kind() else {
+            return value.is_redis_only().then(|| {
+                Reply::Refused(format!(
+                    "{WRONG_TYPE}: \"{}\" holds a string of {} bytes, which exceeds \
+                     max_value_bytes; use a Redis client",
+                    crate::resp::shown(key).escape_ascii(),
+                    value.len()
+                ))
+            });
+        };
         Some(Reply::Refused(format!(
             "{WRONG_TYPE}: \"{}\" holds a Redis {}, not a string; use a Redis client or kvcli show",
             crate::resp::shown(key).escape_ascii(),

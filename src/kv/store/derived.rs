@@ -77,6 +77,7 @@ impl Store {
         key: &[u8],
         (start, part): (usize, &[u8]),
         allowance: &mut Allowance,
+        limits: &Limits,
     ) -> Result<u64, Failure> {
         let len = self.map.get(key).map_or(0, Value::len);
         if part.is_empty() {
@@ -84,7 +85,7 @@ impl Store {
         }
         let len = len.max(start + part.len());
         allowance.copy(len)?;
-        self.overwrite_parts(at, key, len, &[(start, part)]);
+        self.overwrite_parts(at, key, len, &[(start, part)], limits);
         Ok(len as u64)
     }
 
@@ -101,7 +102,7 @@ impl Store {
         };
         if from != to {
             if let Until::Lease(id) = until {
-                self.details_mut().deadlines.check_room(id, to)?;
+                self.details_mut().check_room(id, to)?;
             }
             allowance.copy(value.len())?;
             // Sharing the bytes would hide their cost until a restart from a snapshot, which might

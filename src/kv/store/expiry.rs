@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crate::kv::api::transaction::{Failure, MAX_LEASE_KEYS};
+use crate::kv::api::transaction::Failure;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::stamp::{LeaseId, Revision, Until};
@@ -262,10 +262,10 @@ impl Deadlines {
         }
     }
 
-    /// Checks that a key can get this lease.
-    pub fn check_room(&self, id: LeaseId, key: &[u8]) -> Result<(), Failure> {
+    /// Checks that a key can get this lease, which may have `most` keys.
+    pub fn check_room(&self, id: LeaseId, key: &[u8], most: usize) -> Result<(), Failure> {
         let lease = self.leases.get(&id).ok_or(Failure::NoLease(id))?;
-        if lease.keys.len() < MAX_LEASE_KEYS || lease.keys.get(key).is_some() {
+        if lease.keys.len() < most || lease.keys.get(key).is_some() {
             Ok(())
         } else {
             Err(Failure::LeaseFull(id))
@@ -287,6 +287,16 @@ impl Deadlines {
             granted,
         };
         self.leases.insert(id, Arc::new(lease));
+        self.leases_by_end.insert((ends_ms, id), ());
+    }
+
+    /// As [`grant_as`](Self::grant_as), but an existing lease keeps its keys and its owner.
+    pub fn grant_or_reset(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
+        let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
+            return self.grant_as(id, granted, ttl_ms, ends_ms);
+        };
+        self.leases_by_end.remove(&(lease.ends_ms, id));
+        (lease.granted, lease.ttl_ms, lease.ends_ms) = (granted, ttl_ms, ends_ms);
         self.leases_by_end.insert((ends_ms, id), ());
     }
 

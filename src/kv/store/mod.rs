@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::history::{History, Now, Unshared, unshared_by_append, unshared_by_overwrite};
 use crate::kv::api::command::{OpOf, Reply};
-use crate::kv::api::transaction::Failure;
+use crate::kv::api::transaction::{Failure, max_lease_keys};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::MapKey;
 use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
@@ -57,7 +57,7 @@ pub(super) struct Store {
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
     /// has only keys and values, as 0.1.0.
     details: Option<Details>,
-    /// How many keys hold a collection.
+    /// How many keys hold a value that [only Redis clients read](Value::is_redis_only).
     collections: usize,
     /// How many keys hold a [short](Value::is_short) string.
     short_values: usize,
@@ -122,6 +122,15 @@ impl Details {
             return Err(Failure::NoLease(lease));
         }
         Ok(())
+    }
+
+    pub fn max_lease_keys(&self) -> usize {
+        max_lease_keys(self.history.retention.is_some())
+    }
+
+    /// Checks that a key can get this lease.
+    pub fn check_room(&self, lease: LeaseId, key: &[u8]) -> Result<(), Failure> {
+        self.deadlines.check_room(lease, key, self.max_lease_keys())
     }
 
     /// The stamp of a key that is unchanged since the raise to cluster version 2.
@@ -316,6 +325,7 @@ impl Store {
             );
             details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
+                let unshared = unshared.filter(|_| new.is_none());
                 let (value, previous) = (new.as_ref().unwrap_or(&value), old.as_ref().or(previous));
                 details
                     .history
@@ -477,26 +487,47 @@ impl Store {
     ) -> Result<usize, String> {
         let len = self.map.get(key).map_or(0, Value::len) + part.len();
         limits.check_value("the value after the append", len)?;
-        self.edit(at, key, None, |present, stamp| match present {
-            // Clones in O(1).
-            Some(present) => {
-                let mut value = present.clone();
-                value.append(source, part, stamp);
-                (
-                    value,
-                    Some(unshared_by_append(part.len(), present.is_paged())),
-                )
-            }
-            None => (Value::new(source, part, stamp), None),
-        });
+        self.append_unchecked(at, source, key, part, limits);
         Ok(len)
     }
 
+    /// As [`append`](Self::append), for a string that may become [long](Value::marked_long).
+    pub fn append_unchecked(
+        &mut self,
+        at: At,
+        source: &Bytes,
+        key: &[u8],
+        part: &[u8],
+        limits: &Limits,
+    ) {
+        self.edit(at, key, None, |present, stamp| {
+            let unshared = present.map(|it| unshared_by_append(part.len(), it.is_paged()));
+            let value = match present {
+                // Clones in O(1).
+                Some(present) => {
+                    let mut value = present.clone();
+                    value.append(source, part, stamp);
+                    value
+                }
+                None => Value::new(source, part, stamp),
+            };
+            (value.marked_long(limits.max_value_bytes), unshared)
+        });
+    }
+
     /// Changes parts of a string, and keeps its expiry. See [`Value::overwritten`].
-    pub fn overwrite_parts(&mut self, at: At, key: &[u8], len: usize, parts: &[(usize, &[u8])]) {
+    pub fn overwrite_parts(
+        &mut self,
+        at: At,
+        key: &[u8],
+        len: usize,
+        parts: &[(usize, &[u8])],
+        limits: &Limits,
+    ) {
         let marks_pages = (self.details()).is_some_and(|it| it.history.retention.is_some());
         self.edit(at, key, None, |old, stamp| {
             let value = Value::overwritten(old, len, parts, stamp);
+            let value = value.marked_long(limits.max_value_bytes);
             let unshared = old
                 .filter(|it| it.is_paged())
                 .map(|_| unshared_by_overwrite(parts));

@@ -28,7 +28,8 @@ impl Store {
         let max_items = at_most(scan.limit, limits.max_scan_items);
         let mut room = at_most(scan.limit_bytes, limits.max_scan_bytes);
         for (key, value) in self.map.range(&scan.start[..], scan.end.as_deref()) {
-            let value_len = if scan.keys_only { 0 } else { value.len() };
+            let value = Some(value).filter(|it| !scan.keys_only && !it.is_redis_only());
+            let value_len = value.map_or(0, Value::len);
             let fits = items.parts.len() < max_items && key.len() + value_len <= room;
             if !fits && !items.parts.is_empty() {
                 page.next = Some(Bytes::copy_from_slice(&key));
@@ -39,7 +40,7 @@ impl Store {
             if weight > max_weight {
                 return None;
             }
-            items.push(&key, (!scan.keys_only).then_some(value));
+            items.push(&key, value);
         }
         page.items = items.finish();
         Some(page)

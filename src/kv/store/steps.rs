@@ -235,7 +235,7 @@ impl Store {
             }
             StepOf::Overwrite { key, offset, value } => {
                 let part = (offset as usize, value);
-                Outcome::Length(self.overwrite(at, key, part, allowance)?)
+                Outcome::Length(self.overwrite(at, key, part, allowance, limits)?)
             }
             StepOf::AddDecimal { key, amount } => {
                 Outcome::Decimal(self.add_decimal(at, key, amount, (allowance, limits))?)
@@ -300,7 +300,7 @@ impl Store {
         let of_lease = |id| {
             let details = self.details.as_ref().ok_or(Failure::NoLease(id))?;
             details.check_current(id)?;
-            details.deadlines.check_room(id, key)?;
+            details.check_room(id, key)?;
             Ok(Some(Until::Lease(id)))
         };
         match life {
@@ -352,7 +352,11 @@ impl Store {
         let (mut records, mut next) = (Vec::new(), None);
         let most = at_most(requested, allowance.records);
         for (key, value) in self.map.range(start, end) {
-            let value_len = if keys_only { 0 } else { value.len() };
+            let value_len = if keys_only {
+                0
+            } else {
+                value.by_ref().for_other_protocols().len()
+            };
             let weight = OUTCOME_OVERHEAD + key.len() + value_len;
             // There is always room left for the key where the next page starts.
             let is_full = allowance.is_whole && weight + limits.max_key_bytes > allowance.answers;
@@ -380,7 +384,7 @@ impl Store {
             value: if without_value {
                 Bytes::new()
             } else {
-                value.to_bytes()
+                value.by_ref().for_other_protocols().to_bytes()
             },
             version: stamp.version,
             created: stamp.created,

@@ -15,6 +15,7 @@
 pub(crate) mod conflict;
 pub(crate) mod digests;
 pub(crate) mod handshake;
+mod offsets;
 pub(crate) mod second_bootstrap;
 pub(crate) mod verifier;
 
@@ -53,6 +54,7 @@ pub(super) struct History {
     of_same_origin: Mutex<BTreeMap<NodeId, FolderId>>,
     /// A copy of [`StateMachine::index_offset`], which a status reads without the machine's lock.
     index_offset: AtomicU64,
+    offsets: Mutex<offsets::Offsets>,
     quarantine: Quarantine,
     /// The cause of the quarantine that this run has imposed.
     imposed: Mutex<Option<QuarantineCause>>,
@@ -76,6 +78,7 @@ impl History {
             origin_lineage: AtomicU64::new(0),
             of_same_origin: Mutex::new(BTreeMap::new()),
             index_offset: AtomicU64::new(0),
+            offsets: Mutex::new(offsets::Offsets::default()),
             quarantine: storage.quarantine(),
             imposed: Mutex::new(None),
             claimant: Mutex::new(None),
@@ -121,7 +124,9 @@ impl History {
         ]
     }
 
-    pub fn note_index_offset(&self, offset: u64) {
+    /// Records the offset of the state that has applied this index.
+    pub fn note_index_offset(&self, applied: Index, offset: u64) {
+        self.offsets.lock().note(applied, offset);
         self.index_offset.store(offset, Ordering::SeqCst);
     }
 
@@ -138,9 +143,18 @@ impl History {
         }
     }
 
-    /// The inverse of [`to_client`](Self::to_client).
-    pub fn to_log(&self, index: Index) -> Index {
-        index.saturating_sub(self.index_offset())
+    /// As [`to_client`](Self::to_client), with the offset that held at this index. With the current
+    /// one, an old snapshot could seem to contain later writes.
+    pub fn revision_at(&self, index: Index) -> Index {
+        match index {
+            0 => 0,
+            _ => self.offsets.lock().revision_at(index),
+        }
+    }
+
+    /// The inverse of [`revision_at`](Self::revision_at).
+    pub fn to_log(&self, revision: Index) -> Index {
+        self.offsets.lock().index_of(revision)
     }
 
     /// The command with which `machine` has yet to start a new history.

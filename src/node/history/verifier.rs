@@ -46,6 +46,8 @@ const LINGER: Duration = Duration::from_secs(2);
 pub struct Verifier {
     /// The log index of the last checkpoint.
     index: Index,
+    /// The revisions that imports had added by then.
+    imported: u64,
     /// The digests of the last checkpoint, this node's included; empty once the comparison is over.
     digests: BTreeMap<NodeId, u64>,
     /// The members among those whose state is an unconfirmed copy.
@@ -78,9 +80,9 @@ impl Verifier {
             }
             let status = status_of(member.id, &member.address);
             let status = status.filter(|status| status.id == member.id);
-            let offset = status.as_ref().and_then(|it| it.gauge(gauge::INDEX_OFFSET));
+            let offset = status.as_ref().map_or(0, Status::fork_offset);
             // A replica of another fork has another offset, and must not be skipped.
-            let expected = self.index.saturating_add(offset.unwrap_or(0));
+            let expected = (self.index + self.imported).saturating_add(offset);
             let found = status.as_ref().and_then(StateDigest::of);
             match found.filter(|found| found.lineage == gauge::shorten(members.lineage())) {
                 Some(found) if found.index == expected => {
@@ -109,7 +111,9 @@ impl Verifier {
         };
         self.digests.clear();
         self.copies.clear();
-        self.index = index;
+        let offsets = S::offsets_in(&state);
+        (self.index, self.imported) = (index, offsets.map_or(0, |(_, imported)| imported));
+        let revision = offsets.map_or_else(|| shared.history.revision_at(index), |it| index + it.0);
         let (began, resident) = (shared.uptime(), shared.replica().resident());
         let pace = |_| {
             if shared.is_stopping() {
@@ -133,7 +137,7 @@ impl Verifier {
         self.deadline = shared.uptime() + POLL_FOR;
         let mut results = shared.verification.results.lock();
         *results = Results {
-            index: shared.history.to_client(index),
+            index: revision,
             digest,
             hash_ms: (shared.uptime() - began).as_millis() as u64,
             differing: 0,

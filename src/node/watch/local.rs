@@ -24,7 +24,8 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         probed,
         named,
         indexed,
-    ] = [(); 8].map(|()| Arc::downgrade(shared));
+        measured,
+    ] = [(); 9].map(|()| Arc::downgrade(shared));
     LocalNode {
         events: Arc::new(move |index, then| {
             if let Some(shared) = watched.upgrade() {
@@ -50,6 +51,9 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             Some(shared.with_raft(|raft| (id, raft.term(), history.lineage(raft))))
         }),
         log_index: Arc::new(move |revision| Some(indexed.upgrade()?.history.to_log(revision))),
+        round_trips: Arc::new(move || {
+            (measured.upgrade()).map_or_else(Vec::new, |it| it.stages.round_trips())
+        }),
         requests: shared.counters.requests.clone(),
         memory: shared.memory.clone(),
     }

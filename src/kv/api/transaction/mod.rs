@@ -33,9 +33,13 @@ const MOST_READ: usize = 64 << 10;
 /// Removing more at once would hold up everything else.
 pub const MAX_DELETED: usize = 10_000;
 
-/// How many keys a lease can have at most: they are removed atomically, and removing more at once
-/// would hold up everything else.
+/// How many keys a lease can have below cluster version 7. From then on it can have 100,000. They
+/// are removed atomically, and removing more at once would delay all other requests.
 pub const MAX_LEASE_KEYS: usize = 10_000;
+
+pub(in crate::kv) const fn max_lease_keys(is_v7: bool) -> usize {
+    if is_v7 { 100_000 } else { MAX_LEASE_KEYS }
+}
 
 /// A transaction that owns its keys and values, as a client makes it.
 pub type Transaction = TransactionOf<Bytes>;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::MAX_LEASE_KEYS;
 use crate::kv::data::stamp::{LeaseId, Revision};
 
 /// The answer to a transaction.
@@ -108,7 +107,7 @@ pub enum Failure {
     #[error("there is no lease {0}: it has expired, was revoked, or never existed")]
     NoLease(LeaseId),
     /// The lease has as many keys as a lease can have.
-    #[error("lease {0} has {MAX_LEASE_KEYS} keys already, the limit for one lease")]
+    #[error("lease {0} has as many keys as one lease can have: grant another")]
     LeaseFull(LeaseId),
     /// All answers of the transaction together would have more than this many bytes.
     #[error("the answers of the transaction have more than {0} bytes together; read less at once")]

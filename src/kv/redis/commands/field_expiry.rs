@@ -36,10 +36,10 @@ const CONDITION_FAILED: i64 = 0;
 const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
-const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
+pub(super) const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
 
 /// Parses `FIELDS numfields field...`.
-fn names<'a>(words: Words<'a>, bad_count: &'static str) -> Outcome<Words<'a>> {
+pub(super) fn names<'a>(words: Words<'a>, bad_count: &'static str) -> Outcome<Words<'a>> {
     let mut options = Options(words);
     let count = options
         .value("fields")
@@ -51,12 +51,12 @@ fn names<'a>(words: Words<'a>, bad_count: &'static str) -> Outcome<Words<'a>> {
 }
 
 /// Parses an expiry argument to a TTL in milliseconds; below 1 if it is past.
-fn left_ms(cx: &Context, words: Words, unit: Unit) -> Outcome<i64> {
-    if integer_arg(words[2])? < 0 {
+pub(super) fn left_ms(cx: &Context, command: &[u8], time: &[u8], unit: Unit) -> Outcome<i64> {
+    if integer_arg(time)? < 0 {
         return Err("ERR invalid expire time, must be >= 0".into());
     }
-    let command = text(words[0]).to_ascii_lowercase();
-    let left = unit.left_ms(words[2], cx.unix_ms, &command)?;
+    let command = text(command).to_ascii_lowercase();
+    let left = unit.left_ms(time, cx.unix_ms, &command)?;
     if left.saturating_add(cx.unix_ms) > MAX_FIELD_TTL_MS as i64 {
         return Err(super::expiry::invalid(&command).into());
     }
@@ -66,7 +66,7 @@ fn left_ms(cx: &Context, words: Words, unit: Unit) -> Outcome<i64> {
 fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     // The type is checked before the arguments.
     cx.read_fields(words[1], Kind::Hash, &[])?;
-    let left = left_ms(cx, words, unit)?;
+    let left = left_ms(cx, words[0], words[2], unit)?;
     let mut options = Options(&words[3..]);
     let condition = ["nx", "xx", "gt", "lt"]
         .into_iter()

@@ -126,10 +126,10 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     cx.charge_v5(value.size() / 64)?;
     budget::work(value.size() / 2);
     if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.first.details()) {
-        details
-            .deadlines
-            .check_room(lease, to)
-            .map_err(|why| format!("ERR {why}"))?;
+        let most = details.max_lease_keys();
+        let full =
+            |_| format!("ERR lease {lease} has {most} keys already, the limit for one lease");
+        details.check_room(lease, to).map_err(full)?;
     }
     cx.within(target, |cx| cx.put(to, value, until, "copy_to"))
         .map(|()| Value::Int(1))

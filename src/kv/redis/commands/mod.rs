@@ -11,7 +11,9 @@ mod bitfields;
 mod bits;
 mod claims;
 mod combinations;
+mod conditions;
 pub(super) mod expiry;
+mod field_access;
 mod field_expiry;
 mod functions;
 mod geo;
@@ -26,6 +28,7 @@ mod lists;
 mod maxmemory;
 pub(crate) mod native;
 mod pages;
+mod payloads;
 mod pubsub;
 mod ranges;
 mod scripting;
@@ -74,12 +77,14 @@ pub(crate) fn read_only_form(words: &[impl AsRef<[u8]>]) -> Option<&'static [u8]
 /// The rows, by the group that `COMMAND DOCS` reports.
 pub(super) const GROUPS: &[(&str, &[Row<Handler>])] = &[
     ("string", strings::ROWS),
+    ("string", conditions::ROWS),
     ("string", lcs::ROWS),
     ("bitmap", bits::ROWS),
     ("bitmap", bitfields::ROWS),
     ("generic", keys::ROWS),
     ("generic", expiry::ROWS),
     ("generic", keyspace::ROWS),
+    ("generic", payloads::ROWS),
     ("generic", sort::ROWS),
     ("generic", tools::ROWS),
     ("generic", maxmemory::ROWS),
@@ -87,6 +92,7 @@ pub(super) const GROUPS: &[(&str, &[Row<Handler>])] = &[
     ("list", lists::ROWS),
     ("hash", hashes::ROWS),
     ("hash", field_expiry::ROWS),
+    ("hash", field_access::ROWS),
     ("set", sets::ROWS),
     ("sorted-set", sorted_sets::ROWS),
     ("sorted-set", ranges::ROWS),

@@ -278,10 +278,11 @@ fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> O
     let replaced = cx.value(destination).ok().flatten();
     let replaced = replaced.map_or(0, |value| value.size());
     let mut items = Builder::default();
-    let (mut bytes, growth_left) = (0, cx.growth_left());
+    let (mut bytes, mut longest, growth_left) = (0, 0, cx.growth_left());
     sort.visit(cx, page, |found| {
         let element = found.unwrap_or_default();
         bytes += element.len();
+        longest = longest.max(element.len());
         let is_affordable = bytes as u64 / 64 <= cx.elements_left.get();
         if is_affordable && bytes.saturating_sub(replaced) <= growth_left {
             items.push((element, b""));
@@ -289,6 +290,8 @@ fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> O
     })?;
     cx.charge_v5(bytes / 64)?;
     cx.check_growth(bytes.saturating_sub(replaced))?;
+    // `GET` can find a long string.
+    (cx.limits.check_value("an element", longest)).map_err(|why| format!("ERR {why}"))?;
     let list = Collection::of(Kind::List, items.finish(), Default::default());
     cx.save(destination, list, "sortstore")
 }

@@ -1,5 +1,6 @@
 //! Strings and counters.
 
+use super::conditions::Condition;
 use super::expiry::{Unit, until_in};
 use super::prelude::*;
 use crate::kv::api::transaction::Failure;
@@ -28,7 +29,8 @@ pub const ROWS: Rows = &[
         "Sets values if none of the keys exists"),
     row("psetex key milliseconds value", GROW, ONE, |cx, words| setex(cx, words, Unit::Millis),
         "Sets a value and its time to live, in milliseconds"),
-    row("set key value [NX|XX] [GET] [EX seconds|PX ms|EXAT unix-time|PXAT unix-time-ms|KEEPTTL]",
+    row("set key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] \
+        [EX seconds|PX ms|EXAT unix-time|PXAT unix-time-ms|KEEPTTL]",
         GROW, ONE, set, "Sets a value"),
     row("setex key seconds value", GROW, ONE, |cx, words| setex(cx, words, Unit::Seconds),
         "Sets a value and its time to live, in seconds"),
@@ -49,6 +51,7 @@ fn get(cx: &Context, key: &[u8]) -> Outcome {
 struct SetOptions<'a> {
     /// Whether the key must exist (`XX`) or not (`NX`).
     exists: Option<bool>,
+    condition: Option<Condition<'a>>,
     get: bool,
     /// `KEEPTTL` or `PERSIST`.
     has_no_ttl: bool,
@@ -56,12 +59,22 @@ struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    fn parse(words: Words<'a>, is_set: bool) -> Outcome<Self> {
+    fn parse(cx: &Context, words: Words<'a>, is_set: bool) -> Outcome<Self> {
         let (mut rest, mut options) = (Options(words), Self::default());
         while let Some(word) = rest.0.first() {
-            if is_set && options.exists != Some(true) && rest.flag("nx") {
+            let is_plain = is_set && options.condition.is_none();
+            if is_set
+                && cx.is_v7()
+                && let Some(condition) = Condition::take(&mut rest)
+            {
+                let differs = |it: Condition| it.name != condition.name;
+                if options.exists.is_some() || options.condition.is_some_and(differs) {
+                    return Err(SYNTAX.into());
+                }
+                options.condition = Some(condition);
+            } else if is_plain && options.exists != Some(true) && rest.flag("nx") {
                 options.exists = Some(false);
-            } else if is_set && options.exists != Some(false) && rest.flag("xx") {
+            } else if is_plain && options.exists != Some(false) && rest.flag("xx") {
                 options.exists = Some(true);
             } else if is_set && rest.flag("get") {
                 options.get = true;
@@ -89,7 +102,11 @@ fn set_for(cx: &mut Context, key: &[u8], value: &[u8], left_ms: i64) -> Outcome<
 }
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
-    let (key, value, options) = (words[1], words[2], SetOptions::parse(&words[3..], true)?);
+    let (key, value, options) = (
+        words[1],
+        words[2],
+        SetOptions::parse(cx, &words[3..], true)?,
+    );
     let left = options
         .ttl
         .map(|(unit, time)| unit.positive_ms(time, cx.unix_ms, "set"));
@@ -97,6 +114,11 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     let old = options.get.then(|| get(cx, key)).transpose()?;
     if let Some(wanted) = options.exists
         && cx.exists(key)? != wanted
+    {
+        return Ok(old.unwrap_or(Value::Null));
+    }
+    if let Some(condition) = options.condition
+        && !condition.holds(cx.string(key)?)?
     {
         return Ok(old.unwrap_or(Value::Null));
     }
@@ -124,7 +146,7 @@ fn getdel(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn getex(cx: &mut Context, words: Words) -> Outcome {
-    let (key, options) = (words[1], SetOptions::parse(&words[2..], false)?);
+    let (key, options) = (words[1], SetOptions::parse(cx, &words[2..], false)?);
     let (value, at) = (get(cx, key)?, cx.at);
     if value == Value::Null {
         return Ok(value);
@@ -151,11 +173,14 @@ fn strlen(cx: &mut Context, words: Words) -> Outcome {
 
 fn append(cx: &mut Context, words: Words) -> Outcome {
     let (key, part) = (words[1], words[2]);
-    cx.check_length(length(cx, key)? + part.len())?;
+    let len = length(cx, key)? + part.len();
+    cx.check_length(len)?;
     let (at, source, limits) = (cx.at, cx.source, cx.limits);
     let keys = cx.writing(key)?;
-    let len = keys.with_event("append", |keys| keys.append(at, source, key, part, limits));
-    Ok(Value::count(len.map_err(|why| format!("ERR {why}"))?))
+    keys.with_event("append", |keys| {
+        keys.append_unchecked(at, source, key, part, limits)
+    });
+    Ok(Value::count(len))
 }
 
 /// As [`ranks`], except that a negative end before the start of the value is clamped to 0.

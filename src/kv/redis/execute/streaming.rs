@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Executor;
 use crate::kv::data::digest::mix;
-use crate::kv::redis::context::{MAX_REPLY, Outcome, Overdue, Room, Stop};
+use crate::kv::redis::context::{Outcome, Overdue, Room, Stop};
 use crate::kv::redis::request::{Body, Call, Job, Mode};
 use crate::kv::redis::spool::{self, Head, Sender};
 use crate::resp::{Value, Version};
@@ -75,7 +75,7 @@ impl Executor<'_> {
 
     /// Runs a command. An error that concerns only this command is its reply.
     fn reply_to(&mut self, call: &Call<&[u8]>, place: usize) -> Outcome {
-        self.cx.room = Room(MAX_REPLY);
+        self.cx.room = Room(spool::room_for(call.words[0]));
         match self.call(call, mix(self.seed.wrapping_add(place as u64))) {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             result => result,

@@ -11,6 +11,7 @@ mod eviction;
 mod expired;
 mod field_expiry;
 mod history;
+mod imports;
 mod maintenance;
 mod model;
 mod packing;
