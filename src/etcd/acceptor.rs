@@ -19,11 +19,14 @@ struct Acceptor {
 /// Starts the etcd front end: its gRPC server, and its routes for the HTTP front end.
 pub(crate) fn serve(
     frontend: &Arc<Frontend>,
+    has_local_reads: bool,
 ) -> io::Result<(Box<dyn ProtocolServer>, Box<dyn http::Gateway>)> {
-    let server = Server::start(frontend.clone())?;
+    let server = Server::start(frontend.clone(), has_local_reads)?;
     let limits = grpc::Limits {
         max_message: MAX_REQUEST,
         too_large: status::TOO_LARGE,
+        // With an admin port, this one serves no HTTP.
+        max_http_body: (frontend.context.admin.is_none()).then_some(http::MAX_GATEWAY_BODY),
         name: crate::audit::ETCD,
         ..grpc::Limits::default()
     };

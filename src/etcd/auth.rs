@@ -260,7 +260,7 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
 pub(super) fn auth_status(caller: Caller, message: Bytes) -> Started {
     let pb::AuthStatusRequest {} = decode(message)?;
     caller.respond(&pb::AuthStatusResponse {
-        header: cluster::look(&caller).1,
+        header: cluster::look_publicly(&caller).1,
         enabled: caller.server.context.turns_strangers_away(),
         auth_revision: 1,
     });

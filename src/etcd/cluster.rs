@@ -25,15 +25,21 @@ pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeade
     (node, Some(header))
 }
 
+/// As [`look`], but a stranger gets no revision, which would show how much is written.
+pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+    let (node, header) = look(caller);
+    let context = &caller.server.context;
+    match caller.principal == Principal::Nobody && context.turns_strangers_away() {
+        true => (node, Some(caller.server.headers.at(0))),
+        false => (node, header),
+    }
+}
+
 /// Serves anonymous clients too, as etcd does. Patroni 3 and `etcdctl --cluster` ask without a
 /// login, and then use only the listed nodes.
 pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
-    let ((node, mut header), context) = (look(&caller), &caller.server.context);
-    if caller.principal == Principal::Nobody && context.turns_strangers_away() {
-        // The revision would show how much is written.
-        header = Some(caller.server.headers.at(0));
-    }
+    let ((node, header), context) = (look_publicly(&caller), &caller.server.context);
     let scheme = context.tls.as_ref().map_or("http", |_| "https");
     let members = node.members.iter().map(|(id, address)| pb::Member {
         id: *id,
@@ -48,7 +54,7 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
 }
 
 /// Whether database 0 is full or nearly so. A large write can be refused earlier.
-fn is_full(node: &client::Status) -> bool {
+pub(super) fn is_full(node: &client::Status) -> bool {
     let node = node.for_database(0);
     let value = |name| node.gauge(name).unwrap_or(0);
     let quota = value(gauge::QUOTA_BYTES);

@@ -1,4 +1,4 @@
-//! The calls of one gRPC connection.
+//! The calls of one gRPC connection. Its plain HTTP requests go to the HTTP front end.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,23 +12,64 @@ use super::open_call::OpenCall;
 use super::server::Server;
 use super::status;
 use crate::frontend::while_reading;
-use crate::grpc::{self, Call, Head, Status};
+use crate::grpc::{self, Call, Head, Service, Status};
+use crate::http::{MAX_GATEWAY_BODY, Requests};
+use crate::memory::Claim;
 use crate::net::{ConnectionHandle, Replies};
 use crate::users::{UserId, Users};
 
 /// The most calls of a client that has yet to authenticate.
 const MAX_STRANGER_CALLS: usize = 64;
+/// The most plain HTTP requests of such a client that may wait besides those calls.
+const MAX_STRANGER_WAITING: usize = 256;
 
 pub(super) struct Calls {
     server: Server,
     conn: ConnectionHandle,
     shared: Arc<Connection>,
     open: HashMap<u32, OpenCall>,
+    /// `None` until the first plain HTTP request.
+    http: Option<Requests>,
+    /// A request's body counts against the limits on waiting requests until its stream ends.
+    streams: HashMap<u32, (Call, Option<(Claim, Claim)>)>,
     /// The user whom the client's certificate names, and the users among whom it was sought.
     certified: (Option<UserId>, Users),
 }
 
 impl Calls {
+    fn open_http(&mut self, call: Call, head: &Head) {
+        if self.http.is_none() {
+            self.http = self.server.http.get().map(|it| it.requests(&self.conn));
+        }
+        let is_crowded = self.is_crowded_by_stranger();
+        match self.http.as_mut().filter(|_| !is_crowded) {
+            Some(requests) => {
+                self.streams.insert(call.id(), (call.clone(), None));
+                requests.open(call, head);
+            }
+            None => call.finish(status::TOO_MANY_REQUESTS),
+        }
+    }
+
+    fn receive_body(&mut self, id: u32, body: Bytes) {
+        let Some(((call, claims), requests)) = self.streams.get_mut(&id).zip(self.http.as_mut())
+        else {
+            return;
+        };
+        let claim = |loads: &Loads| loads.requests.claim_for(None, body.len());
+        *claims = claim(&self.shared.loads).zip(claim(&self.server.loads));
+        match claims {
+            Some(_) => requests.receive_body(id, body),
+            None => call.finish(status::TOO_MANY_REQUESTS),
+        }
+    }
+
+    fn is_crowded_by_stranger(&self) -> bool {
+        let waiting = self.http.as_ref().map_or(0, Requests::waiting);
+        let others = self.open.len() + self.streams.len() - waiting;
+        (others >= MAX_STRANGER_CALLS || waiting >= MAX_STRANGER_WAITING) && self.must_hurry()
+    }
+
     pub fn new(server: &Server, conn: &ConnectionHandle) -> Self {
         let mut calls = Self {
             server: server.clone(),
@@ -39,6 +80,8 @@ impl Calls {
                 is_trusted: AtomicBool::new(false),
             }),
             open: HashMap::new(),
+            http: None,
+            streams: HashMap::new(),
             certified: Default::default(),
         };
         if calls.certified_user().is_some() {
@@ -62,6 +105,9 @@ impl Calls {
 
 impl grpc::Service for Calls {
     fn open(&mut self, call: Call, head: Head) {
+        if head.http_method.is_some() {
+            return self.open_http(call, &head);
+        }
         let token = (head.metadata("token")).or_else(|| head.metadata("authorization"));
         let credentials = Credentials {
             token: token.map(|it| String::from_utf8_lossy(it).into_owned()),
@@ -72,7 +118,7 @@ impl grpc::Service for Calls {
         let (id, connection) = (call.id(), self.shared.clone());
         let sink = Arc::new(CallSink { call, connection });
         let call = while_reading(|| self.server.open(&head.path, credentials, sink.clone()));
-        if self.open.len() >= MAX_STRANGER_CALLS && self.must_hurry() {
+        if self.is_crowded_by_stranger() {
             return sink.finish(status::TOO_MANY_REQUESTS);
         }
         self.open.insert(id, call);
@@ -81,6 +127,8 @@ impl grpc::Service for Calls {
     fn message(&mut self, call: u32, message: Bytes) {
         if let Some(call) = self.open.get_mut(&call) {
             while_reading(|| call.message(message));
+        } else {
+            self.receive_body(call, message);
         }
     }
 
@@ -91,12 +139,30 @@ impl grpc::Service for Calls {
     }
 
     fn close(&mut self, call: u32) {
-        self.open.remove(&call);
+        if self.open.remove(&call).is_none()
+            && let Some((_, requests)) = self.streams.remove(&call).zip(self.http.as_mut())
+        {
+            requests.close(call);
+        }
+    }
+
+    fn end_of_turn(&mut self) {
+        if let Some(requests) = &mut self.http {
+            requests.advance();
+        }
     }
 
     fn must_hurry(&self) -> bool {
         !self.shared.is_trusted.load(Ordering::Relaxed)
+            && !self.http.as_ref().is_some_and(Requests::is_authenticated)
             && self.server.context.turns_strangers_away()
+    }
+
+    /// As in HTTP/1, a request with credentials may send its body before they are checked.
+    fn stranger_allowance(&self) -> usize {
+        let has_credentials = (self.http.as_ref()).is_some_and(Requests::awaits_body_of_user);
+        // A buffer takes up to twice its content.
+        usize::from(has_credentials) * 2 * MAX_GATEWAY_BODY
     }
 }
 

@@ -15,15 +15,14 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::VERSION;
 use super::call::Credentials;
 use super::server::Server;
+use super::{VERSION, cluster};
 use crate::grpc::Code;
 use crate::http::{self, Method, Request, Responder, Status};
 use relay::{Lanes, Relay};
 
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
-const LEADERLESS: &str = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
 
 /// How often open calls are checked for a client that has left. No event reports that.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +52,29 @@ struct Gateway {
     next_sweep: Duration,
 }
 
+impl Gateway {
+    /// Why `/health` fails, in etcd's words.
+    fn failed_check(&self, request: &Request) -> Option<&'static str> {
+        let is_full = || cluster::is_full(&(self.server.context.look)().status);
+        if !request.has_parameter("exclude=NOSPACE") && is_full() {
+            Some("ALARM NOSPACE")
+        } else if request.has_parameter("serializable=true") {
+            None
+        } else {
+            (!self.server.has_leader()).then_some("RAFT NO LEADER")
+        }
+    }
+}
+
 impl http::Gateway for Gateway {
+    fn attach(&mut self, http: http::Http2) {
+        self.server.http.get_or_init(|| http);
+    }
+
+    fn calls(&self) -> Vec<http::metrics::etcd::MethodCounts> {
+        self.server.counts.used()
+    }
+
     fn may_wait(&self, path: &str) -> bool {
         routes::find(path).is_some_and(|route| route.may_wait())
     }
@@ -64,8 +85,13 @@ impl http::Gateway for Gateway {
                 let json = json!({"etcdserver": VERSION, "etcdcluster": VERSION});
                 (Status::Ok, json.to_string())
             }
-            ("/health", _) if self.server.has_leader() => (Status::Ok, HEALTHY.into()),
-            ("/health", _) => (Status::Unavailable, LEADERLESS.into()),
+            ("/health", _) => match self.failed_check(&request) {
+                None => (Status::Ok, HEALTHY.into()),
+                Some(why) => (
+                    Status::Unavailable,
+                    format!(r#"{{"health":"false","reason":"{why}"}}"#),
+                ),
+            },
             (_, None) => (Status::NotFound, errors::unary(Code::NotFound, "Not Found")),
             (_, Some(_)) if request.method != Method::Post => {
                 let json = errors::unary(Code::Unimplemented, "Method Not Allowed");
@@ -76,7 +102,7 @@ impl http::Gateway for Gateway {
                     token: request.token,
                     // As in etcd. A browser would present its certificate for any page.
                     certificate: None,
-                    address: Some(responder.conn().address()),
+                    address: Some(responder.output().conn.address()),
                     requires_leader: request.requires_leader,
                 };
                 let relay = Relay::start(&self.lanes, route, request.body, credentials, responder);

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 
-use super::caller::{Caller, Started, decode};
-use super::{pb, requests, status};
+use super::caller::{Caller, Started, decode, encode};
+use super::{large_reads, pb, requests, status};
+use crate::frontend::local_state::Position;
 use crate::grpc::Status;
 use crate::kv::etcd::request::Request;
-use crate::kv::etcd::response::{KeyValue, Outcome};
+use crate::kv::etcd::response::{KeyValue, Outcome, Response};
+use crate::net::Replies;
+use crate::users::Principal;
 
 /// Ends the call with the response of this kind.
 macro_rules! answer {
@@ -22,8 +25,31 @@ macro_rules! answer {
 }
 
 pub(super) fn range(caller: Caller, message: Bytes) -> Started {
-    let op = requests::range(decode(message)?)?;
-    answer!(caller, op, Range)
+    let request: pb::RangeRequest = decode(message)?;
+    // Only the leader can confirm a user's permissions, which costs as much as a read there.
+    let is_local = request.serializable
+        && caller.server.has_local_reads
+        && caller.principal == Principal::Nobody;
+    let op = requests::range(request)?;
+    if !is_local {
+        return answer!(caller, op, Range);
+    }
+    let then = |caller: Caller, result: Result<Response, Status>, replies: &mut Replies| {
+        let message = result.and_then(|it| {
+            match response(Some(caller.server.headers.at(it.revision)), it.outcome)? {
+                pb::Response::Range(response) => Ok(encode(&response)),
+                _ => Err(status::unexpected()),
+            }
+        });
+        caller.sink.respond_in(message, replies);
+    };
+    large_reads::start(
+        caller,
+        Request::Op(op).encode(),
+        Position::Index(0),
+        Box::new(then),
+    );
+    Ok(None)
 }
 
 pub(super) fn put(caller: Caller, message: Bytes) -> Started {

@@ -50,8 +50,12 @@ struct Backlog {
 impl Server {
     /// Begins a call of the method with this gRPC path.
     pub fn open(&self, path: &str, credentials: Credentials, sink: Arc<dyn Sink>) -> OpenCall {
-        let mut call = OpenCall { sink, state: DONE };
-        if let Err(status) = call.begin(self, path, credentials) {
+        let (mut call, place) = (OpenCall { sink, state: DONE }, methods::find(path));
+        let begun = place.and_then(|place| {
+            call.sink = self.counts.start(place, call.sink.clone());
+            call.begin(self, methods::METHODS[place].1, credentials)
+        });
+        if let Err(status) = begun {
             call.fail(status);
         }
         call
@@ -78,10 +82,9 @@ impl OpenCall {
     fn begin(
         &mut self,
         server: &Server,
-        path: &str,
+        method: Method,
         credentials: Credentials,
     ) -> Result<(), Status> {
-        let method = methods::find(path)?;
         if credentials.requires_leader && !server.has_leader() {
             return Err(status::NO_LEADER);
         }

@@ -2,13 +2,15 @@
 
 use std::io;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use super::counted::Counts;
 use super::headers::Headers;
 use super::load::{Loads, MAX_READS};
 use super::token::Tokens;
 use super::watch::Hub;
 use crate::frontend::Frontend;
+use crate::http::Http2;
 use crate::memory::Pool;
 use crate::net::{NodeContext, Service};
 
@@ -25,6 +27,11 @@ pub(crate) struct Shared {
     /// Divides the number of large reads among users.
     pub(super) large_reads: Pool,
     pub(super) tokens: Tokens,
+    pub(super) counts: Arc<Counts>,
+    /// Whether serializable reads are answered from this node's own state.
+    pub(super) has_local_reads: bool,
+    /// Serves the plain HTTP requests of HTTP/2 connections, once the HTTP front end has started.
+    pub(super) http: OnceLock<Http2>,
 }
 
 impl Deref for Server {
@@ -36,7 +43,7 @@ impl Deref for Server {
 }
 
 impl Server {
-    pub(super) fn start(frontend: Arc<Frontend>) -> io::Result<Self> {
+    pub(super) fn start(frontend: Arc<Frontend>, has_local_reads: bool) -> io::Result<Self> {
         let context = frontend.context.clone();
         let headers = Arc::new(Headers::new(&context.cluster));
         let (led, named) = (headers.clone(), headers.clone());
@@ -52,6 +59,9 @@ impl Server {
             hub,
             large_reads: Pool::fixed(MAX_READS),
             tokens: Tokens::default(),
+            counts: Counts::new(),
+            has_local_reads,
+            http: OnceLock::new(),
         })))
     }
 

@@ -60,7 +60,7 @@ impl FrontEnd {
         let frontend = Frontend::without_thread(context, Box::new(Duration::default));
         Self {
             node,
-            server: Server::start(frontend.unwrap()).unwrap(),
+            server: Server::start(frontend.unwrap(), false).unwrap(),
             credentials: Credentials::default(),
         }
     }
@@ -217,6 +217,7 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
         time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
+        round_trips: Arc::new(Vec::new),
         log_index: Arc::new(Some),
         identity: Arc::new(|| None),
         requests: Arc::default(),
@@ -240,6 +241,7 @@ impl FrontEnd {
             time_ms: Arc::new(|| 0),
             has_leader: Arc::new(|| true),
             is_stalled: Arc::new(|| false),
+            round_trips: Arc::new(Vec::new),
             log_index: Arc::new(Some),
             identity: Arc::new(|| None),
             requests: Arc::default(),

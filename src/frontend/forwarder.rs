@@ -73,6 +73,8 @@ pub enum Outgoing {
     /// The body of an etcd request that writes.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
+    #[cfg(feature = "cli")]
+    Roles(Box<crate::users::roles::RoleChange>),
 }
 
 /// Takes a request's result. It runs on any thread and must not block.
@@ -152,6 +154,8 @@ impl Forwarder {
             Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, pending),
             #[cfg(feature = "cli")]
             Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, pending),
+            #[cfg(feature = "cli")]
+            Outgoing::Roles(change) => dispatcher.begin_roles(principal, now, change, pending),
         }
     }
 

@@ -49,6 +49,15 @@ impl Call {
         });
     }
 
+    /// Sends the headers of a plain HTTP response, beginning with `:status`. Its body follows as
+    /// messages, and [`Status::OK`] ends it.
+    pub fn send_fields(&self, fields: &[(&str, String)], replies: &mut Replies) {
+        let Inner { link, id, .. } = &*self.0;
+        link.update(Notice::Eventually, Some(replies), |it| {
+            it.send_fields(*id, fields)
+        });
+    }
+
     /// Ends the call after its queued messages. Later messages and statuses are ignored.
     pub fn finish(&self, status: Status) {
         self.0.end(Err(status), Notice::Promptly, None);

@@ -7,6 +7,7 @@ use super::Service;
 use super::call::Call;
 use super::frame::{Reason, Violation};
 use super::link::Link;
+use super::message::{Message, decompress};
 use super::session::{Event, KEPT_EVENTS};
 use crate::net::{self, ConnectionHandler, ReadBuffer, ReadOutcome};
 
@@ -70,7 +71,18 @@ impl Connection {
         for event in self.events.drain(..) {
             match event {
                 Event::Open(id, head) => self.service.open(Call::new(self.link.clone(), id), head),
-                Event::Message(id, message) => self.service.message(id, message),
+                Event::Message(id, Message::Plain(message)) => self.service.message(id, message),
+                Event::Message(id, Message::Compressed(message)) => {
+                    let limits = self.link.state.lock().session.limits();
+                    let limit = match self.service.must_hurry() {
+                        true => MAX_STRANGER_BYTES,
+                        false => limits.max_message,
+                    };
+                    match decompress(&message, limit, &limits) {
+                        Ok(message) => self.service.message(id, message),
+                        Err(status) => self.link.state.lock().session.fail(id, &status),
+                    }
+                }
                 Event::HalfClose(id) => self.service.half_close(id),
                 Event::Close(id) => self.service.close(id),
             }
@@ -95,6 +107,7 @@ impl Connection {
         if has_events || (has_output && link.has_room()) {
             link.conn.request_turn();
         }
+        self.service.end_of_turn();
     }
 }
 
@@ -103,7 +116,11 @@ impl ConnectionHandler for Connection {
         let delivered = self.deliver(input);
         self.end_turn();
         match delivered {
-            Ok(_) if self.service.must_hurry() && self.held_bytes() > MAX_STRANGER_BYTES => {
+            Ok(_)
+                if self.service.must_hurry()
+                    && self.held_bytes()
+                        > MAX_STRANGER_BYTES + self.service.stranger_allowance() =>
+            {
                 ReadOutcome::Farewell(Some("HTTP/2: too much data before a login".into()))
             }
             Ok(outcome) => outcome,

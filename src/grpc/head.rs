@@ -11,9 +11,17 @@ pub(crate) struct Head {
     pub timeout: Option<Duration>,
     /// Lines of `name:value`, in one allocation.
     metadata: Vec<u8>,
+    /// The method of a request that is plain HTTP, and no gRPC call.
+    pub http_method: Option<String>,
 }
 
 impl Head {
+    /// The headers, each as `name:value`, with the authority as `host`.
+    pub fn fields(&self) -> impl Iterator<Item = &[u8]> {
+        let lines = self.metadata.split(|byte| *byte == b'\n');
+        lines.filter(|line| !line.is_empty())
+    }
+
     /// The first value of the header with this lower-case name.
     pub fn metadata(&self, name: &str) -> Option<&[u8]> {
         let mut lines = self.metadata.split(|byte| *byte == b'\n');
@@ -38,7 +46,8 @@ pub struct HeadBuilder {
     pseudo: u8,
     has_regular: bool,
     is_malformed: bool,
-    is_post: bool,
+    /// Only if it is not `POST`, which spares gRPC calls an allocation.
+    method: Option<String>,
     is_grpc: bool,
     has_bad_timeout: bool,
 }
@@ -54,7 +63,8 @@ impl HeadBuilder {
         match name {
             b":method" => {
                 self.add_pseudo(METHOD);
-                self.is_post = value == b"POST";
+                self.is_malformed |= !value.iter().all(u8::is_ascii_graphic);
+                self.method = (value != b"POST").then(|| String::from_utf8_lossy(value).into());
             }
             b":path" => {
                 self.add_pseudo(PATH);
@@ -62,7 +72,10 @@ impl HeadBuilder {
                 self.head.path = String::from_utf8_lossy(value).into_owned();
             }
             b":scheme" => self.add_pseudo(SCHEME),
-            b":authority" => self.add_pseudo(AUTHORITY),
+            b":authority" => {
+                self.add_pseudo(AUTHORITY);
+                self.add_metadata(b"host", value);
+            }
             b"content-type" => {
                 let rest = value.strip_prefix(b"application/grpc");
                 self.is_grpc = matches!(rest, Some([] | [b'+' | b';', ..]));
@@ -94,13 +107,16 @@ impl HeadBuilder {
         }
     }
 
-    pub fn finish(self) -> Result<Head, Rejection> {
+    pub fn finish(mut self, serves_http: bool) -> Result<Head, Rejection> {
         if self.is_malformed || self.pseudo & !AUTHORITY != METHOD | SCHEME | PATH {
             Err(Rejection::Malformed)
+        } else if !self.is_grpc && serves_http {
+            self.head.http_method = Some(self.method.unwrap_or("POST".into()));
+            Ok(self.head)
         } else if !self.is_grpc {
-            let why = "this node serves only gRPC over HTTP/2: use HTTP/1.1";
+            let why = "this port serves only gRPC over HTTP/2";
             Err(Rejection::Http("415", why))
-        } else if !self.is_post {
+        } else if self.method.is_some() {
             Err(Rejection::Http("405", "gRPC calls use POST"))
         } else if self.has_bad_timeout {
             Err(Rejection::Http("400", "grpc-timeout is invalid"))

@@ -17,6 +17,8 @@ pub(crate) struct Limits {
     pub max_partial: usize,
     /// The memory of unsent messages. A call that sends while it is exceeded fails.
     pub max_queued: usize,
+    /// The body of a plain HTTP request; `None` refuses all such requests.
+    pub max_http_body: Option<usize>,
     /// The protocol's name in the audit log and the metrics.
     pub name: &'static str,
 }
@@ -30,6 +32,7 @@ impl Default for Limits {
             max_header_list: 16 << 10,
             max_partial: 128 << 20,
             max_queued: 512 << 20,
+            max_http_body: None,
             name: "grpc",
         }
     }

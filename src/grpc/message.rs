@@ -1,13 +1,37 @@
-//! gRPC's messages within a stream's data: a flag byte, a four-byte length, and the content.
+//! gRPC's messages within a stream's data: a flag byte, a four-byte length, and the content. The
+//! data of a plain HTTP request or response is one body, without a prefix.
 
 use std::collections::VecDeque;
+use std::io::Read;
 
 use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
 
 use super::limits::Limits;
 use super::status::{Code, Status};
 
 const PREFIX: usize = 5;
+
+/// The only compression that is accepted.
+pub const GZIP: &str = "gzip";
+
+pub enum Message {
+    Plain(Bytes),
+    Compressed(Bytes),
+}
+
+/// Decompresses a message of at most `limit` bytes.
+pub fn decompress(message: &[u8], limit: usize, limits: &Limits) -> Result<Bytes, Status> {
+    let mut plain = Vec::new();
+    match (MultiGzDecoder::new(message).take(limit as u64 + 1)).read_to_end(&mut plain) {
+        Ok(len) if len <= limit => Ok(plain.into_boxed_slice().into()),
+        Ok(_) => Err(limits.too_large.clone()),
+        Err(why) => Err(Status::new(
+            Code::Internal,
+            format!("invalid gzip data: {why}"),
+        )),
+    }
+}
 
 /// Joins the pieces of received messages.
 #[derive(Default)]
@@ -20,7 +44,12 @@ pub struct Inbox {
 impl Inbox {
     /// Consumes `data` up to the end of the next message. The message is a copy, so that a stored
     /// value does not keep a whole read buffer alive.
-    pub fn next(&mut self, data: &mut &[u8], limits: &Limits) -> Result<Option<Bytes>, Status> {
+    pub fn next(
+        &mut self,
+        data: &mut &[u8],
+        accepts_gzip: bool,
+        limits: &Limits,
+    ) -> Result<Option<Message>, Status> {
         let piece = take(data, PREFIX - self.prefix_len);
         self.prefix[self.prefix_len..][..piece.len()].copy_from_slice(piece);
         self.prefix_len += piece.len();
@@ -30,14 +59,12 @@ impl Inbox {
         let [flag, len @ ..] = self.prefix;
         let len = u32::from_be_bytes(len) as usize;
         match flag {
-            0 if len <= limits.max_message => {}
-            0 => return Err(limits.too_large.clone()),
-            1 => {
-                return Err(Status::new(
-                    Code::Unimplemented,
-                    "compression is not supported",
-                ));
+            1 if !accepts_gzip => {
+                let why = "the only supported compression is gzip";
+                return Err(Status::new(Code::Unimplemented, why));
             }
+            0 | 1 if len <= limits.max_message => {}
+            0 | 1 => return Err(limits.too_large.clone()),
             _ => return Err(Status::new(Code::Internal, "a message has an invalid flag")),
         }
         let received = self.content.len();
@@ -51,7 +78,20 @@ impl Inbox {
         if self.content.len() < len {
             return Ok(None);
         }
-        Ok(Some(std::mem::take(self).content.into()))
+        Ok(Some(match flag {
+            0 => Message::Plain(self.take_body()),
+            _ => Message::Compressed(self.take_body()),
+        }))
+    }
+
+    /// Adds to the body of a plain HTTP request, and returns its length.
+    pub fn add_to_body(&mut self, data: &[u8]) -> usize {
+        self.content.extend_from_slice(data);
+        self.content.len()
+    }
+
+    pub fn take_body(&mut self) -> Bytes {
+        std::mem::take(self).content.into()
     }
 
     pub fn is_within_message(&self) -> bool {
@@ -78,12 +118,25 @@ pub struct Outbox {
     sent: usize,
     /// The size of all messages, including their prefixes.
     total: usize,
+    /// Whether the messages are the parts of a plain HTTP body.
+    is_plain: bool,
 }
 
 impl Outbox {
+    pub fn plain() -> Self {
+        Self {
+            is_plain: true,
+            ..Self::default()
+        }
+    }
+
+    fn prefix_len(&self) -> usize {
+        if self.is_plain { 0 } else { PREFIX }
+    }
+
     /// The message must be shorter than 4 GiB.
     pub fn push(&mut self, message: [Bytes; 2]) {
-        self.total += PREFIX + message[0].len() + message[1].len();
+        self.total += self.prefix_len() + message[0].len() + message[1].len();
         self.messages.push_back(message);
     }
 
@@ -105,10 +158,10 @@ impl Outbox {
             && let Some([head, tail]) = self.messages.front()
         {
             let [a, b, c, d] = ((head.len() + tail.len()) as u32).to_be_bytes();
-            let len = PREFIX + head.len() + tail.len();
+            let len = self.prefix_len() + head.len() + tail.len();
             let (from, to) = (self.sent, len.min(self.sent + count));
             let mut start = 0;
-            for piece in [&[0, a, b, c, d][..], head, tail] {
+            for piece in [&[0, a, b, c, d][..self.prefix_len()], head, tail] {
                 let within = |offset: usize| offset.saturating_sub(start).min(piece.len());
                 out.extend_from_slice(&piece[within(from)..within(to)]);
                 start += piece.len();

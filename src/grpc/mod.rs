@@ -1,4 +1,5 @@
 //! A gRPC server over HTTP/2, as a plug-in of the event loop. It knows no message types.
+//! Browsers and scrapers negotiate HTTP/2 too, so it also carries their plain HTTP requests.
 //!
 //! [`session`] is the protocol without I/O. It builds on [`frame`], [`hpack`], [`head`],
 //! [`message`] and [`response`]. [`connection`] feeds it from the event loop and calls the
@@ -39,7 +40,7 @@ pub(crate) trait Service: Send + 'static {
     /// A call begins.
     fn open(&mut self, call: Call, head: Head);
 
-    /// One whole message has arrived.
+    /// One whole message has arrived. A plain HTTP request has exactly one: its body.
     fn message(&mut self, call: u32, message: Bytes);
 
     /// The client has sent its last message.
@@ -52,9 +53,18 @@ pub(crate) trait Service: Send + 'static {
     /// Follows each batch of callbacks, so that requests can be submitted together.
     fn end_of_input(&mut self) {}
 
+    /// Output may have been sent, so work that waits for room can start.
+    fn end_of_turn(&mut self) {}
+
     /// Whether the client has yet to authenticate. The handshake timeout then applies, and the
     /// connection takes no client slot.
     fn must_hurry(&self) -> bool {
         false
+    }
+
+    /// How many more bytes such a client may send. The service checks its credentials only once its
+    /// request is complete.
+    fn stranger_allowance(&self) -> usize {
+        0
     }
 }

@@ -4,7 +4,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::frame::{self, flag, kind};
 use super::hpack::put_field;
-use super::status::Status;
+use super::message::GZIP;
+use super::status::{Code, Status};
 
 /// `:status: 200` and `content-type: application/grpc`, by their indexes in the static table.
 const GRPC_HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
@@ -36,6 +37,9 @@ impl Encoder {
             let code = status.code as u8;
             let digits = [b'0' + code / 10, b'0' + code % 10];
             put_field(out, "grpc-status", &digits[usize::from(code < 10)..]);
+            if status.code == Code::Unimplemented {
+                put_field(out, "grpc-accept-encoding", GZIP.as_bytes());
+            }
             if !status.message.is_empty() {
                 put_field(out, "grpc-message", escape(&status.message).as_bytes());
             }
@@ -47,6 +51,13 @@ impl Encoder {
         self.put(out, stream, flag::END_STREAM, |out| {
             put_field(out, ":status", status.as_bytes());
             put_field(out, "grpc-message", why.as_bytes());
+        });
+    }
+
+    /// The headers of a plain HTTP response, beginning with `:status`.
+    pub fn put_fields(&mut self, out: &mut Vec<u8>, stream: u32, fields: &[(&str, String)]) {
+        self.put(out, stream, 0, |out| {
+            (fields.iter()).for_each(|(name, value)| put_field(out, name, value.as_bytes()));
         });
     }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::frame::Violation;
+use super::message::Message;
 use super::session::{Event, Session};
 use super::{Limits, Status};
 
@@ -68,7 +69,9 @@ impl Http2Session {
                 let token = head.metadata("token").map(<[u8]>::to_vec);
                 (id, CallEvent::Open(head.path, token))
             }
-            Event::Message(id, message) => (id, CallEvent::Message(message)),
+            Event::Message(id, Message::Plain(message) | Message::Compressed(message)) => {
+                (id, CallEvent::Message(message))
+            }
             Event::HalfClose(id) => (id, CallEvent::HalfClose),
             Event::Close(id) => (id, CallEvent::Close),
         };

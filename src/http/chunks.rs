@@ -2,11 +2,8 @@
 
 use httparse::{EMPTY_HEADER, Status as Parsed};
 
-use super::request::{MAX_BODY, MAX_HEAD, too_large};
+use super::request::{MAX_HEAD, too_large};
 use super::response::{Response, Status};
-
-/// The limit on a body with its framing, which stays buffered until the body is complete.
-const MAX_ENCODED: usize = 2 * MAX_BODY;
 
 /// The progress in one body, so that each arrival is decoded once.
 #[derive(Default)]
@@ -19,7 +16,7 @@ pub struct Chunks {
 impl Chunks {
     /// Continues with all bytes that follow the request's headers. Returns the encoded length once
     /// the body is complete.
-    pub fn decode(&mut self, encoded: &[u8]) -> Result<Option<usize>, Response> {
+    pub fn decode(&mut self, encoded: &[u8], limit: usize) -> Result<Option<usize>, Response> {
         let malformed = || Response::text(Status::BadRequest, "malformed chunked body\n");
         let incomplete = |pending: &[u8]| match pending.len() {
             ..=MAX_HEAD => Ok(None),
@@ -35,8 +32,9 @@ impl Chunks {
             let Parsed::Complete((start, size)) = parsed else {
                 return incomplete(rest);
             };
-            if size > (MAX_BODY - self.body.len()) as u64 || self.used + start > MAX_ENCODED {
-                return Err(too_large());
+            // The framing stays buffered until the body is complete.
+            if size > (limit - self.body.len()) as u64 || self.used + start > 2 * limit {
+                return Err(too_large(limit));
             }
             if size == 0 {
                 let mut trailers = [EMPTY_HEADER; 16];
@@ -60,15 +58,20 @@ impl Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::request::MAX_BODY;
 
     #[test]
     fn a_chunked_body_is_decoded_however_it_is_split() {
         let text = b"3;x=y\r\nabc\r\nA\r\n0123456789\r\n0\r\nsum: 1\r\n\r\nGET /";
         let (mut chunks, len) = (Chunks::default(), text.len() - 5);
         for arrived in 0..len {
-            assert_eq!(chunks.decode(&text[..arrived]), Ok(None), "{arrived}");
+            assert_eq!(
+                chunks.decode(&text[..arrived], MAX_BODY),
+                Ok(None),
+                "{arrived}"
+            );
         }
-        assert_eq!(chunks.decode(text), Ok(Some(len)));
+        assert_eq!(chunks.decode(text, MAX_BODY), Ok(Some(len)));
         assert_eq!(chunks.body, b"abc0123456789");
     }
 
@@ -76,7 +79,7 @@ mod tests {
     fn invalid_and_unbounded_chunk_framing_is_refused() {
         let status = |text: &str| {
             Chunks::default()
-                .decode(text.as_bytes())
+                .decode(text.as_bytes(), MAX_BODY)
                 .unwrap_err()
                 .status
         };

@@ -1,42 +1,56 @@
-//! One HTTP connection: parses and routes its requests on the event loop.
+//! One HTTP connection: parses its requests on the event loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::chunks::Chunks;
 use super::exchange::Exchange;
-use super::gateway::call_name;
 use super::keys::is_watch;
+use super::output::Output;
 use super::request::{self, Head, MAX_HEAD, Method, Request};
 use super::response::{Response, Status};
-use super::worker::{Route, Worker};
-use crate::net::{ConnectionHandle, ConnectionHandler, ReadBuffer, ReadOutcome, Service};
+use super::worker::Worker;
+use crate::net::{
+    ConnectionHandle, ConnectionHandler, NodeContext, ReadBuffer, ReadOutcome, Service,
+};
 use crate::users::LOG_IN;
-
-/// The body of a 404 response.
-const PATHS: &str = "not found. Available paths:\n\
-                     /          web page\n\
-                     /livez     liveness probe\n\
-                     /readyz    readiness probe; details: /readyz?verbose\n\
-                     /status    node status as JSON\n\
-                     /metrics   Prometheus metrics\n\
-                     /user      current user and permissions\n\
-                     /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
-                     /keys/KEY  the value of a key; PUT and DELETE change it\n\
-                     /watch     a stream of changes: /watch/KEY or /watch?prefix=P&from=REVISION\n\
-                     For /keys and /keys/KEY, db=N selects a database from 0 to 15.\n";
 
 /// The response to `Expect: 100-continue`.
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// An etcd client logs in with a request body, so this much is buffered without credentials.
-const MAX_ANONYMOUS_BODY: usize = MAX_HEAD;
+pub(super) const MAX_ANONYMOUS_BODY: usize = MAX_HEAD;
 
 /// What etcd answers to a call without a token. Clients log in when they see it.
 const NO_TOKEN: &str = concat!(
     r#"{"error":"etcdserver: user name is empty","code":3,"#,
     r#""message":"etcdserver: user name is empty"}"#
 );
+
+fn lacks_credentials(context: &NodeContext, request: &Request) -> bool {
+    let has_credentials = match request.method {
+        Method::Post => request.token.is_some(),
+        _ => request.login.is_some(),
+    };
+    !has_credentials && context.turns_strangers_away()
+}
+
+/// Refuses a body of at least `len` bytes, so that the node buffers none without credentials.
+pub(super) fn refusal_without_credentials(
+    context: &NodeContext,
+    request: &Request,
+    len: usize,
+) -> Option<Response> {
+    if !lacks_credentials(context, request) {
+        None
+    } else if request::is_etcd_with_body(request.method, &request.path) {
+        let refusal = || Response::new(Status::BadRequest, "application/json", NO_TOKEN);
+        (len > MAX_ANONYMOUS_BODY).then(refusal)
+    } else {
+        let response = Response::text(Status::Unauthorized, format!("{LOG_IN}\n"));
+        Some(response.with_challenge(request.is_from_page))
+    }
+}
 
 pub struct Connection {
     worker: Arc<Worker>,
@@ -70,48 +84,6 @@ impl Connection {
         }
     }
 
-    fn answer(&mut self, request: Request) {
-        let route = match &*request.path {
-            _ if request.method == Method::Options => Route::Preflight,
-            "/" => Route::Page,
-            "/readyz" => Route::Ready {
-                is_verbose: request
-                    .query
-                    .split('&')
-                    .any(|word| word.starts_with("verbose")),
-            },
-            "/status" => Route::Status,
-            "/metrics" => Route::Metrics,
-            "/user" => Route::User,
-            "/keys" => Route::Keys,
-            path if path.starts_with("/keys/") || is_watch(path) => Route::Keys,
-            "/version" | "/health" if self.worker.has_gateway => Route::Gateway,
-            path if call_name(path).is_some() && self.worker.has_gateway => Route::Gateway,
-            path => {
-                let response = match path {
-                    // No Host check: a supervisor may use any name, and kills the process if the
-                    // probe fails.
-                    "/livez" => Response::text(Status::Ok, "ok\n"),
-                    _ => Response::text(Status::NotFound, PATHS),
-                };
-                let bytes = response.bytes(request.method == Method::Head, request.is_last);
-                return self.conn.say(|out| out.extend_from_slice(&bytes));
-            }
-        };
-        self.worker.submit(
-            route,
-            Exchange::new(&self.conn, &self.is_authenticated, request),
-        );
-    }
-
-    fn lacks_credentials(&self, request: &Request) -> bool {
-        let has_credentials = match request.method {
-            Method::Post => request.token.is_some(),
-            _ => request.login.is_some(),
-        };
-        !has_credentials && self.worker.context().turns_strangers_away()
-    }
-
     fn awaits_login(&self) -> bool {
         !self.is_authenticated.load(Ordering::SeqCst)
             && self.worker.context().turns_strangers_away()
@@ -120,15 +92,13 @@ impl Connection {
     /// Handles a request whose body is incomplete, and has at least `len` bytes.
     fn await_body(&mut self, head: &Head, len: usize) -> ReadOutcome {
         self.has_begun = true;
-        // Do not buffer a body without credentials.
-        if request::is_etcd_with_body(head.request.method, &head.request.path) {
-            if len > MAX_ANONYMOUS_BODY && self.lacks_credentials(&head.request) {
-                let response = Response::new(Status::BadRequest, "application/json", NO_TOKEN);
-                return self.refuse(&response);
-            }
-        } else if self.lacks_credentials(&head.request) {
-            let response = Response::text(Status::Unauthorized, format!("{LOG_IN}\n"));
-            return self.refuse(&response.with_challenge(head.request.is_from_page));
+        if self.conn.is_at_metrics_port() && len > MAX_ANONYMOUS_BODY {
+            return self.refuse(&request::too_large(MAX_ANONYMOUS_BODY));
+        }
+        if let Some(refusal) =
+            refusal_without_credentials(self.worker.context(), &head.request, len)
+        {
+            return self.refuse(&refusal);
         }
         if head.expects_continue && !self.sent_continue {
             self.sent_continue = true;
@@ -165,7 +135,10 @@ impl ConnectionHandler for Connection {
                 input.expect_len(head.len + len);
                 return self.await_body(&head, len);
             }
-            None => match self.chunks.decode(received) {
+            None => match self
+                .chunks
+                .decode(received, request::max_body(head.request.method))
+            {
                 Ok(Some(len)) => {
                     input.take(head.len + len);
                     std::mem::take(&mut self.chunks).body.into()
@@ -182,12 +155,15 @@ impl ConnectionHandler for Connection {
             || self.conn.is_probe()
             || is_watch(&head.request.path)
             || self.is_etcd_call && !head.request.accepts_chunks
-            || self.lacks_credentials(&head.request);
-        self.answer(Request {
+            || lacks_credentials(self.worker.context(), &head.request);
+        let request = Request {
             body,
             is_last: self.has_ended,
             ..head.request
-        });
+        };
+        let (conn, stream) = (self.conn.clone(), None);
+        let output = Output { conn, stream };
+        (self.worker).route(Exchange::new(output, &self.is_authenticated, request));
         ReadOutcome::Message
     }
 

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use super::request::{Method, Request};
+use super::output::Output;
+use super::request::Request;
 use super::response::{Response, Status};
-use crate::net::{ConnectionHandle, LoginError, ReadPause};
+use crate::grpc;
+use crate::net::{LoginError, ReadPause, Replies};
 use crate::users::ConnectionIdentity;
 
 /// A request that awaits its response.
 pub struct Exchange {
-    pub conn: ConnectionHandle,
+    pub output: Output,
     pub request: Request,
     /// The origin that CORS allows to read the response.
     pub allowed_origin: Option<String>,
@@ -20,19 +22,15 @@ pub struct Exchange {
     pub is_current: Option<Result<ConnectionIdentity, LoginError>>,
     /// Shared with the connection; set by its first successful login.
     pub is_authenticated: Arc<AtomicBool>,
-    /// Pauses reading until the response is in the output buffer.
-    _hold: ReadPause,
+    /// Pauses the reading of an HTTP/1 connection until the response is in the output buffer.
+    _hold: Option<ReadPause>,
 }
 
 impl Exchange {
-    pub fn new(
-        conn: &ConnectionHandle,
-        is_authenticated: &Arc<AtomicBool>,
-        request: Request,
-    ) -> Self {
+    pub fn new(output: Output, is_authenticated: &Arc<AtomicBool>, request: Request) -> Self {
         Self {
-            _hold: conn.hold(),
-            conn: conn.clone(),
+            _hold: output.stream.is_none().then(|| output.conn.hold()),
+            output,
             allowed_origin: None,
             auth_result: None,
             is_current: None,
@@ -50,11 +48,18 @@ impl Exchange {
         let response = response
             .with_cors(self.allowed_origin.as_deref())
             .with_challenge(self.request.is_from_page);
-        let bytes = response.bytes(self.request.method == Method::Head, self.request.is_last);
-        self.conn.say(|out| out.extend_from_slice(&bytes));
+        (self.output).queue_response(&response, &self.request, &mut Replies::new());
     }
 
     pub fn refuse(self, status: Status, why: &str) {
         self.respond(Response::text(status, format!("{why}\n")));
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if let Some(stream) = &self.output.stream {
+            stream.finish(grpc::Status::OK);
+        }
     }
 }

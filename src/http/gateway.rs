@@ -8,9 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::exchange::Exchange;
-use super::request::{Method, Request};
+use super::metrics::etcd::MethodCounts;
+use super::output::Output;
+use super::request::Request;
 use super::response::{Response, Status};
-use crate::net::{ConnectionHandle, Replies};
+use super::streams::Http2;
+use crate::net::Replies;
 
 const MEDIA_TYPE: &str = "application/json";
 
@@ -21,6 +24,12 @@ pub(crate) trait Gateway: Send {
 
     /// Starts to serve a request for one of the gateway's paths.
     fn serve(&mut self, request: Request, responder: Responder);
+
+    /// Gives the gRPC server a place for the plain HTTP requests of its connections.
+    fn attach(&mut self, http: Http2);
+
+    /// The counts of the gRPC methods that were called, through the gateway or not.
+    fn calls(&self) -> Vec<MethodCounts>;
 
     /// Called after each wake-up. Returns when the next call is due.
     fn poll(&mut self, now: Duration) -> Duration;
@@ -51,15 +60,15 @@ impl Responder {
         }
     }
 
-    pub fn conn(&self) -> &ConnectionHandle {
-        &self.exchange.conn
+    pub fn output(&self) -> &Output {
+        &self.exchange.output
     }
 
     /// Lets the connection keep its slot in a cluster with users.
     pub fn set_authenticated(&self) {
         if !self.exchange.is_authenticated.swap(true, Ordering::SeqCst) {
             // It takes the slot in a turn, and a waiting client causes none.
-            self.conn().request_turn();
+            self.output().conn.request_turn();
         }
     }
 
@@ -76,18 +85,11 @@ impl Responder {
     /// The first line decides the status.
     pub fn queue_line(&mut self, status: Status, json: &str) {
         self.begin_stream(status);
-        let Exchange { conn, request, .. } = &self.exchange;
-        let fill = |out: &mut Vec<u8>| {
-            let (start, end) = match request.accepts_chunks {
-                true => (format!("{:x}\r\n", json.len() + 1), "\n\r\n"),
-                false => (String::new(), "\n"),
-            };
-            out.reserve(start.len() + json.len() + end.len());
-            for part in [&start, json, end] {
-                out.extend_from_slice(part.as_bytes());
-            }
+        let (start, end) = match self.exchange.request.accepts_chunks {
+            true => (format!("{:x}\r\n", json.len() + 1), "\n\r\n"),
+            false => (String::new(), "\n"),
         };
-        conn.queue(fill, &mut self.replies);
+        (self.exchange.output).queue(&[&start, json, end].map(str::as_bytes), &mut self.replies);
     }
 
     /// Sends the queued lines.
@@ -97,9 +99,8 @@ impl Responder {
 
     pub fn end_stream(mut self) {
         self.begin_stream(Status::Ok);
-        let Exchange { conn, request, .. } = &self.exchange;
-        if request.accepts_chunks {
-            conn.queue(|out| out.extend_from_slice(b"0\r\n\r\n"), &mut self.replies);
+        if self.exchange.request.accepts_chunks {
+            (self.exchange.output).queue(&[b"0\r\n\r\n"], &mut self.replies);
         }
     }
 
@@ -115,15 +116,10 @@ impl Responder {
 
     /// A 401 gets no challenge, since a browser's Basic credentials are of no use here.
     fn queue(&mut self, response: Response) {
-        let Exchange { conn, request, .. } = &self.exchange;
         let response = response.with_cors(self.exchange.allowed_origin.as_deref());
-        let head = response.bytes(true, request.is_last);
-        let fill = |out: &mut Vec<u8>| {
-            out.extend_from_slice(&head);
-            if request.method != Method::Head {
-                out.extend_from_slice(response.body());
-            }
-        };
-        conn.queue(fill, &mut self.replies);
+        let Exchange {
+            output, request, ..
+        } = &self.exchange;
+        output.queue_response(&response, request, &mut self.replies);
     }
 }

@@ -3,6 +3,7 @@
 //! A site can point its own name at a node that only the victim's browser reaches, which defeats
 //! the same-origin policy. Such requests still carry that site's name in `Host`, so a node serves
 //! only its own names. TLS needs no check: the browser verifies the name against the certificate.
+//! If a login is required, etcd's routes and the probes check only requests that have an `Origin`.
 
 use std::net::IpAddr;
 

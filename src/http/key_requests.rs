@@ -52,8 +52,8 @@ impl KeyRequest {
             is_wrapped,
             at: frontend.forwarder.now(),
         };
-        let conn = self.exchange.conn.clone();
-        let has_left = Box::new(move |delay: Delay| delay.is_outage && conn.has_hung_up());
+        let output = self.exchange.output.clone();
+        let has_left = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
         (frontend.forwarder).request_for(
             self.principal,
             outgoing,

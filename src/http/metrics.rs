@@ -2,6 +2,8 @@
 //!
 //! A test checks that `docs/metrics.md` lists them all.
 
+pub(crate) mod etcd;
+
 use std::fmt::{Display, Write};
 
 use super::process;
@@ -24,11 +26,16 @@ const ONE: f64 = 1.0;
 
 /// Renders all metrics.
 pub fn text(overview: &Overview) -> String {
-    text_with(overview, None)
+    text_with(overview, None, None)
 }
 
 /// As [`text`]. A `node` adds its pools, and a label for the protocol to the request metrics.
-pub(super) fn text_with(overview: &Overview, node: Option<&LocalNode>) -> String {
+/// `calls` adds etcd's metrics.
+pub(super) fn text_with(
+    overview: &Overview,
+    node: Option<&LocalNode>,
+    calls: Option<&[etcd::MethodCounts]>,
+) -> String {
     let mut page = Page(String::with_capacity(32 << 10));
     page.node(overview);
     page.raft(overview);
@@ -44,6 +51,10 @@ pub(super) fn text_with(overview: &Overview, node: Option<&LocalNode>) -> String
     page.databases(&overview.status);
     page.pools(&node.map_or_else(Vec::new, |it| it.memory.usage()));
     page.process();
+    if let Some(calls) = calls {
+        page.etcd(overview, node);
+        page.calls(calls);
+    }
     page.0
 }
 

@@ -1,5 +1,6 @@
 //! The HTTP front end: health probes, metrics, a key API and the web page. It is served on the
-//! node's port, or on a separate one (`kvnode --admin-listen`).
+//! node's port, or on a separate one (`kvnode --admin-listen`). The probes and the metrics can have
+//! a further port (`--metrics-listen`), where they need no login.
 //!
 //! | path | content |
 //! | --- | --- |
@@ -13,12 +14,12 @@
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //! | `/v3/...`, `/version`, `/health` | etcd's JSON `gateway`, which has its own authentication |
 //!
-//! Every route but `/livez` requires a known host name. If the cluster has users, all but
+//! Every route but `/livez` requires a [known host name](hosts). If the cluster has users, all but
 //! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
 //!
-//! Requests are bounded in size and time, and each `connection` has one in flight. The event loop
-//! only parses them and serves `/livez`. The `worker` thread does the rest, once for all waiting
-//! clients, so scraping costs at most one thread.
+//! Requests are bounded in size and time, and each `connection` has one in flight; those of HTTP/2
+//! arrive as `streams`. The event loop only parses them and serves `/livez`. The `worker` thread
+//! does the rest, once for all waiting clients, so scraping costs at most one thread.
 
 mod chunks;
 mod connection;
@@ -30,11 +31,14 @@ mod key_requests;
 mod keys;
 mod listing;
 pub mod metrics;
+mod output;
 mod preview;
 mod process;
 mod request;
 mod response;
+mod routes;
 mod status;
+mod streams;
 mod target;
 mod watch;
 mod worker;
@@ -49,8 +53,10 @@ use response::Response;
 use worker::Worker;
 
 pub(crate) use gateway::{Gateway, Responder, call_name};
-pub(crate) use request::{Method, Request};
+pub(crate) use output::Output;
+pub(crate) use request::{MAX_GATEWAY_BODY, Method, Request};
 pub(crate) use response::Status;
+pub(crate) use streams::{Http2, Requests};
 
 use crate::frontend::Frontend;
 use crate::net::{
@@ -122,8 +128,11 @@ impl ProtocolServer for Acceptor {
     fn is_probe(&self, first: &[u8]) -> bool {
         const PATHS: [&[u8]; 5] = [b"/livez", b"/readyz", b"/status", b"/metrics", b"/health"];
         let mut words = first.split(|byte| b" ?".contains(byte));
-        matches!(words.next(), Some(b"GET" | b"HEAD"))
-            && words.next().is_some_and(|path| PATHS.contains(&path))
+        let is_probe = |path: &[u8]| {
+            let mut rests = PATHS.iter().filter_map(|it| path.strip_prefix(*it));
+            rests.any(|rest| matches!(rest, [] | [b'/', ..]))
+        };
+        matches!(words.next(), Some(b"GET" | b"HEAD")) && words.next().is_some_and(is_probe)
     }
 
     fn is_for_operators(&self) -> bool {

@@ -16,6 +16,9 @@ pub const MAX_HEAD: usize = 8 << 10;
 /// buffer one.
 pub const MAX_BODY: usize = 1 << 20;
 
+/// The largest body for etcd's gateway. It holds the largest gRPC request in base64.
+pub const MAX_GATEWAY_BODY: usize = 12 << 20;
+
 const MAX_HEADERS: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +40,7 @@ pub struct Request {
     pub query: String,
     /// Whether the connection closes after the response.
     pub is_last: bool,
-    /// False for HTTP/1.0.
+    /// True only for HTTP/1.1.
     pub accepts_chunks: bool,
     pub host: String,
     /// Browsers send `Origin` on cross-origin requests, and on every `PUT`, `POST` and `DELETE`.
@@ -68,8 +71,22 @@ pub struct Head {
     pub expects_continue: bool,
 }
 
-pub fn too_large() -> Response {
-    let why = format!("HTTP values are limited to {MAX_BODY} bytes: use kvcli for larger ones\n");
+impl Request {
+    /// Whether the query has this `name=value`.
+    pub fn has_parameter(&self, parameter: &str) -> bool {
+        self.query.split('&').any(|it| it == parameter)
+    }
+}
+
+pub fn max_body(method: Method) -> usize {
+    match method {
+        Method::Post => MAX_GATEWAY_BODY,
+        _ => MAX_BODY,
+    }
+}
+
+pub fn too_large(limit: usize) -> Response {
+    let why = format!("HTTP values are limited to {limit} bytes: use kvcli for larger ones\n");
     Response::text(Status::ContentTooLarge, why)
 }
 
@@ -255,8 +272,8 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
     };
     match length {
         1.. if !has_body => refuse(Status::BadRequest, "only a PUT has a body here"),
-        ..=MAX_BODY => Ok(Some(length)),
-        _ => Err(too_large()),
+        _ if length > max_body(method) => Err(too_large(max_body(method))),
+        _ => Ok(Some(length)),
     }
 }
 
@@ -390,7 +407,7 @@ mod tests {
                 .request
                 .requires_leader
         );
-        let large = post("content-length: 1048577\r\n");
+        let large = post("content-length: 12582913\r\n");
         assert_eq!(refused(&large), Status::ContentTooLarge);
         for text in [
             "POST /v3x/kv HTTP/1.1\r\n\r\n",

@@ -65,8 +65,8 @@ pub struct Response {
     pub status: Status,
     kind: &'static str,
     body: Bytes,
-    /// Extra headers, each ending in CRLF.
-    headers: String,
+    /// Extra headers.
+    headers: Vec<(&'static str, String)>,
     /// Whether the body has no length: it is chunked, or ends with the connection.
     is_endless: bool,
 }
@@ -83,7 +83,7 @@ impl Response {
             status,
             kind,
             body: body.into(),
-            headers: String::new(),
+            headers: Vec::new(),
             is_endless: false,
         }
     }
@@ -92,8 +92,9 @@ impl Response {
         Self::new(status, "text/plain; charset=utf-8", body)
     }
 
-    pub fn body(&self) -> &[u8] {
-        &self.body
+    /// `None` if it is empty.
+    pub fn body(&self) -> Option<&Bytes> {
+        Some(&self.body).filter(|body| !body.is_empty())
     }
 
     /// Makes this the head of a stream.
@@ -105,10 +106,9 @@ impl Response {
     }
 
     /// Adds a header. Control characters and bytes beyond ASCII are percent-encoded.
-    pub fn with(mut self, name: &str, value: impl std::fmt::Display) -> Self {
+    pub fn with(mut self, name: &'static str, value: impl std::fmt::Display) -> Self {
         let value = value.to_string();
-        let value = utf8_percent_encode(&value, CONTROLS);
-        self.headers += &format!("{name}: {value}\r\n");
+        (self.headers).push((name, utf8_percent_encode(&value, CONTROLS).to_string()));
         self
     }
 
@@ -138,34 +138,43 @@ impl Response {
         }
     }
 
-    /// Encodes the response, without the body for `HEAD`.
-    pub fn bytes(&self, is_head: bool, is_last: bool) -> Vec<u8> {
-        let Self {
-            status,
-            kind,
-            body,
-            headers,
-            is_endless,
-        } = self;
-        let (number, reason, length) = (*status as u16, status.reason(), body.len());
-        let date = super::date::now();
-        let mut text = format!("HTTP/1.1 {number} {reason}\r\ndate: {date}\r\nserver: raftkv\r\n");
-        if *is_endless {
-            text += &format!("content-type: {kind}\r\n");
-        } else if !matches!(status, Status::NoContent | Status::NotModified) {
-            text += &format!("content-type: {kind}\r\ncontent-length: {length}\r\n");
+    /// The headers that do not depend on the version of HTTP.
+    pub fn fields(&self) -> Vec<(&'static str, String)> {
+        let mut fields = vec![("date", super::date::now()), ("server", "raftkv".into())];
+        if self.is_endless || !matches!(self.status, Status::NoContent | Status::NotModified) {
+            fields.push(("content-type", self.kind.into()));
+            fields.extend(
+                (!self.is_endless).then(|| ("content-length", self.body.len().to_string())),
+            );
         }
-        text += &format!(
-            "cache-control: no-store\r\nx-content-type-options: nosniff\r\n\
-             content-security-policy: {POLICY}\r\nvary: origin\r\n{headers}"
+        let fixed = [
+            ("cache-control", "no-store"),
+            ("x-content-type-options", "nosniff"),
+            ("content-security-policy", POLICY),
+            ("vary", "origin"),
+        ];
+        fields.extend(fixed.map(|(name, value)| (name, value.into())));
+        fields.extend(self.headers.iter().cloned());
+        fields
+    }
+
+    /// Encodes the response in HTTP/1.1, without the body for `HEAD`.
+    pub fn bytes(&self, is_head: bool, is_last: bool) -> Vec<u8> {
+        let mut text = format!(
+            "HTTP/1.1 {} {}\r\n",
+            self.status as u16,
+            self.status.reason()
         );
+        for (name, value) in self.fields() {
+            text.extend([name, ": ", &value, "\r\n"]);
+        }
         if is_last {
             text += "connection: close\r\n";
         }
         text += "\r\n";
         let mut bytes = text.into_bytes();
         if !is_head {
-            bytes.extend_from_slice(body);
+            bytes.extend_from_slice(&self.body);
         }
         bytes
     }

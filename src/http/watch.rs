@@ -140,9 +140,9 @@ impl Streams {
         let due: Vec<_> = self.idle.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, id) in due {
             let stream = &self.open[&id];
-            if stream.exchange.conn.is_closed() {
+            if stream.exchange.output.is_closed() {
                 self.open.remove(&id);
-            } else if stream.exchange.conn.queued() > PAGE as usize {
+            } else if stream.exchange.output.queued() > PAGE as usize {
                 self.idle.push((now + RETRY_DELAY, id));
             } else {
                 self.join_poll(id, worker);
@@ -276,11 +276,11 @@ impl Streams {
             }
             stream.watch.from = *next;
             let start = starts[changes.partition_point(|change| change.revision < from.revision)];
-            let (own, conn) = (text.slice(start..), &stream.exchange.conn);
+            let (own, output) = (text.slice(start..), &stream.exchange.output);
             let split = || self.sent.split(&own).map(|(part, _)| part);
             match shared.entry(start).or_insert_with(split) {
-                Some(part) => conn.queue_shared(part, &own[part.bytes.len()..], &mut replies),
-                None => conn.queue(|out| out.extend_from_slice(&own), &mut replies),
+                Some(part) => output.queue_shared(&own, part, &mut replies),
+                None => output.queue(&[&own], &mut replies),
             }
         }
     }
@@ -300,8 +300,8 @@ fn send_poll(worker: &Arc<Worker>, tag: usize, watch: Bytes) {
 
 impl Stream {
     fn say(&self, line: &Value) {
-        let conn = &self.exchange.conn;
-        conn.say(|out| out.extend_from_slice(format!("{line}\n").as_bytes()));
+        let line = format!("{line}\n");
+        (self.exchange.output).queue(&[line.as_bytes()], &mut Replies::new());
     }
 }
 

@@ -15,6 +15,8 @@ use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
 use super::key_requests::{KeyRequest, Sent};
 use super::response::{Response, Status};
+use super::routes::Route;
+use super::streams::Http2;
 use super::watch::Streams;
 use super::{hosts, keys, metrics, status};
 use crate::client::{Completion, Error, Multiplexer};
@@ -46,32 +48,6 @@ const PAGE: &str = concat!(
     "</script></body></html>\n",
 );
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    Page,
-    Ready {
-        is_verbose: bool,
-    },
-    Status,
-    Metrics,
-    User,
-    Keys,
-    /// etcd's routes.
-    Gateway,
-    /// A CORS preflight request.
-    Preflight,
-}
-
-impl Route {
-    /// Whether the route needs no Basic authentication.
-    fn is_public(self) -> bool {
-        matches!(
-            self,
-            Self::Page | Self::Preflight | Self::Gateway | Self::Ready { is_verbose: false }
-        )
-    }
-}
-
 /// Work for the thread. A connection has at most one job.
 pub enum Job {
     /// A new request, or one whose credentials the node has checked.
@@ -85,7 +61,7 @@ pub enum Job {
 /// A handle to the thread.
 pub struct Worker {
     pub frontend: Arc<Frontend>,
-    pub has_gateway: bool,
+    has_gateway: bool,
     inbox: Mutex<Vec<Job>>,
     waker: Waker,
     is_stopping: AtomicBool,
@@ -107,7 +83,7 @@ impl Worker {
     /// Starts the thread.
     pub fn start(
         frontend: Arc<Frontend>,
-        gateway: Option<Box<dyn Gateway>>,
+        mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let context = &frontend.context;
         let multiplexer = Multiplexer::of_node(
@@ -122,6 +98,9 @@ impl Worker {
             waker: multiplexer.waker()?,
             is_stopping: AtomicBool::new(false),
         });
+        if let Some(gateway) = &mut gateway {
+            gateway.attach(Http2(worker.clone()));
+        }
         let shared = worker.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
             if let Err(error) = shared.run(multiplexer, gateway) {
@@ -135,8 +114,17 @@ impl Worker {
         &self.frontend.context
     }
 
+    /// Serves a new request, on the event loop.
+    pub fn route(&self, exchange: Exchange) {
+        let is_at_metrics_port = exchange.output.conn.is_at_metrics_port();
+        match Route::of(&exchange.request, self.has_gateway, is_at_metrics_port) {
+            Ok(route) => self.submit(route, exchange),
+            Err(response) => exchange.respond(response),
+        }
+    }
+
     /// Queues a request for the thread.
-    pub fn submit(&self, route: Route, exchange: Exchange) {
+    fn submit(&self, route: Route, exchange: Exchange) {
         self.queue(Job::Request(route, exchange));
     }
 
@@ -155,7 +143,10 @@ impl Worker {
 
     /// Verifies the request's credentials, and submits it again with the verdict.
     fn log_in(self: &Arc<Self>, login: Login, route: Route, mut exchange: Exchange) {
-        let (worker, client) = (self.clone(), Client::Connection(exchange.conn.clone()));
+        let (worker, client) = (
+            self.clone(),
+            Client::Connection(exchange.output.conn.clone()),
+        );
         let then = move |verdict: Verdict| {
             // Set before the event loop resumes the connection and gives it a slot.
             (exchange.is_authenticated).fetch_or(verdict.is_ok(), Ordering::SeqCst);
@@ -300,12 +291,18 @@ impl Batch<'_> {
     fn authorize(&mut self, route: Route, mut exchange: Exchange) {
         let (context, overview) = (self.worker.context(), self.overview);
         let host = &exchange.request.host;
+        let conn = &exchange.output.conn;
+        let (is_encrypted, is_at_metrics_port) = (conn.is_encrypted(), conn.is_at_metrics_port());
+        // These routes return no data without a token. A page cannot log in unnoticed, because a
+        // browser sends its origin with every POST.
+        let takes_any_host = context.turns_strangers_away()
+            && matches!(route, Route::Gateway | Route::Ready { is_verbose: false })
+            && exchange.request.origin.is_none();
         // Check this first, so that another site cannot even test passwords.
-        if !exchange.conn.is_encrypted() && !hosts::is_known(host, context, overview) {
+        if !is_encrypted && !takes_any_host && !hosts::is_known(host, context, overview) {
             let why = hosts::explain(host);
             return exchange.respond(Response::text(Status::Misdirected, why));
         }
-        let is_encrypted = exchange.conn.is_encrypted();
         exchange.allowed_origin =
             status::allowed_origin(context, overview, &exchange.request, is_encrypted);
         let is_foreign = exchange.request.origin.is_some() && exchange.allowed_origin.is_none();
@@ -313,7 +310,7 @@ impl Batch<'_> {
             let why = "cross-origin request denied: the origin is not a member of this cluster";
             return exchange.refuse(Status::Forbidden, why);
         }
-        if !context.turns_strangers_away() || route.is_public() {
+        if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
             return self.answer(route, Principal::Nobody, exchange);
         }
         let principal = match exchange.auth_result.clone() {
@@ -352,8 +349,10 @@ impl Batch<'_> {
             }
             Route::Metrics => {
                 let node = self.worker.frontend.forwarder.node();
-                let text =
-                    (self.metrics).get_or_insert_with(|| metrics::text_with(overview, node).into());
+                let text = self.metrics.get_or_insert_with(|| {
+                    let calls = self.gateway.as_ref().map(|it| it.calls());
+                    metrics::text_with(overview, node, calls.as_deref()).into()
+                });
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }
             Route::Status => json(

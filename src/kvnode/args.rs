@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::logging::LogFormat;
-use super::{auth, backups, tls};
+use super::{auth, backups, front_ends, tls};
 use crate::kv::{Kv, Limits};
 use crate::node::{Config, Node, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
@@ -102,6 +102,9 @@ pub(super) struct Args {
     /// on all nodes, so that the web page finds them.
     #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT")]
     pub admin_listen: Option<String>,
+    /// Also serve probes and metrics here, and nothing else. They need no TLS and no login.
+    #[arg(long, env = "RAFTKV_METRICS_LISTEN", value_name = "HOST:PORT")]
+    pub metrics_listen: Option<String>,
     /// Extra names to accept in the HTTP Host header, such as a load balancer's. IP addresses, this
     /// machine's name and the members' names are always accepted.
     #[arg(
@@ -192,6 +195,15 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_REDIS_OUTAGE_ERRORS", value_name = "KIND", default_value = "cluster",
           value_parser = ["cluster", "standalone"])]
     pub redis_outage_errors: String,
+    /// The role that Redis clients see. actual: only the leader is the primary. primary: every node
+    /// is, for clients that reach the cluster through one address and refuse a replica there.
+    #[arg(long, env = "RAFTKV_REDIS_ROLE", value_name = "ROLE", default_value = "actual",
+          value_parser = ["actual", "primary"])]
+    pub redis_role: String,
+    /// Answer etcd's serializable reads from this node's own state, which may be out of date, also
+    /// without a quorum. With users, the leader must still confirm their permissions.
+    #[arg(long, env = "RAFTKV_ETCD_LOCAL_READS")]
+    pub etcd_local_reads: bool,
     /// Give keyspace events the names of Redis, and emit only these classes, such as KEA. By
     /// default all changes have events, and those of strings are set, del and expired.
     #[arg(long, env = "RAFTKV_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES")]
@@ -327,7 +339,12 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
 /// Reduces URLs to `HOST:PORT`, and checks the result.
 fn clean_addresses(args: &mut Args) -> Result<(), String> {
     args.join = input::addresses(&args.join);
-    let single = [&mut args.listen, &mut args.admin_listen, &mut args.address];
+    let single = [
+        &mut args.listen,
+        &mut args.admin_listen,
+        &mut args.metrics_listen,
+        &mut args.address,
+    ];
     for address in single.into_iter().flatten() {
         *address = input::address(address).to_string();
     }
@@ -335,6 +352,7 @@ fn clean_addresses(args: &mut Args) -> Result<(), String> {
         ("--join", &args.join[..]),
         ("--address", args.address.as_slice()),
         ("--admin-listen", args.admin_listen.as_slice()),
+        ("--metrics-listen", args.metrics_listen.as_slice()),
     ];
     for (option, addresses) in options {
         let checked = addresses.iter().try_for_each(|it| check_address(it));
@@ -357,8 +375,8 @@ pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>
     ))
 }
 
-pub(super) fn redis_options(args: &Args) -> redis::Options {
-    redis::Options {
+pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
+    let redis = redis::Options {
         outage_errors: if args.redis_outage_errors == "standalone" {
             OutageErrors::Standalone
         } else {
@@ -366,6 +384,12 @@ pub(super) fn redis_options(args: &Args) -> redis::Options {
         },
         has_open_sentinel: args.auth.open_sentinel,
         keyspace_events: args.notify_keyspace_events,
+        is_always_primary: args.redis_role == "primary",
+    };
+    front_ends::Options {
+        redis,
+        has_local_reads: args.etcd_local_reads,
+        metrics_listen: (args.metrics_listen.as_deref()).map(|it| input::address(it).into()),
     }
 }
 

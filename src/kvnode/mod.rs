@@ -45,9 +45,8 @@ use signal_hook::iterator::Signals;
 
 use crate::kv::{Command, Kv};
 use crate::machine::StateMachine;
-use crate::node::{Config, Handle, Node, NodeError, StartError, memory_limit};
+use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError, memory_limit};
 use crate::raft::Fault;
-use crate::redis;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 
 use args::{Args, configured};
@@ -160,7 +159,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     purge::start(memory);
     let schedule = args.backups.schedule(&args.data);
     let schedule = schedule.map_err(|message| (Exit::Usage, message))?;
-    let redis_options = args::redis_options(&args);
+    let options = args::front_end_options(&args);
     let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
     if is_dev {
         dev::check(&config)?;
@@ -180,7 +179,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
         &config,
         &store.with_memory_limit(memory),
         max_clients,
-        redis_options,
+        &options,
         open_disk,
     )?;
     let node = Arc::new(node);
@@ -280,13 +279,16 @@ fn start(
     config: &Config,
     store: &Kv,
     max_clients: usize,
-    redis_options: redis::Options,
+    options: &front_ends::Options,
     open_disk: &OpenDisk<'_>,
 ) -> Result<Handle<Kv>, (Exit, String)> {
-    let front_ends = |context| front_ends::start(context, redis_options);
+    let front_ends = FrontEnds {
+        start: &|context| front_ends::start(context, options),
+        metrics_listen: options.metrics_listen.as_deref(),
+    };
     let start = || {
         let (config, store) = (config.clone(), store.clone());
-        Node::start_serving(config, store, max_clients, Some(&front_ends), open_disk)
+        Node::start_serving(config, store, max_clients, Some(front_ends), open_disk)
     };
     let started = match start() {
         Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {

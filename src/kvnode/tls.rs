@@ -29,6 +29,10 @@ pub(super) struct TlsArgs {
     /// Require client certificates (mutual TLS).
     #[arg(long, env = "RAFTKV_TLS_CLIENT_AUTH")]
     tls_client_auth: bool,
+    /// Take a client certificate's user from its common name, as etcd does, instead of its DNS
+    /// names.
+    #[arg(long, env = "RAFTKV_TLS_COMMON_NAME_USERS")]
+    tls_common_name_users: bool,
     /// The oldest TLS version to accept from clients. Nodes always use 1.3 with each other.
     #[arg(long, env = "RAFTKV_TLS_MIN_VERSION", value_name = "VERSION", default_value = "1.3",
           value_parser = ["1.2", "1.3"])]
@@ -55,6 +59,11 @@ impl TlsArgs {
             "1.2" => MinVersion::Tls12,
             _ => MinVersion::Tls13,
         };
+        if self.tls_common_name_users && self.tls_cert.is_none() {
+            return Err(
+                "--tls-common-name-users requires --tls-cert, --tls-key and --tls-ca".into(),
+            );
+        }
         if let Some(path) = self.cluster_secret_file {
             let files = [&self.tls_ca, &self.tls_cert, &self.tls_key];
             if self.tls_client_auth || files.iter().any(|file| file.is_some()) {
@@ -84,7 +93,11 @@ impl TlsArgs {
             asks_clients: self.tls_client_auth,
             is_optional: self.tls_optional,
         };
-        Credentials::read_accepting(settings, min_version).map(Some)
+        let credentials = Credentials::read_accepting(settings, min_version)?;
+        if self.tls_common_name_users {
+            credentials.use_common_names();
+        }
+        Ok(Some(credentials))
     }
 }
 

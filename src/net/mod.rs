@@ -98,6 +98,11 @@ impl Net {
         self.event_loop.local_addr()
     }
 
+    /// Opens a further port, which serves only probes and metrics.
+    pub(crate) fn listen_for_metrics(&mut self, address: SocketAddr) -> Result<(), NetError> {
+        self.event_loop.listen_for_metrics(address)
+    }
+
     /// The admin listen address, if configured.
     pub fn admin_addr(&self) -> Option<SocketAddr> {
         self.event_loop.admin_addr()

@@ -65,6 +65,8 @@ pub use handle::Handle;
 pub use membership::parse::{check_address, parse_members};
 pub use outcome::{Outcome, Pending};
 pub use replica::output::End;
+#[cfg(feature = "cli")]
+pub(crate) use startup::FrontEnds;
 pub use startup::Node;
 pub use transport::{ProbeCallback, Transport};
 

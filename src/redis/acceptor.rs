@@ -40,6 +40,9 @@ pub struct Options {
     pub has_open_sentinel: bool,
     /// The initial `notify-keyspace-events`. `None`: events name the effect of each change.
     pub keyspace_events: Option<EventClasses>,
+    /// Whether every node calls itself a primary without replicas, for clients that reach the
+    /// cluster through one address and refuse a replica there.
+    pub is_always_primary: bool,
 }
 
 impl Options {
@@ -54,6 +57,13 @@ impl Options {
     #[must_use]
     pub fn with_open_sentinel(mut self, is_open: bool) -> Self {
         self.has_open_sentinel = is_open;
+        self
+    }
+
+    /// Sets [`is_always_primary`](Self::is_always_primary).
+    #[must_use]
+    pub fn with_always_primary(mut self, is_always: bool) -> Self {
+        self.is_always_primary = is_always;
         self
     }
 }
@@ -104,6 +114,7 @@ pub(crate) fn serve(
     let mut server = new_server(frontend.clone(), notifier);
     server.outage_errors = options.outage_errors;
     server.has_open_sentinel = options.has_open_sentinel;
+    server.is_always_primary = options.is_always_primary;
     let server = Arc::new(server);
     // If a thread cannot be started, dropping this stops the others.
     let mut acceptor = Acceptor {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::client::{Cause, Error, Kind};
 use crate::kv::NOT_UPGRADED;
-use crate::kv::redis::NEEDS_V6;
 use crate::resp::{Failure, Value};
 
 /// The error when the pool for subscriptions refuses a claim.
@@ -60,7 +59,9 @@ pub fn cluster_error(error: &Error) -> Value {
             Some(Cause::StoreFull) => format!("OOM {reason}"),
             Some(Cause::WrongType) => crate::resp::WRONG_TYPE.into(),
             Some(Cause::UnknownCommand) => format!("ERR {NOT_UPGRADED}"),
-            Some(Cause::UnknownRedisRequest) => NEEDS_V6.into(),
+            Some(Cause::UnknownRedisRequest) => {
+                "ERR this command needs cluster version 6 or 7: upgrade all nodes".into()
+            }
             _ => format!("ERR {reason}"),
         },
         (Error::Denied { reason, .. }, _) => format!("NOPERM {reason}"),
@@ -78,8 +79,8 @@ mod tests {
     #[test]
     fn the_refusal_of_an_old_leader_names_the_missing_cluster_version() {
         for (reason, version) in [
-            ("this is not a command of the store: invalid tag", 5),
-            ("this is not a Redis request of the store", 6),
+            ("this is not a command of the store: invalid tag", "5"),
+            ("this is not a Redis request of the store", "6 or 7"),
         ] {
             let (server, reason) = ("leader".into(), reason.into());
             let expected =

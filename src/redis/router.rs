@@ -33,7 +33,7 @@ use crate::frontend::workers::Workers;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
-use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V6, SLOW, WRITE};
+use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V7, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, RESPONSE_LOST, Reply, Revision, SessionId};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
@@ -182,7 +182,7 @@ impl Task {
             _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
-        flags & (SCRIPT | SINCE_V6 | WRITE | SLOW) | logged | long
+        flags & (SCRIPT | SINCE_V7 | WRITE | SLOW) | logged | long
     }
 
     /// Whether the task costs too little to kill a leader.

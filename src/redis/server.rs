@@ -45,6 +45,7 @@ pub struct Server {
     pub upkeep: Upkeep,
     /// Whether clients may look up addresses with `SENTINEL` before they log in.
     pub has_open_sentinel: bool,
+    pub is_always_primary: bool,
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     last_client_id: AtomicU64,
 }
@@ -69,6 +70,7 @@ impl Server {
             saves: Saves::default(),
             upkeep: Upkeep::default(),
             has_open_sentinel: false,
+            is_always_primary: false,
             coordinator: Coordinator::default(),
             monitors: Arc::default(),
             pause: Pause::default(),

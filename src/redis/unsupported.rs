@@ -8,22 +8,20 @@ const MEMBERS: &str = "Redis replication is not supported. Raft replicates the d
                        replica with kvnode --join, and see kvcli member";
 const COPY: &str = "Redis replication is not supported. Copy the data with kvcli backup or kvcli \
                     export, and follow changes with kvcli watch";
-const PAYLOADS: &str = "Redis's serialization format is not supported. Move keys with kvcli \
-                        export and kvcli import, which also reads from a Redis server";
+const MIGRATE: &str = "a node does not connect to other servers. Move keys with DUMP and RESTORE, \
+                       or with kvcli export and kvcli import";
 const MODULES: &str = "modules are not supported. Use EVAL or FUNCTION for server-side code";
 
 #[rustfmt::skip]
 const ADVICE: &[(&str, &str)] = &[
     ("debug", "DEBUG is not supported. Use kvcli status, kvcli doctor or kvnode inspect"),
-    ("dump", PAYLOADS),
     ("failover", "Redis replication is not supported. Change the leader with RAFT TRANSFER"),
-    ("migrate", PAYLOADS),
+    ("migrate", MIGRATE),
     ("module", MODULES),
     ("psync", COPY),
     ("replconf", COPY),
     ("replicaof", MEMBERS),
-    ("restore", PAYLOADS),
-    ("restore-asking", PAYLOADS),
+    ("restore-asking", "slots do not move here. Use RESTORE"),
     ("shutdown", "SHUTDOWN is not supported. Send SIGTERM to kvnode, or use systemctl stop raftkv"),
     ("slaveof", MEMBERS),
     ("sync", COPY),

@@ -416,11 +416,9 @@ pub(crate) fn foreign_snapshot(head: &[u8]) -> Option<(&'static str, &'static st
     /// The magic number in the first page of a bbolt database.
     const BBOLT: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
     if head.starts_with(b"REDIS0") || head.starts_with(b"VALKEY0") {
-        let advice = "Start a Redis server on it, and run: kvcli import redis://HOST:PORT";
-        Some(("it is a Redis RDB file", advice))
+        Some(("it is a Redis RDB file", "Use kvcli import"))
     } else if head.get(16..20) == Some(&BBOLT) {
-        let advice = "Restore an etcd server from it, and run: \
-                      etcdctl get '' --prefix -w json | kvcli import -";
+        let advice = "Restore an etcd server from it, and run: kvcli import etcd://HOST:PORT";
         Some(("it is an etcd snapshot", advice))
     } else {
         None

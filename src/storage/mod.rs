@@ -108,6 +108,8 @@ pub(crate) use layout::HeldIdentity;
 pub(crate) use log::OldEntries;
 #[cfg(feature = "cli")]
 pub(crate) use log_reader::LogReader;
+#[cfg(feature = "cli")]
+pub(crate) use snapshot::padding::padding;
 pub use voter::QuarantineCause;
 #[cfg(feature = "cli")]
 pub(crate) use wall_clock::UnixMs;

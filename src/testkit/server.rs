@@ -7,7 +7,6 @@ use crate::kv::Kv;
 use crate::kvnode::front_ends;
 use crate::net::Limits;
 use crate::node::{Config, Handle, Node, StartError};
-use crate::redis::Options;
 use crate::storage::{Disk, RealDisk, StorageError};
 
 /// As [`Node::start`], with the etcd, HTTP and Redis front ends.
@@ -27,7 +26,10 @@ pub fn start_with(
     store: Kv,
     open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
 ) -> Result<Handle<Kv>, StartError> {
-    let front_ends = |context| front_ends::start(context, Options::default());
+    let front_ends = crate::node::FrontEnds {
+        start: &|context| front_ends::start(context, &front_ends::Options::default()),
+        metrics_listen: None,
+    };
     let max_clients = Limits::default().max_clients;
-    Node::start_serving(config, store, max_clients, Some(&front_ends), open_disk)
+    Node::start_serving(config, store, max_clients, Some(front_ends), open_disk)
 }

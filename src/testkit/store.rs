@@ -5,6 +5,8 @@ use bytes::Bytes;
 use super::etcd::{Refusal, Request, Response};
 pub use crate::kv::etcd::request::{Field, MAX_DEPTH, MAX_OPS, MAX_REQUEST};
 use crate::kv::history::feed::Notices;
+use crate::kv::redis::rdb::CHECKSUM;
+use crate::kv::redis::rdb::file::{File, Record};
 use crate::kv::redis::request::Numbers;
 use crate::kv::{Kv, SessionId, etcd};
 use crate::machine::StateMachine;
@@ -48,4 +50,23 @@ pub fn last_notices(store: &Kv) -> Vec<u8> {
 /// that blocks makes the request last as long as a test needs, on any machine.
 pub fn with_redis_hook(store: Kv, hook: fn(&[u8])) -> Kv {
     store.with_redis_hook(hook)
+}
+
+/// The values of an RDB file, each followed by its version. `None` if the file is invalid.
+pub fn rdb_values(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut file, mut values) = (File::open(bytes).ok()?, Vec::new());
+    while let Some(record) = file.next_record().ok()? {
+        if let Record::Key { .. } = record {
+            let (start, (kind, version)) = (file.position() as usize, file.encoding());
+            file.skip_value().ok()?;
+            let value = &bytes[start..file.position() as usize];
+            values.push([&[kind], value, &version.to_le_bytes()].concat());
+        }
+    }
+    Some(values)
+}
+
+/// The argument of `RESTORE` for a value that is followed by its version.
+pub fn rdb_payload(value: &[u8]) -> Vec<u8> {
+    [value, &CHECKSUM.checksum(value).to_le_bytes()].concat()
 }

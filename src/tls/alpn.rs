@@ -3,15 +3,22 @@
 //! A server with ALPN refuses clients that offer only other protocols. So it is enabled only for
 //! those that offer HTTP/2.
 
+use std::sync::Arc;
+
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 
+const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
-/// Prefers HTTP/1.1, because browsers offer both and HTTP/2 serves only gRPC.
-pub(super) fn enable(mut config: ServerConfig) -> ServerConfig {
-    config.alpn_protocols = vec![b"http/1.1".to_vec(), HTTP2.to_vec()];
-    config
+/// A configuration that prefers HTTP/1.1, and one that prefers HTTP/2. Proxies offer both, and pass
+/// gRPC on in whichever is chosen.
+pub(super) fn enable(config: ServerConfig) -> [Arc<ServerConfig>; 2] {
+    [[HTTP1, HTTP2], [HTTP2, HTTP1]].map(|names| {
+        let mut config = config.clone();
+        config.alpn_protocols = names.map(<[u8]>::to_vec).into();
+        Arc::new(config)
+    })
 }
 
 /// Whether these bytes begin with a complete `ClientHello` that offers HTTP/2.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -17,11 +18,11 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
-use super::alpn;
 use super::error::{explain, unusable};
 use super::secret::{self, ClusterSecret};
 use super::session::Session;
 use super::trust::{KeyChain, Trust};
+use super::{alpn, common_name};
 use crate::input::{self, BOM};
 
 /// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
@@ -75,6 +76,8 @@ pub enum MinVersion {
 pub struct Credentials {
     source: Source,
     min_version: MinVersion,
+    /// Whether a client certificate names its user by its common name, and not by a DNS name.
+    uses_common_names: AtomicBool,
     loaded: RwLock<Arc<Loaded>>,
     /// Servers that recently did not answer in TLS, and when.
     plain: Mutex<BTreeMap<String, Instant>>,
@@ -94,7 +97,7 @@ struct Loaded {
     /// `None` without an own certificate.
     server: Option<Arc<ServerConfig>>,
     /// The same with ALPN, for clients that offer HTTP/2.
-    alpn_server: Option<Arc<ServerConfig>>,
+    alpn_servers: Option<[Arc<ServerConfig>; 2]>,
     /// The certificate's expiry, in Unix seconds.
     expiry: Option<u64>,
 }
@@ -132,9 +135,16 @@ impl Credentials {
         Ok(Arc::new(Self {
             source,
             min_version,
+            uses_common_names: AtomicBool::new(false),
             loaded: RwLock::new(Arc::new(loaded)),
             plain: Mutex::default(),
         }))
+    }
+
+    /// Takes the user of each later connection from its certificate's common name, as etcd does.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn use_common_names(&self) {
+        self.uses_common_names.store(true, Ordering::Relaxed);
     }
 
     /// Reloads the files. Open connections are not affected.
@@ -209,12 +219,14 @@ impl Credentials {
 
     /// Starts a server session for the client that has sent `hello`, which the session has yet to
     /// be given. Fails without a certificate.
-    pub(crate) fn answer(&self, hello: &[u8]) -> Result<Session, String> {
+    pub(crate) fn answer(&self, hello: &[u8], prefers_http2: bool) -> Result<Session, String> {
+        let loaded = self.loaded.read().clone();
         let config = match alpn::offers_http2(hello) {
-            true => self.loaded.read().alpn_server.clone(),
-            false => self.loaded.read().server.clone(),
+            true => (loaded.alpn_servers.as_ref()).map(|it| &it[usize::from(prefers_http2)]),
+            false => loaded.server.as_ref(),
         };
-        let session = Session::answer(config.ok_or("this node has no certificate")?)?;
+        let mut session = Session::answer(config.ok_or("this node has no certificate")?.clone())?;
+        session.uses_common_name = self.uses_common_names.load(Ordering::Relaxed);
         Ok(session.explaining(self.explains()))
     }
 
@@ -250,25 +262,28 @@ impl Credentials {
 
     /// Checks that the client certificate names this user. The handshake has verified its chain.
     pub(crate) fn check_user(&self, session: &Session, name: &str) -> Result<(), String> {
-        let no_such = |_| format!("no certificate can name the user \"{name}\"");
-        let wanted = ServerName::try_from(name).map_err(no_such)?;
-        let Some(shown) = session.shown().first() else {
+        if !session.uses_common_name && ServerName::try_from(name).is_err() {
+            return Err(format!("no certificate can name the user \"{name}\""));
+        } else if session.shown().is_empty() {
             return Err(format!(
                 "user \"{name}\" gives no password, and shows no certificate"
             ));
-        };
-        let parsed = ParsedCertificate::try_from(shown);
-        let named = parsed.and_then(|shown| verify_server_name(&shown, &wanted));
-        named.map_err(|_| format!("the certificate is not for the user \"{name}\""))
+        }
+        let named = Self::find_user(session, [name].into_iter()).map(drop);
+        named.ok_or_else(|| format!("the certificate is not for the user \"{name}\""))
     }
 
     /// The place of the first of these users whom the client certificate names.
-    #[cfg(feature = "cli")]
     pub(crate) fn find_user<'a>(
         session: &Session,
         mut names: impl Iterator<Item = &'a str>,
     ) -> Option<usize> {
-        let shown = ParsedCertificate::try_from(session.shown().first()?).ok()?;
+        let shown = session.shown().first()?;
+        if session.uses_common_name {
+            let own = common_name::of(shown)?;
+            return names.position(|name| name.as_bytes() == own);
+        }
+        let shown = ParsedCertificate::try_from(shown).ok()?;
         names.position(|name| {
             ServerName::try_from(name).is_ok_and(|it| verify_server_name(&shown, &it).is_ok())
         })
@@ -359,7 +374,7 @@ impl Loaded {
         let server = own.map(|own| server(&provider, &roots, own, asks_clients, min_version));
         let server = server.transpose().map_err(refused)?;
         Ok(Self {
-            alpn_server: server.clone().map(alpn::enable).map(Arc::new),
+            alpn_servers: server.clone().map(alpn::enable),
             expiry: trust.expiry(),
             trust,
             client: Arc::new(client),

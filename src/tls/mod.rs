@@ -12,6 +12,7 @@
 
 mod alpn;
 mod authority;
+mod common_name;
 mod credentials;
 mod error;
 mod secret;

@@ -27,6 +27,8 @@ pub(crate) struct Session {
     pub has_refused_certificate: bool,
     /// Called on drop if the server never answered in TLS, to enable the plaintext fallback.
     pub(super) unanswered: Option<Box<dyn FnOnce() + Send + Sync>>,
+    /// Whether the client's certificate names its user by its common name.
+    pub(super) uses_common_name: bool,
     /// Formats errors.
     explains: fn(&Error) -> String,
 }
@@ -56,6 +58,7 @@ impl Session {
             has_ended: false,
             has_refused_certificate: false,
             unanswered: None,
+            uses_common_name: false,
             explains: explain,
         }
     }

@@ -132,7 +132,7 @@ fn negotiated(offered: &[&str]) -> Option<String> {
     let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
     let (mut hello, mut answer) = (Vec::new(), Vec::new());
     client.write_tls(&mut hello).unwrap();
-    let mut server = read(files.node("node")).answer(&hello).unwrap();
+    let mut server = read(files.node("node")).answer(&hello, false).unwrap();
     server.open(&hello, &mut Vec::new()).unwrap();
     server.seal(&mut answer, false);
     let mut rest = &answer[..];
@@ -164,7 +164,7 @@ proptest! {
     ) {
         let certificates = Certificates::new();
         let node = read(certificates.node("node"));
-        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[], false).unwrap());
         let mut sent: [Vec<u8>; 2] = Default::default();
         for (number, (to, said, brought)) in steps.into_iter().enumerate() {
             let said = vec![number as u8; said];
@@ -184,7 +184,7 @@ proptest! {
     fn tampering_ends_the_session(at in 0..3000usize, bit in 0..8u32) {
         let certificates = Certificates::new();
         let node = read(certificates.node("node"));
-        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[], false).unwrap());
         line.settle().unwrap();
         line.sides[0].plain().extend_from_slice(&[7; 2000]);
         line.sides[0].seal(&mut line.on_the_way[1], false);
@@ -203,7 +203,7 @@ proptest! {
         mut bytes in prop::collection::vec(any::<u8>(), 0..300)
     ) {
         let certificates = Certificates::new();
-        let mut session = read(certificates.node("node")).answer(&[]).unwrap();
+        let mut session = read(certificates.node("node")).answer(&[], false).unwrap();
         bytes.insert(0, FIRST_BYTE);
         let mut plain = Vec::new();
         let _ = session.open(&bytes, &mut plain);
@@ -261,7 +261,7 @@ fn each_certificate_error_has_its_own_message() {
     let names = "for another name: it names a.example, 10.0.0.1, and not node";
     assert!(why.contains(names), "{why}");
     let others = Certificates::new();
-    let server = read(others.node("node")).answer(&[]).unwrap();
+    let server = read(others.node("node")).answer(&[], false).unwrap();
     let client = read(certificates.client());
     let mut line = Line::new(call(&client, "node:1"), server);
     let (who, why) = line.settle().unwrap_err();
@@ -290,14 +290,14 @@ fn a_client_is_told_what_is_wrong_with_its_certificate() {
     ];
     for (settings, says) in refused {
         let client = call(&read(settings), "node:1");
-        let mut line = Line::new(client, strict.answer(&[]).unwrap());
+        let mut line = Line::new(client, strict.answer(&[], false).unwrap());
         let (who, _) = line.settle().unwrap_err();
         assert_eq!(who, 1, "the server ends it");
         let why = line.bring(0, usize::MAX).unwrap_err();
         assert!(why.contains(says), "{why}");
     }
     let client = read(certificates.client());
-    let mut line = Line::new(call(&client, "node:1"), strict.answer(&[]).unwrap());
+    let mut line = Line::new(call(&client, "node:1"), strict.answer(&[], false).unwrap());
     line.settle().unwrap();
 }
 
@@ -331,7 +331,10 @@ fn only_a_certificate_for_the_node_address_authenticates_a_node() {
     let certificates = Certificates::new();
     let node = read(certificates.node("node"));
     let shown = |settings: Settings, address: &str| {
-        let mut line = Line::new(call(&read(settings), "node:1"), node.answer(&[]).unwrap());
+        let mut line = Line::new(
+            call(&read(settings), "node:1"),
+            node.answer(&[], false).unwrap(),
+        );
         line.settle().unwrap();
         node.check_server(&line.sides[1], address)
     };
@@ -371,7 +374,7 @@ fn unusable_certificate_files_are_named_and_change_nothing() {
         let why = node.reload().expect_err(says);
         let path = certificate.display().to_string();
         assert!(why.contains(says) && why.contains(&path), "{why}");
-        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[], false).unwrap());
         line.settle().unwrap();
     }
     fs::write(&certificate, good).unwrap();
@@ -392,7 +395,10 @@ fn a_plaintext_server_is_dialled_without_tls_for_a_while_if_allowed() {
     assert!(strict.call("node:1").unwrap().is_some());
     drop(call(&changing, "node:1"));
     assert!(changing.call("node:1").unwrap().is_none());
-    let mut line = Line::new(call(&changing, "node:2"), strict.answer(&[]).unwrap());
+    let mut line = Line::new(
+        call(&changing, "node:2"),
+        strict.answer(&[], false).unwrap(),
+    );
     line.settle().unwrap();
     drop(line);
     assert!(changing.call("node:2").unwrap().is_some(), "it speaks TLS");

@@ -77,6 +77,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "memory",
             "frontend",
+            "grpc",
             "health",
             "audit",
             "resp",
@@ -103,6 +104,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv",
             "wire",
             "raft::Index",
+            "storage::padding",
             "frontend",
             "users",
         ],

@@ -176,9 +176,20 @@ fn anonymous_clients_get_only_the_member_list_without_a_revision() {
             ),
             (
                 "etcdserverpb.Maintenance",
-                "Status Alarm Defragment MoveLeader",
+                "Status Alarm Defragment MoveLeader Snapshot",
             ),
-            ("etcdserverpb.Auth", "AuthStatus"),
+            (
+                "etcdserverpb.Auth",
+                "AuthEnable AuthDisable UserAdd UserGet UserList UserDelete UserChangePassword",
+            ),
+            (
+                "etcdserverpb.Auth",
+                "UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete",
+            ),
+            (
+                "etcdserverpb.Auth",
+                "RoleGrantPermission RoleRevokePermission",
+            ),
             ("v3lockpb.Lock", "Lock Unlock"),
             (
                 "v3electionpb.Election",

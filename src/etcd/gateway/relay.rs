@@ -16,8 +16,8 @@ use crate::etcd::load::Loads;
 use crate::etcd::open_call::OpenCall;
 use crate::etcd::server::Server;
 use crate::grpc::{self, Code};
-use crate::http::{Responder, Status};
-use crate::net::{ConnectionHandle, LEFT, Replies};
+use crate::http::{Output, Responder, Status};
+use crate::net::{LEFT, Replies};
 
 /// A step of more bytes belongs in the second lane. A turn also ends after this many.
 const LARGE: usize = 64 << 10;
@@ -113,7 +113,7 @@ pub struct Relay {
     this: Weak<Self>,
     lanes: Weak<Lanes>,
     route: &'static Route,
-    conn: ConnectionHandle,
+    output: Output,
     shared: Connection,
     queue: Mutex<Queue>,
     /// `None` once the call has ended. Only the thread that has the turn locks this.
@@ -148,9 +148,9 @@ impl Relay {
             this: this.clone(),
             lanes: Arc::downgrade(lanes),
             route,
-            conn: responder.conn().clone(),
+            output: responder.output().clone(),
             shared: Connection {
-                client: responder.conn().login_client(),
+                client: responder.output().conn.login_client(),
                 loads: Loads::of_connection(),
                 is_trusted: AtomicBool::new(false),
             },
@@ -173,7 +173,7 @@ impl Relay {
             self.push([Step::Cancel]);
         } else if self.route.may_wait() {
             // It must not hold up others' large requests. Its connection is charged for the body.
-            self.conn.release_permit();
+            self.output.conn.release_permit();
         }
         true
     }
@@ -188,7 +188,7 @@ impl Relay {
     /// TCP does not tell a client that has left from one that only closed its sending half. That
     /// one still gets a response that is sure to come.
     fn has_lost_client(&self) -> bool {
-        self.conn.is_closed() || self.route.may_wait() && self.conn.has_hung_up()
+        self.output.is_closed() || self.route.may_wait() && self.output.has_hung_up()
     }
 
     fn push(&self, steps: impl IntoIterator<Item = Step>) {
@@ -289,7 +289,7 @@ impl Relay {
                 code => self.fail(ends.responder, code, &status.message),
             },
             // The response is incomplete, so the connection can serve no other.
-            Step::Cancel => self.conn.cut(LEFT),
+            Step::Cancel => self.output.abort(LEFT),
         }
         None
     }
@@ -328,7 +328,7 @@ impl Sink for Relay {
     }
 
     fn queued_bytes(&self) -> usize {
-        self.queue.lock().bytes + self.conn.queued()
+        self.queue.lock().bytes + self.output.queued()
     }
 
     /// Includes the responses of all calls that wait for a thread, since no connection is charged

@@ -96,27 +96,43 @@ const ROUTES: &[Route] = routes! {
         Unary(MoveLeaderRequest, MoveLeaderResponse);
     "maintenance/hash" "/etcdserverpb.Maintenance/Hash";
     "maintenance/hashkv" "/etcdserverpb.Maintenance/HashKV";
-    "maintenance/snapshot" "/etcdserverpb.Maintenance/Snapshot";
+    "maintenance/snapshot" "/etcdserverpb.Maintenance/Snapshot"
+        Observe(SnapshotRequest, SnapshotResponse);
     "maintenance/downgrade" "/etcdserverpb.Maintenance/Downgrade";
 
     "auth/authenticate" "/etcdserverpb.Auth/Authenticate"
         Unary(AuthenticateRequest, AuthenticateResponse);
     "auth/status" "/etcdserverpb.Auth/AuthStatus" Unary(AuthStatusRequest, AuthStatusResponse);
-    "auth/enable" "/etcdserverpb.Auth/AuthEnable";
-    "auth/disable" "/etcdserverpb.Auth/AuthDisable";
-    "auth/user/add" "/etcdserverpb.Auth/UserAdd";
-    "auth/user/get" "/etcdserverpb.Auth/UserGet";
-    "auth/user/list" "/etcdserverpb.Auth/UserList";
-    "auth/user/delete" "/etcdserverpb.Auth/UserDelete";
-    "auth/user/changepw" "/etcdserverpb.Auth/UserChangePassword";
-    "auth/user/grant" "/etcdserverpb.Auth/UserGrantRole";
-    "auth/user/revoke" "/etcdserverpb.Auth/UserRevokeRole";
-    "auth/role/add" "/etcdserverpb.Auth/RoleAdd";
-    "auth/role/get" "/etcdserverpb.Auth/RoleGet";
-    "auth/role/list" "/etcdserverpb.Auth/RoleList";
-    "auth/role/delete" "/etcdserverpb.Auth/RoleDelete";
-    "auth/role/grant" "/etcdserverpb.Auth/RoleGrantPermission";
-    "auth/role/revoke" "/etcdserverpb.Auth/RoleRevokePermission";
+    "auth/enable" "/etcdserverpb.Auth/AuthEnable"
+        Unary(AuthEmptyRequest, AuthChangeResponse);
+    "auth/disable" "/etcdserverpb.Auth/AuthDisable"
+        Unary(AuthEmptyRequest, AuthChangeResponse);
+    "auth/user/add" "/etcdserverpb.Auth/UserAdd"
+        Unary(AuthUserAddRequest, AuthChangeResponse);
+    "auth/user/get" "/etcdserverpb.Auth/UserGet"
+        Unary(AuthNameRequest, AuthRolesResponse);
+    "auth/user/list" "/etcdserverpb.Auth/UserList"
+        Unary(AuthEmptyRequest, AuthUserListResponse);
+    "auth/user/delete" "/etcdserverpb.Auth/UserDelete"
+        Unary(AuthNameRequest, AuthChangeResponse);
+    "auth/user/changepw" "/etcdserverpb.Auth/UserChangePassword"
+        Unary(AuthUserChangePasswordRequest, AuthChangeResponse);
+    "auth/user/grant" "/etcdserverpb.Auth/UserGrantRole"
+        Unary(AuthUserGrantRoleRequest, AuthChangeResponse);
+    "auth/user/revoke" "/etcdserverpb.Auth/UserRevokeRole"
+        Unary(AuthUserRevokeRoleRequest, AuthChangeResponse);
+    "auth/role/add" "/etcdserverpb.Auth/RoleAdd"
+        Unary(AuthNameRequest, AuthChangeResponse);
+    "auth/role/get" "/etcdserverpb.Auth/RoleGet"
+        Unary(AuthRoleRequest, AuthRoleGetResponse);
+    "auth/role/list" "/etcdserverpb.Auth/RoleList"
+        Unary(AuthEmptyRequest, AuthRolesResponse);
+    "auth/role/delete" "/etcdserverpb.Auth/RoleDelete"
+        Unary(AuthRoleRequest, AuthChangeResponse);
+    "auth/role/grant" "/etcdserverpb.Auth/RoleGrantPermission"
+        Unary(AuthRoleGrantPermissionRequest, AuthChangeResponse);
+    "auth/role/revoke" "/etcdserverpb.Auth/RoleRevokePermission"
+        Unary(AuthRoleRevokePermissionRequest, AuthChangeResponse);
 };
 
 pub fn find(path: &str) -> Option<&'static Route> {
@@ -222,7 +238,7 @@ mod tests {
         for body in ["", " \n", "null", "{}", r#"{} {"key":"YQ=="}"#] {
             assert_eq!(requests("/v3/kv/range", body).unwrap(), [""], "{body}");
         }
-        let unimplemented = requests("/v3/auth/user/add", r#"{"name":"ann"}"#);
+        let unimplemented = requests("/v3/cluster/member/remove", r#"{"ID":"2"}"#);
         assert_eq!(unimplemented.unwrap(), [""]);
         for body in ["{", "[]", "key=a", r#"{"key":1}"#] {
             assert!(requests("/v3/kv/range", body).is_err(), "{body}");

@@ -64,6 +64,14 @@ messages! {
     DefragmentRequest {}
     DefragmentResponse { 1 header: ResponseHeader }
 
+    SnapshotRequest {}
+    SnapshotResponse {
+        1 header: ResponseHeader,
+        2 remaining_bytes: uint64,
+        3 blob: bytes,
+        4 version: string,
+    }
+
     MoveLeaderRequest { 1 target_id: uint64 as "targetID" }
     MoveLeaderResponse { 1 header: ResponseHeader }
 

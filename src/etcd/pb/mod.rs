@@ -2,6 +2,7 @@
 //!
 //! They are written by hand, so that a build needs no `protoc`. [`define`] explains the notation.
 
+mod auth;
 mod cluster;
 mod define;
 mod json;
@@ -11,4 +12,4 @@ mod leases;
 mod tests;
 mod watch;
 
-pub(crate) use self::{cluster::*, json::Json, kv::*, leases::*, watch::*};
+pub(crate) use self::{auth::*, cluster::*, json::Json, kv::*, leases::*, watch::*};

@@ -11,14 +11,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
 use super::flood::FloodGuard;
 use super::frame::{self, DEFAULT_WINDOW, Reason, setting};
 use super::head::Head;
 use super::hpack::Decoder;
 use super::limits::Limits;
-use super::message::{Inbox, Outbox};
+use super::message::{GZIP, Inbox, Message, Outbox};
 use super::response::Encoder;
 use super::status::{Code, Status};
 
@@ -37,7 +35,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(5);
 /// What the service has to be told.
 pub enum Event {
     Open(u32, Head),
-    Message(u32, Bytes),
+    Message(u32, Message),
     HalfClose(u32),
     Close(u32),
 }
@@ -61,6 +59,9 @@ enum State {
 struct Stream {
     state: State,
     deadline: Option<Instant>,
+    /// Whether it carries a plain HTTP request, and no gRPC call.
+    is_http: bool,
+    accepts_gzip: bool,
     inbox: Inbox,
     /// Received bytes for which the window was not refilled yet.
     received: u32,
@@ -158,6 +159,10 @@ impl Session {
         events.append(&mut self.events);
     }
 
+    pub fn limits(&self) -> Arc<Limits> {
+        self.limits.clone()
+    }
+
     /// Whether the service may still send on this stream.
     pub fn is_open(&self, id: u32) -> bool {
         (self.streams.get(&id)).is_some_and(|stream| matches!(stream.state, State::Open))
@@ -215,7 +220,7 @@ impl Session {
     }
 
     /// Ends a call with an error at once, dropping its queued messages.
-    fn fail(&mut self, id: u32, status: &Status) {
+    pub fn fail(&mut self, id: u32, status: &Status) {
         let Some(stream) = self.streams.get(&id) else {
             return;
         };
@@ -255,14 +260,21 @@ impl Session {
 }
 
 impl Stream {
-    fn new(window: i64, deadline: Option<Instant>) -> Self {
+    fn new(head: &Head, window: i64, deadline: Option<Instant>) -> Self {
+        let is_http = head.http_method.is_some();
         Self {
             state: State::Open,
             deadline,
+            is_http,
+            accepts_gzip: head.metadata("grpc-encoding") == Some(GZIP.as_bytes()),
             inbox: Inbox::default(),
             received: 0,
             is_half_closed: false,
-            outbox: Outbox::default(),
+            outbox: if is_http {
+                Outbox::plain()
+            } else {
+                Outbox::default()
+            },
             window,
             has_sent_headers: false,
             is_ready: false,
@@ -279,7 +291,18 @@ impl Stream {
 
     /// Writes the trailers, and tells a client that is still sending to stop.
     fn put_end(&self, id: u32, status: &Status, encoder: &mut Encoder, out: &mut Vec<u8>) {
-        encoder.put_trailers(out, id, status, !self.has_sent_headers);
+        match (self.is_http, self.has_sent_headers) {
+            (false, has_sent) => encoder.put_trailers(out, id, status, !has_sent),
+            // No reset follows, because curl would discard a response to an unfinished request.
+            (true, true) if *status == Status::OK => {
+                return frame::put(out, frame::kind::DATA, frame::flag::END_STREAM, id, |_| {});
+            }
+            (true, true) => return frame::put_reset(out, id, Reason::Cancel),
+            (true, false) if status.code == Code::OutOfRange => {
+                encoder.put_http_error(out, id, "413", &status.message);
+            }
+            (true, false) => encoder.put_http_error(out, id, "503", &status.message),
+        }
         if !self.is_half_closed {
             frame::put_reset(out, id, Reason::NoError);
         }

@@ -1,17 +1,20 @@
 //! Handles the frames that carry calls: headers and data.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{CONNECTION_WINDOW, Event, PartialBlock, STREAM_WINDOW, Session, State, Stream};
 use crate::grpc::frame::{self, Frame, Reason, Violation, flag};
 use crate::grpc::head::{Head, HeadBuilder, Rejection};
 use crate::grpc::hpack::TOO_LARGE;
+use crate::grpc::message::Message;
 use crate::grpc::status::{Code, Status};
 
 /// Headers up to this multiple of the limit fail only their call. Larger ones are not decoded,
 /// which loses the compression state, and so the connection.
 const HEADER_TOLERANCE: usize = 4;
 const MAX_CONTINUATIONS: usize = 64;
+/// The time for the body of a plain HTTP request, as in HTTP/1.
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// This many decoded bytes of headers count as a frame. One byte of input can stand for kilobytes.
 const HEADER_BYTES_PER_FRAME: usize = 1024;
 
@@ -68,7 +71,7 @@ impl Session {
         self.last_stream = id;
         let head = match size > limit {
             true => Err(Rejection::Http("431", "the headers are too large")),
-            false => builder.finish(),
+            false => builder.finish(self.limits.max_http_body.is_some()),
         };
         match head {
             Ok(_) if self.streams.len() >= self.limits.max_streams as usize => {
@@ -87,9 +90,13 @@ impl Session {
     }
 
     fn open(&mut self, id: u32, head: Head, ends_stream: bool, now: Instant) {
-        let deadline = head.timeout.and_then(|timeout| now.checked_add(timeout));
+        let timeout = match head.http_method {
+            Some(_) => (!ends_stream).then_some(BODY_TIMEOUT),
+            None => head.timeout,
+        };
+        let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
         self.next_deadline = self.next_deadline.into_iter().chain(deadline).min();
-        (self.streams).insert(id, Stream::new(self.initial_window, deadline));
+        (self.streams).insert(id, Stream::new(&head, self.initial_window, deadline));
         self.events.push(Event::Open(id, head));
         if ends_stream {
             self.half_close(id);
@@ -134,11 +141,23 @@ impl Session {
         let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) else {
             return Ok(());
         };
+        if stream.is_http {
+            let before = stream.inbox.memory();
+            let len = stream.inbox.add_to_body(std::mem::take(&mut data));
+            self.inbox_memory += stream.inbox.memory() - before;
+            if Some(len) > self.limits.max_http_body {
+                return Err(Status::new(Code::OutOfRange, "the body is too large"));
+            }
+        }
         while !data.is_empty() {
             let before = stream.inbox.memory();
-            let message = stream.inbox.next(&mut data, &self.limits)?;
+            let message = (stream.inbox).next(&mut data, stream.accepts_gzip, &self.limits)?;
             self.inbox_memory = self.inbox_memory - before + stream.inbox.memory();
             if let Some(message) = message {
+                if let Message::Compressed(bytes) = &message {
+                    // Decompression is slow, so the step ends after fewer bytes.
+                    self.step_cost += bytes.len();
+                }
                 self.flood.note_progress();
                 self.events.push(Event::Message(id, message));
             }
@@ -156,6 +175,13 @@ impl Session {
         };
         stream.is_half_closed = true;
         match stream.state {
+            State::Open if stream.is_http => {
+                stream.deadline = None;
+                self.inbox_memory -= stream.inbox.memory();
+                self.flood.note_progress();
+                let body = Message::Plain(stream.inbox.take_body());
+                self.events.push(Event::Message(id, body));
+            }
             State::Open if stream.inbox.is_within_message() => {
                 self.fail(id, &Status::new(Code::Internal, "a message is incomplete"));
             }

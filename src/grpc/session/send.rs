@@ -12,6 +12,15 @@ impl Session {
         self.send_joined(id, [message, Bytes::new()]);
     }
 
+    /// Sends the headers of a plain HTTP response. Its body follows as messages.
+    pub fn send_fields(&mut self, id: u32, fields: &[(&str, String)]) {
+        let stream = self.streams.get_mut(&id);
+        if let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) {
+            stream.has_sent_headers = true;
+            self.encoder.put_fields(&mut self.urgent, id, fields);
+        }
+    }
+
     /// As [`send`](Self::send), for a message in two pieces.
     pub fn send_joined(&mut self, id: u32, message: [Bytes; 2]) {
         let stream = self.streams.get_mut(&id);

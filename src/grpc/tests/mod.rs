@@ -16,6 +16,7 @@ use super::frame::flag::{ACK, END_HEADERS, END_STREAM, PADDED};
 use super::frame::kind::*;
 use super::frame::{self, Frame, PREFACE, Reason, Violation, flag, setting};
 use super::hpack::{self, Decoder};
+use super::message::Message;
 use super::session::{Event, Session};
 use super::{Code, Limits, Status};
 
@@ -168,7 +169,9 @@ impl Peer {
     fn events(&mut self) -> Vec<String> {
         let describe = |event| match event {
             Event::Open(id, head) => format!("{id} open {}", head.path),
-            Event::Message(id, message) => format!("{id} message {}", message.escape_ascii()),
+            Event::Message(id, Message::Plain(message) | Message::Compressed(message)) => {
+                format!("{id} message {}", message.escape_ascii())
+            }
             Event::HalfClose(id) => format!("{id} half"),
             Event::Close(id) => format!("{id} close"),
         };

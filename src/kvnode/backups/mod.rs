@@ -382,8 +382,7 @@ impl Worker {
     /// backups of the lost one show that data is missing.
     fn look_for_earlier(&mut self, series: &Series) -> Result<(), String> {
         let status = self.node.status();
-        let is_set = |name: &&str| status.gauge(name) > Some(0);
-        let is_restored = [gauge::ORIGIN, gauge::INDEX_OFFSET].iter().any(is_set);
+        let is_restored = status.gauge(gauge::ORIGIN) > Some(0) || status.fork_offset() > 0;
         let count = if is_restored {
             0
         } else {

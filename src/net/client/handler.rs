@@ -19,6 +19,7 @@ use mio::Token;
 
 use super::login::LoginClient;
 use super::reply::{Client, Replies, ReplyTo, Waiting};
+use crate::net::conn::protocol::Port;
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::service::{LoginCallback, Service};
@@ -195,6 +196,8 @@ pub struct ConnectionHandle {
     pub(super) protocol: &'static str,
     pub(super) is_encrypted: bool,
     pub(super) is_probe: bool,
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(super) port: Port,
     pub(super) token: Token,
     /// Counts the bytes that are queued through this handle.
     pub(super) output_bytes: Option<Arc<AtomicU64>>,
@@ -214,6 +217,12 @@ impl ConnectionHandle {
     /// Whether the connection was admitted beyond the client limit, for one health probe.
     pub fn is_probe(&self) -> bool {
         self.is_probe
+    }
+
+    /// Whether the client has connected to the port that serves only probes and metrics.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_at_metrics_port(&self) -> bool {
+        self.port == Port::Metrics
     }
 
     /// Authenticates the client through `node`. The connection does not time out until `tell` is

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::memory::Memory;
 use crate::net::requests::Requests;
+use crate::net::stats::Times;
 use crate::raft::{Index, NodeId, Term};
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
@@ -36,6 +37,9 @@ pub struct LocalNode {
     /// The log index of a revision; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) log_index: Arc<dyn Fn(u64) -> Option<Index> + Send + Sync>,
+    /// The round trips of heartbeats to each follower.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) round_trips: Arc<dyn Fn() -> Vec<(NodeId, Times)> + Send + Sync>,
     /// Where the front ends count their requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) memory: Arc<Memory>,

@@ -133,6 +133,7 @@ impl PluginProtocol {
             protocol: server.name(),
             is_encrypted: turn.is_encrypted,
             is_probe: admitted == Admitted::Probe,
+            port: turn.port,
             token: turn.token,
             output_bytes: None,
         };

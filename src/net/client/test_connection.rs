@@ -141,7 +141,7 @@ fn turn<'a>(service: &'a mut dyn Service, local: &'a Local, writer: &'a Arc<Writ
         writer,
         token: Token(0),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)),
-        is_admin: false,
+        port: crate::net::conn::protocol::Port::Main,
         is_encrypted: false,
         room_for_client: true,
         messages_left: usize::MAX,

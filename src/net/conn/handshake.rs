@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::protocol::{AcceptedPeer, Next, Protocol, Refused, Slot, Stage, Turn};
+use super::protocol::{AcceptedPeer, Next, Port, Protocol, Refused, Slot, Stage, Turn};
 use super::read_buffer::ReadBuffer;
 use crate::audit::{NATIVE, Record};
 use crate::net::client::handler::ProtocolServer;
@@ -33,6 +33,7 @@ const ENCRYPTED_ONLY: &str = "this node takes encrypted connections only: use TL
 /// The responses to callers at the wrong one of two ports.
 const OPERATORS_ONLY: &str = "this port serves HTTP only (--admin-listen): clients and other nodes \
                               use the node's own address";
+const METRICS_ONLY: &str = "this port serves only probes and metrics (--metrics-listen)";
 const NO_OPERATORS: &str = "this node serves HTTP at an address of its own: see its --admin-listen";
 
 /// The refusal of a peer without TLS, if peers must authenticate.
@@ -61,7 +62,7 @@ impl Protocol for Handshake {
             if bytes.first() == Some(&tls::FIRST_BYTE) && !turn.is_encrypted {
                 return start_tls(bytes, turn);
             }
-            if bytes.starts_with(&TUNNEL) && !turn.is_encrypted && !turn.is_admin {
+            if bytes.starts_with(&TUNNEL) && !turn.is_encrypted && turn.port == Port::Main {
                 return tunnel(input, turn);
             }
             let len = bytes.len().min(MAGIC.len());
@@ -132,7 +133,14 @@ fn start_tls(bytes: &[u8], turn: &Turn<'_>) -> Result<Next, Close> {
     if !tls::has_first_record(bytes).map_err(Close::Tls)? {
         return Ok(Next::Read);
     }
-    let session = credentials.answer(bytes).map_err(Close::Tls)?;
+    // The etcd front end serves HTTP/2. Only in HTTP/1 is a probe recognized at the client limit.
+    let mut servers = turn.local.servers.iter();
+    let serves_http2 = turn.port == Port::Main
+        && turn.room_for_client
+        && servers.any(|it| it.name() == crate::audit::ETCD);
+    let session = credentials
+        .answer(bytes, serves_http2)
+        .map_err(Close::Tls)?;
     turn.writer.encrypt(session);
     Ok(Next::Decrypt)
 }
@@ -168,10 +176,11 @@ fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
 /// Why this plug-in protocol is not allowed on the connection, if it is not.
 fn plugin_refusal(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Option<&'static str> {
     let is_operator = server.is_for_operators();
-    match (turn.is_admin, turn.local.has_admin) {
+    match (turn.port, turn.local.has_admin) {
+        (Port::Metrics, _) => (!is_operator).then_some(METRICS_ONLY),
         _ if must_encrypt(true, turn) => Some(ENCRYPTED_ONLY),
-        (true, _) if !is_operator => Some(OPERATORS_ONLY),
-        (false, true) if is_operator => Some(NO_OPERATORS),
+        (Port::Admin, _) if !is_operator => Some(OPERATORS_ONLY),
+        (Port::Main, true) if is_operator => Some(NO_OPERATORS),
         _ => None,
     }
 }
@@ -194,10 +203,10 @@ fn receive(index: usize, first: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
 
 /// Refuses a plug-in's client at the client limit.
 pub(crate) fn turn_away(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Box<dyn Protocol> {
-    let why = if turn.is_admin {
-        "the admin port is at its connection limit".into()
-    } else {
-        full(turn)
+    let why = match turn.port {
+        Port::Main => full(turn),
+        Port::Admin => "the admin port is at its connection limit".into(),
+        Port::Metrics => "the metrics port is at its connection limit".into(),
     };
     log::warn!("refused a client at {}: {why}", turn.address);
     say_last(&server.turn_away(), turn)
@@ -232,8 +241,13 @@ impl Handshake {
             _ => return Some(refuse(&who, Welcome::Refused(full(turn)), turn)),
         };
         turn.writer.set_version(hello.speaks());
-        if turn.is_admin {
-            return Some(refuse(&who, Welcome::Refused(OPERATORS_ONLY.into()), turn));
+        if turn.port != Port::Main {
+            let why = if turn.port == Port::Admin {
+                OPERATORS_ONLY
+            } else {
+                METRICS_ONLY
+            };
+            return Some(refuse(&who, Welcome::Refused(why.into()), turn));
         }
         if let Err(why) = check_tls(hello, turn) {
             return Some(refuse(&who, Welcome::Refused(why), turn));

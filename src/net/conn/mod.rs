@@ -55,8 +55,8 @@ pub(crate) struct Connection {
     pub(crate) stage: Stage,
     /// The slot in which the connection is counted.
     pub(crate) slot: Slot,
-    /// Whether it was accepted at the admin port.
-    pub(crate) is_admin: bool,
+    /// [`Main`](protocol::Port::Main) for one that this node has dialled.
+    pub(crate) port: protocol::Port,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// The memory of an accepted connection's input.
@@ -117,7 +117,7 @@ impl Connection {
             is_waiting: false,
             logins_left: 3,
             has_data: false,
-            is_admin: false,
+            port: protocol::Port::Main,
             is_encrypted: false,
             socket,
             input: ReadBuffer::default(),

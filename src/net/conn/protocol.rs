@@ -117,6 +117,20 @@ pub(crate) enum Slot {
     Reserved,
 }
 
+/// Where a connection was accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Main,
+    /// Serves HTTP in place of the main port.
+    Admin,
+    /// Serves probes and metrics besides the other ports, without TLS or a login.
+    Metrics,
+}
+
+impl Port {
+    pub(crate) const ALL: [Self; 3] = [Self::Main, Self::Admin, Self::Metrics];
+}
+
 /// The node state that all connections share.
 pub(crate) struct Local {
     pub(crate) id: NodeId,
@@ -150,8 +164,7 @@ pub(crate) struct Turn<'a> {
     pub(crate) writer: &'a Arc<Writer>,
     pub(crate) token: Token,
     pub(crate) address: SocketAddr,
-    /// Whether the connection came to the admin port.
-    pub(crate) is_admin: bool,
+    pub(crate) port: Port,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// Whether the limit on clients leaves room for one more.

@@ -15,6 +15,7 @@ use crate::net::config::Limits;
 use crate::net::conn::Connection;
 use crate::net::conn::admission::STALLED;
 use crate::net::conn::handshake::Handshake;
+use crate::net::conn::protocol::Port;
 use crate::net::conn::protocol::{Slot, Stage};
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
@@ -29,23 +30,21 @@ const CLIENT_KEEPS: usize = 16 << 10;
 
 impl EventLoop {
     pub(super) fn accept(&mut self) {
-        self.accept_at(false);
-        self.accept_at(true);
+        Port::ALL.into_iter().for_each(|port| self.accept_at(port));
     }
 
-    /// Accepts connections on the admin or the main port.
-    fn accept_at(&mut self, is_admin: bool) {
+    fn accept_at(&mut self, port: Port) {
         let now = Instant::now();
         let is_due =
             |it: &mut Acceptor| it.is_runnable() || it.deadline().is_some_and(|d| d <= now);
-        if !self.acceptor_of(is_admin).is_some_and(is_due) {
+        if !self.acceptor_of(port).is_some_and(is_due) {
             return;
         }
-        let mut room = self.slots[usize::from(is_admin)].room();
+        let mut room = self.slots[port as usize].room();
         // Evict unidentified connections, so that they cannot lock out clients and peers. If that
         // outpaced the handshakes, every new connection would be evicted before it is served.
         let take = match room {
-            0 if self.evictable(is_admin).is_some() => {
+            0 if self.evictable(port).is_some() => {
                 Take::AtMost(match self.has_waiting_handshakes {
                     true => 1,
                     false => EVICTIONS_PER_ROUND,
@@ -54,24 +53,22 @@ impl EventLoop {
             0 => Take::Refuse,
             room => Take::AtMost(room),
         };
-        let callers = self.acceptor_of(is_admin).map(|it| it.accept(now, take));
+        let callers = self.acceptor_of(port).map(|it| it.accept(now, take));
         for (socket, address) in callers.into_iter().flatten() {
             if room > 0 {
                 room -= 1;
-            } else if let Some(oldest) = self.evictable(is_admin) {
+            } else if let Some(oldest) = self.evictable(port) {
                 self.close(oldest, &Close::Crowded);
             }
-            if let Err(error) = self.add_caller(socket, address, is_admin) {
+            if let Err(error) = self.add_caller(socket, address, port) {
                 log::warn!("cannot serve the connection from {address}: {error}");
             }
         }
     }
 
-    fn acceptor_of(&mut self, is_admin: bool) -> Option<&mut Acceptor> {
-        match is_admin {
-            true => self.admin.as_mut().map(|(_, acceptor)| acceptor),
-            false => Some(&mut self.acceptor),
-        }
+    fn acceptor_of(&mut self, port: Port) -> Option<&mut Acceptor> {
+        let (_, acceptor) = self.listeners[port as usize].as_mut()?;
+        Some(acceptor)
     }
 
     /// Clears the deadline after a bare TLS handshake: clients may connect long before they send.
@@ -86,9 +83,9 @@ impl EventLoop {
     }
 
     /// The connection that makes room for a new one, which may be a member's.
-    fn evictable(&self, is_admin: bool) -> Option<Token> {
-        let reserved = || self.idlest_reserved(usize::from(is_admin), None);
-        self.oldest_unidentified(is_admin).or_else(reserved)
+    fn evictable(&self, port: Port) -> Option<Token> {
+        let reserved = || self.idlest_reserved(port as usize, None);
+        self.oldest_unidentified(port).or_else(reserved)
     }
 
     /// Evicts a reserved connection if `newest` is one too many, so that nobody can hold them all.
@@ -114,12 +111,12 @@ impl EventLoop {
         reserved.filter(|it| Some(*it) != except).min_by_key(rank)
     }
 
-    /// The oldest connection to the admin or the main port that is still unidentified.
-    fn oldest_unidentified(&self, is_admin: bool) -> Option<Token> {
+    /// The oldest connection to this port that is still unidentified.
+    fn oldest_unidentified(&self, port: Port) -> Option<Token> {
         let is_caller = |token: &Token| {
             let connection = self.connections.get(token);
             let connection = connection.filter(|c| c.slot == Slot::Spare);
-            connection.is_some_and(|c| c.dialled.is_none() && c.is_admin == is_admin)
+            connection.is_some_and(|c| c.dialled.is_none() && c.port == port)
         };
         let silent = self.silent.iter().copied().find(is_caller);
         let mut begun = self.deadlines.iter().map(|(_, token)| *token);
@@ -165,12 +162,7 @@ impl EventLoop {
         }
     }
 
-    fn add_caller(
-        &mut self,
-        socket: TcpStream,
-        address: SocketAddr,
-        is_admin: bool,
-    ) -> io::Result<()> {
+    fn add_caller(&mut self, socket: TcpStream, address: SocketAddr, port: Port) -> io::Result<()> {
         socket_options::set_accepted(&socket)?;
         let (token, socket) = self.register(socket)?;
         let writer = Writer::new(client_bounds(&self.local.limits));
@@ -179,10 +171,10 @@ impl EventLoop {
         let opening = Box::new(Handshake::default());
         let mut connection = Connection::new(socket, address, writer, opening);
         connection.is_silent = true;
-        connection.is_admin = is_admin;
+        connection.port = port;
         connection.charge = Some(self.buffers.charge());
         self.silent.insert(token);
-        self.slots[usize::from(is_admin)].accepted += 1;
+        self.slots[port as usize].accepted += 1;
         self.connections.insert(token, connection);
         Ok(())
     }

@@ -26,7 +26,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use super::client::handler::ProtocolServer;
 use super::config::Config;
 use super::conn::admission::Admission;
-use super::conn::protocol::{Local, Slot, Stage, Turn};
+use super::conn::protocol::{Local, Port, Slot, Stage, Turn};
 use super::conn::usage::BufferUsage;
 use super::conn::{Connection, TurnOutcome};
 use super::error::{Close, NetError};
@@ -43,11 +43,10 @@ use slots::Slots;
 
 pub(super) use connecting::client_bounds;
 
-const LISTENER: Token = Token(0);
-const WAKER: Token = Token(1);
-const ADMIN_LISTENER: Token = Token(2);
+/// The listeners have the tokens before it, in the order of [`Port`].
+const WAKER: Token = Token(Port::ALL.len());
 /// The first connection token. Tokens are never reused, so a late event cannot be misattributed.
-const FIRST_CONNECTION: usize = 3;
+const FIRST_CONNECTION: usize = WAKER.0 + 1;
 
 /// How many events the event loop takes from the kernel at a time.
 const EVENTS: usize = 1024;
@@ -73,9 +72,8 @@ pub(super) struct EventLoop {
     poll: Poll,
     local: Local,
     address: SocketAddr,
-    acceptor: Acceptor,
-    /// The admin listener, if configured.
-    admin: Option<(SocketAddr, Acceptor)>,
+    /// The listener of each [`Port`] that is configured.
+    listeners: [Option<(SocketAddr, Acceptor)>; 3],
     connections: HashMap<Token, Connection>,
     dialers: BTreeMap<DialerId, Dialer>,
     next_dialer: DialerId,
@@ -100,8 +98,8 @@ pub(super) struct EventLoop {
     absent: Vec<NodeId>,
     /// Whether the last round left handshakes without a turn.
     has_waiting_handshakes: bool,
-    /// Those of the main and of the admin port.
-    slots: [Slots; 2],
+    /// Those of each [`Port`].
+    slots: [Slots; 3],
     /// Each end of a tunnel holds a reference.
     tunnels: Arc<()>,
     next_token: usize,
@@ -110,19 +108,12 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub(super) fn bind(config: Config) -> Result<Self, NetError> {
-        let listen = config.listen;
-        let mut listener = bind(listen)?;
-        let mut admin = config.admin.map(bind).transpose()?;
+        let (listener, admin) = (bind(config.listen)?, config.admin.map(bind).transpose()?);
         let contacts = first_contacts(&config)?;
         let poll = Poll::new()?;
         let registry = poll.registry();
-        registry.register(&mut listener, LISTENER, Interest::READABLE)?;
-        if let Some(listener) = &mut admin {
-            registry.register(listener, ADMIN_LISTENER, Interest::READABLE)?;
-        }
         let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
         let buffers = BufferUsage::new(&signals);
-        let with_address = |it: TcpListener| it.local_addr().map(|at| (at, Acceptor::new(it)));
         let mut event_loop = Self {
             address: listener.local_addr()?,
             poll,
@@ -144,8 +135,7 @@ impl EventLoop {
                 signals: signals.clone(),
                 tls: config.tls,
             },
-            acceptor: Acceptor::new(listener),
-            admin: admin.map(with_address).transpose()?,
+            listeners: Default::default(),
             connections: HashMap::new(),
             dialers: BTreeMap::new(),
             next_dialer: 0,
@@ -164,10 +154,24 @@ impl EventLoop {
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
         };
+        event_loop.add_listener(Port::Main, listener)?;
+        if let Some(listener) = admin {
+            event_loop.add_listener(Port::Admin, listener)?;
+        }
         let directory = &event_loop.local.directory;
         directory.change(|lists| lists.reach = config.reach);
         event_loop.set_contacts(contacts);
         Ok(event_loop)
+    }
+
+    fn add_listener(&mut self, port: Port, mut listener: TcpListener) -> Result<(), NetError> {
+        (self.poll.registry()).register(&mut listener, Token(port as usize), Interest::READABLE)?;
+        self.listeners[port as usize] = Some((listener.local_addr()?, Acceptor::new(listener)));
+        Ok(())
+    }
+
+    pub(super) fn listen_for_metrics(&mut self, address: SocketAddr) -> Result<(), NetError> {
+        self.add_listener(Port::Metrics, bind(address)?)
     }
 
     pub(super) fn local_addr(&self) -> SocketAddr {
@@ -175,7 +179,9 @@ impl EventLoop {
     }
 
     pub(super) fn admin_addr(&self) -> Option<SocketAddr> {
-        self.admin.as_ref().map(|(address, _)| *address)
+        self.listeners[Port::Admin as usize]
+            .as_ref()
+            .map(|(address, _)| *address)
     }
 
     pub(super) fn max_clients(&self) -> usize {
@@ -183,8 +189,10 @@ impl EventLoop {
     }
 
     fn acceptors(&self) -> impl Iterator<Item = &Acceptor> {
-        let admin = self.admin.iter().map(|(_, acceptor)| acceptor);
-        admin.chain([&self.acceptor])
+        self.listeners
+            .iter()
+            .flatten()
+            .map(|(_, acceptor)| acceptor)
     }
 
     pub(super) fn add_server(&mut self, server: Box<dyn ProtocolServer>) {
@@ -318,9 +326,8 @@ impl EventLoop {
 
     fn on_event(&mut self, event: &Event) {
         match event.token() {
-            LISTENER => self.acceptor.ready = true,
-            ADMIN_LISTENER => {
-                if let Some((_, acceptor)) = &mut self.admin {
+            Token(port) if port < WAKER.0 => {
+                if let Some((_, acceptor)) = &mut self.listeners[port] {
                     acceptor.ready = true;
                 }
             }
@@ -441,8 +448,8 @@ impl EventLoop {
             token,
             address: connection.address,
             is_encrypted: connection.is_encrypted,
-            is_admin: connection.is_admin,
-            room_for_client: self.slots[usize::from(connection.is_admin)].has_room_for_client(),
+            port: connection.port,
+            room_for_client: self.slots[connection.port as usize].has_room_for_client(),
             messages_left: MESSAGES_PER_TURN,
             delivered: false,
         };
@@ -487,7 +494,7 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
-        let (port, (before, stage)) = (usize::from(connection.is_admin), connection.advance());
+        let (port, (before, stage)) = (connection.port as usize, connection.advance());
         let (from, to) = connection.change_slot();
         let timer = connection.next_timer();
         if timer != connection.timer {
@@ -583,7 +590,7 @@ impl EventLoop {
         self.suspended.remove(&token);
         self.silent.remove(&token);
         if connection.dialled.is_none() {
-            let port = usize::from(connection.is_admin);
+            let port = connection.port as usize;
             self.slots[port].accepted -= 1;
             self.change_slot(port, token, connection.slot, Slot::Spare);
         }

@@ -13,6 +13,8 @@ use crate::net::conn::protocol::Slot;
 
 const ADMIN_PORT_CLIENTS: usize = 64;
 const ADMIN_PORT_SPARE: usize = 32;
+const METRICS_PORT_CLIENTS: usize = 16;
+const METRICS_PORT_SPARE: usize = 16;
 
 pub(super) struct Slots {
     pub max_clients: usize,
@@ -24,11 +26,12 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    /// Those of the main and of the admin port.
-    pub fn of_ports(limits: &Limits) -> [Self; 2] {
+    /// In the order of [`Port`](crate::net::conn::protocol::Port).
+    pub fn of_ports(limits: &Limits) -> [Self; 3] {
         [
             Self::new(limits.max_clients, limits.beside_clients),
             Self::new(ADMIN_PORT_CLIENTS, ADMIN_PORT_SPARE),
+            Self::new(METRICS_PORT_CLIENTS, METRICS_PORT_SPARE),
         ]
     }
 

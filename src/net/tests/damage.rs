@@ -73,7 +73,7 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
             local: &local,
             writer: &writer,
             address: config(1).listen,
-            is_admin: false,
+            port: crate::net::conn::protocol::Port::Main,
             is_encrypted: false,
             room_for_client: true,
             messages_left: usize::MAX,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use super::histogram::Recent;
+use crate::net::Times;
 use crate::raft::Extension;
 use crate::raft::{Envelope, Message, NodeId, Term};
 
@@ -82,6 +83,8 @@ pub struct Rounds {
     pub appends: Recent,
     /// The times from a heartbeat to its answer.
     pub heartbeats: Recent,
+    /// The same since the start, for each follower.
+    pub by_follower: BTreeMap<NodeId, Times>,
 }
 
 impl Rounds {
@@ -91,6 +94,7 @@ impl Rounds {
             followers: BTreeMap::new(),
             appends: Recent::new(now),
             heartbeats: Recent::new(now),
+            by_follower: BTreeMap::new(),
         }
     }
 
@@ -130,6 +134,10 @@ impl Rounds {
         };
         while let Some((_, sent)) = timed.pop_front_if(|(number, _)| *number <= ack.up_to) {
             recent.note(sent, now);
+            if ack.kind == Kind::Heartbeat {
+                let times = self.by_follower.entry(ack.from).or_default();
+                times.note_time(now.saturating_duration_since(sent));
+            }
         }
     }
 }

@@ -170,6 +170,11 @@ impl Stages {
         }
     }
 
+    /// The round trips of heartbeats to each follower.
+    pub fn round_trips(&self) -> Vec<(crate::raft::NodeId, Times)> {
+        self.rounds.lock().by_follower.clone().into_iter().collect()
+    }
+
     /// Adds what was counted since the start.
     pub fn add_totals(&self, totals: &mut Totals) {
         let writing = self.writing.lock();

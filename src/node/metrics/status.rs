@@ -57,7 +57,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         last_index: history.to_client(raft.last().index),
         first_index: history.to_client(raft.first_index()),
         log_bytes: shared.files.log_bytes(),
-        snapshot_index: history.to_client(newest.as_ref().map_or(0, |info| info.meta.last.index)),
+        snapshot_index: history.revision_at(newest.as_ref().map_or(0, |info| info.meta.last.index)),
         snapshot_bytes: newest.as_ref().map_or(0, |info| info.bytes),
         snapshot_age_ms: (newest.as_ref()).map_or(0, |info| shared.files.snapshots.age_ms(info)),
         sending: sending.collect(),

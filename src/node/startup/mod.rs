@@ -32,7 +32,14 @@ use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, o
 use parts::assemble;
 
 /// Starts front ends that share state, which the plain functions of [`Config::hosts`] cannot.
-pub(crate) type FrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
+#[derive(Clone, Copy)]
+pub(crate) struct FrontEnds<'a> {
+    pub start: StartFrontEnds<'a>,
+    /// A further address, for only probes and metrics.
+    pub metrics_listen: Option<&'a str>,
+}
+
+type StartFrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
 
 /// Starts nodes.
 ///
@@ -180,6 +187,9 @@ impl Node {
             tls: config.tls.clone(),
             limits,
         })?;
+        if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
+            net.listen_for_metrics(resolve(address)?)?;
+        }
         let (stopper, writer) = (net.stopper(), registry.clone());
         let (stop_survey, stopped) = sync::nudges();
         let on_stop = Box::new(move || {
@@ -339,7 +349,7 @@ fn add_protocols<S: StateMachine>(
     let mut servers: Vec<_> = hosts
         .collect::<Result<_, _>>()
         .map_err(StartError::Thread)?;
-    if let Some(start) = front_ends {
+    if let Some(FrontEnds { start, .. }) = front_ends {
         servers.extend(start(home).map_err(StartError::Thread)?);
     }
     for server in servers {

@@ -83,7 +83,7 @@ pub fn assemble<S: StateMachine>(
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
         .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()))
         .with_machine(&machine);
-    history.note_index_offset(machine.index_offset());
+    history.note_index_offset(0, machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
     let machine = Machine::new(machine, applier);
     let ticker = Ticker::new(&config.timing, now);

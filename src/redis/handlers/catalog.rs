@@ -20,8 +20,8 @@ pub const CATEGORIES: [&str; 21] = [
 ];
 
 /// The commands that Redis calls dangerous although they need no administrator.
-const DANGEROUS: [&str; 8] = [
-    "flushall", "flushdb", "info", "keys", "role", "sort", "sort_ro", "swapdb",
+const DANGEROUS: [&str; 9] = [
+    "flushall", "flushdb", "info", "keys", "restore", "role", "sort", "sort_ro", "swapdb",
 ];
 
 /// A command or a subcommand.

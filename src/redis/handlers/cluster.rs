@@ -190,11 +190,13 @@ fn info(status: &Status) -> String {
 }
 
 /// `ROLE`
-pub fn role(_: &mut ClientState, _: &[Bytes]) -> Plan {
-    Plan::status(|status| {
+pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    let is_always_primary = client.server.is_always_primary;
+    Plan::status(move |status| {
         let commit = status.commit as i64;
-        if status.role == RoleName::Leader {
-            let others = status.members.iter().filter(|(id, _)| *id != status.id);
+        if is_always_primary || status.role == RoleName::Leader {
+            let others = status.members.iter();
+            let others = others.filter(|(id, _)| !is_always_primary && *id != status.id);
             let others = others.map(|(_, address)| {
                 let (host, port) = host_and_port(address);
                 let parts = [host, port.to_string(), commit.to_string()];

@@ -189,7 +189,8 @@ fn greet(client: &mut ClientState, version: Version, name: Option<&Bytes>) -> Va
     if let Some(name) = name {
         attrs.name = Bytes::copy_from_slice(name);
     }
-    let role = if (client.server.context.leader_elsewhere)().is_some() {
+    let server = &client.server;
+    let role = if !server.is_always_primary && (server.context.leader_elsewhere)().is_some() {
         "replica"
     } else {
         "master"

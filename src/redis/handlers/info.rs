@@ -80,7 +80,7 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Memory", |server, node| memory(server, &node.status)),
     ("Persistence", persistence),
     ("Stats", |server, node| stats(server, &node.status)),
-    ("Replication", |_, node| replication(node)),
+    ("Replication", replication),
     ("CPU", |_, _| cpu()),
     ("Modules", |_, _| String::new()),
     ("Commandstats", |server, _| command_stats(server)),
@@ -328,12 +328,14 @@ fn about_raft(status: &Status) -> String {
 }
 
 /// Clients that look for a master find the leader.
-fn replication(node: &Overview) -> String {
+fn replication(server: &Server, node: &Overview) -> String {
     let (status, mut lines) = (&node.status, String::new());
     let others = status.members.iter().filter(|(id, _)| *id != status.id);
     let split = crate::redis::failover::host_and_port;
     // Writing into memory does not fail, here and below.
-    if status.role == RoleName::Leader {
+    if server.is_always_primary {
+        lines += "role:master\r\nconnected_slaves:0\r\n";
+    } else if status.role == RoleName::Leader {
         let _ = write!(
             lines,
             "role:master\r\nconnected_slaves:{}\r\n",

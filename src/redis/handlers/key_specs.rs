@@ -20,16 +20,16 @@ const USES: &[(&str, &str, &str)] = &[
     ("pfcount", "RW access", "RW access"),
     ("pfmerge", "RW access insert", READS),
     ("msetnx setnx", "OW insert", "OW insert"),
-    ("mset psetex setex", OVERWRITES, OVERWRITES),
+    ("mset psetex restore setex", OVERWRITES, OVERWRITES),
     ("del unlink", "RM delete", "RM delete"),
-    ("blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel lmpop lpop rpop spop zmpop zpopmax \
-      zpopmin", POPS, POPS),
+    ("blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop zmpop \
+      zpopmax zpopmin", POPS, POPS),
     ("blmove brpoplpush lmove rpoplpush smove", POPS, "RW insert"),
     ("rename", POPS, OVERWRITES),
     ("renamenx", POPS, "OW insert"),
-    ("bitfield decr decrby getex getset hincrby hincrbyfloat incr incrby incrbyfloat move set \
-      setbit xreadgroup zincrby", UPDATES, UPDATES),
-    ("hdel lrem ltrim srem xautoclaim xdel xtrim zrem zremrangebylex zremrangebyrank \
+    ("bitfield decr decrby getex getset hgetex hincrby hincrbyfloat incr incrby incrbyfloat move \
+      set setbit xreadgroup zincrby", UPDATES, UPDATES),
+    ("delex hdel lrem ltrim srem xautoclaim xdel xtrim zrem zremrangebylex zremrangebyrank \
       zremrangebyscore", "RW delete", "RW delete"),
     ("append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd", "RW insert", "RW insert"),
 ];

@@ -31,6 +31,8 @@ pub(in crate::storage) struct Folder {
 pub(in crate::storage) struct NamedFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
+    /// See [`end_at`](Self::end_at).
+    end: Option<u64>,
 }
 
 impl Folder {
@@ -40,7 +42,11 @@ impl Folder {
     }
 
     fn file(&self, path: PathBuf, file: Box<dyn DiskFile>) -> NamedFile {
-        NamedFile { path, file }
+        NamedFile {
+            path,
+            file,
+            end: None,
+        }
     }
 
     pub(in crate::storage) fn path(&self) -> &Path {
@@ -204,7 +210,13 @@ impl NamedFile {
     }
 
     pub(in crate::storage) fn len(&self) -> Result<u64, StorageError> {
-        self.file.len().map_err(at(&self.path, "read"))
+        let stored = || self.file.len().map_err(at(&self.path, "read"));
+        self.end.map_or_else(stored, Ok)
+    }
+
+    /// Makes the file seem to have this length, without changing it.
+    pub(in crate::storage) fn end_at(&mut self, len: u64) {
+        self.end = Some(len);
     }
 
     /// Fills the buffer with the file's bytes from `offset` on.

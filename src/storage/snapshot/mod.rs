@@ -32,6 +32,7 @@
 mod format;
 mod incoming;
 mod loans;
+pub(super) mod padding;
 mod reader;
 mod sealed;
 mod writer;
@@ -456,6 +457,7 @@ pub(super) fn open(
 /// Opens a snapshot's file, which may have any name and belong to any cluster. Also returns that
 /// cluster and the state machine.
 pub(super) fn open_any(file: NamedFile) -> Result<(SnapshotOwner, SnapshotReader), StorageError> {
+    let file = padding::without_padding(file)?;
     if file.len()? < BLOCK as u64 {
         return Err(format::damaged(&file, 0, "it is too short for a snapshot"));
     }

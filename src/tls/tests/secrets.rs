@@ -36,7 +36,10 @@ impl Secrets {
 fn know_each_other(first: &Arc<Credentials>, second: &Arc<Credentials>) -> Result<(), String> {
     for (caller, called) in [(first, second), (second, first)] {
         // Certificates that follow from a secret are good for any address.
-        let mut line = Line::new(call(caller, "10.0.0.7:1"), called.answer(&[]).unwrap());
+        let mut line = Line::new(
+            call(caller, "10.0.0.7:1"),
+            called.answer(&[], false).unwrap(),
+        );
         line.settle().map_err(|(_, why)| why)?;
         called.check_server(&line.sides[1], "db7.example.org:1")?;
     }
@@ -59,7 +62,10 @@ fn nodes_authenticate_each_other_by_the_same_secret_and_cluster_name() {
         read(certificates.node("10.0.0.7")),
     ];
     for stranger in &strangers {
-        let mut line = Line::new(call(&node, "10.0.0.7:1"), stranger.answer(&[]).unwrap());
+        let mut line = Line::new(
+            call(&node, "10.0.0.7:1"),
+            stranger.answer(&[], false).unwrap(),
+        );
         let (_, why) = line.settle().unwrap_err();
         assert!(why.contains("not have the same secret"), "{why}");
         let why = line

@@ -1,0 +1,40 @@
+//! Reads the common name of a certificate's subject, by which etcd names a user.
+
+use yasna::{ASN1Result, BERReader, Tag};
+
+const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+
+/// `None` unless there is exactly one, because programs disagree on which of several counts.
+pub(super) fn of(certificate: &[u8]) -> Option<Vec<u8>> {
+    let names = yasna::parse_der(&subject(certificate)?, common_names).ok()?;
+    <[_; 1]>::try_from(names).ok().map(|[name]| name)
+}
+
+fn subject(certificate: &[u8]) -> Option<Vec<u8>> {
+    let fields = |der: &[u8]| {
+        yasna::parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
+    };
+    let signed = fields(fields(certificate)?.first()?)?;
+    // The subject follows the serial number, the algorithm, the issuer and the validity.
+    let tag = yasna::parse_der(signed.first()?, |it| it.read_tagged_der())
+        .ok()?
+        .tag();
+    let has_version = tag == Tag::context(0);
+    signed.into_iter().nth(4 + usize::from(has_version))
+}
+
+fn common_names(subject: BERReader) -> ASN1Result<Vec<Vec<u8>>> {
+    let mut names = Vec::new();
+    subject.read_sequence_of(|attributes| {
+        attributes.read_set_of(|attribute| {
+            attribute.read_sequence(|it| {
+                let (kind, value) = (it.next().read_oid()?, it.next().read_tagged_der()?);
+                if *kind.components() == COMMON_NAME {
+                    names.push(value.value().to_vec());
+                }
+                Ok(())
+            })
+        })
+    })?;
+    Ok(names)
+}
