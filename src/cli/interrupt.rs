@@ -6,7 +6,7 @@
 //! after the program does, so the lock is not released early.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -29,6 +29,8 @@ const INTERRUPTED: u8 = 2;
 pub struct Interrupt {
     state: AtomicU8,
     is_shell: bool,
+    /// Whether SIGTERM counts as Ctrl-C.
+    pub catches_termination: AtomicBool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,
     /// Notified on cancellation; paired with the `program` mutex.
@@ -47,6 +49,7 @@ impl Interrupt {
         Self {
             state: AtomicU8::new(IDLE),
             is_shell: false,
+            catches_termination: AtomicBool::new(false),
             program: Mutex::default(),
             cancelled: Condvar::new(),
         }
@@ -76,7 +79,8 @@ impl Interrupt {
                     if interrupt.forward(signal) {
                         continue;
                     }
-                    if signal != SIGINT {
+                    let is_caught = interrupt.catches_termination.load(Ordering::SeqCst);
+                    if signal != SIGINT && !(signal == SIGTERM && is_caught) {
                         // This does not return: the default is to end.
                         let _ = emulate_default_handler(signal);
                     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::socket::Socket;
+use crate::kv::MAX_STRING;
 use crate::tls::Credentials;
-use crate::wire::frame::MAX_PAYLOAD;
 
 /// The longest line of a reply, other than a bulk string.
 const MAX_LINE: u64 = 64 << 10;
@@ -21,6 +21,15 @@ pub enum Reply {
     Null,
     /// A string of this length, which no node would take. It was discarded.
     TooLong(u64),
+}
+
+pub fn encode(words: &[&[u8]], out: &mut Vec<u8>) {
+    out.extend(format!("*{}\r\n", words.len()).bytes());
+    for word in words {
+        out.extend(format!("${}\r\n", word.len()).bytes());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
 }
 
 pub struct Client {
@@ -43,12 +52,12 @@ impl Client {
     }
 
     pub fn queue(&mut self, words: &[&[u8]]) {
-        self.queued.extend(format!("*{}\r\n", words.len()).bytes());
-        for word in words {
-            self.queued.extend(format!("${}\r\n", word.len()).bytes());
-            self.queued.extend_from_slice(word);
-            self.queued.extend_from_slice(b"\r\n");
-        }
+        encode(words, &mut self.queued);
+    }
+
+    /// The connection, for a command whose reply is not in the usual form.
+    pub fn into_socket(self) -> BufReader<Socket> {
+        self.input
     }
 
     pub fn call(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
@@ -86,7 +95,7 @@ impl Client {
     }
 
     fn string(&mut self, len: u64) -> io::Result<Reply> {
-        let reply = if len > MAX_PAYLOAD as u64 {
+        let reply = if len > MAX_STRING as u64 {
             io::copy(&mut (&mut self.input).take(len), &mut io::sink())?;
             Reply::TooLong(len)
         } else {

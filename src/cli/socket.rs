@@ -36,3 +36,9 @@ impl Read for Socket {
         (&self.0).read(buffer)
     }
 }
+
+impl Read for &Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&self.0).read(buffer)
+    }
+}

@@ -1,5 +1,6 @@
 """What limits a deployment: the cost at one node, overload, and moving data in and out."""
 
+import json
 import os
 import random
 import subprocess
@@ -9,8 +10,9 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from testbed.processes import RunError
+from testbed.processes import RunError, finish, spawn
 
+from .. import resp
 from ..host import say
 from ..load import COSTED, KEYS, RESP, Load
 from ..report import TOTALS, Figures
@@ -21,6 +23,7 @@ from ..systems.redis import RaftkvResp
 from .speed import against_redis
 from .state import restarts_against_redis
 
+FOLLOWED_RATES = (5_000, 50_000)
 # Value size, clients in each closed loop, and clients in the open loop.
 SIZES = {
     "128B": (128, (64, 256), 1024),
@@ -90,8 +93,17 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
 
 def migration(run: Run) -> None:
     """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
-    with 128-byte values in random key order.
+    with 128-byte values in random key order. Pipelined SETs of the same keys show the cluster's own
+    rate. With `--follow`, Redis takes SETs at a fixed rate from the end of the copy until the
+    import is told to finish.
     """
+    if run.wants("import"):
+        import_and_export(run)
+    if run.wants("redis"):
+        import_from_redis(run)
+
+
+def import_and_export(run: Run) -> None:
     keys, table = run.options.keys, run.table("keys_per_second")
     with tempfile.TemporaryDirectory() as folder:
         source, copy = Path(folder, "keys.jsonl"), Path(folder, "copy.jsonl")
@@ -104,6 +116,38 @@ def migration(run: Run) -> None:
                 copy.unlink()
             table.add(f"import of {keys:,} keys", "", {"keys_per_second": keys / imported})
             table.add(f"export of {keys:,} keys", "", {"keys_per_second": keys / exported})
+
+
+def import_from_redis(run: Run) -> None:
+    keys, rates = run.options.keys, run.table("keys_per_second")
+    delays = run.table("throughput", "catch_up_ms", "duration_ms")
+    for source in run.turns(run.redis("--appendonly", "no", "--repl-diskless-sync-delay", 0)):
+        with run.started(source, keys):
+            resp.pipeline(source.port(1), [b"SAVE\r\n"])
+            with run.started(Raftkv()) as target:
+                rate = keys / timed(target, "import", source.data / "dump.rdb")
+            rates.add(f"import of {keys:,} keys from RDB", "", {"keys_per_second": rate})
+            with run.started(RaftkvResp()) as target:
+                began = time.monotonic()
+                target.fill(keys)
+                rate = keys / (time.monotonic() - began)
+            rates.add("the same as pipelined SETs", "", {"keys_per_second": rate})
+            for offered in FOLLOWED_RATES:
+                with run.started(Raftkv()) as target:
+                    figures = follow(source, target, Load(rate=offered), run.options.seconds)
+                delays.add(f"`--follow` with {keys:,} keys, {offered:,} SETs/s", "", figures)
+
+
+def follow(source: System, target: Raftkv, load: Load, seconds: float) -> Figures:
+    """The duration runs from the end of the writes until the comparison has succeeded."""
+    command = target.kvcli("-o", "json", "import", f"redis://{source.address(1)}", "--follow")
+    with spawn(command, errors=subprocess.PIPE) as cli:
+        if not any("changes applied" in line for line in cli.stderr or ()):
+            raise RunError("the import has ended before it followed")
+        figures, began = source.offer(load, seconds), time.monotonic()
+        cli.terminate()
+        catch_up_ms = json.loads(finish(cli))["follow"]["catch_up_ms"]
+    return figures | {"catch_up_ms": catch_up_ms, "duration_ms": (time.monotonic() - began) * 1000}
 
 
 def timed(system: Raftkv, *args: object) -> float:

@@ -56,6 +56,7 @@ fn has_column(name: &str) -> bool {
         gauge::EARLIER_BACKUPS,
         gauge::LINEAGE,
         gauge::INDEX_OFFSET,
+        gauge::FORK_OFFSET,
         gauge::OLD_LEADER,
         gauge::QUOTA_BYTES,
         gauge::AUTOMATIC_QUOTA_BYTES,

@@ -1,4 +1,5 @@
-//! Loads a collection row by row, and replaces the key only when it is complete.
+//! Loads a collection row by row, or a long string in parts, and replaces the key only when it is
+//! complete.
 //!
 //! A small collection is one transaction. A large one is built under a staging key, which is
 //! renamed at the end. So bad input, a full store or a crash leaves the old value as it was.
@@ -19,12 +20,15 @@ const STAGING_TTL_MS: &str = "3600000";
 /// What a word adds to a batch besides its bytes, so that empty words fill one too.
 const WORD_BYTES: usize = 8;
 
+/// A string that one message could not hold is sent in parts of this size.
+pub const STRING_PART: usize = 4 << 20;
+
 /// The collection that is being loaded.
 pub(super) struct Open {
     key: Key,
     life: Life,
-    /// The arguments of each `LOADROWS` that is not sent yet.
-    unsent: Vec<(RowType, Vec<Bytes>)>,
+    /// The arguments of each `LOADROWS` that is not sent yet, or without a type of an `APPEND`.
+    unsent: Vec<(Option<RowType>, Vec<Bytes>)>,
     bytes: usize,
     /// Set once a batch was sent.
     staging: Option<Bytes>,
@@ -33,8 +37,11 @@ pub(super) struct Open {
 impl Open {
     fn take_commands(&mut self, key: &Bytes) -> Vec<Vec<Bytes>> {
         self.bytes = 0;
-        let command = |(row_type, words): (RowType, Vec<Bytes>)| {
-            let head = ["loadrows".into(), key.clone(), row_type.name().into()];
+        let command = |(row_type, words): (Option<RowType>, Vec<Bytes>)| {
+            let head = match row_type {
+                Some(row_type) => vec!["loadrows".into(), key.clone(), row_type.name().into()],
+                None => vec!["append".into(), key.clone()],
+            };
             head.into_iter().chain(words).collect()
         };
         self.unsent.drain(..).map(command).collect()
@@ -82,10 +89,21 @@ impl Loader<'_> {
         open.bytes += bytes;
         let words = [row.len().to_string().into()].into_iter().chain(row);
         match open.unsent.last_mut() {
-            Some((last, all)) if *last == row_type => all.extend(words),
-            _ => open.unsent.push((row_type, words.collect())),
+            Some((last, all)) if *last == Some(row_type) => all.extend(words),
+            _ => open.unsent.push((Some(row_type), words.collect())),
         }
         Ok(())
+    }
+
+    pub(super) fn put_long(&mut self, key: Key, value: &Bytes, life: Life) -> Result<(), Failure> {
+        self.begin(key, life);
+        for part in value.chunks(STRING_PART) {
+            if let Some(open) = &mut self.open {
+                open.unsent.push((None, vec![value.slice_ref(part)]));
+            }
+            self.stage(false)?;
+        }
+        self.stage(true)
     }
 
     pub fn finish(&mut self) -> Result<(), Failure> {

@@ -17,8 +17,9 @@ use super::parse::lexer;
 use crate::client::{Clerk, Error, Kind, Replies, transaction};
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::request::Job;
-use crate::kv::{Life, MAX_STEPS, Step, Transaction};
+use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
 use crate::resp::Value;
+pub use collections::STRING_PART;
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
 const BATCH_BYTES: usize = 256 << 10;
@@ -107,6 +108,9 @@ impl<'a> Loader<'a> {
     }
 
     pub fn put(&mut self, key: Key, value: Bytes, life: Life) -> Result<(), Failure> {
+        if value.len() > Limits::default().max_value_bytes {
+            return self.put_long(key, &value, life);
+        }
         if key.database != 0 || self.existing.is_some() {
             let mut words = vec!["set".into(), key.name.clone(), value];
             words.extend(self.existing.map(|_| "nx".into()));
@@ -256,7 +260,7 @@ impl Drop for Loader<'_> {
 }
 
 /// Whether the cluster has refused particular keys, and may take others.
-fn is_about_keys(error: &Error) -> bool {
+pub fn is_about_keys(error: &Error) -> bool {
     matches!(error, Error::No { .. }) && !error.is_store_full()
 }
 

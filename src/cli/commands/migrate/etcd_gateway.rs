@@ -16,10 +16,14 @@ use crate::tls::{Credentials, Settings};
 /// The largest body that is read. It holds a value of 24 MiB in base64.
 pub const MAX_BODY: usize = 32 << 20;
 
+/// The longest line of a stream. A watch sends up to 1,000 revisions at once.
+const MAX_STREAM_LINE: usize = 1 << 30;
+
 /// The largest head of a response, or line between its chunks.
 const MAX_HEAD: usize = 64 << 10;
 
 /// `etcd://[USER:PASSWORD@]HOST[:PORT]`, or `etcds://` for TLS.
+#[derive(Clone)]
 pub struct Url {
     pub address: String,
     /// The user and the password.
@@ -158,14 +162,7 @@ impl<'a> Gateway<'a> {
     }
 
     fn post<T: DeserializeOwned>(&mut self, method: &str, request: &Value) -> Result<T, Error> {
-        let (host, body) = (&self.url.address, request.to_string());
-        let token = self.token.as_ref();
-        let token = token.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
-        let request = format!(
-            "POST /v3/{method} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
-             {token}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let request = self.request(method, request);
         let is_reused = self.connection.is_some();
         let (status, body) = match self.exchange(&request) {
             // The server may have closed the connection since its last reply.
@@ -176,6 +173,54 @@ impl<'a> Gateway<'a> {
             200 => serde_json::from_slice(&body).or(Err(Error::Malformed)),
             _ => Err(refusal(status, &body)),
         }
+    }
+
+    fn request(&self, method: &str, body: &Value) -> String {
+        let (host, body) = (&self.url.address, body.to_string());
+        let token = self.token.as_ref();
+        let token = token.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
+        format!(
+            "POST /v3/{method} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
+             {token}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    }
+
+    /// Calls a method whose response is a stream, and passes each line to `each`. Returns when the
+    /// server ends the stream, or `each` returns false.
+    pub fn stream(
+        &self,
+        method: &str,
+        request: &Value,
+        mut each: impl FnMut(&[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let mut input = Socket::connect(&self.url.address, self.tls.as_ref(), self.timeout)?;
+        input
+            .get_ref()
+            .send(self.request(method, request).as_bytes())?;
+        let head = Head::read(&mut input)?;
+        if head.status != 200 || !head.is_chunked {
+            return Err(refusal(head.status, &head.read_body(&mut input)?));
+        }
+        let mut line = Vec::new();
+        while let size @ 1.. = read_chunk_size(&mut input)? {
+            let start = line.len();
+            read_more(&mut input, size, (&mut line, MAX_STREAM_LINE))?;
+            read_line(&mut input)?;
+            if let Some(end) = line[start..].iter().rposition(|byte| *byte == b'\n') {
+                let rest = line.split_off(start + end + 1);
+                for complete in line
+                    .split(|byte| *byte == b'\n')
+                    .filter(|it| !it.is_empty())
+                {
+                    if !each(complete)? {
+                        return Ok(());
+                    }
+                }
+                line = rest;
+            }
+        }
+        Ok(())
     }
 
     fn exchange(&mut self, request: &str) -> Result<(u16, Vec<u8>), Error> {
@@ -210,33 +255,54 @@ fn refusal(status: u16, body: &[u8]) -> Error {
 
 /// Returns the status and the body.
 fn read_response(input: &mut impl BufRead) -> Result<(u16, Vec<u8>), Error> {
-    let head = read_section(input)?;
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut response = httparse::Response::new(&mut headers);
-    response.parse(&head).or(Err(Error::Malformed))?;
-    let status = response.code.ok_or(Error::Malformed)?;
-    let header = |name: &str| {
-        let mut headers = response.headers.iter();
-        let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
-        found.map(|it| String::from_utf8_lossy(it.value))
-    };
-    if header("server").is_some_and(|name| name == "raftkv") {
-        return Err(Error::NotEtcd);
-    }
-    let mut body = Vec::new();
-    if header("transfer-encoding").is_some() {
-        while let size @ 1.. = read_chunk_size(input)? {
-            read_more(input, size, &mut body)?;
-            read_line(input)?;
+    let head = Head::read(input)?;
+    Ok((head.status, head.read_body(input)?))
+}
+
+struct Head {
+    status: u16,
+    is_chunked: bool,
+    length: Option<u64>,
+}
+
+impl Head {
+    fn read(input: &mut impl BufRead) -> Result<Self, Error> {
+        let head = read_section(input)?;
+        let mut headers = [httparse::EMPTY_HEADER; 64];
+        let mut response = httparse::Response::new(&mut headers);
+        response.parse(&head).or(Err(Error::Malformed))?;
+        let header = |name: &str| {
+            let mut headers = response.headers.iter();
+            let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
+            found.map(|it| String::from_utf8_lossy(it.value))
+        };
+        if header("server").is_some_and(|name| name == "raftkv") {
+            return Err(Error::NotEtcd);
         }
-        // The trailers.
-        read_section(input)?;
-    } else if let Some(length) = header("content-length") {
-        read_more(input, length.parse().or(Err(Error::Malformed))?, &mut body)?;
-    } else if input.take(MAX_BODY as u64 + 1).read_to_end(&mut body)? > MAX_BODY {
-        return Err(Error::TooLarge);
+        let length = header("content-length").map(|it| it.parse().or(Err(Error::Malformed)));
+        Ok(Self {
+            status: response.code.ok_or(Error::Malformed)?,
+            is_chunked: header("transfer-encoding").is_some(),
+            length: length.transpose()?,
+        })
     }
-    Ok((status, body))
+
+    fn read_body(&self, input: &mut impl BufRead) -> Result<Vec<u8>, Error> {
+        let mut body = Vec::new();
+        if self.is_chunked {
+            while let size @ 1.. = read_chunk_size(input)? {
+                read_more(input, size, (&mut body, MAX_BODY))?;
+                read_line(input)?;
+            }
+            // The trailers.
+            read_section(input)?;
+        } else if let Some(length) = self.length {
+            read_more(input, length, (&mut body, MAX_BODY))?;
+        } else if input.take(MAX_BODY as u64 + 1).read_to_end(&mut body)? > MAX_BODY {
+            return Err(Error::TooLarge);
+        }
+        Ok(body)
+    }
 }
 
 fn read_chunk_size(input: &mut impl BufRead) -> Result<u64, Error> {
@@ -246,8 +312,12 @@ fn read_chunk_size(input: &mut impl BufRead) -> Result<u64, Error> {
     }
 }
 
-fn read_more(input: &mut impl BufRead, bytes: u64, body: &mut Vec<u8>) -> Result<(), Error> {
-    if bytes > (MAX_BODY - body.len()) as u64 {
+fn read_more(
+    input: &mut impl BufRead,
+    bytes: u64,
+    (body, limit): (&mut Vec<u8>, usize),
+) -> Result<(), Error> {
+    if bytes > (limit - body.len()) as u64 {
         return Err(Error::TooLarge);
     }
     if input.take(bytes).read_to_end(body)? as u64 != bytes {

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::etcd_gateway::{Error, Gateway, MAX_BODY, Url};
 use super::lines::decode;
-use super::sink::Sink;
+use super::sink::{Report, Sink};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::kv::Expiry;
@@ -27,7 +27,7 @@ const MAX_LEASES: usize = 100_000;
 /// The gateway writes a 64-bit integer as a string.
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(try_from = "String")]
-struct Integer(i64);
+pub struct Integer(pub i64);
 
 impl TryFrom<String> for Integer {
     type Error = std::num::ParseIntError;
@@ -48,25 +48,80 @@ struct Page {
 }
 
 #[derive(Deserialize)]
-struct Header {
+pub struct Header {
     /// The current revision, even if an older one is read.
-    revision: Integer,
+    #[serde(default)]
+    pub revision: Integer,
 }
 
 #[derive(Deserialize)]
-struct Entry {
+pub struct Entry {
     key: String,
     #[serde(default)]
     value: String,
     #[serde(default)]
+    create_revision: Integer,
+    #[serde(default)]
+    mod_revision: Integer,
+    #[serde(default)]
+    version: Integer,
+    #[serde(default)]
     lease: Integer,
 }
 
-#[derive(Deserialize)]
-struct Lease {
-    /// In seconds, rounded down; -1 if the lease has ended.
-    #[serde(default, rename = "TTL")]
-    ttl: Integer,
+#[derive(Serialize, Deserialize)]
+pub struct KeyValue {
+    pub key: Bytes,
+    /// `None` if it is too large to read.
+    pub value: Option<Bytes>,
+    pub created: u64,
+    pub modified: u64,
+    pub version: u64,
+    /// 0: none.
+    pub lease: i64,
+}
+
+impl Entry {
+    pub fn decode(&self, has_value: bool) -> Result<KeyValue, Error> {
+        let decoded = |base64| decode("", base64).or(Err(Error::Malformed));
+        let number = |it: Integer| u64::try_from(it.0).or(Err(Error::Malformed));
+        Ok(KeyValue {
+            key: decoded(&self.key)?,
+            value: has_value.then(|| decoded(&self.value)).transpose()?,
+            created: number(self.create_revision)?,
+            modified: number(self.mod_revision)?,
+            version: number(self.version)?,
+            lease: self.lease.0,
+        })
+    }
+}
+
+pub const TOO_LARGE: &str = "its value is too large to read";
+
+pub struct Lease {
+    pub granted: Duration,
+    /// Rounded up, so that a lock is not free here while its holder may still rely on it.
+    pub left: Duration,
+}
+
+impl Lease {
+    /// `None` if the lease has ended.
+    pub fn look_up(etcd: &mut Gateway, id: i64) -> Result<Option<Self>, Error> {
+        #[derive(Deserialize)]
+        struct Reply {
+            /// In seconds, rounded down; -1 if the lease has ended.
+            #[serde(default, rename = "TTL")]
+            left: Integer,
+            #[serde(default, rename = "grantedTTL")]
+            granted: Integer,
+        }
+
+        let reply: Reply = etcd.call("lease/timetolive", &json!({"ID": id.to_string()}))?;
+        Ok(u64::try_from(reply.left.0).ok().map(|left| Self {
+            granted: Duration::from_secs(reply.granted.0.unsigned_abs()),
+            left: Duration::from_secs(left + 1),
+        }))
+    }
 }
 
 /// The size of etcd's database; `None` if it does not say, which it may to root only.
@@ -78,46 +133,44 @@ pub fn database_bytes(url: &Url, timeout: Duration) -> Result<Option<u64>, Failu
     Ok(status["dbSize"].as_str().and_then(|it| it.parse().ok()))
 }
 
+/// Passes the keys to the sink, without their revisions. Leased keys get a TTL.
 pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
     let failed = |error| unreadable(url, &error);
-    let mut reader = Reader::new(Gateway::open(url, timeout).map_err(failed)?, sink.prefix);
-    loop {
-        let (page, has_values) = reader.next_page().map_err(failed)?;
-        for entry in &page.kvs {
-            let name = reader.pass(entry).map_err(failed)?;
-            let key = Key { database: 0, name };
-            if !has_values {
-                sink.report.skip_key(&key, "its value is too large to read");
+    let mut reader = Reader::new(Gateway::open(url, timeout).map_err(failed)?, sink.prefix, 0);
+    while let Some(page) = reader.next_page().map_err(failed)? {
+        for found in page {
+            let (database, name) = (0, found.key);
+            let key = Key { database, name };
+            let Some(value) = found.value else {
+                sink.report.skip_key(&key, TOO_LARGE);
                 continue;
-            }
-            let expiry = match entry.lease.0 {
+            };
+            let expiry = match found.lease {
                 0 => Some(Expiry::Never),
                 _ if sink.leased_ttl.is_some() => Some(Expiry::Lease(0)),
                 lease => reader.time_left(lease).map_err(failed)?.map(Expiry::In),
             };
             // Without an expiry, the key has expired since the revision that is read.
             if let Some(expiry) = expiry {
-                let value = decoded(&entry.value).map_err(failed)?;
                 sink.put(key, value, expiry)?;
             }
         }
-        if sink.interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
-        if !page.more {
-            let (read, current) = (reader.revision, page.header.revision.0);
-            if current > read {
-                sink.report.note(&format!(
-                    "warning: etcd went from revision {read} to {current} while it was read, and \
-                     those changes are not imported. Are its writers stopped?"
-                ));
-            }
-            return Ok(());
-        }
+        sink.check_interrupt()?;
+    }
+    warn_of_changes(reader.revision, reader.current, sink.report);
+    Ok(())
+}
+
+pub fn warn_of_changes(read: u64, current: u64, report: &Report) {
+    if current > read {
+        report.note(&format!(
+            "warning: etcd went from revision {read} to {current} while it was read, and those \
+             changes are not imported. Stop its writers, or use --follow"
+        ));
     }
 }
 
-fn unreadable(url: &Url, error: &Error) -> Failure {
+pub fn unreadable(url: &Url, error: &Error) -> Failure {
     let advice = if error.says("has been compacted") {
         ". etcd dropped the revision that was being read: stop its writers, or pause its \
          compaction, and import again"
@@ -132,38 +185,58 @@ fn unreadable(url: &Url, error: &Error) -> Failure {
     Failure::Input(format!("cannot read etcd at {address}: {error}{advice}"))
 }
 
-fn decoded(base64: &str) -> Result<Bytes, Error> {
-    decode("", base64).or(Err(Error::Malformed))
-}
-
-struct Reader<'a> {
-    etcd: Gateway<'a>,
+pub struct Reader<'a> {
+    pub etcd: Gateway<'a>,
     /// The range that is still to be read.
     start: Vec<u8>,
     end: Bytes,
-    /// 0, which reads the latest, until the first page has arrived.
-    revision: i64,
+    is_done: bool,
+    /// The revision that is read. 0, which reads the latest, until the first page has arrived.
+    pub revision: u64,
+    /// The server's revision at the last page.
+    pub current: u64,
     limit: usize,
     /// When each lease was looked up, and the time that it had left then.
     leases: HashMap<i64, (Instant, Duration)>,
 }
 
 impl<'a> Reader<'a> {
-    fn new(etcd: Gateway<'a>, prefix: &[u8]) -> Self {
+    pub fn new(etcd: Gateway<'a>, prefix: &[u8], revision: u64) -> Self {
         // A zero byte is etcd's lowest key, and as an end it means that there is none.
         const OPEN: &[u8] = b"\0";
         Self {
             etcd,
             start: prefix.max(OPEN).to_vec(),
             end: prefix_end(prefix).unwrap_or(Bytes::from_static(OPEN)),
-            revision: 0,
+            is_done: false,
+            revision,
+            current: 0,
             limit: FIRST_LIMIT,
             leases: HashMap::new(),
         }
     }
 
+    /// The next keys, ascending; `None` after the last.
+    pub fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let (page, has_values) = self.fitting_page()?;
+        self.is_done = !page.more;
+        let keys = page.kvs.iter().map(|entry| {
+            let found = entry.decode(has_values)?;
+            // Keys out of order would make the import go round in circles.
+            if found.key[..] < self.start[..] {
+                return Err(Error::Malformed);
+            }
+            self.start = [&found.key[..], b"\0"].concat();
+            Ok(found)
+        });
+        keys.collect::<Result<_, _>>().map(Some)
+    }
+
     /// Also returns whether the page has values. A single key whose value is too large has none.
-    fn next_page(&mut self) -> Result<(Page, bool), Error> {
+    fn fitting_page(&mut self) -> Result<(Page, bool), Error> {
         loop {
             match self.range(false) {
                 Err(Error::TooLarge) if self.limit > 1 => self.limit /= 2,
@@ -192,21 +265,11 @@ impl<'a> Reader<'a> {
         if page.more && page.kvs.is_empty() {
             return Err(Error::Malformed);
         }
+        self.current = page.header.revision.0.unsigned_abs();
         if self.revision == 0 {
-            self.revision = page.header.revision.0;
+            self.revision = self.current;
         }
         Ok(page)
-    }
-
-    /// Moves the range past an entry, and returns its key.
-    fn pass(&mut self, entry: &Entry) -> Result<Bytes, Error> {
-        let name = decoded(&entry.key)?;
-        // Keys out of order would make the import go round in circles.
-        if name[..] < self.start[..] {
-            return Err(Error::Malformed);
-        }
-        self.start = [&name[..], b"\0"].concat();
-        Ok(name)
     }
 
     /// The milliseconds that a lease has left; `None` if it has ended.
@@ -220,11 +283,8 @@ impl<'a> Reader<'a> {
     }
 
     fn look_up(&mut self, id: i64) -> Result<(Instant, Duration), Error> {
-        let request = json!({"ID": id.to_string()});
-        let lease: Lease = self.etcd.call("lease/timetolive", &request)?;
-        // Rounded up, so that a lock is not free here while its holder may still rely on it.
-        let seconds = u64::try_from(lease.ttl.0).map_or(0, |seconds| seconds + 1);
-        let found = (Instant::now(), Duration::from_secs(seconds));
+        let left = Lease::look_up(&mut self.etcd, id)?.map_or(Duration::ZERO, |it| it.left);
+        let found = (Instant::now(), left);
         if self.leases.len() == MAX_LEASES {
             self.leases.clear();
         }

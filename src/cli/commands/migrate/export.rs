@@ -159,13 +159,15 @@ impl Export<'_> {
             return Ok(None);
         }
         if elsewhere.is_some() {
-            // A scan returns a collection as an empty string.
+            // A scan returns a collection or a long string as an empty string.
             let empty = records.iter().filter(|(_, record)| record.value.is_empty());
             let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
             let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
-            if !previews
-                .all(|it| it.is_some_and(|it| it.is_string() && it.modified <= read.revision))
-            {
+            if !previews.all(|it| {
+                it.is_some_and(|it| {
+                    it.is_string() && it.length == 0 && it.modified <= read.revision
+                })
+            }) {
                 return Ok(None);
             }
         }

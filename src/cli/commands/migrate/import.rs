@@ -3,189 +3,42 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
-use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use serde_json::{Value, json};
-
+use super::etcd_copy::{self, Copy};
+use super::follow::{self, Until};
+use super::import_args::Source;
+pub use super::import_args::{Args, SPEC};
+use super::imported::Imported;
+use super::rdb::{self, Selection};
 use super::sink::{Report, Sink};
-use super::spool::Spool;
-use super::{etcd, etcd_gateway, etcd_server, lines, path, redis};
+use super::spool::{Appender, Spool};
+use super::{etcd, etcd_gateway, etcd_server, lines, redis};
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
 use crate::cli::loader::{Key, Loader};
-use crate::cli::output::Forms;
 use crate::cli::output::format::size;
-use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::database;
 use crate::client::{Clerk, Error};
 use crate::input;
+use crate::kv::policy::cluster_version;
+use crate::kv::redis::rdb::file::is_rdb;
 use crate::storage::foreign_snapshot;
-use crate::tls::Settings;
-
-pub const SPEC: Spec = Spec {
-    name: "import",
-    usage: "import FILE | import - | import URL",
-    summary: "load keys from JSON Lines, Redis or etcd",
-    details: "FILE, or standard input, holds the output of kvcli export or of etcdctl get -w json. \
-              A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] copies one database of a running \
-              Redis, with all types and TTLs; REDISCLI_AUTH may hold the password. A URL \
-              etcd://[USER:PASSWORD@]HOST[:PORT] copies one revision of a running etcd; leased \
-              keys get the time that their lease has left, and ETCDCTL_PASSWORD may hold the \
-              password. Keys keep their database number unless --db is given. Existing keys are \
-              overwritten, so an interrupted import is safe to repeat. Each key or line that is \
-              skipped is named on standard error, and the exit code is then 1. If the keys do not \
-              fit the memory quota, nothing is written.",
-    examples: &["import keys.jsonl", "import keys.jsonl --dry-run"],
-    options: &[
-        Opt::taking("--prefix", "P", "only keys with this prefix"),
-        Opt::taking("--db", "N", "write all keys to this database"),
-        Opt::flag("--dry-run", "read and check, but write nothing"),
-        Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
-        Opt::flag(
-            "--empty-values",
-            "let etcd output without values empty keys",
-        ),
-        Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
-        Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
-        Opt::taking("--redis-key", "FILE", "its private key"),
-        Opt::taking("--etcd-ca", "FILE", "the CA certificate for etcds://"),
-        Opt::taking("--etcd-cert", "FILE", "a client certificate for etcds://"),
-        Opt::taking("--etcd-key", "FILE", "its private key"),
-    ],
-    operands: &[Operand::Value],
-    required: 1,
-    ..Spec::BASE
-};
 
 /// The output of etcdctl starts with one of these, depending on what has reformatted it.
 const ETCD_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
 
-/// At most how many times larger keys are in the store than in a file, in Redis and in etcd's
-/// database. A source that fits the quota even so is read only once.
+/// At most how many times larger keys are in the store than in a file, in a compressed RDB file, in
+/// Redis and in etcd's database. A source that fits the quota even so is read only once.
 const FILE_EXPANSION: u64 = 8;
+const RDB_EXPANSION: u64 = 64;
 const REDIS_EXPANSION: u64 = 4;
 const ETCD_EXPANSION: u64 = 4;
 
+const NEEDS_V7: &str = "needs cluster version 7: upgrade all nodes";
+
 /// The largest collection that a dry run builds in memory if there is no quota.
 const MAX_COLLECTION_BYTES: u64 = 256 << 20;
-
-pub struct Args {
-    source: Source,
-    prefix: Bytes,
-    database: Option<u8>,
-    is_dry_run: bool,
-    leased_ttl: Option<Duration>,
-    allows_empty_values: bool,
-}
-
-enum Source {
-    /// `None`: standard input.
-    File(Option<PathBuf>),
-    Redis(redis::Url),
-    Etcd(etcd_gateway::Url),
-}
-
-impl Source {
-    fn parse(arguments: &mut Arguments) -> Result<Self, String> {
-        let word = arguments.required("FILE")?;
-        let (redis_tls, etcd_tls) = (tls(arguments, "redis")?, tls(arguments, "etcd")?);
-        let url = str::from_utf8(&word).ok().filter(|it| it.contains("://"));
-        let is_etcd = url.is_some_and(|it| it.starts_with("etcd://") || it.starts_with("etcds://"));
-        if redis_tls.is_some() && (is_etcd || url.is_none()) {
-            return Err("--redis-ca is for rediss:// only".into());
-        }
-        Ok(match url {
-            Some(url) if is_etcd => Self::Etcd(etcd_gateway::Url::parse(url, etcd_tls)?),
-            _ if etcd_tls.is_some() => return Err("--etcd-ca is for etcds:// only".into()),
-            Some(url) => Self::Redis(redis::Url::parse(url, redis_tls)?),
-            None => Self::File(path(&word)),
-        })
-    }
-}
-
-/// The options `--SERVER-ca`, `--SERVER-cert` and `--SERVER-key`.
-fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, String> {
-    let files = ["ca", "cert", "key"].map(|file| arguments.take(&format!("--{server}-{file}")));
-    let (authority, own) = match files.map(|file| file.and_then(|it| path(&it))) {
-        [None, None, None] => return Ok(None),
-        [Some(ca), None, None] => (ca, None),
-        [Some(ca), Some(certificate), Some(key)] => (ca, Some((certificate, key))),
-        _ => {
-            return Err(format!(
-                "give --{server}-ca alone, or with --{server}-cert and --{server}-key"
-            ));
-        }
-    };
-    Ok(Some(Settings {
-        authority,
-        own,
-        ..Settings::default()
-    }))
-}
-
-impl Args {
-    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
-        let source = Source::parse(arguments)?;
-        let ttl = |text: Bytes| {
-            let ttl = input::duration(&String::from_utf8_lossy(&text), Duration::from_secs(1));
-            let ttl = ttl.filter(|ttl| !ttl.is_zero());
-            ttl.ok_or("--leased-ttl must be a time such as 30s or 1h")
-        };
-        Ok(Self {
-            source,
-            prefix: arguments.take("--prefix").unwrap_or_default(),
-            database: arguments.take("--db").map(|it| database(&it)).transpose()?,
-            is_dry_run: arguments.flag("--dry-run"),
-            leased_ttl: arguments.take("--leased-ttl").map(ttl).transpose()?,
-            allows_empty_values: arguments.flag("--empty-values"),
-        })
-    }
-}
-
-#[derive(Debug)]
-pub struct Imported {
-    keys: u64,
-    skipped: u64,
-    is_dry_run: bool,
-    /// The existing keys that a dry run would overwrite, if that is known.
-    overwritten: Option<u64>,
-}
-
-impl Forms for Imported {
-    fn code(&self) -> u8 {
-        match self.skipped {
-            0 => exit::DONE,
-            _ => exit::NO,
-        }
-    }
-
-    fn raw(&self) -> Vec<String> {
-        let name = if self.is_dry_run { "valid" } else { "imported" };
-        vec![format!("{name}={} skipped={}", self.keys, self.skipped)]
-    }
-
-    fn json(&self) -> Value {
-        let mut fields =
-            json!({"keys": self.keys, "skipped": self.skipped, "dry_run": self.is_dry_run});
-        if self.is_dry_run {
-            fields["overwritten"] = json!(self.overwritten);
-        }
-        fields
-    }
-
-    fn table(&self) -> String {
-        let would = if self.is_dry_run { " would be" } else { "" };
-        let (keys, skipped) = (self.keys, self.skipped);
-        let mut text = format!("{keys} keys{would} imported, {skipped} skipped");
-        if let Some(count @ 1..) = self.overwritten {
-            text += &format!("; {count} existing keys would be overwritten");
-        }
-        text
-    }
-}
 
 /// Standard input can be the source only if it does not carry commands.
 pub fn run(
@@ -203,6 +56,7 @@ pub fn run(
         is_online: false,
     };
     match &args.source {
+        Source::Redis(url) if let Some(until) = args.follow => import.follow_redis(url, until),
         Source::Redis(url) => import.redis(url),
         Source::Etcd(url) => import.etcd(url),
         Source::File(None) if stdin_is_free => import.pipe("standard input", &mut io::stdin()),
@@ -234,7 +88,7 @@ struct Import<'a> {
 
 impl Import<'_> {
     fn redis(&mut self, url: &redis::Url) -> Result<Imported, Failure> {
-        let timeout = self.clerk.options().deadline;
+        let timeout = self.timeout();
         let read = |sink: &mut Sink| redis::read(url, timeout, sink);
         if let Some(capacity) = self.connect()? {
             let bytes = redis::used_memory(url, timeout)?.unwrap_or(u64::MAX);
@@ -245,8 +99,62 @@ impl Import<'_> {
         self.load(read)
     }
 
+    fn follow_redis(&mut self, url: &redis::Url, until: Until) -> Result<Imported, Failure> {
+        const NAME: &str = "the RDB file of the source";
+        let (database, report) = (redis::target(url, self.args.database)?, Report::new());
+        self.connect()?;
+        if self
+            .version
+            .is_some_and(|it| it < cluster_version::DATABASES)
+        {
+            return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
+        }
+        let source = redis::connect(url, self.timeout());
+        let noted =
+            source.and_then(|mut it| redis::note_other_keys(&mut it, url.database, &report));
+        noted.map_err(|error| redis::unreadable(url, &error))?;
+        let target = (self.clerk, database);
+        let (file, mut replica) = follow::redis::start(url, target, self.interrupt, &report)?;
+        let selection = Selection {
+            database: Some(url.database.into()),
+            grace: follow::redis::GRACE,
+        };
+        let (mut imported, selected) = self.rdb(NAME, &file, selection)?;
+        drop(file);
+        replica.select(selected);
+        let followed = replica.follow(until, self.interrupt, &report);
+        report.bar.finish_and_clear();
+        imported.followed = Some(followed?);
+        imported.skipped += report.skipped.get();
+        Ok(imported)
+    }
+
+    /// Also returns the result of [`rdb::verify`].
+    fn rdb(
+        &mut self,
+        name: &str,
+        file: &File,
+        selection: Selection,
+    ) -> Result<(Imported, i64), Failure> {
+        let failed = |error| unreadable(name, &error);
+        let rewound = || { file }.rewind().map(|()| file).map_err(failed);
+        let selected = rdb::verify(name, rewound()?, self.interrupt)?;
+        let read = |sink: &mut Sink| rdb::read(name, rewound()?, selection, sink);
+        let bytes = file.metadata().map_err(failed)?.len();
+        if let Some(capacity) = self.connect()?
+            && !capacity.has_room_for(bytes.saturating_mul(RDB_EXPANSION))
+        {
+            self.check_quota(read)?;
+        }
+        Ok((self.load(read)?, selected))
+    }
+
+    fn timeout(&self) -> Duration {
+        self.clerk.options().deadline
+    }
+
     fn etcd(&mut self, url: &etcd_gateway::Url) -> Result<Imported, Failure> {
-        let timeout = self.clerk.options().deadline;
+        let timeout = self.timeout();
         let read = |sink: &mut Sink| etcd_server::read(url, timeout, sink);
         if let Some(capacity) = self.connect()? {
             let bytes = etcd_server::database_bytes(url, timeout)?.unwrap_or(u64::MAX);
@@ -254,11 +162,76 @@ impl Import<'_> {
                 self.check_quota(read)?;
             }
         }
+        if self.args.is_dry_run || self.args.database.is_some_and(|it| it != 0) {
+            return self.load(read);
+        }
+        let why = match self.clerk.first_revision() {
+            _ if self
+                .version
+                .is_some_and(|it| it < cluster_version::DATABASES) =>
+            {
+                NEEDS_V7
+            }
+            Ok(revision) => return self.copy_etcd(url, revision),
+            Err(Error::Denied { .. }) => "needs an administrator",
+            Err(Error::No { .. }) => NEEDS_V7,
+            Err(error) => return Err(error.into()),
+        };
+        if self.args.follow.is_some() {
+            return Err(Failure::Input(format!("--follow {why}")));
+        }
+        warn(&format!(
+            "warning: revisions start anew, and leases become TTLs. Restart every client that \
+             watches. Keeping them {why}"
+        ));
         self.load(read)
+    }
+
+    fn copy_etcd(&self, url: &etcd_gateway::Url, first_revision: u64) -> Result<Imported, Failure> {
+        let settings = etcd_copy::Settings {
+            url,
+            timeout: self.timeout(),
+            prefix: &self.args.prefix,
+            leased_ttl: self.args.leased_ttl,
+            first_revision,
+        };
+        let patient = self.args.follow.map(|_| follow::patient(self.clerk));
+        let (patient, report) = (patient.transpose()?, Report::new());
+        let mut copy = Copy::new(settings, patient.as_ref().unwrap_or(self.clerk), &report)?;
+        let mut run = || {
+            let (revision, keys) = (copy.copy_keys(self.interrupt)?, copy.written);
+            let followed = match self.args.follow {
+                Some(until) => Some(follow::etcd::follow(
+                    &mut copy,
+                    (revision, until),
+                    self.interrupt,
+                    &report,
+                )?),
+                None => {
+                    etcd_server::warn_of_changes(revision, copy.head()?, &report);
+                    copy.compact()?;
+                    None
+                }
+            };
+            copy.release_leases().map(|()| (keys, followed))
+        };
+        let result = run();
+        report.bar.finish_and_clear();
+        result.map(|(keys, followed)| Imported {
+            keys,
+            skipped: report.skipped.get(),
+            is_dry_run: false,
+            overwritten: None,
+            is_inconsistent: false,
+            followed,
+        })
     }
 
     fn file(&mut self, name: &str, file: &File, bytes: u64) -> Result<Imported, Failure> {
         let args = self.args;
+        if is_rdb(&head_of(name, file)?) {
+            return Ok(self.rdb(name, file, Selection::default())?.0);
+        }
         let read = |sink: &mut Sink| {
             let mut file = file;
             file.rewind().map_err(|error| unreadable(name, &error))?;
@@ -273,11 +246,17 @@ impl Import<'_> {
     }
 
     fn pipe(&mut self, name: &str, input: &mut dyn Read) -> Result<Imported, Failure> {
-        let args = self.args;
+        let (args, head) = (self.args, head_of(name, &mut *input)?);
+        let failed = |error: io::Error| unreadable(name, &error);
+        let input = &mut (&head[..]).chain(input);
+        if is_rdb(&head) {
+            let mut saved = Appender::new().map_err(failed)?;
+            io::copy(input, &mut saved).map_err(failed)?;
+            return Ok(self.rdb(name, &saved.file, Selection::default())?.0);
+        }
         let Some(capacity) = self.connect()? else {
             return self.load(|sink| read_file(name, input, args, sink));
         };
-        let failed = |error: io::Error| unreadable(name, &error);
         let limit = (capacity.quota.unwrap_or(MAX_COLLECTION_BYTES)).saturating_mul(2);
         let spool = Spool::fill(input, limit, self.interrupt).map_err(failed)?;
         if spool.incomplete.is_some() || !capacity.has_room_for(spool.len() * FILE_EXPANSION) {
@@ -397,6 +376,8 @@ impl Import<'_> {
             skipped: report.skipped.get(),
             is_dry_run,
             overwritten: effect.overwritten,
+            is_inconsistent: report.is_inconsistent.get() && !is_dry_run,
+            followed: None,
         })
     }
 }
@@ -409,11 +390,16 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     Failure::Input(format!("cannot read {name}: {error}"))
 }
 
-/// Tells the formats apart by their first bytes.
-fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> Result<(), Failure> {
+/// The first bytes, which tell the formats apart.
+fn head_of(name: &str, input: impl Read) -> Result<Vec<u8>, Failure> {
     let mut head = Vec::new();
-    let read = file.by_ref().take(64).read_to_end(&mut head);
-    read.map_err(|error| unreadable(name, &error))?;
+    let read = input.take(64).read_to_end(&mut head);
+    read.map(|_| head).map_err(|error| unreadable(name, &error))
+}
+
+/// Reads one of the JSON formats.
+fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> Result<(), Failure> {
+    let head = head_of(name, &mut file)?;
     let refuse = |why: &str| Err(Failure::Input(format!("cannot import {name}: {why}")));
     if head.is_empty() {
         return refuse("it is empty. Did the command that wrote it fail?");

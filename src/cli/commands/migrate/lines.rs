@@ -7,6 +7,7 @@
 use std::io::{self, BufRead, Read, Write};
 
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -17,14 +18,15 @@ use super::sink::Sink;
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::output::format::text;
+use crate::kv::MAX_STRING;
 use crate::kv::collection::rows::RowType;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::redis::request::DATABASES;
 use crate::kv::{Content, Expiry, LeaseId, Record};
 use crate::wire::frame::MAX_PAYLOAD;
 
-/// The longest request, with every byte escaped as `\u0000`.
-const MAX_LINE: usize = 6 * MAX_PAYLOAD;
+/// The longest string in base64, and room for the other fields.
+const MAX_LINE: usize = MAX_STRING / 3 * 4 + MAX_PAYLOAD;
 
 /// A line gets no further row once its rows have this many bytes.
 const FULL_LINE: usize = 64 << 10;
@@ -77,6 +79,14 @@ pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
         Expiry::Lease(id) => format!(",\"lease\":{id}"),
     };
     match &record.content {
+        // As text, each zero of a bitmap would take six bytes.
+        Content::String(value) if value.len() > MAX_PAYLOAD / 2 => {
+            let encoded = Base64Display::new(value, &BASE64_STANDARD);
+            writeln!(
+                out,
+                "{head},\"value\":{{\"base64\":\"{encoded}\"}}{expiry}}}"
+            )
+        }
         Content::String(value) => {
             out.write_all(format!("{head},\"value\":{}{expiry}}}\n", text(value)).as_bytes())
         }

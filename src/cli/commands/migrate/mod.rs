@@ -1,15 +1,21 @@
 //! `kvcli export` and `import`: moves keys out as JSON Lines, and in from those, Redis or etcd.
 //!
-//! Each source of an import (`lines`, `redis`, `etcd`, `etcd_server`) passes its keys to the
-//! `sink`.
+//! Each source of an import (`lines`, `rdb`, `redis`, `etcd`, `etcd_server`) passes its keys to the
+//! `sink`. Only `etcd_copy` writes by itself, because it keeps revisions and leases. `follow`
+//! applies a source's later changes.
 
 mod etcd;
+mod etcd_copy;
 mod etcd_gateway;
 mod etcd_server;
 pub mod export;
+mod follow;
 pub mod import;
+mod import_args;
+mod imported;
 pub(super) mod libraries;
 mod lines;
+mod rdb;
 mod redis;
 mod redis_collections;
 mod sink;

@@ -1,13 +1,15 @@
-//! Reads a database of a running Redis with `SCAN`. Strings are fetched a page at a time.
+//! Reads a database of a running Redis with `SCAN`. Strings are fetched a page at a time. That is
+//! no snapshot, so the import reports if the source has changed meanwhile.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 use super::redis_collections::Reader;
-use super::sink::Sink;
+use super::sink::{Report, Sink};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
@@ -21,11 +23,12 @@ use crate::tls::{Credentials, Settings};
 const COUNT: &[u8] = b"500";
 
 /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
+#[derive(Clone)]
 pub struct Url {
     address: String,
     /// The arguments of `AUTH`: none, a password, or a user and a password.
     login: Vec<Vec<u8>>,
-    database: u32,
+    pub database: u32,
     tls: Option<Settings>,
 }
 
@@ -80,21 +83,30 @@ impl From<io::Error> for Stop {
     }
 }
 
-pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
+/// The database that the keys go to. `chosen` is that of `--db`.
+pub fn target(url: &Url, chosen: Option<u8>) -> Result<u8, Failure> {
     let own = u8::try_from(url.database).ok().filter(|it| *it < DATABASES);
-    let database = sink.database.or(own).ok_or_else(|| {
+    chosen.or(own).ok_or_else(|| {
         let number = url.database;
         Failure::Input(format!(
             "the cluster has databases 0 to 15, and not {number}: choose one with --db"
         ))
-    })?;
+    })
+}
+
+pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
+    let database = target(url, sink.database)?;
     let copied = connect(url, timeout).map_err(Stop::Source);
     let copied = copied.and_then(|mut redis| {
-        note_other_keys(&mut redis, url.database, sink)?;
+        let is_whole =
+            !note_other_keys(&mut redis, url.database, sink.report)? && sink.prefix.is_empty();
+        let before = Writes::of(&mut redis)?;
         for code in super::libraries::of_redis(&mut redis, sink)? {
             super::libraries::import(code, sink).map_err(Stop::Sink)?;
         }
-        copy(&mut redis, database, sink)
+        copy(&mut redis, database, sink)?;
+        report_writes(before.zip(Writes::of(&mut redis)?), is_whole, sink.report);
+        Ok(())
     });
     copied.map_err(|stop| match stop {
         Stop::Sink(failure) => failure,
@@ -105,14 +117,60 @@ pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure
 
 /// The memory that the server uses; `None` if it does not say.
 pub fn used_memory(url: &Url, timeout: Duration) -> Result<Option<u64>, Failure> {
-    let info = connect(url, timeout).and_then(|mut redis| redis.call(&[b"INFO", b"memory"]));
-    let info = text(info.map_err(|error| unreadable(url, &error))?).unwrap_or_default();
-    let info = String::from_utf8_lossy(&info);
-    let bytes = info.lines().find_map(|it| it.strip_prefix("used_memory:"));
-    Ok(bytes.and_then(|bytes| bytes.parse().ok()))
+    let bytes =
+        connect(url, timeout).and_then(|mut redis| info(&mut redis, "memory", "used_memory"));
+    bytes.map_err(|error| unreadable(url, &error))
 }
 
-fn unreadable(url: &Url, error: &io::Error) -> Failure {
+/// A number in `INFO`; `None` if the server does not say, or the user may not ask.
+pub(super) fn info(redis: &mut Client, section: &str, field: &str) -> io::Result<Option<u64>> {
+    let info = text(redis.call(&[b"INFO", section.as_bytes()])?).unwrap_or_default();
+    let info = String::from_utf8_lossy(&info);
+    let value = info
+        .lines()
+        .find_map(|it| it.strip_prefix(field)?.strip_prefix(':'));
+    Ok(value.and_then(|value| value.parse().ok()))
+}
+
+/// The server's count of changes, which starts anew with each save.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Writes {
+    saved_at: u64,
+    since: u64,
+}
+
+impl Writes {
+    fn of(redis: &mut Client) -> io::Result<Option<Self>> {
+        let since = info(redis, "persistence", "rdb_changes_since_last_save")?;
+        let saved_at = info(redis, "persistence", "rdb_last_save_time")?;
+        Ok(saved_at
+            .zip(since)
+            .map(|(saved_at, since)| Self { saved_at, since }))
+    }
+}
+
+/// `is_whole`: whether every change at the server concerns the import.
+fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, report: &Report) {
+    const ADVICE: &str = "Stop its writers and import again, or use --follow";
+    let is_certain =
+        |(before, after): (Writes, Writes)| before.saved_at == after.saved_at || after.since > 0;
+    match counts {
+        Some((before, after)) if before == after => {}
+        Some(counts) if is_whole && is_certain(counts) => {
+            report.is_inconsistent.set(true);
+            report.note(&format!(
+                "the source changed while it was read, so the copy is inconsistent, and can lack \
+                 elements that nobody touched. {ADVICE}"
+            ));
+        }
+        _ => report.note(&format!(
+            "warning: the source may have changed while it was read. If the imported keys did, the \
+             copy is inconsistent. {ADVICE}"
+        )),
+    }
+}
+
+pub(super) fn unreadable(url: &Url, error: &io::Error) -> Failure {
     let why = match error.kind() {
         ErrorKind::WouldBlock => "timed out".into(),
         _ => error.to_string(),
@@ -120,7 +178,7 @@ fn unreadable(url: &Url, error: &io::Error) -> Failure {
     Failure::Input(format!("cannot read Redis at {}: {why}", url.address))
 }
 
-fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
+pub(super) fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
     let tls = url.tls.clone().map(Credentials::read);
     let tls = tls.transpose().map_err(io::Error::other)?;
     let mut redis = Client::connect(&url.address, tls.as_ref(), timeout)?;
@@ -149,8 +207,14 @@ pub(super) fn unexpected(reply: Reply) -> io::Error {
     }
 }
 
-/// Points out keys that `SCAN` will not return. A user may lack the right to `INFO`.
-fn note_other_keys(redis: &mut Client, database: u32, sink: &Sink) -> io::Result<()> {
+/// Points out keys that are not in this database, and returns whether the server has any. A user
+/// may lack the right to `INFO`.
+pub(super) fn note_other_keys(
+    redis: &mut Client,
+    database: u32,
+    report: &Report,
+) -> io::Result<bool> {
+    let mut has_others = false;
     let info = text(redis.call(&[b"INFO"])?).unwrap_or_default();
     for line in String::from_utf8_lossy(&info).lines() {
         let other = line
@@ -160,34 +224,43 @@ fn note_other_keys(redis: &mut Client, database: u32, sink: &Sink) -> io::Result
             && other != database
         {
             let note = format!("database {other} has keys too: end the URL in /{other} for them");
-            sink.report.note(&note);
+            report.note(&note);
+            has_others = true;
         } else if line == "cluster_enabled:1" {
             let note = "this is one node of a Redis Cluster: import each primary";
-            sink.report.note(note);
+            report.note(note);
         }
     }
-    Ok(())
+    Ok(has_others)
+}
+
+/// A page of the keys that match a pattern, and the next cursor.
+pub(super) fn scan(
+    redis: &mut Client,
+    cursor: &[u8],
+    pattern: &[u8],
+) -> io::Result<(Vec<u8>, Vec<Bytes>)> {
+    let next = match redis.call(&[b"SCAN", cursor, b"MATCH", pattern, b"COUNT", COUNT])? {
+        Reply::Array(2) => text(redis.read()?)?,
+        other => return Err(unexpected(other)),
+    };
+    let keys = match redis.read()? {
+        Reply::Array(count) => (0..count).map(|_| text(redis.read()?).map(Bytes::from)),
+        other => return Err(unexpected(other)),
+    };
+    Ok((next, keys.collect::<io::Result<_>>()?))
 }
 
 fn copy(redis: &mut Client, database: u8, sink: &mut Sink) -> Result<(), Stop> {
     let pattern = super::pattern(sink.prefix);
     let (mut cursor, mut has_field_ttls) = (b"0".to_vec(), true);
     loop {
-        match redis.call(&[b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", COUNT])? {
-            Reply::Array(2) => cursor = text(redis.read()?)?,
-            other => return Err(unexpected(other).into()),
-        }
-        let keys = match redis.read()? {
-            Reply::Array(count) => (0..count).map(|_| text(redis.read()?)),
-            other => return Err(unexpected(other).into()),
-        };
-        let keys = keys.map(|name| {
-            Ok(Key {
-                database,
-                name: name?.into(),
-            })
-        });
-        let keys = keys.collect::<io::Result<Vec<_>>>()?;
+        let names;
+        (cursor, names) = scan(redis, &cursor, &pattern)?;
+        let keys = names
+            .into_iter()
+            .map(|name| Key { database, name })
+            .collect();
         let collections = copy_strings(redis, keys, sink)?;
         copy_collections(redis, collections, &mut has_field_ttls, sink)?;
         if cursor == b"0" {

@@ -17,7 +17,7 @@ use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::collection::rows::RowType;
-use crate::kv::{Expiry, Life, Limits};
+use crate::kv::{Expiry, Life, Limits, MAX_MESSAGE};
 use crate::resp::Value;
 
 /// How many keys one request looks up.
@@ -27,6 +27,8 @@ const LOOKUP_KEYS: usize = 250;
 pub struct Report {
     pub bar: ProgressBar,
     pub skipped: Cell<u64>,
+    /// Set once the import is known not to be a true copy, although no key was skipped.
+    pub is_inconsistent: Cell<bool>,
     is_quiet: bool,
 }
 
@@ -35,6 +37,7 @@ impl Report {
         Self {
             bar: progress_bar("importing {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
+            is_inconsistent: Cell::new(false),
             is_quiet: false,
         }
     }
@@ -44,6 +47,7 @@ impl Report {
         Self {
             bar: progress_bar("checking the quota {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
+            is_inconsistent: Cell::new(false),
             is_quiet: true,
         }
     }
@@ -120,7 +124,7 @@ impl Sink<'_> {
         };
         if let Some(loader) = &mut self.loader {
             loader.put(key, value, life)?;
-        } else if let Err(why) = Limits::default().check_put(&key.name, value.len()) {
+        } else if let Err(why) = self.check_string(&key, value.len()) {
             self.report.skip_key(&key, &why);
             return Ok(());
         } else {
@@ -129,6 +133,13 @@ impl Sink<'_> {
         }
         self.count();
         Ok(())
+    }
+
+    /// Checks a string as a cluster with the default limits and enough memory would.
+    fn check_string(&self, key: &Key, len: usize) -> Result<(), String> {
+        let (limits, version) = (Limits::default(), self.version.unwrap_or(u32::MAX));
+        let fits = len <= limits.max_string_bytes(version, u64::MAX);
+        limits.check_put(&key.name, if fits { 0 } else { len })
     }
 
     /// The first existing value, other than an empty string, that these keys would overwrite. A
@@ -193,6 +204,16 @@ impl Sink<'_> {
             self.abandon();
             return Ok(());
         }
+        if let Some(len) = row
+            .iter()
+            .map(Bytes::len)
+            .find(|len| *len > MAX_MESSAGE / 2)
+        {
+            let why = format!("an element has {len} bytes, more than any cluster takes");
+            self.report.skip_key(&open.key, &why);
+            self.abandon();
+            return Ok(());
+        }
         if let Some(loader) = &mut self.loader {
             return loader.row(row_type, row);
         }
@@ -227,7 +248,7 @@ impl Sink<'_> {
         self.loader.iter_mut().for_each(Loader::abandon);
     }
 
-    fn check_interrupt(&self) -> Result<(), Failure> {
+    pub fn check_interrupt(&self) -> Result<(), Failure> {
         if self.interrupt.is_set() {
             return Err(Failure::Interrupted);
         }

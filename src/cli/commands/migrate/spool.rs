@@ -1,4 +1,4 @@
-//! Saves the input of a pipe, so that it can be checked against the quota before it is imported.
+//! Saves input in `TMPDIR`, so that it can be checked or sorted before it is imported.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -65,16 +65,53 @@ impl Spool {
             Some(file) => file,
             none => none.insert(unlinked_file()?),
         };
-        // A node may share the file system.
-        let system = rustix::fs::fstatvfs(&*file)?;
-        if system.f_blocks > 0 && system.f_bavail.saturating_mul(system.f_frsize) < bytes {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        check_space(file, bytes)?;
         file.write_all(&self.tail)?;
         self.file_bytes = bytes;
         self.tail.clear();
         Ok(())
     }
+}
+
+/// Lets a file of this size take at most half of the space, because a node may share its disk.
+pub fn check_space(file: &File, bytes: u64) -> io::Result<()> {
+    let system = rustix::fs::fstatvfs(file)?;
+    if system.f_blocks > 0 && system.f_bavail.saturating_mul(system.f_frsize) < bytes {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    Ok(())
+}
+
+/// Appends to an [unlinked file](unlinked_file), within [its space](check_space).
+pub struct Appender {
+    pub file: File,
+    pub len: u64,
+}
+
+impl Appender {
+    pub fn new() -> io::Result<Self> {
+        let file = unlinked_file().map_err(unsaved)?;
+        Ok(Self { file, len: 0 })
+    }
+}
+
+impl Write for Appender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let checked = check_space(&self.file, self.len + bytes.len() as u64);
+        let written = checked
+            .and_then(|()| self.file.write(bytes))
+            .map_err(unsaved)?;
+        self.len += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn unsaved(error: io::Error) -> io::Error {
+    io::Error::other(format!("its data cannot be saved in TMPDIR: {error}"))
 }
 
 /// A private file that disappears when it is closed.

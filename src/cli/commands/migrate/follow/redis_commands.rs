@@ -1,0 +1,290 @@
+//! Translates the commands of Redis's replication stream into those for the target database.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::cli::loader::STRING_PART;
+use crate::kv::redis::Unit;
+use crate::resp::number::integer;
+
+/// Is added to every TTL until the final comparison. A key must not expire here while the command
+/// that extends it is still on its way. The source sends a deletion when it expires there.
+pub const GRACE: Duration = Duration::from_secs(3600);
+
+/// From this time on, the grace is not needed, and could exceed the limit on TTLs.
+const FAR_MS: i64 = 1 << 45;
+
+pub type Command = Vec<Bytes>;
+
+pub struct Translator {
+    /// The source's database that is followed.
+    pub database: i64,
+    pub selected: i64,
+    /// Whether the target database holds only imported keys.
+    pub owns_target: bool,
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
+
+/// Adds the grace to the time at this place, which counts in units of `unit_ms`.
+fn extend(words: &mut [Bytes], place: usize, unit_ms: i64) {
+    let is_near = |time: &i64| *time < FAR_MS / unit_ms;
+    if let Some(time) = words.get(place).and_then(|it| integer(it)).filter(is_near) {
+        let later = time.saturating_add(GRACE.as_millis() as i64 / unit_ms);
+        words[place] = later.to_string().into();
+    }
+}
+
+/// Extends the time behind `EX`, `PX`, `EXAT` or `PXAT` among the options from `place` on.
+fn extend_option(words: &mut [Bytes], mut place: usize) {
+    while let [option, value, ..] = words.get(place..).unwrap_or_default() {
+        match Unit::of_option(option) {
+            Some(Unit::Seconds | Unit::AtSeconds) => return extend(words, place + 1, 1000),
+            Some(Unit::Millis | Unit::AtMillis) => return extend(words, place + 1, 1),
+            None if is(option, "fields") => {
+                let pairs = integer(value).and_then(|it| usize::try_from(it).ok());
+                place += 2 + 2 * pairs.unwrap_or(0).min(words.len());
+            }
+            None if option.len() > 2 && is(&option[..2], "if") => place += 2,
+            None => place += 1,
+        }
+    }
+}
+
+/// A `SET`, in several commands if one message could not hold its value.
+fn set(mut words: Command) -> Vec<Command> {
+    extend_option(&mut words, 3);
+    let Some(value) = words.get_mut(2).filter(|it| it.len() > 2 * STRING_PART) else {
+        return vec![words];
+    };
+    let (rest, key) = (value.split_off(STRING_PART), words[1].clone());
+    let parts = rest.chunks(STRING_PART).map(|part| rest.slice_ref(part));
+    let appends = parts.map(|part| vec!["append".into(), key.clone(), part]);
+    [words].into_iter().chain(appends).collect()
+}
+
+/// `MSETEX numkeys key value ... options` as one `SET` for each key.
+fn msetex(words: &[Bytes]) -> Option<Vec<Command>> {
+    let count = usize::try_from(integer(words.get(1)?)?).ok()?;
+    let (pairs, options) = words[2..].split_at_checked(count.checked_mul(2)?)?;
+    let options = options.iter().filter(|it| !is(it, "nx") && !is(it, "xx"));
+    let sets = pairs.chunks(2).flat_map(|pair| {
+        let words = pair.iter().chain(options.clone()).cloned();
+        set(["set".into()].into_iter().chain(words).collect())
+    });
+    Some(sets.collect())
+}
+
+/// Spreads the items of a command over several, if one message could not hold them. Each item has
+/// `width` words, and the first is at `start`.
+fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
+    let size = |words: &[Bytes]| words.iter().map(|it| it.len() + 4).sum::<usize>();
+    if size(&words) <= STRING_PART || words.len() <= start {
+        return vec![words];
+    }
+    let (mut parts, mut bytes) = (Vec::<Command>::new(), 0);
+    for item in words[start..].chunks(width) {
+        bytes += size(item);
+        match parts.last_mut() {
+            Some(part) if bytes <= STRING_PART => part.extend_from_slice(item),
+            _ => {
+                parts.push([&words[..start], item].concat());
+                bytes = size(item);
+            }
+        }
+    }
+    parts
+}
+
+/// Removes the options of `XADD` by which Redis 8 has recognized duplicates.
+fn drop_producer(words: &mut Command) {
+    let mut place = 2;
+    while let Some(word) = words.get(place).map(|it| it.to_ascii_lowercase()) {
+        match &word[..] {
+            b"idmpauto" => drop(words.drain(place..words.len().min(place + 2))),
+            b"idmp" => drop(words.drain(place..words.len().min(place + 3))),
+            b"nomkstream" => place += 1,
+            b"maxlen" | b"minid" | b"limit" => {
+                let has_operator =
+                    matches!(words.get(place + 1).map(|it| &it[..]), Some(b"=" | b"~"));
+                place += 2 + usize::from(has_operator);
+            }
+            _ => return,
+        }
+    }
+}
+
+impl Translator {
+    /// The error says why the import cannot continue.
+    pub fn translate(&mut self, mut words: Command) -> Result<Vec<Command>, String> {
+        let name = words[0].to_ascii_lowercase();
+        let number = |place: usize| words.get(place).and_then(|it| integer(it));
+        let (own, is_selected) = (Some(self.database), self.selected == self.database);
+        let from_elsewhere = || {
+            let name = name.to_ascii_uppercase().escape_ascii().to_string();
+            format!("{name} has brought keys from another database, which is not followed")
+        };
+        match &name[..] {
+            b"select" => self.selected = number(1).unwrap_or(-1),
+            b"ping" | b"replconf" | b"publish" | b"spublish" | b"script" | b"pfcount" => {}
+            b"function" if words.len() > 2 && is(&words[1], "load") => {
+                let code = words.pop().unwrap_or_default();
+                return Ok(vec![vec!["loadlibrary".into(), code, "replace".into()]]);
+            }
+            b"function" if words.len() == 3 && is(&words[1], "delete") => {
+                return Ok(vec![vec!["deletelibrary".into(), words[2].clone()]]);
+            }
+            // The caller skips these, because `FLUSH` and `RESTORE` could remove others' libraries.
+            b"function" => return Ok(vec![words]),
+            b"flushall" | b"flushdb" if is_selected || name == b"flushall" => {
+                let why = "it was flushed, which would also delete the target's own keys";
+                let flush = vec![vec!["flushdb".into()]];
+                return self.owns_target.then_some(flush).ok_or(why.into());
+            }
+            b"swapdb" if number(1) != number(2) && (number(1) == own || number(2) == own) => {
+                return Err(from_elsewhere());
+            }
+            b"swapdb" => {}
+            b"move" if number(2) == own => return Err(from_elsewhere()),
+            b"move" if is_selected && words.len() > 1 => {
+                return Ok(vec![vec!["del".into(), words[1].clone()]]);
+            }
+            b"copy" if words.len() > 2 => {
+                let option = (3..words.len()).rfind(|place| is(&words[*place], "db"));
+                if option.map_or(Some(self.selected), |place| number(place + 1)) == own {
+                    // The source passes on only a copy that it has made.
+                    words.truncate(3);
+                    words.push("replace".into());
+                    return is_selected.then(|| vec![words]).ok_or_else(from_elsewhere);
+                }
+            }
+            b"eval" | b"evalsha" => {
+                return Err("it replicates scripts instead of their effects".into());
+            }
+            _ if is_selected => return Ok(extended(&name, words)),
+            _ => {}
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// The command with the grace added to any TTL that it sets, in parts if it is large.
+fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
+    match name {
+        b"set" => return set(words),
+        b"msetex" => return msetex(&words).unwrap_or_else(|| vec![words]),
+        b"mset" | b"msetnx" => {
+            let sets = words[1..]
+                .chunks(2)
+                .map(|pair| [&["set".into()], pair].concat());
+            return sets.flat_map(set).collect();
+        }
+        b"del" | b"unlink" => return in_parts(words, 1, 1),
+        b"rpush" | b"lpush" | b"sadd" | b"srem" | b"zrem" | b"hdel" => {
+            return in_parts(words, 2, 1);
+        }
+        b"hset" | b"hmset" => return in_parts(words, 2, 2),
+        b"zadd" => {
+            let is_option = |it: &&Bytes| {
+                ["nx", "xx", "gt", "lt", "ch", "incr"]
+                    .iter()
+                    .any(|name| is(it, name))
+            };
+            let options = words.iter().skip(2).take_while(is_option).count();
+            return in_parts(words, 2 + options, 2);
+        }
+        b"xadd" => drop_producer(&mut words),
+        b"getex" | b"hgetex" | b"hsetex" => extend_option(&mut words, 2),
+        b"setex" | b"expire" | b"expireat" | b"hexpire" | b"hexpireat" => {
+            extend(&mut words, 2, 1000)
+        }
+        b"psetex" | b"pexpire" | b"pexpireat" | b"hpexpire" | b"hpexpireat" => {
+            extend(&mut words, 2, 1)
+        }
+        b"restore" | b"restore-asking" => {
+            words[0] = "restore".into();
+            if words.get(2).is_some_and(|ttl| ttl != "0") {
+                extend(&mut words, 2, 1);
+            }
+        }
+        _ => {}
+    }
+    // The source has checked conditions such as `GT`, against times that it did not have to round.
+    if matches!(name, b"expire" | b"expireat" | b"pexpire" | b"pexpireat") {
+        words.truncate(3);
+    }
+    vec![words]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn translated(owns_target: bool, commands: &str) -> Result<String, String> {
+        let mut translator = Translator {
+            database: 2,
+            selected: 2,
+            owns_target,
+        };
+        let mut all = Vec::new();
+        for command in commands.split("; ") {
+            let words = command.split(' ').map(|it| it.to_string().into()).collect();
+            all.extend(translator.translate(words)?.iter().map(|it| it.join(&b' ')));
+        }
+        Ok(String::from_utf8(all.join(&b"; "[..])).unwrap())
+    }
+
+    #[test]
+    fn every_ttl_gets_the_grace_and_no_value_does() {
+        for (command, expected) in [
+            ("SET px 5 PXAT 7", "SET px 5 PXAT 3600007"),
+            ("SET k v IFEQ ex EX 7", "SET k v IFEQ ex EX 3607"),
+            ("PEXPIREAT k 7 GT", "PEXPIREAT k 3600007"),
+            (
+                "HSETEX k FIELDS 1 px 5 PX 7",
+                "HSETEX k FIELDS 1 px 5 PX 3600007",
+            ),
+            (
+                "RESTORE k 0 x; RESTORE k 7 x",
+                "restore k 0 x; restore k 3600007 x",
+            ),
+            ("PEXPIREAT k 70368744177663", "PEXPIREAT k 70368744177663"),
+            (
+                "XADD s MAXLEN = 9 IDMP p 1 1-0 idmp v",
+                "XADD s MAXLEN = 9 1-0 idmp v",
+            ),
+            ("MSETEX 1 k v NX PXAT 7", "set k v PXAT 3600007"),
+        ] {
+            assert_eq!(translated(true, command).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_large_command_is_split_between_its_items() {
+        let long = "v".repeat(STRING_PART - 100);
+        let parts = translated(true, &format!("ZADD z NX 1 {long} 2 b 3 {long}")).unwrap();
+        assert_eq!(
+            parts.replace(&long, "L"),
+            "ZADD z NX 1 L 2 b; ZADD z NX 3 L"
+        );
+    }
+
+    #[test]
+    fn only_the_followed_database_is_changed() {
+        let commands = "SELECT 1; DEL a; FLUSHDB; SWAPDB 0 1; FLUSHALL; SELECT 2; MOVE b 1; \
+                        COPY c d DB 1; COPY c e DB 2";
+        let expected = "flushdb; del b; COPY c e replace";
+        assert_eq!(translated(true, commands).unwrap(), expected);
+        for commands in [
+            "SWAPDB 2 0",
+            "SELECT 0; MOVE k 2",
+            "SELECT 0; COPY a b DB 2",
+        ] {
+            assert!(translated(true, commands).is_err(), "{commands}");
+        }
+        assert!(translated(false, "FLUSHALL").is_err());
+    }
+}
