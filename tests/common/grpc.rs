@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use flate2::read::GzEncoder;
 use prost::encoding::encode_varint;
 
 const DATA: u8 = 0;
@@ -17,6 +18,7 @@ pub struct Client {
     socket: TcpStream,
     token: String,
     next_stream: u32,
+    compresses: bool,
 }
 
 /// A protobuf field that holds bytes or a message.
@@ -50,9 +52,17 @@ impl Client {
             socket,
             token: token.into(),
             next_stream: 1,
+            compresses: false,
         };
         client.frame(SETTINGS, 0, 0, b"");
         client
+    }
+
+    pub fn with_gzip(self) -> Self {
+        Self {
+            compresses: true,
+            ..self
+        }
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -77,8 +87,15 @@ impl Client {
         if !self.token.is_empty() {
             block.extend(header("token", &self.token));
         }
+        let mut content = request.to_vec();
+        if self.compresses {
+            block.extend(header("grpc-encoding", "gzip"));
+            content.clear();
+            (GzEncoder::new(request, Default::default()).read_to_end(&mut content)).unwrap();
+        }
         self.frame(HEADERS, END_HEADERS, stream, &block);
-        let message = [&[0][..], &(request.len() as u32).to_be_bytes(), request].concat();
+        let len = (content.len() as u32).to_be_bytes();
+        let message = [&[u8::from(self.compresses)][..], &len, &content].concat();
         for piece in message.chunks(MAX_FRAME) {
             self.frame(DATA, 0, stream, piece);
         }

@@ -106,7 +106,10 @@ impl Client {
             };
             answer.headers.push((name.to_string(), value.to_string()));
         }
-        if has_body && ![204, 304].contains(&answer.status) {
+        if has_body && answer.header("Transfer-Encoding") == Some("chunked") {
+            let chunks = std::iter::repeat_with(|| self.chunk());
+            answer.body = chunks.take_while(|it| !it.is_empty()).flatten().collect();
+        } else if has_body && ![204, 304].contains(&answer.status) {
             let length = answer.header("content-length").unwrap().parse().unwrap();
             answer.body.resize(length, 0);
             self.0.read_exact(&mut answer.body).unwrap();

@@ -6,6 +6,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use raftkv::client::Clerk;
+use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
 use raftkv::raft::{Configuration, FolderId, Member, NodeId};
 use raftkv::testkit::{ProcessCluster, program};
 use raftkv::wire::client::{Answer, Ask, Response, Status};
@@ -103,6 +105,18 @@ impl Cluster {
     pub fn start_settled(size: u64) -> Self {
         let cluster = Self::start(size);
         cluster.settle();
+        cluster
+    }
+
+    /// Starts a cluster, and waits until each node has applied the newest cluster version.
+    pub fn start_newest(size: u64, options: &[&str]) -> Self {
+        let cluster = Self::start_with(size, options);
+        cluster.settle();
+        let newest = Kv::new(Limits::default()).newest_level();
+        let is_newest = |id| cluster.status(id).level == newest;
+        cluster.await_that("the newest version", || {
+            cluster.ids().into_iter().all(is_newest)
+        });
         cluster
     }
 

@@ -251,16 +251,14 @@ fn the_quota_check_counts_the_ttls_of_overwritten_keys_as_freed() {
     }
 }
 
-/// Both kinds of restore, and an import, say what to do with another store's snapshot.
+/// Both kinds of restore, and an import that cannot read it, say what to do with another store's
+/// snapshot.
 fn check_advice(cluster: &Cluster, file: &str, what: &str) {
     let mut offline = kvnode();
     offline.args(["restore", file, "--id", "1", "--cluster", "1=127.0.0.1:1"]);
     let offline = offline.arg("--data").arg(cluster.folder().join("new"));
-    let outputs = [
-        offline.output().unwrap(),
-        cluster.run(&["restore", file]),
-        cluster.run(&["import", file]),
-    ];
+    let mut outputs = vec![offline.output().unwrap(), cluster.run(&["restore", file])];
+    outputs.extend((!file.ends_with(".rdb")).then(|| cluster.run(&["import", file])));
     for output in outputs {
         let error = text(&output.stderr);
         assert!(!output.status.success() && error.contains(what), "{error}");
@@ -271,7 +269,7 @@ fn check_advice(cluster: &Cluster, file: &str, what: &str) {
 #[test]
 #[ignore = "needs redis-server redis-cli"]
 fn the_strings_of_a_running_redis_are_imported() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::start_newest(1, &[]);
     let at = free_addresses(1).unwrap()[0];
     let (host, port) = (at.ip().to_string(), at.port().to_string());
     let mut server = installed::redis("server");
@@ -289,11 +287,12 @@ fn the_strings_of_a_running_redis_are_imported() {
          HSET hash f v\nSETRANGE large 9000000 v\nSETRANGE huge 20000000 v\nSET m* v\nSAVE\n"
     ));
     let url = format!("redis://:p%40ss@{at}/2");
-    let errors = ["database 0 has keys too", "key large: ", "key huge: "];
+    let errors = ["database 0 has keys too"];
     let by_prefix = cluster.run(&["import", &url, "--prefix", "m*"]);
-    check(&by_prefix, 0, "imported=1 skipped=0", &errors[..1]);
+    check(&by_prefix, 0, "imported=1 skipped=0", &errors);
     let output = cluster.run(&["import", &url, "--db", "0"]);
-    check(&output, 1, "imported=1204 skipped=2", &errors);
+    check(&output, 0, "imported=1206 skipped=0", &errors);
+    assert_eq!(cluster.redis(1).ask("STRLEN huge"), ":20000001\r\n");
     check_ttl(&cluster, "ttl");
     assert_eq!(cluster.clerk().get(b"\xff*").unwrap().unwrap(), "\0\r\n");
     assert_eq!(cluster.clerk().expiry("m/7").unwrap(), Some(Expiry::Never));

@@ -196,13 +196,9 @@ def move_leader(ctl: Etcdctl) -> None:
 def unimplemented_calls_name_kvcli(ctl: Etcdctl) -> None:
     peer = f"--peer-urls=http://{HOST}:{ctl.cluster.sandbox.port()}"
     for words in (
-        ["snapshot", "save", str(ctl.cluster.sandbox.folder / "snapshot.db")],
         ["endpoint", "hashkv"],
         ["member", "add", "new", peer],
         ["member", "remove", "1"],
-        ["user", "add", "ann:secret"],
-        ["role", "add", "reader"],
-        ["auth", "disable"],
     ):
         output = execute(ctl.command(*words), fails=True)
         contains(output, "Unimplemented")

@@ -12,6 +12,7 @@ mod core;
 pub mod depth;
 mod etcd;
 mod folder;
+mod rdb;
 mod redis;
 mod redis_commands;
 mod snapshot;
@@ -154,6 +155,17 @@ pub const TARGETS: &[Target] = &[
             "a line is a command",
             "an array is a command",
             "nonsense is refused",
+        ],
+    ),
+    target(
+        "rdb",
+        rdb::decode,
+        rdb::seeds,
+        10_000,
+        &[
+            "a file is read",
+            "a value is restored",
+            "a value is refused",
         ],
     ),
     target(

@@ -1,0 +1,224 @@
+//! `kvcli import` of RDB files, and of a Redis that clients write to.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use raftkv::testkit::signal;
+
+use super::migration::{check, import};
+use crate::common::processes::{Cluster, text};
+use crate::common::resp::Client;
+use crate::common::wait_for;
+use crate::redis::oracle::Redis;
+use crate::redis::since_8::{contents, fill};
+
+/// Each server has run the commands in `keys.txt` beside these files, and then `SAVE`.
+fn file(server: &str) -> String {
+    format!(
+        "{}/tests/redis/rdb/{server}.rdb",
+        env!("CARGO_MANIFEST_DIR")
+    )
+}
+
+#[test]
+fn the_rdb_files_of_redis_and_valkey_are_imported() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let mut redis = cluster.redis(1);
+    fill(&mut redis);
+    let expected = contents(&mut redis);
+    let summary = format!("imported={} skipped=0", expected.len() + 1);
+    let servers = [
+        ("redis-6.2", 0),
+        ("redis-7.0", 0),
+        ("redis-8.8", 2),
+        ("valkey-9.1", 2),
+    ];
+    for (server, expiring_fields) in servers {
+        redis.ask("FLUSHALL");
+        check(&cluster.run(&["import", &file(server)]), 0, &summary, &[]);
+        assert_eq!(contents(&mut redis), expected, "{server}");
+        let ttls = redis.ask("HTTL fields:long FIELDS 3 a b c");
+        assert_eq!(ttls.matches(":-1").count(), 3 - expiring_fields, "{server}");
+        assert_eq!(
+            text(&cluster.run(&["--db", "3", "get", "text"]).stdout),
+            "other"
+        );
+    }
+}
+
+#[test]
+fn a_damaged_rdb_file_writes_nothing() {
+    let (cluster, mut bytes) = (
+        Cluster::start_newest(1, &[]),
+        fs::read(file("redis-7.0")).unwrap(),
+    );
+    let truncated = import(&cluster, &[], &bytes[..bytes.len() - 1]);
+    check(&truncated, 2, "", &["it is truncated"]);
+    *bytes.last_mut().unwrap() ^= 1;
+    check(
+        &import(&cluster, &[], &bytes),
+        2,
+        "",
+        &["its checksum is wrong"],
+    );
+    assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
+}
+
+/// `kvcli import --follow`, with its messages in a file.
+pub struct Follower(Child, PathBuf);
+
+impl Follower {
+    /// Returns once the copy is complete.
+    pub fn start(cluster: &Cluster, url: &str) -> Self {
+        let (mut command, log) = (cluster.cli(), cluster.folder().join("import.log"));
+        command
+            .args(["import", url, "--follow"])
+            .stdout(Stdio::piped());
+        let child = command
+            .stderr(fs::File::create(&log).unwrap())
+            .spawn()
+            .unwrap();
+        let follower = Self(child, log);
+        wait_for(|| match follower.messages() {
+            messages if messages.contains("changes applied") => Ok(()),
+            messages => Err(messages),
+        });
+        follower
+    }
+
+    fn messages(&self) -> String {
+        fs::read_to_string(&self.1).unwrap()
+    }
+
+    /// Returns the exit code, and the messages followed by the summary.
+    pub fn finish(mut self) -> (i32, String) {
+        signal(self.0.id(), "TERM").unwrap();
+        let summary = std::io::read_to_string(self.0.stdout.take().unwrap()).unwrap();
+        (
+            self.0.wait().unwrap().code().unwrap(),
+            self.messages() + &summary,
+        )
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Runs `during` while a client moves jobs between two lists and counts them. `during` gets a
+/// function that waits for more moves.
+fn with_worker<T>(server: &Redis, during: impl FnOnce(&dyn Fn()) -> T) -> T {
+    let (stop, moves) = (AtomicBool::new(false), AtomicU64::new(0));
+    let mut worker = Client::connect(server.address);
+    worker.eval(
+        "for i = 1, 20000 do redis.call('rpush', 'jobs', i) end",
+        "0",
+    );
+    let await_moves = || {
+        let goal = moves.load(Ordering::SeqCst) + 300;
+        wait_for(|| {
+            (moves.load(Ordering::SeqCst) > goal)
+                .then_some(())
+                .ok_or("idle")
+        });
+    };
+    thread::scope(|scope| {
+        scopeguard::defer!(stop.store(true, Ordering::SeqCst));
+        scope.spawn(|| {
+            while !stop.load(Ordering::SeqCst) {
+                let script = "redis.call('lmove', 'jobs', 'jobs', 'left', 'right') \
+                              redis.call('set', 'lock', redis.call('incr', 'done'), 'ex', 900)";
+                worker.eval(script, "0");
+                moves.fetch_add(1, Ordering::SeqCst);
+            }
+        });
+        await_moves();
+        during(&await_moves)
+    })
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn an_import_says_that_its_source_has_changed() {
+    let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
+    let url = format!("redis://{}", server.address);
+    let output = with_worker(&server, |_| cluster.run(&["import", &url]));
+    check(
+        &output,
+        1,
+        "imported=3 skipped=0",
+        &["the copy is inconsistent"],
+    );
+    check(
+        &cluster.run(&["import", &url]),
+        0,
+        "imported=3 skipped=0",
+        &[],
+    );
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn following_redis_applies_each_change_once_across_failures_of_both_sides() {
+    let (mut cluster, server) = (Cluster::start_newest(3, &[]), Redis::start());
+    let mut source = Client::connect(server.address);
+    source.ask("CONFIG SET repl-diskless-sync-delay 0");
+    source.ask("CONFIG SET repl-backlog-size 64mb");
+    fill(&mut source);
+    let follower = with_worker(&server, |await_moves| {
+        let follower = Follower::start(&cluster, &format!("redis://{}", server.address));
+        await_moves();
+        let leader = cluster.leader();
+        cluster.kill([leader]).unwrap();
+        await_moves();
+        assert_eq!(source.ask("CLIENT KILL TYPE replica"), ":1\r\n");
+        await_moves();
+        follower
+    });
+    let (code, output) = follower.finish();
+    assert!(
+        code == 0 && output.ends_with("differing=0 equal=true\n"),
+        "{output}"
+    );
+    let mut copy = cluster.redis(cluster.leader());
+    assert!(contents(&mut copy) == contents(&mut source));
+    let ttl: u64 = copy.ask("TTL lock")[1..].trim_end().parse().unwrap();
+    assert!(ttl <= 900, "{ttl}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn following_redis_names_the_keys_that_differ() {
+    let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
+    let mut source = Client::connect(server.address);
+    source.ask("CONFIG SET repl-diskless-sync-delay 0");
+    fill(&mut source);
+    let follower = Follower::start(&cluster, &format!("redis://{}", server.address));
+    let mut copy = cluster.redis(1);
+    for line in [
+        "DEL text",
+        "SET extra 1",
+        "LSET list:long 3 x",
+        "EXPIRE padded 900",
+    ] {
+        copy.ask(line);
+    }
+    let (code, output) = follower.finish();
+    assert!(
+        code == 1 && output.ends_with("differing=4 equal=false\n"),
+        "{output}"
+    );
+    for line in [
+        "text is missing",
+        "extra exists only",
+        "list:long has another value",
+    ] {
+        assert!(output.contains(line), "{output}");
+    }
+}
