@@ -25,8 +25,7 @@ pub(crate) fn serve(
     let limits = grpc::Limits {
         max_message: MAX_REQUEST,
         too_large: status::TOO_LARGE,
-        // With an admin port, this one serves no HTTP.
-        max_http_body: (frontend.context.admin.is_none()).then_some(http::MAX_GATEWAY_BODY),
+        max_http_body: Some(http::MAX_GATEWAY_BODY),
         name: crate::audit::ETCD,
         ..grpc::Limits::default()
     };

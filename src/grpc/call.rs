@@ -83,6 +83,11 @@ impl Call {
         self.0.link.state.lock().session.unsent_of(self.0.id)
     }
 
+    /// The memory of the unsent messages of the whole connection.
+    pub fn connection_outbox_memory(&self) -> usize {
+        self.0.link.state.lock().session.outbox_memory()
+    }
+
     /// The unsent bytes of the whole connection.
     pub fn connection_queued_bytes(&self) -> usize {
         let link = &self.0.link;

@@ -13,10 +13,10 @@ use super::request::{self, Method, Request};
 use super::response::{Response, Status};
 use super::worker::Worker;
 use crate::grpc::{self, Call, Head};
-use crate::net::{ConnectionHandle, Replies};
+use crate::net::{ConnectionHandle, NO_OPERATORS, Replies};
 
 /// A read can return a whole value, so a connection runs only this many at a time, and none while
-/// its client has this much to read. Before a login, the same holds for writes.
+/// unread responses take this much. Before a login, the same holds for writes.
 const MAX_RUNNING: usize = 4;
 const MAX_UNREAD: usize = 16 << 20;
 
@@ -63,7 +63,14 @@ impl Requests {
     }
 
     pub fn open(&mut self, call: Call, head: &Head) {
-        let (request, len) = match parse(head) {
+        let parsed = match self.worker.context().admin {
+            Some(_) => Err(Response::text(
+                Status::Misdirected,
+                format!("{NO_OPERATORS}\n"),
+            )),
+            None => parse(head),
+        };
+        let (request, len) = match parsed {
             Ok(parsed) => parsed,
             Err(refusal) => {
                 return refuse(&call, head.http_method.as_deref() == Some("HEAD"), &refusal);
@@ -112,7 +119,7 @@ impl Requests {
 
     /// Starts the waiting requests for which there is room.
     pub fn advance(&mut self) {
-        let has_room = |(call, _): &(Call, _)| call.connection_queued_bytes() < MAX_UNREAD;
+        let has_room = |(call, _): &(Call, _)| call.connection_outbox_memory() < MAX_UNREAD;
         while self.running.len() < MAX_RUNNING
             && self.waiting.front().is_some_and(has_room)
             && let Some((call, request)) = self.waiting.pop_front()

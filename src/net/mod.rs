@@ -55,6 +55,8 @@ pub use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
 pub use client::test_connection::TestConnection;
 pub use config::{Config, Limits};
 pub(crate) use conn::admission::LARGE as LARGE_REQUEST;
+#[cfg(feature = "cli")]
+pub(crate) use conn::handshake::NO_OPERATORS;
 pub use conn::read_buffer::ReadBuffer;
 pub(crate) use conn::shared_output::{Deduplicator, SharedBytes};
 pub(crate) use error::LEFT;

@@ -8,8 +8,8 @@ const MEMBERS: &str = "Redis replication is not supported. Raft replicates the d
                        replica with kvnode --join, and see kvcli member";
 const COPY: &str = "Redis replication is not supported. Copy the data with kvcli backup or kvcli \
                     export, and follow changes with kvcli watch";
-const MIGRATE: &str = "a node does not connect to other servers. Move keys with DUMP and RESTORE, \
-                       or with kvcli export and kvcli import";
+const MIGRATE: &str = "MIGRATE is not supported. Move keys with DUMP and RESTORE, or with \
+                       kvcli export and kvcli import";
 const MODULES: &str = "modules are not supported. Use EVAL or FUNCTION for server-side code";
 
 #[rustfmt::skip]
@@ -21,7 +21,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("psync", COPY),
     ("replconf", COPY),
     ("replicaof", MEMBERS),
-    ("restore-asking", "slots do not move here. Use RESTORE"),
+    ("restore-asking", "moving slots is not supported. Use RESTORE"),
     ("shutdown", "SHUTDOWN is not supported. Send SIGTERM to kvnode, or use systemctl stop raftkv"),
     ("slaveof", MEMBERS),
     ("sync", COPY),

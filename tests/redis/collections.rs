@@ -163,6 +163,8 @@ fn every_data_command_is_compared_with_redis() {
         include_str!("oracle.rs"),
         include_str!("scripts.rs"),
         include_str!("functions.rs"),
+        // The installed Redis may lack these commands, so their replies are recorded.
+        include_str!("since_8.rs"),
     ]
     .concat();
     let words: Vec<&str> = compared

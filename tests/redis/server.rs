@@ -28,8 +28,6 @@ fn an_unsupported_command_names_its_equivalent() {
         ("REPLCONF capa eof", "kvcli backup"),
         ("FAILOVER", "RAFT TRANSFER"),
         ("MODULE LOAD x.so", "EVAL"),
-        ("DUMP a", "kvcli export"),
-        ("RESTORE a 0 x", "kvcli import"),
         ("MIGRATE 127.0.0.1 1 a 0 1 AUTH secret", "kvcli export"),
         ("DEBUG SLEEP 0", "kvcli doctor"),
         ("SHUTDOWN NOSAVE", "SIGTERM"),

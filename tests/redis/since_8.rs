@@ -12,7 +12,7 @@ const DIALOGUE: &[(&str, &str)] = &[
     ("SET k hello IFNE 1", "+OK"),
     ("DIGEST k", "9555e8555c62dcfd"),
     ("SET k 2 IFDEQ 9555e8555c62dcfd GET", "hello"),
-    ("SET k 3 IFEQ 2 NX", "-ERR syntax error"),
+    ("SET k 3 NX IFEQ 2", "-ERR syntax error"),
     ("SET k 3 IFEQ 2 EX 100", "+OK"),
     ("DELEX k IFEQ 2", ":0"),
     ("DELEX k IFNE 2", ":1"),

@@ -70,11 +70,12 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["SystemTime"],
-        // Redis clients give wall-clock times, HTTP responses have a date, and other nodes check
-        // when an etcd token expires.
+        // Redis clients and RDB files give wall-clock times, HTTP responses have a date, and other
+        // nodes check when an etcd token expires.
         place: Where::ShippedBut(&[
             "src/storage/disk",
             "src/redis/time",
+            "src/cli/commands/migrate/rdb",
             "src/http/date",
             "src/etcd/auth",
         ]),

@@ -62,7 +62,8 @@ pub fn run(clerk: &Clerk, database: u8, args: &Args) -> Result<Shown, Failure> {
     Ok(Shown(previews.pop().flatten()))
 }
 
-/// The type of each item of a scan that is a collection. A scan returns those as empty strings.
+/// The type of each item of a scan that is a collection or a long string. A scan returns those as
+/// empty strings.
 pub fn collection_types(
     clerk: &Clerk,
     database: u8,
@@ -77,7 +78,7 @@ pub fn collection_types(
     };
     let types = items.iter().map(|item| {
         let preview = item.value.is_empty().then(|| previews.next())???;
-        (!preview.is_string()).then_some(preview.kind)
+        (!preview.is_string() || preview.length > 0).then_some(preview.kind)
     });
     Ok(types.collect())
 }

@@ -11,8 +11,8 @@ use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::{
-    DATABASES_VERSION, DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, SHORT_KEY_OVERHEAD,
-    SHORT_VALUE, Transaction,
+    DATABASES_VERSION, DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, Limits, OVER_QUOTA,
+    SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction,
 };
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -229,7 +229,7 @@ impl Footprint {
         Self {
             bytes: (key.name.len() + value_bytes) as u64 + KEY_OVERHEAD + ttl_bytes(key, has_ttl),
             has_ttl,
-            is_staged: false,
+            is_staged: value_bytes > Limits::default().max_value_bytes,
             is_short_string: value_bytes <= SHORT_VALUE,
         }
     }

@@ -301,6 +301,9 @@ impl Stream {
             (true, false) if status.code == Code::OutOfRange => {
                 encoder.put_http_error(out, id, "413", &status.message);
             }
+            (true, false) if status.code == Code::DeadlineExceeded => {
+                encoder.put_http_error(out, id, "408", "the body has taken too long");
+            }
             (true, false) => encoder.put_http_error(out, id, "503", &status.message),
         }
         if !self.is_half_closed {

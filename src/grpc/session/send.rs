@@ -70,6 +70,11 @@ impl Session {
         self.unsent
     }
 
+    /// The memory of the queued messages, each of which is freed only once it is sent whole.
+    pub fn outbox_memory(&self) -> usize {
+        self.outbox_memory
+    }
+
     pub fn unsent_of(&self, id: u32) -> usize {
         self.streams.get(&id).map_or(0, |it| it.outbox.unsent())
     }

@@ -81,9 +81,9 @@ impl Page {
         for (name, help, value) in values {
             self.optional(name, help, value);
         }
-        // etcd declares this one as a gauge, despite its name.
+        // This is a gauge, but Prometheus reserves its suffix for counters.
         let name = "etcd_debugging_mvcc_keys_total";
-        self.head((name, "gauge", "Keys in database 0."));
+        self.head((name, "untyped", "Keys in database 0."));
         // The databases are listed only if another one is in use.
         let keys = match status.databases().is_empty() {
             true => status.gauge("keys"),

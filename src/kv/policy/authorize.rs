@@ -13,6 +13,7 @@ use crate::kv::api::transaction::{Life, StepOf, TransactionOf};
 use crate::kv::api::watch::Watch;
 use crate::kv::data::stamp::{LeaseId, Until};
 use crate::kv::store::Store;
+use crate::kv::store::expiry::Lease;
 use crate::users::{Principal, Range, Right, Users};
 
 /// Authorizes the requests of one principal.
@@ -142,13 +143,18 @@ impl Authorizer<'_> {
         }
     }
 
-    /// The store reports a missing lease. One that predates the first user is open to all users.
+    /// The store reports a missing lease. One that predates the first user is open to all users,
+    /// and an imported one to those who may write its keys.
     pub fn lease(&self, id: LeaseId) -> Verdict {
         self.database()?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let owner = lease.map_or(0, |lease| lease.owner);
-        if owner == 0 || Some(owner) == self.principal.user() {
+        if let Some(lease) = lease.filter(|_| owner == Lease::IMPORTED) {
+            // One key stands for all, so that attaching a key takes constant time.
+            let first = lease.keys.iter().next();
+            first.map_or(Ok(()), |(key, ())| self.one(Right::Write, key))
+        } else if owner == 0 || Some(owner) == self.principal.user() {
             Ok(())
         } else {
             Err(format!("lease {id} belongs to another user"))

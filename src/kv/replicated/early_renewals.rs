@@ -21,6 +21,7 @@ use crate::kv::etcd::response::{self, Outcome, Response};
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::cluster_version;
 use crate::kv::store::expiry::Deadlines;
+use crate::kv::store::expiry::Lease;
 use crate::machine::{At, StateMachine};
 use crate::users::{Change, Principal, Right, UserId};
 
@@ -147,15 +148,15 @@ impl EarlyRenewals {
 
     /// Whether the store refuses this revocation to a user who is no administrator.
     ///
-    /// A lease from before the first user has no owner, and revoking it needs the right to write
-    /// its keys. If a key or a grant has changed since the copy, such a revocation may succeed
+    /// An imported lease, or one from before the first user, has no owner. Revoking it needs the
+    /// right to write its keys. If a key or a grant has changed since the copy, that may succeed
     /// after all. It then deletes only keys that its sender could have deleted directly.
     fn is_refused(&self, id: LeaseId, sender: Principal) -> bool {
         let lease = self.deadlines().and_then(|it| it.lease(id));
         let Some((copy, lease)) = self.copy.as_ref().zip(lease) else {
             return false;
         };
-        if lease.owner != 0 {
+        if ![0, Lease::IMPORTED].contains(&lease.owner) {
             return Some(lease.owner) != sender.user();
         }
         let authorizer = Authorizer {

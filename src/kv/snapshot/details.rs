@@ -28,6 +28,8 @@ impl Writer<'_> {
         if retention.is_some() {
             self.u64(details.ordered_since)?;
         }
+        // An imported lease has an owner even in a cluster without users.
+        let have_owners = have_owners || retention.is_some();
         self.u64(details.deadlines.leases() as u64)?;
         for (id, lease) in details.deadlines.leases_from(0) {
             self.u64(id)?;
@@ -106,7 +108,7 @@ impl Reader<'_> {
                 return Err(invalid("the order of its keys begins after its last fork"));
             }
         }
-        let mut former = 0;
+        let (have_owners, mut former) = (have_owners || self.has_shared_history(), 0);
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
             let owner = if have_owners { self.u64()? } else { 0 };

@@ -21,7 +21,7 @@
 //! | 8 | *from version 8 on, in database 0:* the same, without the forks at cluster version 7 |
 //! | 8 | *from version 2 on:* number of leases |
 //! | 8, 8, 8 | for each lease, ascending: id, TTL, end, in milliseconds of cluster time |
-//! | 8 | *in version 3:* and the id of the user who made it; 0: no owner |
+//! | 8 | *in version 3, and always from version 8 on:* and the id of the user who made it; 0: no owner; all ones: imported |
 //! | 8 | *from version 7 on, for an id of at least 2⁵³:* and the revision that created it |
 //! | 8 | number of keys |
 //! | | for each key, ascending: |

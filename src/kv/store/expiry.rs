@@ -25,10 +25,15 @@ pub(in crate::kv) struct Lease {
     /// When it expires.
     pub ends_ms: u64,
     pub keys: Tree<Key, ()>,
-    /// The user who granted it; 0 if it has no owner.
+    /// The user who granted it, or [`Lease::IMPORTED`]; 0 if it has no owner.
     pub owner: UserId,
     /// The revision that created it. That is its id, unless a client has chosen one.
     pub granted: Revision,
+}
+
+impl Lease {
+    /// The owner of a lease from etcd, which does not record who granted it.
+    pub const IMPORTED: UserId = UserId::MAX;
 }
 
 /// An expired key or lease.
@@ -290,10 +295,11 @@ impl Deadlines {
         self.leases_by_end.insert((ends_ms, id), ());
     }
 
-    /// As [`grant_as`](Self::grant_as), but an existing lease keeps its keys and its owner.
-    pub fn grant_or_reset(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
+    /// Grants an imported lease. An existing one gets the times, and keeps its keys and its owner.
+    pub fn import(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
-            return self.grant_as(id, granted, ttl_ms, ends_ms);
+            self.grant_as(id, granted, ttl_ms, ends_ms);
+            return self.set_owner(id, Lease::IMPORTED);
         };
         self.leases_by_end.remove(&(lease.ends_ms, id));
         (lease.granted, lease.ttl_ms, lease.ends_ms) = (granted, ttl_ms, ends_ms);

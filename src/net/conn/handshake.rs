@@ -34,7 +34,8 @@ const ENCRYPTED_ONLY: &str = "this node takes encrypted connections only: use TL
 const OPERATORS_ONLY: &str = "this port serves HTTP only (--admin-listen): clients and other nodes \
                               use the node's own address";
 const METRICS_ONLY: &str = "this port serves only probes and metrics (--metrics-listen)";
-const NO_OPERATORS: &str = "this node serves HTTP at an address of its own: see its --admin-listen";
+pub(crate) const NO_OPERATORS: &str =
+    "this node serves HTTP at an address of its own: see its --admin-listen";
 
 /// The refusal of a peer without TLS, if peers must authenticate.
 const NODES_ENCRYPTED: &str = "peers must authenticate: start them with the cluster's \

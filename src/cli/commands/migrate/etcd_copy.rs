@@ -170,7 +170,7 @@ impl<'a> Copy<'a> {
         if has_moved_lock {
             self.report.note(
                 "warning: this cluster's history starts after some leased keys were created, so \
-                 their create revisions have changed. Restart the clients that hold or await a lock",
+                 their create revisions have changed. Restart the clients that use locks",
             );
         }
         self.flush().map(|()| reader.revision)
@@ -189,7 +189,7 @@ impl<'a> Copy<'a> {
         self.last_created = last_raised.max(last.unwrap_or(0));
     }
 
-    /// Queues a change that followed the copy. `shares_revision`: its revision created another key.
+    /// Queues a later change. `shares_revision`: its revision has created another key.
     pub fn put_later(&mut self, found: KeyValue, shares_revision: bool) -> Result<(), Failure> {
         let is_new = found.version == 1;
         if is_new && !shares_revision {

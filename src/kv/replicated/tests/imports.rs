@@ -1,6 +1,6 @@
 //! Imports from etcd.
 
-use super::client::{Client, everything, put};
+use super::client::{Client, everything, leased, put};
 use super::*;
 use crate::kv::api::administration::Administration;
 use crate::kv::etcd::import::{self, Lease, Life, MAX_REVISION, Put, Step};
@@ -141,13 +141,32 @@ fn an_imported_lease_keeps_its_id_and_holds_over_10_000_keys() {
 }
 
 #[test]
+fn an_imported_lease_is_for_the_users_who_may_write_its_keys() {
+    let (mut client, id, ttl_ms) = (Client::newest(), 5, 60_000);
+    let lease = Step::Lease(Lease {
+        id,
+        ttl_ms,
+        left_ms: ttl_ms,
+    });
+    client.import(&[lease, step("a/1", (900, 900), Life::Lease(id))]);
+    client.add_user(&[(Right::Admin, "")]);
+    let [ann, bob] = ["a/", "b/"].map(|prefix| client.add_user(&[(Right::Write, prefix)]));
+    client.principal = bob;
+    let denied = Some(Refusal::PermissionDenied);
+    assert_eq!(client.run(leased("b/1", "v", id)).err(), denied);
+    client.principal = ann;
+    client.run(leased("a/2", "v", id)).unwrap();
+    client.send(Request::Revoke(id)).unwrap();
+}
+
+#[test]
 fn an_import_is_no_fork_and_a_later_fork_passes_its_revisions() {
     let mut client = Client::newest();
     let lease = client.grant(0).unwrap();
     client.import(&[key("a", MAX_REVISION)]);
     client.restart();
     assert_eq!(client.replica.gauge("fork_offset"), 0);
-    client.run(super::client::leased("b", "v", lease)).unwrap();
+    client.run(leased("b", "v", lease)).unwrap();
     let forked = client.replica.forked(1_800_000_000_000);
     assert!(forked.kv.revision() > client.revision());
 }

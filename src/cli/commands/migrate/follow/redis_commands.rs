@@ -99,22 +99,25 @@ fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
     parts
 }
 
-/// Removes the options of `XADD` by which Redis 8 has recognized duplicates.
-fn drop_producer(words: &mut Command) {
-    let mut place = 2;
+/// An `XADD` or `XTRIM` without the options of Redis 8 that change nothing here. `None` for a
+/// duplicate that the source has ignored, and therefore given no id.
+fn without_new_options(mut words: Command) -> Option<Command> {
+    let (mut place, mut has_producer) = (2, false);
     while let Some(word) = words.get(place).map(|it| it.to_ascii_lowercase()) {
-        match &word[..] {
-            b"idmpauto" => drop(words.drain(place..words.len().min(place + 2))),
-            b"idmp" => drop(words.drain(place..words.len().min(place + 3))),
-            b"nomkstream" => place += 1,
-            b"maxlen" | b"minid" | b"limit" => {
-                let has_operator =
-                    matches!(words.get(place + 1).map(|it| &it[..]), Some(b"=" | b"~"));
-                place += 2 + usize::from(has_operator);
-            }
-            _ => return,
-        }
+        let has_operator = matches!(words.get(place + 1).map(|it| &it[..]), Some(b"=" | b"~"));
+        let (kept, dropped) = match &word[..] {
+            b"keepref" => (0, 1),
+            b"idmpauto" => (0, 2),
+            b"idmp" => (0, 3),
+            b"nomkstream" => (1, 0),
+            b"maxlen" | b"minid" | b"limit" => (2 + usize::from(has_operator), 0),
+            b"*" if has_producer => return None,
+            _ => break,
+        };
+        words.drain(place..words.len().min(place + dropped));
+        (place, has_producer) = (place + kept, has_producer || dropped > 1);
     }
+    Some(words)
 }
 
 impl Translator {
@@ -196,7 +199,7 @@ fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
             let options = words.iter().skip(2).take_while(is_option).count();
             return in_parts(words, 2 + options, 2);
         }
-        b"xadd" => drop_producer(&mut words),
+        b"xadd" | b"xtrim" => return Vec::from_iter(without_new_options(words)),
         b"getex" | b"hgetex" | b"hsetex" => extend_option(&mut words, 2),
         b"setex" | b"expire" | b"expireat" | b"hexpire" | b"hexpireat" => {
             extend(&mut words, 2, 1000)
@@ -256,6 +259,7 @@ mod tests {
                 "XADD s MAXLEN = 9 IDMP p 1 1-0 idmp v",
                 "XADD s MAXLEN = 9 1-0 idmp v",
             ),
+            ("XADD s KEEPREF IDMPAUTO p * f v", ""),
             ("MSETEX 1 k v NX PXAT 7", "set k v PXAT 3600007"),
         ] {
             assert_eq!(translated(true, command).unwrap(), expected);
