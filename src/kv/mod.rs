@@ -59,10 +59,10 @@ mod store;
 pub(crate) use crate::lua::fit_scripts_into;
 #[cfg(feature = "lua")]
 pub use crate::lua::isolate_script_compiler;
-pub(crate) use api::administration::{Administration, DatabaseOp, GRANTS_QUERY};
 #[cfg(feature = "cli")]
-#[cfg(feature = "cli")]
-pub(crate) use api::administration::{FIRST_REVISION_QUERY, ROLES_QUERY};
+pub(crate) use api::administration::{
+    Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
+};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub use api::maintenance::Maintenance;
 pub use api::scan::{Item, Page, Scan};

@@ -101,8 +101,8 @@ macro_rules! short_runs {
 }
 
 short_runs!(
-    frame, handshake, client, peer, command, store, damaged, forged, snapshot, text, redis, talk,
-    http2, json, budget, core
+    frame, handshake, client, peer, command, store, damaged, forged, snapshot, text, redis, rdb,
+    talk, http2, json, budget, core
 );
 
 /// Writes the seeds to the directory that `scripts/fuzz.sh` names, or else to a temporary one. They

@@ -305,7 +305,6 @@ impl Limits {
         self.check_key_len(key.len())
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn check_put(&self, key: &[u8], value_len: usize) -> Result<(), String> {
         self.check_key(key)?;
         self.check_value("the value", value_len)

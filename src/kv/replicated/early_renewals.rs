@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Kv, renewals};
-use crate::kv::Administration;
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::Maintenance;

@@ -195,6 +195,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.index_offset()
     }
 
+    fn offsets_in(snapshot: &Snapshot) -> Option<(u64, u64)> {
+        Kv::offsets_in(&snapshot.store)
+    }
+
     fn take_audit_records(&mut self) -> Vec<Record> {
         self.kv.take_audit_records()
     }
