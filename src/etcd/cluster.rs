@@ -25,7 +25,7 @@ pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeade
     (node, Some(header))
 }
 
-/// As [`look`], but a stranger gets no revision, which would show how much is written.
+/// As [`look`], but hides the revision, and so the write volume, from clients without a login.
 pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
     let (node, header) = look(caller);
     let context = &caller.server.context;

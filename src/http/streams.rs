@@ -15,9 +15,10 @@ use super::worker::Worker;
 use crate::grpc::{self, Call, Head};
 use crate::net::{ConnectionHandle, NO_OPERATORS, Replies};
 
-/// A read can return a whole value, so a connection runs only this many at a time, and none while
-/// unread responses take this much. Before a login, the same holds for writes.
+/// The most reads of keys that a connection runs at once, because each can return a whole value.
+/// Before a login, writes count too.
 const MAX_RUNNING: usize = 4;
+/// No such request starts while unsent responses use this much memory.
 const MAX_UNREAD: usize = 16 << 20;
 
 pub(crate) struct Http2(pub(super) Arc<Worker>);

@@ -28,14 +28,18 @@ impl Executor<'_> {
     /// The lease with this id, if the principal may use it.
     fn own_lease(self, store: &Store, id: i64) -> Result<LeaseId, Refusal> {
         let id = lease_ids::find(&details(store).deadlines, id).ok_or(Refusal::LeaseNotFound)?;
+        self.authorize(store, |it| it.lease(id).is_ok())
+            .map(|()| id)
+    }
+
+    fn authorize(self, store: &Store, allows: impl Fn(&Authorizer) -> bool) -> Result<(), Refusal> {
         let authorizer = Authorizer {
             users: self.users,
             principal: self.principal,
             store,
         };
-        let is_admin = self.users.allow_all(self.principal).is_ok();
-        let is_allowed = is_admin || authorizer.lease(id).is_ok();
-        is_allowed.then_some(id).ok_or(Refusal::PermissionDenied)
+        let is_allowed = self.users.allow_all(self.principal).is_ok() || allows(&authorizer);
+        is_allowed.then_some(()).ok_or(Refusal::PermissionDenied)
     }
 
     /// As [`own_lease`](Self::own_lease), but a lease from before a fork counts as ended.
@@ -48,6 +52,7 @@ impl Executor<'_> {
     /// The lease with this id, if `key` can be attached to it.
     pub(super) fn lease_for(self, store: &Store, id: i64, key: &[u8]) -> Result<LeaseId, Refusal> {
         let lease = self.current_lease(store, id)?;
+        self.authorize(store, |it| it.attach(lease).is_ok())?;
         let most = details(store).max_lease_keys();
         match details(store).check_room(lease, key) {
             Ok(()) => Ok(lease),

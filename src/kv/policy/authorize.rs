@@ -3,7 +3,7 @@
 //! They are checked at execution time, so all replicas agree. Reading a key, even in a condition,
 //! needs read permission; changing it needs write permission. A range must lie within one grant.
 //! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking also
-//! needs write permission on its keys.
+//! needs write permission on its keys. A lease from etcd has no known owner, so its keys decide.
 
 use bytes::Bytes;
 
@@ -75,7 +75,7 @@ impl Authorizer<'_> {
             Query::Get { key } => self.one(Right::Read, key),
             Query::Scan(Scan { start, end, .. }) => self.range(Right::Read, start, end.as_deref()),
             Query::Transact(transaction) => self.transaction(transaction),
-            Query::LeaseKeys { lease, .. } => self.lease(*lease),
+            Query::LeaseKeys { lease, .. } => self.lease_with_keys(*lease, Right::Read, usize::MAX),
             Query::Leases { .. } | Query::Size => self.database(),
             Query::Users => self.users.allow_any(self.principal),
         }
@@ -98,7 +98,7 @@ impl Authorizer<'_> {
             }
             StepOf::Put { key, life, .. } | StepOf::Expire { key, life } => {
                 if let Life::Lease(lease) = life {
-                    self.lease(*lease)?;
+                    self.attach(*lease)?;
                 }
                 self.one(Right::Write, key.as_ref())
             }
@@ -123,7 +123,7 @@ impl Authorizer<'_> {
             StepOf::Grant { .. } => self.database(),
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
-                self.lease(*lease)?;
+                self.lease_with_keys(*lease, Right::Write, usize::MAX)?;
                 let lease = self
                     .store
                     .details()
@@ -138,26 +138,37 @@ impl Authorizer<'_> {
     /// attached by an earlier step is checked with that step.
     fn lease_of(&self, key: &[u8]) -> Verdict {
         match self.store.until(key) {
-            Some(Until::Lease(lease)) => self.lease(lease),
+            Some(Until::Lease(lease)) => self.attach(lease),
             _ => Ok(()),
         }
     }
 
-    /// The store reports a missing lease. One that predates the first user is open to all users,
-    /// and an imported one to those who may write its keys.
+    /// Any user may renew a lease that predates the first user, or is imported. The result must not
+    /// depend on keys, because early renewals are decided on an older copy of the state.
     pub fn lease(&self, id: LeaseId) -> Verdict {
+        self.lease_with_keys(id, Right::Read, 0)
+    }
+
+    /// Checks only the first key of an imported lease, so that attaching takes constant time.
+    pub fn attach(&self, id: LeaseId) -> Verdict {
+        self.lease_with_keys(id, Right::Write, 1)
+    }
+
+    /// An imported lease needs the right on its first `count` keys. A missing lease passes.
+    fn lease_with_keys(&self, id: LeaseId, right: Right, count: usize) -> Verdict {
         self.database()?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
-        let owner = lease.map_or(0, |lease| lease.owner);
-        if let Some(lease) = lease.filter(|_| owner == Lease::IMPORTED) {
-            // One key stands for all, so that attaching a key takes constant time.
-            let first = lease.keys.iter().next();
-            first.map_or(Ok(()), |(key, ())| self.one(Right::Write, key))
-        } else if owner == 0 || Some(owner) == self.principal.user() {
-            Ok(())
-        } else {
-            Err(format!("lease {id} belongs to another user"))
+        let is_allowed = lease.is_none_or(|lease| match lease.owner {
+            0 => true,
+            Lease::IMPORTED => {
+                (lease.keys.iter().take(count)).all(|(key, ())| self.one(right, key).is_ok())
+            }
+            owner => Some(owner) == self.principal.user(),
+        });
+        match is_allowed {
+            true => Ok(()),
+            false => Err(format!("lease {id} belongs to another user")),
         }
     }
 }

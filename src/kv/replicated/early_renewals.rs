@@ -20,8 +20,7 @@ use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{self, Outcome, Response};
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::cluster_version;
-use crate::kv::store::expiry::Deadlines;
-use crate::kv::store::expiry::Lease;
+use crate::kv::store::expiry::{Deadlines, Lease};
 use crate::machine::{At, StateMachine};
 use crate::users::{Change, Principal, Right, UserId};
 

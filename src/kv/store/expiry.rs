@@ -32,7 +32,7 @@ pub(in crate::kv) struct Lease {
 }
 
 impl Lease {
-    /// The owner of a lease from etcd, which does not record who granted it.
+    /// Marks a lease imported from etcd, which does not record who granted it.
     pub const IMPORTED: UserId = UserId::MAX;
 }
 

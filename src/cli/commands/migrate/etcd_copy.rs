@@ -31,7 +31,7 @@ const BATCH_BYTES: usize = 512 << 10;
 /// those at the source.
 const HELD_TTL: Duration = Duration::from_secs(600);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
-/// At the end, a lease gets its whole TTL or this much, so that its holder can reconnect.
+/// At the end, a lease has at least this long left, up to its TTL, so its holder can reconnect.
 const TIME_TO_RECONNECT: Duration = Duration::from_secs(60);
 
 /// Revisions continue this far above the source's, in case that gets some more writes.

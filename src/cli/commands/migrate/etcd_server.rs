@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         self.is_done = !page.more;
         let keys = page.kvs.iter().map(|entry| {
             let found = entry.decode(has_values)?;
-            // Keys out of order would make the import go round in circles.
+            // Keys out of order could make the import read the same pages forever.
             if found.key[..] < self.start[..] {
                 return Err(Error::Malformed);
             }

@@ -24,7 +24,7 @@ impl<'a> Condition<'a> {
         names.find_map(|name| options.value(name).map(|operand| Self { name, operand }))
     }
 
-    /// A missing value is equal to nothing.
+    /// A missing key fails `IFEQ` and `IFDEQ`, and passes `IFNE` and `IFDNE`.
     pub fn holds(self, value: Option<&value::Value>) -> Outcome<bool> {
         let is_equal = match value {
             None => false,

@@ -62,7 +62,7 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
             store: &cx.keyspace.first,
         };
         if !cx.has_full_access {
-            authorizer.lease(lease).map_err(denied)?;
+            authorizer.attach(lease).map_err(denied)?;
         }
     }
     Ok(cx.value(from)?.cloned().zip(until))

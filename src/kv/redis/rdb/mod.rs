@@ -5,7 +5,7 @@
 //! compact sequences, and [`values`] and [`streams`] turn them into the
 //! [rows](crate::kv::collection::rows) of a collection. [`encode`] writes them.
 //!
-//! The input is untrusted: memory follows the bytes that were read, never a length that they claim.
+//! The input is untrusted: allocations grow with the bytes read, never with a declared length.
 //! Replicas execute `RESTORE`, so a change of what it accepts needs a new cluster version.
 
 mod encode;

@@ -5,7 +5,7 @@ use super::*;
 use crate::kv::api::administration::Administration;
 use crate::kv::etcd::import::{self, Lease, Life, MAX_REVISION, Put, Step};
 use crate::kv::etcd::request::{Op, Request};
-use crate::kv::etcd::response::Refusal;
+use crate::kv::etcd::response::{Outcome, Refusal};
 use crate::users::Right;
 
 fn step(key: &'static str, (created, revision): (Revision, Revision), life: Life) -> Step {
@@ -154,6 +154,9 @@ fn an_imported_lease_is_for_the_users_who_may_write_its_keys() {
     client.principal = bob;
     let denied = Some(Refusal::PermissionDenied);
     assert_eq!(client.run(leased("b/1", "v", id)).err(), denied);
+    assert_eq!(client.send(Request::Revoke(id)).err(), denied);
+    let renewed = client.send(Request::Renew(vec![id])).unwrap().outcome;
+    assert_eq!(renewed, Outcome::Renewed(vec![60]));
     client.principal = ann;
     client.run(leased("a/2", "v", id)).unwrap();
     client.send(Request::Revoke(id)).unwrap();

@@ -13,7 +13,7 @@ use crate::cli::commands::migrate::etcd_server::{Entry, Integer, KeyValue};
 use crate::kv::Revision;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// What one place in the queue stands for.
+/// The bytes of a response that count as one place in the queue.
 const RESPONSE_BYTES: usize = 64 << 10;
 /// The places in the queue. etcd keeps the rest for a slow watcher.
 const QUEUED_RESPONSES: usize = 1024;

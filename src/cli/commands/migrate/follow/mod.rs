@@ -181,7 +181,7 @@ fn keep_up<S: Source>(
         }
         if reported.is_none_or(|at: Instant| at.elapsed() >= REPORT_INTERVAL) {
             reported = Some(Instant::now());
-            // The stream reconnects by itself, so a failed question must not end the import.
+            // The stream reconnects by itself, so a failed position query is not fatal.
             let lag = source
                 .head()
                 .map(|head| head.saturating_sub(progress.position));

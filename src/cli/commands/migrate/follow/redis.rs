@@ -195,7 +195,7 @@ impl Following<'_, '_> {
 
     fn apply(&self, jobs: &[Job]) -> Result<(), Failure> {
         let results = match self.0.clerk.redis(jobs.to_vec()) {
-            // A request that is refused as a whole has not begun, and a large job travels alone.
+            // Nothing of a refused request was applied, and a large job is sent alone.
             Err(error) if jobs.len() == 1 && error.kind() == Kind::Usage => vec![Err(error)],
             results => results.map_err(|error| self.failure(error))?,
         };

@@ -12,7 +12,7 @@ use crate::resp::number::integer;
 /// that extends it is still on its way. The source sends a deletion when it expires there.
 pub const GRACE: Duration = Duration::from_secs(3600);
 
-/// From this time on, the grace is not needed, and could exceed the limit on TTLs.
+/// Times from this Unix millisecond on get no [`GRACE`], which could exceed the TTL limit.
 const FAR_MS: i64 = 1 << 45;
 
 pub type Command = Vec<Bytes>;
@@ -115,7 +115,7 @@ fn without_new_options(mut words: Command) -> Option<Command> {
             _ => break,
         };
         words.drain(place..words.len().min(place + dropped));
-        (place, has_producer) = (place + kept, has_producer || dropped > 1);
+        (place, has_producer) = (place + kept, has_producer || word.starts_with(b"idmp"));
     }
     Some(words)
 }
