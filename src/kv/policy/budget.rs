@@ -279,6 +279,14 @@ pub(in crate::kv) fn has_memory(bytes: usize) -> bool {
     METER.with(|meter| meter.memory_left.get() >= signed(bytes))
 }
 
+/// Exceeds the budget now if [`allocate`] would, so that the caller need not allocate first.
+pub(in crate::kv) fn check_allocation(bytes: usize) -> Result<(), Exceeded> {
+    if !has_memory(bytes) || METER.with(|meter| meter.work_left.get() < signed(bytes / 2)) {
+        allocate(bytes);
+    }
+    check()
+}
+
 /// Charges a search for a key of `key_len` bytes in a tree of `len` entries.
 #[inline]
 pub(in crate::kv) fn search(len: usize, key_len: usize) {

@@ -515,6 +515,10 @@ impl Context<'_> {
         if len > old {
             self.check_length(len)?;
         }
+        // The budget has a margin for one value, but not for a long string.
+        if len.saturating_sub(old) > self.limits.max_value_bytes {
+            budget::check_allocation(len - old)?;
+        }
         self.charge_v5(len / 64)?;
         Ok(len.max(old))
     }

@@ -12,6 +12,9 @@ use bytes::Bytes;
 
 use crate::data::{MAX_KEY, MAX_VALUE, Type, Words, name};
 
+/// `RESTORE` needs a payload with a valid checksum.
+const COPY: &str = "eval redis.call('restore','n#',0,redis.call('dump','k')) 0";
+
 #[rustfmt::skip]
 pub const STORE: &[(Type, &[&str])] = &[
     (Type::String, &[
@@ -26,7 +29,8 @@ pub const STORE: &[(Type, &[&str])] = &[
         "bitfield k { incrby i64 #9000 1 }",
         "bitfield_ro k { get i64 66000000 }", "copy k n#", "rename k k", "move k 1",
         "preview k 100", "sort k", "pfadd n { # }", "pfadd n# 1", "pfcount k", "pfcount { n }",
-        "pfmerge n# { n }", "pfdebug getreg k", "clock",
+        "pfmerge n# { n }", "pfdebug getreg k", "clock", "delex k ifdne 0000000000000000",
+        "digest k", "dump k", "fingerprint k", "restore n# 0 V", "setrange n# 33000000 x", COPY,
     ]),
     (Type::List, &[
         "blmove k k left right 0", "blmpop 0 1 k left count 9999999", "blpop { n# } 0",
@@ -39,6 +43,7 @@ pub const STORE: &[(Type, &[&str])] = &[
         "sort k alpha limit 7 1", "sort_ro k by nosort { get n }", "copy k n#", "preview k 999999",
         "del k k2",
         "loadrows k list { 1 # }", "object encoding k", "memory usage k", "renamenx k n",
+        "dump k", "fingerprint k", COPY,
     ]),
     (Type::Hash, &[
         "hdel k { # }", "hexists k M", "hget k M", "hgetall k", "hincrby k # 1",
@@ -51,6 +56,8 @@ pub const STORE: &[(Type, &[&str])] = &[
         "hpexpire k #999 gt fields 1 M", "hpexpireat k 99999999999 fields 1900 { M }",
         "hpersist k fields 1900 { # }", "httl k fields 1900 { M }", "hpttl k fields 1 M",
         "hexpiretime k fields 1 M", "hpexpiretime k fields 1900 { # }",
+        "hgetdel k fields 1900 { # }", "hgetex k ex 999 fields 1900 { M }",
+        "hsetex k ex 999 fields 1900 { # 2 }", "dump k", "fingerprint k", COPY,
     ]),
     (Type::Set, &[
         "sadd k { n# }", "scard k", "sdiff k { n }", "sdiffstore n# k n", "sinter { k }",
@@ -58,7 +65,7 @@ pub const STORE: &[(Type, &[&str])] = &[
         "smismember k { M }", "smove k k2 M", "spop k 399999", "spop k", "srandmember k -3000000",
         "srem k { # }", "sscan k 0 match *?1?* count 99999", "sunion { k }", "sunionstore n# k k2",
         "sort k by nosort store n", "object encoding k", "zunionstore n 2 k k2",
-        "zdiffstore n 1901 k { k2 }",
+        "zdiffstore n 1901 k { k2 }", "dump k", "fingerprint k", COPY,
     ]),
     (Type::SortedSet, &[
         "bzmpop 0 1 k min count 9999999", "bzpopmax k 0", "bzpopmin { n# } 0", "zadd k { # # }",
@@ -76,6 +83,7 @@ pub const STORE: &[(Type, &[&str])] = &[
         "georadiusbymember k M 1 m store n", "georadiusbymember_ro k M 1 m withdist withcoord asc",
         "geosearch k fromlonlat -180 -85.05 bybox 99 99 m",
         "geosearchstore n# k frommember M byradius 1 m count 9999999 any",
+        "dump k", "fingerprint k", COPY,
     ]),
     (Type::Stream, &[
         "xadd k maxlen 1 * f V", "xadd k * { f # }", "xdel k { 0-# }", "xlen k", "xrange k - +",
@@ -87,6 +95,7 @@ pub const STORE: &[(Type, &[&str])] = &[
         "xclaim k g n# 0 { M } justid", "xpending k g", "xpending k g - + 9999999",
         "xpending k g idle 999 - + 1", "xinfo stream k full count 0", "xinfo stream k",
         "xinfo groups k", "xinfo consumers k g", "preview k 999999",
+        "dump k", "fingerprint k", COPY,
     ]),
     (Type::Keyspace, &[
         "copy M n# db 1", "del { # }", "exists { M }", "memory usage M", "move # 1",
