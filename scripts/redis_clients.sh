@@ -147,7 +147,7 @@ run() { # CLIENT
         [[ $(at_door -3 SET colour green) == OK ]]
         printf 'GET colour\nSTRLEN colour\n' | at_door >&2
         # At a terminal, it shows which words a command takes.
-        at_terminal 'SET colour green' 'key value [NX|XX]'
+        at_terminal 'SET colour green' 'key value [NX|XX|IFEQ value|'
         at_terminal 'GET colour' '"green"'
         printf 'counting\n'
         [[ $(at_door -r "$WRITES" INCR count | tail -n 1) == "$WRITES" ]]
