@@ -56,7 +56,7 @@ pub const STORE: &[(Type, &[&str])] = &[
         "hpexpire k #999 gt fields 1 M", "hpexpireat k 99999999999 fields 1900 { M }",
         "hpersist k fields 1900 { # }", "httl k fields 1900 { M }", "hpttl k fields 1 M",
         "hexpiretime k fields 1 M", "hpexpiretime k fields 1900 { # }",
-        "hgetdel k fields 1900 { # }", "hgetex k ex 999 fields 1900 { M }",
+        "hgetdel k fields 1900 { # }", "hgetex k ex 999 fields 1900 { # }",
         "hsetex k ex 999 fields 1900 { # 2 }", "dump k", "fingerprint k", COPY,
     ]),
     (Type::Set, &[
