@@ -1,6 +1,5 @@
 """What limits a deployment: the cost at one node, overload, and moving data in and out."""
 
-import json
 import os
 import random
 import subprocess
@@ -140,13 +139,15 @@ def import_from_redis(run: Run) -> None:
 
 def follow(source: System, target: Raftkv, load: Load, seconds: float) -> Figures:
     """The duration runs from the end of the writes until the comparison has succeeded."""
-    command = target.kvcli("-o", "json", "import", f"redis://{source.address(1)}", "--follow")
+    command = target.kvcli("import", f"redis://{source.address(1)}", "--follow")
     with spawn(command, errors=subprocess.PIPE) as cli:
         if not any("changes applied" in line for line in cli.stderr or ()):
             raise RunError("the import has ended before it followed")
         figures, began = source.offer(load, seconds), time.monotonic()
         cli.terminate()
-        catch_up_ms = json.loads(finish(cli))["follow"]["catch_up_ms"]
+        lines = [line for line in cli.stderr or () if line.startswith("caught up in ")]
+        finish(cli)
+    catch_up_ms = float(lines[0].split()[3]) * 1000
     return figures | {"catch_up_ms": catch_up_ms, "duration_ms": (time.monotonic() - began) * 1000}
 
 
