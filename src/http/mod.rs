@@ -14,7 +14,7 @@
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //! | `/v3/...`, `/version`, `/health` | etcd's JSON `gateway`, which has its own authentication |
 //!
-//! Most routes require a [known host name](hosts). If the cluster has users, all routes except
+//! Most routes require a known host name. If the cluster has users, all routes except
 //! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
 //!
 //! Requests are bounded in size and time, and each `connection` has one in flight; those of HTTP/2

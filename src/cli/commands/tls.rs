@@ -16,29 +16,23 @@ use crate::cli::parse::request::{Command, TlsArgs};
 use crate::cli::parse::spec::{Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::tls::{Authority, Pair};
-use crate::users::is_name;
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
-    usage: "tls init DIR --hosts HOST,... | tls init DIR --users NAME,...",
+    usage: "tls init DIR --hosts HOST,...",
     summary: "generate TLS certificates",
-    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem), one per user \
-              (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
-              (...-key.pem) are readable only by their owner. Name hosts as in the nodes' \
-              --cluster; join alternative names with +. Existing files are kept, so rerun the \
-              command to add a node or a user. Certificates expire after two years; to renew one, \
-              delete it and its key, and rerun. ca-key.pem is needed only here: keep it off the \
-              nodes.",
+    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem) and an \
+              administrator's certificate (admin.pem). Private keys (...-key.pem) are readable \
+              only by their owner. Name hosts as in the nodes' --cluster; join alternative names \
+              with +. Existing files are kept, so rerun the command to add a node. Certificates \
+              expire after two years; to renew one, delete it and its key, and rerun. ca-key.pem \
+              is needed only here: keep it off the nodes.",
     examples: &[
         "tls init certs --hosts db1,db2,db3",
         "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
-        "tls init certs --users patroni,grafana",
     ],
-    options: &[
-        Opt::taking("--hosts", "HOST,...", "node host names or IPs"),
-        Opt::taking("--users", "NAME,...", "users who log in with a certificate"),
-    ],
+    options: &[Opt::taking("--hosts", "HOST,...", "node host names or IPs")],
     operands: &[Operand::OneOf(&["init"]), Operand::Value],
     required: 2,
     build: |arguments| {
@@ -46,30 +40,16 @@ pub const SPEC: Spec = Spec {
             return Err("the only tls subcommand is init".into());
         }
         let folder = arguments.required("DIR")?;
-        let mut list = |option| {
-            let Some(list) = arguments.take(option) else {
-                return Ok::<_, String>(Vec::new());
-            };
-            Ok(text(&list, option)?
-                .split(',')
-                .map(|it| it.trim().to_string())
-                .collect())
-        };
-        let (hosts, users) = (list("--hosts")?, list("--users")?);
-        if hosts.is_empty() && users.is_empty() {
-            return Err("--hosts is missing".into());
-        } else if let Some(name) = users.iter().find(|name| !is_name(name)) {
-            return Err(format!("--users: {name:?} cannot be a user's name"));
-        }
-        let names = |host: &String| {
+        let hosts = arguments.take("--hosts").ok_or("--hosts is missing")?;
+        let hosts = text(&hosts, "--hosts")?.split(',');
+        let names = |host: &str| {
             host.split('+')
                 .map(|name| name.trim().to_string())
                 .collect()
         };
         Ok(Command::Tls(TlsArgs {
             folder: PathBuf::from(std::ffi::OsStr::from_bytes(&folder)),
-            hosts: hosts.iter().map(names).collect(),
-            users,
+            hosts: hosts.map(names).collect(),
         }))
     },
     ..Spec::BASE
@@ -117,10 +97,6 @@ fn make(args: &TlsArgs) -> Result<Certificates, String> {
         let pair = authority.node(hosts)?;
         let what = format!("for the node at {name}");
         certificates.ensure(&name.replace(':', "_"), &what, || Ok(pair))?;
-    }
-    for name in &args.users {
-        let what = format!("for the user {name}");
-        certificates.ensure(&format!("user-{name}"), &what, || authority.client(name))?;
     }
     certificates.ensure("admin", "for an administrator", || {
         authority.client("admin")
@@ -208,7 +184,6 @@ mod tests {
         TlsArgs {
             folder: folder.join("certs"),
             hosts: hosts.collect(),
-            users: Vec::new(),
         }
     }
 

@@ -318,6 +318,4 @@ pub struct TlsArgs {
     pub folder: PathBuf,
     /// Each node's host names and IP addresses.
     pub hosts: Vec<Vec<String>>,
-    /// The users who get a client certificate.
-    pub users: Vec<String>,
 }
