@@ -265,7 +265,6 @@ pub trait StateMachine: Send + 'static {
 
     /// The [index offset](Self::index_offset) in a copy of the state, and the part of it that
     /// imports have added. A wrapper should forward this.
-    #[doc(hidden)]
     fn offsets_in(_snapshot: &Self::Snapshot) -> Option<(u64, u64)> {
         None
     }

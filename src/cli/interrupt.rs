@@ -30,7 +30,7 @@ pub struct Interrupt {
     state: AtomicU8,
     is_shell: bool,
     /// Whether SIGTERM counts as Ctrl-C.
-    pub catches_termination: AtomicBool,
+    pub(crate) catches_termination: AtomicBool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,
     /// Notified on cancellation; paired with the `program` mutex.

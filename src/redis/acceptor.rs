@@ -42,7 +42,7 @@ pub struct Options {
     pub keyspace_events: Option<EventClasses>,
     /// Whether every node calls itself a primary without replicas, for clients that reach the
     /// cluster through one address and refuse a replica there.
-    pub is_always_primary: bool,
+    pub(crate) is_always_primary: bool,
 }
 
 impl Options {
@@ -57,13 +57,6 @@ impl Options {
     #[must_use]
     pub fn with_open_sentinel(mut self, is_open: bool) -> Self {
         self.has_open_sentinel = is_open;
-        self
-    }
-
-    /// Sets [`is_always_primary`](Self::is_always_primary).
-    #[must_use]
-    pub fn with_always_primary(mut self, is_always: bool) -> Self {
-        self.is_always_primary = is_always;
         self
     }
 }
