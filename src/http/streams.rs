@@ -156,7 +156,8 @@ fn parse(head: &Head) -> Result<(Request, Option<usize>), Response> {
     if !has_length && method == "PUT" {
         text.extend_from_slice(b"transfer-encoding:chunked\r\n");
     }
-    // Browsers send each cookie as a field, which could exceed the number of headers.
+    // No route reads cookies. Browsers send one header per cookie in HTTP/2, so keeping them could
+    // exceed the parser's limit on headers and cause a 431.
     for field in head.fields().filter(|it| !it.starts_with(b"cookie:")) {
         text.extend_from_slice(field);
         text.extend_from_slice(b"\r\n");

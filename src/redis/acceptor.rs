@@ -40,8 +40,8 @@ pub struct Options {
     pub has_open_sentinel: bool,
     /// The initial `notify-keyspace-events`. `None`: events name the effect of each change.
     pub keyspace_events: Option<EventClasses>,
-    /// Whether every node calls itself a primary without replicas, for clients that reach the
-    /// cluster through one address and refuse a replica there.
+    /// Makes `ROLE`, `INFO` and `HELLO` report a primary at followers too. Some clients refuse a
+    /// replica, and would fail whenever a load balancer sends them to a follower.
     pub(crate) is_always_primary: bool,
 }
 

@@ -42,8 +42,9 @@ pub enum Step {
         key: Bytes,
         revision: Revision,
     },
-    /// Refuses all reads and watches below a revision of at least this one. A watch from the
-    /// source would otherwise miss the deletions that preceded the import.
+    /// Raises the store's revision to at least the given one, and compacts the history there. A
+    /// client that resumes a watch from the source must then list its keys again. Otherwise that
+    /// client would miss the deletions that preceded the import.
     Compact(Revision),
 }
 

@@ -93,7 +93,8 @@ impl Ttl {
     }
 }
 
-/// Replies with the values of fields, and changes the TTL of each after reading it.
+/// Returns each field's value and then changes the field's TTL. The read comes first, because a
+/// time in the past deletes the field.
 fn get_and(cx: &mut Context, key: &[u8], names: Words, ttl: Ttl) -> Outcome {
     let event = match ttl {
         Ttl::Past => "hdel",

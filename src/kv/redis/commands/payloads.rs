@@ -120,7 +120,8 @@ fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
         has_rows: false,
         refusal: None,
     };
-    // A packed sequence is a string too, and can be longer than a low limit on values.
+    // RDB stores many small elements in one string (a listpack). Without this minimum, a low
+    // `--max-value-bytes` would refuse collections whose elements all fit.
     let decoded = payload.decode(cx.max_string.max(1 << 20), &mut builder);
     budget::check()?;
     match (builder.refusal, decoded) {

@@ -91,7 +91,7 @@ pub(crate) trait Visitor {
     /// A hash field's third word is the Unix time in milliseconds at which it expires.
     fn row(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), Error>;
 
-    /// The store cannot hold this part of the value, and does without it.
+    /// The decoder skips metadata that the store cannot hold, so that the import can warn of it.
     fn omit(&mut self, what: &str);
 
     /// The store cannot hold the value at all. Decoding continues behind it.
