@@ -17,7 +17,7 @@ use super::interrupt::Interrupt;
 use super::login::Identity;
 use super::parse::invocation::Invocation;
 use super::parse::lexer::Word;
-use super::parse::request::{Command, Format};
+use super::parse::request::Format;
 use super::parse::{duration, values};
 use super::{batch, bench, defaults, shell};
 use crate::client::{Clerk, Options, Tcp};
@@ -150,7 +150,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     {
         write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
     }
-    let options = args.options(request.as_ref().and_then(Invocation::command))?;
+    let options = args.options(request.as_ref())?;
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
     let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
@@ -240,13 +240,13 @@ impl Args {
     }
 
     /// Client options for one command or, with `None`, for a shell or pipe.
-    fn options(&self, command: Option<&Command>) -> Result<Options, UsageError> {
+    fn options(&self, command: Option<&Invocation>) -> Result<Options, UsageError> {
         let mut options = Options {
             deadline: self.timeout,
             cluster: self.cluster_name.clone().unwrap_or_default(),
             ..Options::default()
         };
-        let is_local = matches!(command, Some(Command::Help(_) | Command::Tls(_)));
+        let is_local = command.is_some_and(Invocation::is_local);
         // Local commands need no password and no certificates, which may not exist yet.
         if !is_local && self.backup.is_none() {
             options.tls = self.tls()?;

@@ -167,6 +167,7 @@ impl Session {
             Action::Quota(args) => print(quota::run(&self.clerk, *args, chosen), printer),
             Action::History(args) => print(history::run(&self.clerk, *args), printer),
             Action::Show(args) => print(show::run(&self.clerk, database, args), printer),
+            Action::Tls(args) => print(args.run(), printer),
             Action::Export(args) => self.export(args, printer),
             Action::Import(args) => {
                 let imported = import::run(&self.clerk, args, printer.is_single(), &self.interrupt);

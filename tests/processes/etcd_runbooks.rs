@@ -240,6 +240,7 @@ fn with_the_option_a_common_name_is_the_user() {
             .unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
+    run(&mut kvcli(), "tls init . --users bob");
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ann \
                    -CA ca.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE \
                    -out user-ann.pem -keyout user-ann-key.pem";
@@ -249,12 +250,13 @@ fn with_the_option_a_common_name_is_the_user() {
         &mut cluster.cli(),
         &format!("{admin} user add admin --admin --certificate"),
     );
-    let name = "ann";
-    let add = format!("{admin} --user admin user add {name} --certificate --write {name}/");
-    run(&mut cluster.cli(), &add);
-    let own = format!(
-        "--cacert certs/ca.pem --cert certs/user-{name}.pem --key certs/user-{name}-key.pem"
-    );
-    succeeds(&cluster, &format!("{own} put {name}/k v"));
-    fails(&cluster, &format!("{own} put other v"), "permission denied");
+    for name in ["ann", "bob"] {
+        let add = format!("{admin} --user admin user add {name} --certificate --write {name}/");
+        run(&mut cluster.cli(), &add);
+        let own = format!(
+            "--cacert certs/ca.pem --cert certs/user-{name}.pem --key certs/user-{name}-key.pem"
+        );
+        succeeds(&cluster, &format!("{own} put {name}/k v"));
+        fails(&cluster, &format!("{own} put other v"), "permission denied");
+    }
 }

@@ -29,6 +29,7 @@ pub(crate) fn build(spec: &Spec, arguments: &mut Arguments) -> Result<Action, St
         "export" => Action::Export(migrate::export::Args::parse(arguments)),
         "import" => Action::Import(migrate::import::Args::parse(arguments)?),
         "restore" => Action::Restore(backup::args::RestoreArgs::parse(arguments)?),
+        "tls" => Action::Tls(tls::Args::parse(arguments)?),
         _ => Action::Command((spec.build)(arguments)?),
     })
 }

@@ -67,7 +67,7 @@ pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String
     let Action::Command(command) = &invocation.action else {
         return match invocation.action {
             Action::History(_) if number != 0 => refusal("only database 0 has a history"),
-            Action::Verify => Ok(Some(no_effect(number))),
+            Action::Verify | Action::Tls(_) => Ok(Some(no_effect(number))),
             _ => Ok(None),
         };
     };

@@ -13,47 +13,80 @@ use serde_json::{Value, json};
 use crate::cli::error::Failure;
 use crate::cli::output::Forms;
 use crate::cli::parse::request::{Command, TlsArgs};
-use crate::cli::parse::spec::{Operand, Opt, Spec};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::tls::{Authority, Pair};
+use crate::users::is_name;
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
-    usage: "tls init DIR --hosts HOST,...",
+    usage: "tls init DIR --hosts HOST,... | tls init DIR --users NAME,...",
     summary: "generate TLS certificates",
-    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem) and an \
-              administrator's certificate (admin.pem). Private keys (...-key.pem) are readable \
-              only by their owner. Name hosts as in the nodes' --cluster; join alternative names \
-              with +. Existing files are kept, so rerun the command to add a node. Certificates \
-              expire after two years; to renew one, delete it and its key, and rerun. ca-key.pem \
-              is needed only here: keep it off the nodes.",
+    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem), one per user \
+              (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
+              (...-key.pem) are readable only by their owner. Name hosts as in the nodes' \
+              --cluster; join alternative names with +. Existing files are kept, so rerun the \
+              command to add a node or a user. Certificates expire after two years; to renew one, \
+              delete it and its key, and rerun. ca-key.pem is needed only here: keep it off the \
+              nodes.",
     examples: &[
         "tls init certs --hosts db1,db2,db3",
         "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
+        "tls init certs --users patroni,grafana",
     ],
-    options: &[Opt::taking("--hosts", "HOST,...", "node host names or IPs")],
+    options: &[
+        Opt::taking("--hosts", "HOST,...", "node host names or IPs"),
+        Opt::taking("--users", "NAME,...", "users who log in with a certificate"),
+    ],
     operands: &[Operand::OneOf(&["init"]), Operand::Value],
     required: 2,
-    build: |arguments| {
+    build: |arguments| match Args::parse(arguments)? {
+        Args { nodes, users } if users.is_empty() => Ok(Command::Tls(nodes)),
+        _ => Err("a Request cannot represent --users: use cli::batch::run".into()),
+    },
+    ..Spec::BASE
+};
+
+/// The arguments of `tls init`. [`TlsArgs`] is released and cannot hold the users.
+pub struct Args {
+    nodes: TlsArgs,
+    users: Vec<String>,
+}
+
+impl Args {
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         if &*arguments.required("init")? != b"init" {
             return Err("the only tls subcommand is init".into());
         }
         let folder = arguments.required("DIR")?;
-        let hosts = arguments.take("--hosts").ok_or("--hosts is missing")?;
-        let hosts = text(&hosts, "--hosts")?.split(',');
-        let names = |host: &str| {
-            host.split('+')
-                .map(|name| name.trim().to_string())
-                .collect()
+        let mut list = |option| match arguments.take(option) {
+            Some(list) => text(&list, option).map(|list| split(list, ',')),
+            None => Ok(Vec::new()),
         };
-        Ok(Command::Tls(TlsArgs {
+        let hosts = list("--hosts")?;
+        let users = list("--users")?;
+        if hosts.is_empty() && users.is_empty() {
+            return Err("--hosts is missing".into());
+        } else if let Some(name) = users.iter().find(|name| !is_name(name)) {
+            return Err(format!("--users: {name:?} cannot be a user's name"));
+        }
+        let nodes = TlsArgs {
             folder: PathBuf::from(std::ffi::OsStr::from_bytes(&folder)),
-            hosts: hosts.map(names).collect(),
-        }))
-    },
-    ..Spec::BASE
-};
+            hosts: hosts.iter().map(|host| split(host, '+')).collect(),
+        };
+        Ok(Self { nodes, users })
+    }
+
+    /// Creates the missing files.
+    pub fn run(&self) -> Result<Certificates, Failure> {
+        make(&self.nodes, &self.users).map_err(Failure::Input)
+    }
+}
+
+fn split(list: &str, separator: char) -> Vec<String> {
+    list.split(separator).map(|it| it.trim().into()).collect()
+}
 
 /// The certificate files, new and existing.
 #[derive(Debug)]
@@ -71,10 +104,10 @@ struct File {
 
 /// Creates the missing files.
 pub fn init(args: &TlsArgs) -> Result<Certificates, Failure> {
-    make(args).map_err(Failure::Input)
+    make(args, &[]).map_err(Failure::Input)
 }
 
-fn make(args: &TlsArgs) -> Result<Certificates, String> {
+fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     let folder = &args.folder;
     let certificates = DirBuilder::new().recursive(true).mode(0o755).create(folder);
     certificates.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
@@ -97,6 +130,10 @@ fn make(args: &TlsArgs) -> Result<Certificates, String> {
         let pair = authority.node(hosts)?;
         let what = format!("for the node at {name}");
         certificates.ensure(&name.replace(':', "_"), &what, || Ok(pair))?;
+    }
+    for name in users {
+        let what = format!("for the user {name}");
+        certificates.ensure(&format!("user-{name}"), &what, || authority.client(name))?;
     }
     certificates.ensure("admin", "for an administrator", || {
         authority.client("admin")
@@ -190,7 +227,7 @@ mod tests {
     #[test]
     fn private_keys_are_owner_only_and_existing_files_are_kept() {
         let folder = tempfile::tempdir().unwrap();
-        let first = make(&args(folder.path(), &["db1", "::1"])).unwrap();
+        let first = make(&args(folder.path(), &["db1", "::1"]), &[]).unwrap();
         assert_eq!(first.raw().len(), 4);
         let folder = folder.path().join("certs");
         let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
@@ -204,7 +241,7 @@ mod tests {
             assert_eq!(mode(name) & 0o777, 0o600, "{name}");
         }
         let before = (read("ca.pem"), read("db1.pem"), read("db1-key.pem"));
-        let again = make(&args(folder.parent().unwrap(), &["db1", "db4"])).unwrap();
+        let again = make(&args(folder.parent().unwrap(), &["db1", "db4"]), &[]).unwrap();
         assert_eq!(again.raw(), [folder.join("db4.pem").display().to_string()]);
         assert_eq!(
             before,
@@ -224,7 +261,7 @@ mod tests {
     fn an_invalid_host_name_is_refused_and_writes_nothing_outside() {
         let folder = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {
-            let why = make(&args(folder.path(), &[host])).unwrap_err();
+            let why = make(&args(folder.path(), &[host]), &[]).unwrap_err();
             assert!(why.contains("names no host"), "{why}");
         }
         assert!(!folder.path().join("up.pem").exists());

@@ -3,7 +3,7 @@
 use super::request::{BackupCommand, Command, Format, Request};
 use crate::cli::commands::backup::args::RestoreArgs;
 use crate::cli::commands::migrate::{export, import};
-use crate::cli::commands::{history, quota, show};
+use crate::cli::commands::{history, quota, show, tls};
 use crate::kv::LeaseId;
 
 /// Any command of kvcli. [`Command`] is a released exhaustive enum and cannot grow, so later
@@ -19,6 +19,7 @@ pub enum Action {
     Export(export::Args),
     Import(import::Args),
     Restore(RestoreArgs),
+    Tls(tls::Args),
 }
 
 impl From<Command> for Action {
@@ -70,6 +71,14 @@ impl Invocation {
             Action::Command(command) => Some(command),
             _ => None,
         }
+    }
+
+    /// Whether it runs without a cluster.
+    pub fn is_local(&self) -> bool {
+        matches!(
+            self.action,
+            Action::Tls(_) | Action::Command(Command::Help(_) | Command::Tls(_))
+        )
     }
 
     /// Whether it may use a connection that a node reserves for administrators.

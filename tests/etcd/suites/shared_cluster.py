@@ -33,7 +33,7 @@ class SharedCluster(Raftkv):
     def configure(self) -> None:
         self.admin("user", "add", "root", "--admin")
         self.login |= {"RAFTKV_USER": "root", "RAFTKV_PASSWORD": self.password}
-        self.admin("tls", "init", str(self.certs), "--hosts", "kubernetes")
+        self.admin("tls", "init", str(self.certs), "--users", "kubernetes")
         self.admin("--db", "0", "user", "add", "kubernetes", "--write", "", "--certificate")
         for name, database in DATABASES.items():
             self.admin("--db", str(database), "user", "add", name, "--write", "")
@@ -78,8 +78,8 @@ def run(sandbox: Sandbox) -> None:
     cluster.configure()
     files = {
         "ca": cluster.certs / "ca.pem",
-        "cert": cluster.certs / "kubernetes.pem",
-        "key": cluster.certs / "kubernetes-key.pem",
+        "cert": cluster.certs / "user-kubernetes.pem",
+        "key": cluster.certs / "user-kubernetes-key.pem",
     }
     tls = [f"--etcd-{name}file={file}" for name, file in files.items()]
     api = Kubernetes(sandbox, cluster, "shared", cache=True, options=tls)
