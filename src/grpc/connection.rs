@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use super::Service;
 use super::call::Call;
 use super::frame::{Reason, Violation};
+use super::gzip::Decompression;
 use super::link::Link;
-use super::message::{Message, decompress};
+use super::message::Message;
 use super::session::{Event, KEPT_EVENTS};
 use crate::net::{self, ConnectionHandler, ReadBuffer, ReadOutcome};
 
@@ -19,8 +20,10 @@ const MAX_DELIVERY: Duration = Duration::from_millis(2);
 pub struct Connection {
     link: Arc<Link>,
     service: Box<dyn Service>,
-    /// Empty between turns, and kept for its capacity.
+    /// Between turns, only those that wait for `compressed`.
     events: Vec<Event>,
+    /// A call's message that is not decompressed yet. No further input is decoded meanwhile.
+    compressed: Option<(u32, Box<Decompression>)>,
     has_started_batch: bool,
     /// Copies of the session's state, which only turns change. They save taking the lock.
     is_established: bool,
@@ -33,6 +36,7 @@ impl Connection {
             link: Arc::new(link),
             service,
             events: Vec::new(),
+            compressed: None,
             has_started_batch: false,
             is_established: false,
             next_deadline: None,
@@ -46,13 +50,20 @@ impl Connection {
             let mut state = self.link.state.lock();
             state.is_in_turn = true;
             state.session.expire(now);
-            let used = state.session.receive(input.bytes(), now)?;
+            let used = match self.compressed {
+                Some(_) => 0,
+                None => state.session.receive(input.bytes(), now)?,
+            };
             state.session.take_events(&mut self.events);
             drop(state);
             input.consume(used);
-            if !self.events.is_empty() {
+            if !self.events.is_empty() || self.compressed.is_some() {
                 (has_delivered, is_batch_open) = (true, true);
-                self.dispatch();
+                self.dispatch(now + MAX_DELIVERY);
+                if self.compressed.is_some() {
+                    self.service.end_of_input();
+                    return Ok(ReadOutcome::Message);
+                }
             } else if used == 0 && std::mem::take(&mut is_batch_open) {
                 // This may finish calls, which causes further events.
                 self.service.end_of_input();
@@ -67,26 +78,45 @@ impl Connection {
         }
     }
 
-    fn dispatch(&mut self) {
-        for event in self.events.drain(..) {
+    /// Passes the events to the service, unless a message is still compressed at `until`.
+    fn dispatch(&mut self, until: Instant) {
+        let mut events = std::mem::take(&mut self.events);
+        let mut rest = events.drain(..);
+        while self.decompress(until)
+            && let Some(event) = rest.next()
+        {
             match event {
                 Event::Open(id, head) => self.service.open(Call::new(self.link.clone(), id), head),
                 Event::Message(id, Message::Plain(message)) => self.service.message(id, message),
                 Event::Message(id, Message::Compressed(message)) => {
-                    let limits = self.link.state.lock().session.limits();
                     let limit = match self.service.must_hurry() {
                         true => MAX_STRANGER_BYTES,
-                        false => limits.max_message,
+                        false => self.link.state.lock().session.limits().max_message,
                     };
-                    match decompress(&message, limit, &limits) {
-                        Ok(message) => self.service.message(id, message),
-                        Err(status) => self.link.state.lock().session.fail(id, &status),
-                    }
+                    self.compressed = Some((id, Box::new(Decompression::new(message, limit))));
                 }
                 Event::HalfClose(id) => self.service.half_close(id),
                 Event::Close(id) => self.service.close(id),
             }
         }
+        let waiting = Vec::from_iter(rest);
+        events.extend(waiting);
+        self.events = events;
+    }
+
+    /// Continues with the compressed message, if any. Returns false if that needs another turn.
+    fn decompress(&mut self, until: Instant) -> bool {
+        let Some((id, message)) = &mut self.compressed else {
+            return true;
+        };
+        let limits = self.link.state.lock().session.limits();
+        match message.advance(until, &limits) {
+            None => return false,
+            Some(Ok(message)) => self.service.message(*id, message),
+            Some(Err(status)) => self.link.state.lock().session.fail(*id, &status),
+        }
+        self.compressed = None;
+        true
     }
 
     /// Writes a bounded amount. The rest needs another turn, so that input is read in between.
@@ -138,13 +168,19 @@ impl ConnectionHandler for Connection {
     fn is_behind(&self) -> bool {
         let state = self.link.state.lock();
         state.wants_turn
+            || self.compressed.is_some()
             || state.session.has_events()
             || state.session.has_output()
             || self.next_deadline.is_some_and(|at| at <= Instant::now())
     }
 
     fn held_bytes(&self) -> usize {
-        self.link.state.lock().session.memory()
+        let waiting = self.events.iter().map(|event| match event {
+            Event::Message(_, Message::Plain(bytes) | Message::Compressed(bytes)) => bytes.len(),
+            _ => 0,
+        });
+        let compressed = self.compressed.as_ref().map_or(0, |(_, it)| it.memory());
+        self.link.state.lock().session.memory() + compressed + waiting.sum::<usize>()
     }
 
     fn must_hurry(&self) -> bool {

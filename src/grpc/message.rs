@@ -2,10 +2,8 @@
 //! data of a plain HTTP request or response is one body, without a prefix.
 
 use std::collections::VecDeque;
-use std::io::Read;
 
 use bytes::Bytes;
-use flate2::bufread::MultiGzDecoder;
 
 use super::limits::Limits;
 use super::status::{Code, Status};
@@ -18,19 +16,6 @@ pub const GZIP: &str = "gzip";
 pub enum Message {
     Plain(Bytes),
     Compressed(Bytes),
-}
-
-/// Decompresses a message of at most `limit` bytes.
-pub fn decompress(message: &[u8], limit: usize, limits: &Limits) -> Result<Bytes, Status> {
-    let mut plain = Vec::new();
-    match (MultiGzDecoder::new(message).take(limit as u64 + 1)).read_to_end(&mut plain) {
-        Ok(len) if len <= limit => Ok(plain.into_boxed_slice().into()),
-        Ok(_) => Err(limits.too_large.clone()),
-        Err(why) => Err(Status::new(
-            Code::Internal,
-            format!("invalid gzip data: {why}"),
-        )),
-    }
 }
 
 /// Joins the pieces of received messages.

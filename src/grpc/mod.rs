@@ -11,6 +11,7 @@ mod call;
 mod connection;
 mod flood;
 mod frame;
+mod gzip;
 mod head;
 mod hpack;
 mod huffman;
