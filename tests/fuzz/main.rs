@@ -11,6 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 
 mod charges;
+mod long_strings;
 mod mutate;
 mod targets;
 

@@ -468,8 +468,19 @@ impl Context<'_> {
     /// A string as contiguous bytes; empty if the key is missing.
     pub fn bytes(&self, key: &[u8]) -> Outcome<Bytes> {
         let value = self.string(key)?;
-        self.charge_v5(value.map_or(0, value::Value::len) / 64)?;
+        let len = value.map_or(0, value::Value::len);
+        self.charge_v5(len / 64)?;
+        self.check_copy(len)?;
         Ok(value.map(value::Value::to_bytes).unwrap_or_default())
+    }
+
+    /// Fails before `bytes` are allocated if they would exceed the budget. A check after the
+    /// allocation suffices for one value, but a long string can take half of the budget.
+    pub fn check_copy(&self, bytes: usize) -> Outcome<()> {
+        if bytes > self.limits.max_value_bytes {
+            budget::check_allocation(bytes)?;
+        }
+        Ok(())
     }
 
     /// A string as a reply.
@@ -510,15 +521,15 @@ impl Context<'_> {
 
     /// The length of a string once it is padded with zeros to at least `len` bytes.
     pub fn padded_length(&self, key: &[u8], len: usize) -> Outcome<usize> {
-        let old = self.string(key)?.map_or(0, value::Value::len);
+        let string = self.string(key)?;
+        let old = string.map_or(0, value::Value::len);
         self.charge_v5(old / 64)?;
         if len > old {
             self.check_length(len)?;
         }
-        // The budget has a margin for one value, but not for a long string.
-        if len.saturating_sub(old) > self.limits.max_value_bytes {
-            budget::check_allocation(len - old)?;
-        }
+        // The first overwrite copies the whole string into pages.
+        let paged = string.filter(|it| it.is_paged()).map_or(0, |_| old);
+        self.check_copy(len.max(old) - paged)?;
         self.charge_v5(len / 64)?;
         Ok(len.max(old))
     }

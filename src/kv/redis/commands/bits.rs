@@ -11,6 +11,8 @@ use crate::resp::number::integer;
 
 /// In bytes; see [`matches()`].
 const FIRST_BLOCK: usize = 256;
+/// Only a long string reaches this size, so the charges of cluster version 6 are unaffected.
+const LAST_BLOCK: usize = 8 << 20;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -98,7 +100,7 @@ fn matches(
     wanted: bool,
 ) -> impl Iterator<Item = (usize, Vec<u8>)> {
     let (first, end) = (bits.start / 8, bits.end.div_ceil(8));
-    let next = move |start: usize| end.min(start + (start - first).max(FIRST_BLOCK));
+    let next = move |start: usize| end.min(start + (start - first).clamp(FIRST_BLOCK, LAST_BLOCK));
     let starts = iter::successors(Some(first), move |start| Some(next(*start)));
     starts.take_while(move |it| *it < end).map(move |start| {
         let mut block = string.read(start..next(start));
@@ -201,6 +203,7 @@ fn bitop(cx: &mut Context, words: Words) -> Outcome {
         let other = cx.string(key)?;
         let len = other.map_or(0, |other| other.len());
         cx.charge_v5(len / 64)?;
+        cx.check_copy(len.saturating_sub(result.len()))?;
         budget::allocate(2 * len.saturating_sub(result.len()));
         result.resize(result.len().max(len), 0);
         cx.charge_v5(result.len() / 64)?;
