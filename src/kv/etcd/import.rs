@@ -163,9 +163,14 @@ impl Import {
 /// The store's id of an imported lease, which need not exist yet.
 fn lease_id(store: &Store, id: i64) -> Result<LeaseId, String> {
     let chosen = lease_ids::chosen(id).filter(|_| id != 0);
-    let existing = lease_ids::find(&details(store).deadlines, id);
-    let free = chosen.filter(|chosen| existing.is_none_or(|it| it == *chosen));
-    free.ok_or_else(|| format!("the lease id {id:x} is taken or reserved"))
+    let deadlines = &details(store).deadlines;
+    // The owner of a lease that was granted here could end the imported keys of other users.
+    let is_free = |chosen: &LeaseId| {
+        lease_ids::find(deadlines, id).is_none_or(|it| it == *chosen && deadlines.is_imported(it))
+    };
+    chosen.filter(is_free).ok_or_else(|| {
+        format!("the lease id {id:x} is taken or reserved: revoke that lease on one side")
+    })
 }
 
 fn set_lease(store: &mut Store, at: At, lease: Lease) -> Result<(), String> {

@@ -295,7 +295,7 @@ impl Deadlines {
         self.leases_by_end.insert((ends_ms, id), ());
     }
 
-    /// Grants an imported lease. An existing one gets the times, and keeps its keys and its owner.
+    /// Grants an imported lease. An existing one gets the times, and keeps its keys.
     pub fn import(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
             self.grant_as(id, granted, ttl_ms, ends_ms);
@@ -304,6 +304,10 @@ impl Deadlines {
         self.leases_by_end.remove(&(lease.ends_ms, id));
         (lease.granted, lease.ttl_ms, lease.ends_ms) = (granted, ttl_ms, ends_ms);
         self.leases_by_end.insert((ends_ms, id), ());
+    }
+
+    pub fn is_imported(&self, id: LeaseId) -> bool {
+        (self.leases.get(&id)).is_some_and(|lease| lease.owner == Lease::IMPORTED)
     }
 
     /// Makes this user the owner of a lease, if the lease exists. Other users can then neither

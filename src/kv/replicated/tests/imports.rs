@@ -163,6 +163,23 @@ fn an_imported_lease_is_for_the_users_who_may_write_its_keys() {
 }
 
 #[test]
+fn an_import_does_not_use_a_lease_that_was_granted_here() {
+    let (mut client, id, ttl_ms) = (Client::newest(), 6, 60_000);
+    client.grant(id).unwrap();
+    let lease = Lease {
+        id,
+        ttl_ms,
+        left_ms: ttl_ms,
+    };
+    for first in [Step::Lease(lease), Step::NewLease(lease)] {
+        let reply = client.import(&[first, step("b/6", (900, 900), Life::Lease(id))]);
+        let is_taken = matches!(&reply, Reply::Refused(why) if why.contains("6 is taken"));
+        assert!(is_taken, "{reply:?}");
+    }
+    assert_eq!(client.stamps(), []);
+}
+
+#[test]
 fn an_import_is_no_fork_and_a_later_fork_passes_its_revisions() {
     let mut client = Client::newest();
     let lease = client.grant(0).unwrap();
