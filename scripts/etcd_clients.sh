@@ -6,6 +6,7 @@
 #   compare      generated requests get the same answers from raftkv and from a real etcd
 #   etcdctl      etcdctl's commands, users, TLS, the other protocols, and watch streams
 #   kubernetes   kube-apiserver and its controller manager, while leaders fail or are partitioned
+#   kubernetes_move   Kubernetes moves from etcd under load; its controller manager keeps running
 #   patroni      Patroni and PostgreSQL, through failovers of raftkv and of the database
 #   coredns      CoreDNS serves records from the cluster
 #   libraries    aetcd and etcd3gw (Python), etcd3 (Node.js), clientv3 (Go) and etcd-client (Rust)
@@ -20,13 +21,13 @@
 #   RAFTKV_CLIENT_PORTS      where the search for free ports begins (7401)
 #   RAFTKV_CLIENT_SEED       compare: the seed (1)
 #   RAFTKV_CLIENT_REQUESTS   compare: the number of requests (2000)
-#   RAFTKV_CLIENT_OBJECTS    kubernetes, shared_cluster: the number of objects (10000)
+#   RAFTKV_CLIENT_OBJECTS    the suites with Kubernetes: the number of objects (10000)
 #   RAFTKV_CLIENT_STORE      etcd: test the suites themselves, on three nodes of a real etcd
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-ALL=(compare etcdctl kubernetes patroni coredns libraries shared_cluster)
+ALL=(compare etcdctl kubernetes patroni coredns libraries kubernetes_move shared_cluster)
 PORTS=${RAFTKV_CLIENT_PORTS:-7401}
 export RAFTKV_CLIENT_SEED=${RAFTKV_CLIENT_SEED:-1}
 export RAFTKV_CLIENT_REQUESTS=${RAFTKV_CLIENT_REQUESTS:-2000}
@@ -88,8 +89,13 @@ prepare() { # SUITE
         need openssl openssl
         from_conda_forge kube-apiserver kubernetes-server 1.34
         ;;
+    kubernetes_move)
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
+        prepare kubernetes
+        need_known etcd etcd-server
+        ;;
     shared_cluster)
-        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "shared_cluster runs only on raftkv"
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
         prepare kubernetes
         need_known etcdctl etcd-client
         need npm npm
@@ -131,8 +137,8 @@ main() {
     '') die 2 "which suites? all, or some of: ${ALL[*]}; see --help" ;;
     all)
         suites=("${ALL[@]}")
-        # The last suite needs Redis commands.
-        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || unset 'suites[-1]'
+        # The last two suites need raftkv's import and its Redis commands.
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || suites=("${ALL[@]::${#ALL[@]}-2}")
         ;;
     esac
     for suite in "${suites[@]}"; do

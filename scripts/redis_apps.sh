@@ -9,6 +9,7 @@
 #   Ruby         sidekiq (Debian's ruby-sidekiq)
 #   job_queue    a short run of examples/job_queue, which has a cluster of its own
 #   outage       RQ, Celery and BullMQ workers on a cluster of their own, which loses its quorum
+#   move         a BullMQ queue moves from the redis-server on PATH to a cluster of its own
 #   sizes        times a million keys or commands in one call, replies of 512 MiB and BullMQ's
 #                cleanup of 500,000 jobs, on a release build. Each node needs 4 to 8 GiB. Runs
 #                alone, and is not part of all
@@ -25,7 +26,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 # The slowest come first.
-ALL=(outage job_queue sidekiq celery rq bullmq huey dramatiq locks django limits socket_io
+ALL=(outage job_queue move sidekiq celery rq bullmq huey dramatiq locks django limits socket_io
     rate_limiter redlock)
 # Major versions are pinned, so that an incompatible release cannot fail an unrelated change.
 declare -A PIP=(
@@ -41,6 +42,7 @@ declare -A NPM=(
     [redlock]='redlock@4 ioredis@6'
 )
 NPM[outage]=${NPM[bullmq]}
+NPM[move]=${NPM[bullmq]}
 NPM[sizes]=${NPM[bullmq]}
 APPS=$ROOT/tests/redis/apps
 # The applications mostly wait, and use separate keys.
@@ -50,9 +52,9 @@ WORK=
 cluster() { "$ROOT/scripts/cluster.sh" --quiet --data "$WORK/$1" "${@:2}"; } # DIRECTORY ARGUMENT...
 
 # Starts three nodes, and prints their ports.
-start_cluster() { # DIRECTORY
+start_cluster() { # DIRECTORY [PORT_OFFSET]
     local base
-    base=$(free_ports "${RAFTKV_PORT:-7501}" 3)
+    base=$(free_ports "$((${RAFTKV_PORT:-7501} + ${2:-0}))" 3)
     cluster "$1" --ports "$base" start 3 >&2 || return
     printf '%s' "$base,$((base + 1)),$((base + 2))"
 }
@@ -62,7 +64,7 @@ clean_up() {
     local code=$? name
     trap - EXIT
     wait
-    for name in cluster outage; do
+    for name in cluster outage move; do
         if [[ -d $WORK/$name ]]; then cluster "$name" stop >&2 || code=1; fi
     done
     rm -rf -- "$WORK"
@@ -101,6 +103,11 @@ run() { # NAME
         limit=$((limit + RAFTKV_OUTAGE))
         command=(env "RAFTKV_PORTS=$(start_cluster outage)" "RAFTKV_CLUSTER_DATA=$WORK/outage"
             "$WORK/python/bin/python" "$APPS/outage_app.py")
+    elif [[ $1 == move ]]; then
+        # The offsets keep it off the ports of the outage's nodes, which are free at times.
+        command=(env "RAFTKV_PORTS=$(start_cluster move 20)" "RAFTKV_CLUSTER_DATA=$WORK/move"
+            "RAFTKV_SOURCE_PORT=$(free_ports "$((${RAFTKV_PORT:-7501} + 50))" 1)"
+            node "$APPS/move_app.js")
     elif [[ -v PIP[$1] ]]; then
         command=("$WORK/python/bin/python" "$APPS/$1_app.py")
     elif [[ -v NPM[$1] ]]; then
@@ -112,7 +119,7 @@ run() { # NAME
     fi
     if timeout --verbose --kill-after 5 "$limit" "${command[@]}" </dev/null &>"$WORK/$1.log"; then
         touch "$WORK/$1.ok"
-        if [[ $1 == sizes ]]; then cat "$WORK/$1.log"; fi
+        if [[ $1 == sizes || $1 == move ]]; then cat "$WORK/$1.log"; fi
         say "$1: ok ($((SECONDS - started)) s)"
     else
         say "$(tail -n 60 "$WORK/$1.log")"$'\n'"$1: FAILED"

@@ -70,7 +70,9 @@ SUITES = {
         "Writes beside expensive requests", neighbours.neighbours, neighbours.ROWS, default=False
     ),
     "verify": Suite("Replica verification", state.verify, ("verify",)),
-    "migration": Suite("Import and export", capacity.migration, ("import", "redis"), default=False),
+    "migration": Suite(
+        "Import and export", capacity.migration, ("import", "redis", "etcd"), default=False
+    ),
     "machine": Suite("Disk and network latency", speed.machine, ("floor",)),
     "cost": Suite(
         "Cost of one node", capacity.cost, ("cpu", "get", "restart"), default=False, published=False

@@ -17,6 +17,7 @@ from ..load import COSTED, KEYS, RESP, Load
 from ..report import TOTALS, Figures
 from ..run import Run
 from ..systems.base import System
+from ..systems.etcd import Etcd
 from ..systems.raftkv import Raftkv
 from ..systems.redis import RaftkvResp
 from .speed import against_redis
@@ -93,13 +94,15 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
 def migration(run: Run) -> None:
     """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
     with 128-byte values in random key order. Pipelined SETs of the same keys show the cluster's own
-    rate. With `--follow`, Redis takes SETs at a fixed rate from the end of the copy until the
-    import is told to finish.
+    rate. With `--follow`, the source takes writes at a fixed rate from the end of the copy until
+    the import is told to finish.
     """
     if run.wants("import"):
         import_and_export(run)
     if run.wants("redis"):
         import_from_redis(run)
+    if run.wants("etcd"):
+        import_from_etcd(run)
 
 
 def import_and_export(run: Run) -> None:
@@ -134,12 +137,23 @@ def import_from_redis(run: Run) -> None:
             for offered in FOLLOWED_RATES:
                 with run.started(Raftkv()) as target:
                     figures = follow(source, target, Load(rate=offered), run.options.seconds)
-                delays.add(f"`--follow` with {keys:,} keys, {offered:,} SETs/s", "", figures)
+                delays.add(f"following Redis with {keys:,} keys, {offered:,} SETs/s", "", figures)
+
+
+def import_from_etcd(run: Run) -> None:
+    keys, delays = run.options.keys, run.table("throughput", "catch_up_ms", "duration_ms")
+    load = Load(clients=64, rate=FOLLOWED_RATES[0])
+    for source in run.turns(run.etcd()):
+        source.size = 1
+        with run.started(source, keys), run.started(Raftkv()) as target:
+            figures = follow(source, target, load, run.options.seconds)
+        delays.add(f"following etcd with {keys:,} keys, {load.rate:,} puts/s", "", figures)
 
 
 def follow(source: System, target: Raftkv, load: Load, seconds: float) -> Figures:
     """The duration runs from the end of the writes until the comparison has succeeded."""
-    command = target.kvcli("import", f"redis://{source.address(1)}", "--follow")
+    scheme = "etcd" if isinstance(source, Etcd) else "redis"
+    command = target.kvcli("import", f"{scheme}://{source.address(1)}", "--follow")
     with spawn(command, errors=subprocess.PIPE) as cli:
         if not any("changes applied" in line for line in cli.stderr or ()):
             raise RunError("the import has ended before it followed")

@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 
 from harness import HOST, ON_ETCD, Cluster, Sandbox, end, equal, execute, say, setting, wait_for
 from partitions import Partitionable
+from testbed.processes import Process
 
 WRITERS = 8
 # In seconds, for anything that waits for Kubernetes.
@@ -55,9 +56,9 @@ class Kubernetes:
             "current-context": "local",
         }
         (folder / "kubeconfig").write_text(json.dumps(config))
-        api_server = [
+        self.sandbox, self.name = sandbox, name
+        self.api_server = [
             "kube-apiserver",
-            f"--etcd-servers={','.join(cluster.urls)}",
             f"--etcd-prefix=/{name}",
             f"--watch-cache={str(cache).lower()}",
             # These bring compaction and lease expiry into a short run.
@@ -77,8 +78,7 @@ class Kubernetes:
             f"--service-account-signing-key-file={key}",
             *options,
         ]
-        self.processes = [sandbox.spawn(f"{name}-apiserver", api_server)]
-        wait_for("kube-apiserver", lambda: self.send("GET", "/readyz")[0] == 200, PATIENCE)
+        self.processes = [self.start_api_server(cluster)]
         controllers = [
             "kube-controller-manager",
             f"--kubeconfig={folder}/kubeconfig",
@@ -88,6 +88,12 @@ class Kubernetes:
             f"--flex-volume-plugin-dir={folder}/plugins",
         ]
         self.processes.append(sandbox.spawn(f"{name}-controllers", controllers))
+
+    def start_api_server(self, cluster: Cluster) -> Process:
+        command = [*self.api_server, f"--etcd-servers={','.join(cluster.urls)}"]
+        process = self.sandbox.spawn(f"{self.name}-apiserver", command)
+        wait_for("kube-apiserver", lambda: self.send("GET", "/readyz")[0] == 200, PATIENCE)
+        return process
 
     def connect(self) -> HTTPSConnection:
         return HTTPSConnection(HOST, self.port, context=self.tls, timeout=PATIENCE)
