@@ -9,7 +9,8 @@
 //! | to | use |
 //! | --- | --- |
 //! | talk to a cluster | [`client::Clerk`], with the types in [`kv`], [`users`] and [`tls`] |
-//! | replicate your own state | [`machine::StateMachine`] and [`node::Node`], with [`storage`] and [`wire`]; see `examples/embedded.rs` |
+//! | replicate your own state | [`embed::State`] and [`node::Node`]; see `examples/embedded.rs` |
+//! | control its formats, timers and watches | [`machine::StateMachine`], with [`storage`] and [`wire`] |
 //! | drive Raft with your own I/O | [`raft::Raft`] |
 //! | test against a whole cluster | [`testkit::Cluster`] |
 //!
@@ -33,6 +34,7 @@ pub mod audit;
 pub mod cli;
 pub mod client;
 mod dial;
+pub mod embed;
 #[cfg(feature = "cli")]
 mod etcd;
 mod frontend;

@@ -28,7 +28,8 @@ pub type EarlyReplies<R> = Box<dyn FnMut(At, &Bytes) -> Option<R> + Send>;
 /// iteration over an unordered map.
 ///
 /// # What to implement
-/// Eleven methods are required. `examples/embedded.rs` implements them for a counter.
+/// Most programs need only the two methods of [`State`](crate::embed::State). This trait requires
+/// eleven, and leaves the deduplication of retries to you.
 ///
 /// | purpose | methods |
 /// | --- | --- |

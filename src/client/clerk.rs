@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::api::maintenance::{self, NodeRequestError, Piece, ServerStatus, SnapshotBegun};
 use super::api::members::{self, MembersChanged};
 use super::error::Error;
-use super::inner::ClerkInner;
+use super::inner::{ClerkInner, Encode};
 use super::options::{Options, Stats};
 use super::retry::routes::Routes;
 use super::transport::Transport;
@@ -249,6 +249,15 @@ impl Clerk {
             return self.execute_in(database, &op);
         }
         self.shared.execute(&op)
+    }
+
+    /// As [`execute`](Self::execute), for the command of another state machine.
+    pub(crate) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
+        self.shared.execute_encoded(encode)
+    }
+
+    pub(crate) fn query_encoded(&self, query: Bytes) -> Result<Reply, Error> {
+        self.shared.query(query)
     }
 
     /// Asks all known servers at once for their status. Then asks the members that their answers

@@ -29,7 +29,7 @@ const MAX_COMMAND: usize = frame::MAX_PAYLOAD - 64;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Encodes a command with its place in a session.
-type Encode<'a> = &'a dyn Fn(Ticket) -> bytes::Bytes;
+pub(crate) type Encode<'a> = &'a dyn Fn(Ticket) -> bytes::Bytes;
 
 pub(crate) struct ClerkInner {
     pub(super) transport: Arc<dyn Transport>,
@@ -141,7 +141,6 @@ impl ClerkInner {
     }
 
     /// As [`execute`](Self::execute), for a write that is no [`Op`].
-    #[cfg(feature = "cli")]
     pub(super) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
         self.execute_call(self.begin(Idempotency::Once), encode)
     }

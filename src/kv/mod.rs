@@ -51,7 +51,7 @@ pub(crate) mod keyspace;
 pub(crate) mod policy;
 pub(crate) mod redis;
 mod replicated;
-mod sessions;
+pub(crate) mod sessions;
 mod snapshot;
 mod store;
 

@@ -211,6 +211,18 @@ impl<S: StateMachine> Handle<S> {
             .wait_until(timeout, |replica| holds(replica.raft()))
     }
 
+    /// Waits until a new cluster has logged the data directories of all its voters. Only then does
+    /// it tolerate a failure. Returns whether that happened in time.
+    pub fn wait_until_bootstrapped(&self, timeout: Duration) -> bool {
+        self.wait_until(timeout, |raft| {
+            let logged = raft.configuration();
+            let mut voters = logged.configuration.voters();
+            (1..=raft.commit()).contains(&logged.index)
+                && !logged.configuration.is_joint()
+                && voters.all(|voter| voter.folder.is_some())
+        })
+    }
+
     /// Transfers leadership to another voter. Returns false if this node still leads at the
     /// timeout.
     pub fn resign(&self, timeout: Duration) -> bool {

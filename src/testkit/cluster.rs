@@ -12,7 +12,7 @@ use super::network::{Link, Network};
 use super::peer_transport::PeerTransport;
 use super::transport::{InProcess, Nodes, address};
 use crate::client::{self, Clerk, Options};
-use crate::kv::{Kv, Limits};
+use crate::kv::{Kv, Limits, Reply};
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node};
 use crate::raft::{Index, MemberRole, NodeId, RoleName};
@@ -49,7 +49,9 @@ impl Cluster<Kv> {
     pub fn of_stores(size: u64) -> Self {
         Self::start(size, || Kv::new(Limits::default()))
     }
+}
 
+impl<S: StateMachine<Reply = Reply>> Cluster<S> {
     /// A client that may talk to every node.
     pub fn clerk(&self) -> Clerk {
         self.clerk_with(Options::default())

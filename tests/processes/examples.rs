@@ -113,9 +113,9 @@ fn large_numbers_in_documented_output_are_wildcards_and_small_ones_are_literal()
     );
 }
 
-/// Adds 5, repeats that request at the next leader, and adds 2.
 #[test]
 fn the_embedded_example_survives_the_loss_of_its_leader() {
     let addresses = raftkv::testkit::free_addresses(3).unwrap();
-    assert_eq!(embedded::run(&addresses).unwrap(), 7);
+    let balances = embedded::run([0, 1, 2].map(|node| addresses[node].to_string()));
+    assert_eq!(balances.unwrap(), r#"{"ann": 70, "bob": 30}"#);
 }

@@ -14,6 +14,7 @@ mod dev;
 mod distance;
 mod durability;
 mod durable;
+mod embedding;
 mod etcd_import;
 mod etcd_runbooks;
 mod etcd_transport;

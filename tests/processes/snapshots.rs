@@ -94,8 +94,10 @@ fn a_requested_snapshot_is_taken_and_shown_in_the_status() {
         !text(&after.stdout).contains("snapshot_index=0 "),
         "{after:?}"
     );
-    let table = cluster.run(&["-o", "table", "status"]);
-    assert_eq!(text(&table.stdout).matches("s ago ┆").count(), 3);
+    let table = cluster.run(&["-o", "table", "status", "-v"]);
+    let mut rows = text(&table.stdout).lines();
+    let ages = rows.find(|row| row.starts_with("│ snapshot age ")).unwrap();
+    assert!(!ages.contains('-'), "{ages}");
     let nobody = cluster.run(&["snapshot", "4"]);
     assert_eq!(nobody.status.code(), Some(3), "{nobody:?}");
 }

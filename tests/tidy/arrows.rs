@@ -50,6 +50,17 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "embed",
+        &[
+            "client",
+            "kv",
+            "machine",
+            "raft::Index",
+            "users",
+            "wire::codec",
+        ],
+    ),
+    (
         "frontend",
         &["client", "net", "kv", "wire", "users", "memory"],
     ),

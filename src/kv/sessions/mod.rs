@@ -23,7 +23,7 @@
 //! - The bounds on all sessions never remove a live session on account of an expired one: every
 //!   expired session was last used before every live one, so it is removed first.
 
-pub(super) mod session;
+pub(crate) mod session;
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ use crate::users::Principal;
 const CLEARED_AT_ONCE: usize = 16;
 
 #[derive(Clone, Default)]
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     /// All sessions in memory, expired ones included. Each is in an `Arc`: while a snapshot shares
     /// the map, changing a session copies only that session, and not all sessions in the same node
     /// of the map.

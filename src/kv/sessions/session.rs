@@ -42,7 +42,7 @@ const REPLY_OVERHEAD: u64 = 64;
 /// `lowest_unanswered..lowest_unanswered + limits.max_in_flight`. `kept` is the sum over `replies`.
 /// `listed` is `last_used` or an earlier use.
 #[derive(Clone, Debug)]
-pub(in crate::kv) struct SessionState {
+pub(crate) struct SessionState {
     /// The user who owns the session; 0 for anonymous clients and nodes.
     pub owner: UserId,
     /// Index and cluster time of the last command that used the session. The time until the session
@@ -63,7 +63,7 @@ pub(in crate::kv) struct SessionState {
 
 /// How many replies are kept, and how many bytes they count for, with [`REPLY_OVERHEAD`] for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::kv) struct Kept {
+pub(crate) struct Kept {
     pub replies: u64,
     pub bytes: u64,
 }
@@ -71,7 +71,7 @@ pub(in crate::kv) struct Kept {
 /// The session's decision about an operation: execute it, or answer with a given reply without
 /// executing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::kv) enum Admission {
+pub(crate) enum Admission {
     /// Execute the operation and [`keep`](SessionState::keep) its reply.
     Execute,
     /// The operation was executed before: answer with the reply that it got then.

@@ -1,0 +1,89 @@
+//! Sends typed commands and queries through a Clerk.
+
+use std::marker::PhantomData;
+
+use serde::de::DeserializeOwned;
+
+use super::State;
+use super::encoding::{self, MAX_BYTES};
+use crate::client::{Clerk, Error, Options};
+use crate::kv::Reply;
+
+/// The blocking client of a cluster that replicates `S`. Threads may share it.
+///
+/// Like a [`Clerk`], it finds the leader, follows membership changes, and retries until its
+/// [deadline](Options::deadline).
+pub struct Client<S> {
+    clerk: Clerk,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S: State> Client<S> {
+    /// Creates a client for the cluster of these servers, `host:port` each. One is enough.
+    ///
+    /// # Errors
+    /// [`Error::Servers`] if the list cannot be used.
+    pub fn connect(servers: impl IntoIterator<Item: Into<String>>) -> Result<Self, Error> {
+        Self::with_options(servers, Options::default())
+    }
+
+    /// Like [`connect`](Self::connect), with timeouts or TLS.
+    ///
+    /// # Errors
+    /// [`Error::Servers`] if the list cannot be used.
+    pub fn with_options(
+        servers: impl IntoIterator<Item: Into<String>>,
+        options: Options,
+    ) -> Result<Self, Error> {
+        Clerk::with_options(servers, options).map(Self::from)
+    }
+
+    /// Executes a command exactly once, however often it must be sent.
+    ///
+    /// # Errors
+    /// Any [`Error`]; [`Error::kind`] tells whether the command may have been executed.
+    pub fn apply(&self, command: &S::Command) -> Result<S::Reply, Error> {
+        let value = encoding::encode("command", command).map_err(unsent)?;
+        let encode = |ticket| encoding::command::<S>(ticket, &value);
+        decoded(self.clerk.execute_encoded(&encode)?)
+    }
+
+    /// Reads the state, linearizably.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub fn query(&self, query: &S::Query) -> Result<S::Answer, Error> {
+        let value = encoding::encode("query", query).map_err(unsent)?;
+        decoded(self.clerk.query_encoded(encoding::query::<S>(&value))?)
+    }
+
+    /// For the status, membership changes and leadership transfers. The nodes refuse its requests
+    /// on keys.
+    pub fn clerk(&self) -> &Clerk {
+        &self.clerk
+    }
+}
+
+impl<S: State> From<Clerk> for Client<S> {
+    fn from(clerk: Clerk) -> Self {
+        Self {
+            clerk,
+            state: PhantomData,
+        }
+    }
+}
+
+fn unsent(reason: String) -> Error {
+    let server = "this client".into();
+    Error::No { server, reason }
+}
+
+fn decoded<T: DeserializeOwned>(reply: Reply) -> Result<T, Error> {
+    match reply {
+        Reply::Value(Some(bytes)) => encoding::decode("reply", &bytes).map_err(Error::BadAnswer),
+        Reply::Value(None) => Err(Error::BadAnswer(format!(
+            "the command was executed, but its reply cannot be encoded in {MAX_BYTES} bytes"
+        ))),
+        other => Err(Error::bad_answer(&other, "a request of an embedded state")),
+    }
+}

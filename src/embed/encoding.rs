@@ -1,0 +1,113 @@
+//! The bytes of commands and queries. Sessions are opened and closed by the store's own commands,
+//! and replies travel as its values, so that a Clerk can carry them.
+//!
+//! | request | bytes |
+//! | --- | --- |
+//! | command | 242, the CRC-32C of the state's name, session, number, lowest unanswered number, value |
+//! | query | 242, that checksum, value |
+//! | fork | 241, Unix time in milliseconds |
+//!
+//! Integers are little-endian and take eight bytes, except for the checksum's four.
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::State;
+use crate::client::Ticket;
+use crate::kv::{CommandOf, SessionId};
+
+const TYPED: u8 = 242;
+const FORK: u8 = 241;
+
+/// The longest encoded command, query or reply.
+pub const MAX_BYTES: usize = 8 << 20;
+/// Decoding recurses, so deeper input could overflow a node's stack.
+const MAX_DEPTH: usize = 128;
+
+/// A logged command.
+pub enum Logged<S: State> {
+    Open,
+    Close(SessionId),
+    Execute(Ticket, S::Command),
+    Fork { unix_ms: u64 },
+}
+
+pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
+    let bytes = rmp_serde::to_vec_named(value);
+    let bytes = bytes.map_err(|error| format!("the {what} cannot be encoded: {error}"))?;
+    check_len(what, &bytes)?;
+    Ok(bytes.into_boxed_slice().into())
+}
+
+pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
+    check_len(what, bytes)?;
+    let mut input = rmp_serde::Deserializer::from_read_ref(bytes);
+    input.set_max_depth(MAX_DEPTH + 1);
+    T::deserialize(&mut input).map_err(|error| format!("the {what} cannot be decoded: {error}"))
+}
+
+fn check_len(what: &str, bytes: &[u8]) -> Result<(), String> {
+    match bytes.len() {
+        ..=MAX_BYTES => Ok(()),
+        len => Err(format!(
+            "the {what} has {len} bytes; the limit is {MAX_BYTES}"
+        )),
+    }
+}
+
+fn header<S: State>() -> Vec<u8> {
+    let checksum = crc32c::crc32c(S::NAME.as_bytes());
+    [&[TYPED][..], &checksum.to_le_bytes()].concat()
+}
+
+fn foreign<S: State>() -> String {
+    format!(
+        "this cluster replicates {:?}, and the request is for another state",
+        S::NAME
+    )
+}
+
+pub fn command<S: State>(ticket: Ticket, value: &[u8]) -> Bytes {
+    let mut bytes = header::<S>();
+    for number in [ticket.session, ticket.seq, ticket.lowest_unanswered] {
+        bytes.put_u64_le(number);
+    }
+    [&bytes, value].concat().into()
+}
+
+pub fn query<S: State>(value: &[u8]) -> Bytes {
+    [&header::<S>(), value].concat().into()
+}
+
+pub fn fork(unix_ms: u64) -> Bytes {
+    [&[FORK][..], &unix_ms.to_le_bytes()].concat().into()
+}
+
+pub fn decode_query<S: State>(bytes: &[u8]) -> Result<S::Query, String> {
+    let value = bytes.strip_prefix(&header::<S>()[..]);
+    decode("query", value.ok_or_else(foreign::<S>)?)
+}
+
+impl<S: State> Logged<S> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let number = |rest: &mut &[u8]| rest.try_get_u64_le().map_err(|_| foreign::<S>());
+        if let Some(mut rest) = bytes.strip_prefix(&header::<S>()[..]) {
+            let ticket = Ticket {
+                session: number(&mut rest)?,
+                seq: number(&mut rest)?,
+                lowest_unanswered: number(&mut rest)?,
+            };
+            return Ok(Self::Execute(ticket, decode("command", rest)?));
+        }
+        if let Some(mut rest) = bytes.strip_prefix(&[FORK]) {
+            let unix_ms = number(&mut rest)?;
+            return Ok(Self::Fork { unix_ms });
+        }
+        match CommandOf::decode(bytes) {
+            Ok(CommandOf::OpenSession) => Ok(Self::Open),
+            Ok(CommandOf::CloseSession { session }) => Ok(Self::Close(session)),
+            _ => Err(foreign::<S>()),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Replicates your own state: implement [`State`], start a node with a [`Machine`], and call the
+//! cluster through a [`Client`].
+//!
+//! Snapshots, leader discovery and retries are provided, and each command takes effect exactly
+//! once. `examples/embedded.rs` runs three nodes over TCP. For timers, watches or a format of your
+//! own, implement [`StateMachine`](crate::machine::StateMachine) instead.
+//!
+//! ```
+//! use raftkv::embed::{Client, Machine, State};
+//! use raftkv::testkit::Cluster;
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! impl State for Counter {
+//!     const NAME: &str = "counter";
+//!     type Command = u32;
+//!     type Reply = ();
+//!     type Query = ();
+//!     type Answer = u64;
+//!
+//!     fn apply(&mut self, _: raftkv::machine::At, amount: u32) {
+//!         self.0 = self.0.saturating_add(amount.into());
+//!     }
+//!
+//!     fn query(&self, (): ()) -> u64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! let cluster = Cluster::start(3, Machine::<Counter>::default);
+//! let client = Client::<Counter>::from(cluster.clerk());
+//! client.apply(&5)?;
+//! assert_eq!(client.query(&())?, 5);
+//! # Ok::<(), raftkv::client::Error>(())
+//! ```
+
+mod client;
+mod encoding;
+mod machine;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::machine::At;
+pub use client::Client;
+pub use machine::Machine;
+
+/// The state that a cluster replicates. It starts as its [`Default`].
+///
+/// All types are stored or sent as MessagePack, with the names of their fields and variants. So a
+/// later version of your program may add a variant, or a field with `#[serde(default)]`. Upgrade
+/// every node before a client uses it. A command, a query and a reply may each take 8 MiB, and nest
+/// 128 levels deep.
+///
+/// The first command during a snapshot clones the state. A large state should therefore use
+/// persistent collections, such as those of `imbl`.
+pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Identifies the state. A node refuses peers, clients and data directories of another name.
+    const NAME: &'static str;
+
+    /// A request that changes the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command.
+    type Reply: Serialize + DeserializeOwned;
+    /// A request that only reads.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned;
+
+    /// Executes a committed command, on every node and again when a node replays its log.
+    ///
+    /// The result must depend only on the state, the command and `at`: not on a clock, a random
+    /// number or the order of a `HashMap`. A panic stops every node at every start, so refuse bad
+    /// commands through the reply.
+    fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
+
+    /// Answers a read. The state has every command that was acknowledged before the read began.
+    fn query(&self, query: Self::Query) -> Self::Answer;
+}

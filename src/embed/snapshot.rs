@@ -1,0 +1,120 @@
+//! A [`Machine`] as a sequence of MessagePack values: a header, each session, and the state.
+
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::sync::Arc;
+
+use rmp_serde::{decode, encode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Machine, State};
+use crate::kv::sessions::Sessions;
+use crate::kv::sessions::session::SessionState;
+use crate::kv::{Limits, Reply, SessionId};
+use crate::machine::At;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    index: u64,
+    time_ms: u64,
+    forked: u64,
+    offset: u64,
+    duplicates: u64,
+    sessions: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Session {
+    id: SessionId,
+    index: u64,
+    time_ms: u64,
+    lowest_unanswered: u64,
+    replies: Vec<(u64, Reply)>,
+}
+
+pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<()> {
+    let At { index, time_ms } = machine.last;
+    let live = || (machine.sessions).live(time_ms, Limits::default().session_ttl_ms);
+    let mut out = BufWriter::new(out);
+    let header = Header {
+        index,
+        time_ms,
+        forked: machine.forked,
+        offset: machine.offset,
+        duplicates: machine.sessions.duplicates(),
+        sessions: live().count(),
+    };
+    put(&mut out, &header)?;
+    for (id, session) in live() {
+        let session = Session {
+            id,
+            index: session.last_used.index,
+            time_ms: session.last_used.time_ms,
+            lowest_unanswered: session.lowest_unanswered(),
+            replies: session.replies().cloned().collect(),
+        };
+        put(&mut out, &session)?;
+    }
+    put(&mut out, &*machine.state)?;
+    out.flush()
+}
+
+pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
+    let mut input = BufReader::new(input);
+    let header: Header = take(&mut input)?;
+    let mut machine = Machine {
+        state: Arc::default(),
+        sessions: Sessions::with_duplicates(header.duplicates),
+        last: At {
+            index: header.index,
+            time_ms: header.time_ms,
+        },
+        forked: header.forked,
+        offset: header.offset,
+    };
+    for _ in 0..header.sessions {
+        add_session(&mut machine, take(&mut input)?).map_err(invalid)?;
+    }
+    machine.state = Arc::new(take(&mut input)?);
+    match input.fill_buf()? {
+        [] => Ok(machine),
+        _ => Err(invalid("bytes follow the state")),
+    }
+}
+
+fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<(), String> {
+    let limits = Limits::default();
+    let last_used = At {
+        index: stored.index,
+        time_ms: stored.time_ms,
+    };
+    let mut session = SessionState::restored(0, last_used, stored.lowest_unanswered)?;
+    for (seq, reply) in stored.replies {
+        session.restore(seq, reply, (&limits, true))?;
+    }
+    let last = machine.session_time();
+    machine.sessions.restore(stored.id, session, last, &limits)
+}
+
+/// The node tells a disk's errors from invalid data, so this and [`take`] pass those on.
+fn put(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    encode::write_named(out, value).map_err(|error| match error {
+        encode::Error::InvalidValueWrite(error) => error.into(),
+        other => invalid(format!("the state cannot be encoded: {other}")),
+    })
+}
+
+fn take<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<T> {
+    decode::from_read(input).map_err(|error| match error {
+        decode::Error::InvalidMarkerRead(error) | decode::Error::InvalidDataRead(error)
+            if error.kind() != ErrorKind::UnexpectedEof =>
+        {
+            error
+        }
+        other => invalid(format!("the state cannot be decoded: {other}")),
+    })
+}
+
+fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why.into())
+}
