@@ -3,12 +3,14 @@
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use super::dispatch::Session;
 use super::error::{Failure, Outcome, UsageError, exit, write_line};
 use super::output::{Printer, Style};
 use super::parse::invocation::Invocation;
-use super::parse::parser;
 use super::parse::request::Request;
+use super::parse::{lexer, parser};
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The maximum line length in bytes: the largest request, with each byte escaped as `\xNN`.
@@ -58,10 +60,14 @@ pub fn run(
     let (mut failed, mut said_no) = (None, false);
     let mut printer = session.printer(out, Style::Piped);
     let mut lines = 0_u64;
+    let mut input = Lines {
+        input,
+        rest: Bytes::new(),
+    };
     loop {
         let (start, number) = (Instant::now(), lines + 1);
         let mut is_select = false;
-        let result = match next_command(input, &mut lines) {
+        let result = match next_command(&mut input, &mut lines) {
             Err(error) => Some(Err(Failure::Unreadable(error))),
             Ok(None) => break,
             Ok(Some(line)) => {
@@ -115,12 +121,12 @@ fn execute(
 
 /// Reads the next command, joining continuation lines and counting them; `None` at end of input.
 fn next_command(
-    input: &mut dyn BufRead,
+    input: &mut Lines,
     lines: &mut u64,
 ) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
     let mut whole = Vec::new();
     loop {
-        let line = match next_line(input)? {
+        let line = match input.next_line()? {
             None if whole.is_empty() => return Ok(None),
             None => return Ok(Some(Ok(whole))),
             Some(line) => line,
@@ -134,6 +140,28 @@ fn next_command(
         if !parser::goes_on(&whole) {
             return Ok(Some(Ok(whole)));
         }
+    }
+}
+
+/// Splits the input at line feeds, or at carriage returns if it has those alone as line ends.
+struct Lines<'a> {
+    input: &'a mut dyn BufRead,
+    /// Lines that were read as one, because they end with carriage returns.
+    rest: Bytes,
+}
+
+impl Lines<'_> {
+    fn next_line(&mut self) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
+        if self.rest.trim_ascii_start().is_empty() {
+            // Within a command that ends with a line feed, a carriage return is a blank.
+            let is_whole = |it: &[u8]| it.ends_with(b"\n") && !it.trim_ascii().starts_with(b"#");
+            match next_line(self.input)? {
+                Some(Ok(line)) if !is_whole(&line) => self.rest = line.into(),
+                other => return Ok(other),
+            }
+        }
+        let len = lexer::until_carriage_return(&self.rest);
+        Ok(Some(Ok(self.rest.split_to(len).to_vec())))
     }
 }
 

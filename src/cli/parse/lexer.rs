@@ -104,6 +104,29 @@ fn places(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
     }
 }
 
+/// The length of the first line of a text whose lines end with a carriage return. One within quotes
+/// is data.
+pub(crate) fn until_carriage_return(text: &[u8]) -> usize {
+    let (mut at, mut is_first_word) = (0, true);
+    while let Some(&byte) = text.get(at) {
+        let word = match byte {
+            b'\r' => break,
+            b'#' if is_first_word => break,
+            b'\'' => single(text, at),
+            b'"' => double(text, at),
+            _ if is_blank(byte) => {
+                at += 1;
+                continue;
+            }
+            _ => bare(text, at),
+        };
+        let Ok((_, end)) = word else { break };
+        (at, is_first_word) = (end, false);
+    }
+    let end = text[at..].iter().position(|byte| *byte == b'\r');
+    end.map_or(text.len(), |end| at + end + 1)
+}
+
 /// The unfinished word at the end of a line that is being typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unfinished {

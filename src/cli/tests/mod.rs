@@ -139,6 +139,22 @@ fn a_pipe_continues_after_a_failure_and_reports_the_line_number() {
 }
 
 #[test]
+fn a_script_may_end_its_lines_with_carriage_returns_alone() {
+    for (input, expected) in [
+        ("# it's a comment\rput a 1\r\rget a\r", "ok\n1\n"),
+        ("# a comment\rput a 1\rget a\r\n", "ok\n1\n"),
+        ("put a 1\rdelete b\rget a", "ok\n0\n1\n"),
+        ("put a 'x\ry'\rappend a z\r", "ok\n4\n"),
+        ("put a\r1\r\nget a\r\n", "ok\n1\n"),
+    ] {
+        let (out, errors, _) = pipe(&Arc::default(), input.as_bytes(), Format::Raw, false);
+        assert_eq!((&*out, &*errors), (expected, ""), "{input:?}");
+    }
+    let (_, errors, _) = pipe(&Arc::default(), b"# one\r\n#\rgte a\r", Format::Raw, false);
+    assert!(errors.starts_with("line 3: "), "{errors}");
+}
+
+#[test]
 fn a_pipe_stops_at_exit_and_optionally_at_the_first_failure() {
     let (out, _, code) = pipe(&Arc::default(), b"gte a\nput a 1\n", Format::Raw, true);
     assert_eq!((out.as_str(), code), ("(error)\n", exit::USAGE));
