@@ -16,7 +16,10 @@ pub const STATUS: Spec = Spec {
     examples: &["status", "status -v", "status -o json"],
     options: &[Opt {
         short: Some("-v"),
-        ..Opt::flag("--verbose", "also show gauges and latencies")
+        ..Opt::flag(
+            "--verbose",
+            "also show logs, snapshots, gauges and latencies",
+        )
     }],
     build: |arguments| {
         let verbose = arguments.flag("--verbose");

@@ -44,14 +44,10 @@ pub(crate) struct Node {
     pub answer: Result<Status, String>,
 }
 
-/// The only gauge in the default table. It approximates the number of clients.
-const SESSIONS: &str = "sessions";
-
-/// Whether a gauge has a column in the verbose table. The others are left to `doctor`, `verify`,
+/// Whether a gauge has a row in the verbose table. The others are left to `doctor`, `verify`,
 /// `quota` and `history`.
-fn has_column(name: &str) -> bool {
+fn has_row(name: &str) -> bool {
     let others = [
-        SESSIONS,
         gauge::ORIGIN,
         gauge::EARLIER_BACKUPS,
         gauge::LINEAGE,
@@ -263,31 +259,12 @@ impl Report {
 
     /// The node table, followed by problems and the summary. `verbose` adds gauges and latencies.
     pub fn table(&self, verbose: bool) -> String {
-        let gauges: BTreeSet<&str> = if verbose {
-            self.gauges().filter(|name| has_column(name)).collect()
-        } else {
-            BTreeSet::new()
-        };
         let mut table = new_table();
-        let fixed = [
-            "id",
-            "address",
-            "role",
-            "term",
-            "commit",
-            "applied",
-            "last index",
-            "log",
-            SESSIONS,
-            "snapshot",
-            "uptime",
-        ];
-        table.set_header(fixed.iter().chain(&gauges).copied());
-        for node in &self.nodes {
-            table.add_row(self.row(node, &gauges));
-        }
+        table.set_header(["id", "address", "role", "term", "applied", "uptime"]);
+        table.add_rows(self.nodes.iter().map(|node| self.row(node)));
         let mut text = format!("{table}\n");
         if verbose {
+            text.extend(self.details());
             text.extend(stages::table(self.statuses()));
         }
         for node in &self.nodes {
@@ -308,6 +285,7 @@ impl Report {
             }
             .expect("writing into a string does not fail");
         }
+        text.extend(self.statuses().filter_map(snapshot_line));
         text.extend(self.nodes.iter().flat_map(disk_lines));
         text.extend(self.quota_line());
         text.extend(self.insecure_line());
@@ -375,7 +353,7 @@ impl Report {
             .flat_map(|status| status.gauges.iter().map(|(name, _)| name.as_str()))
     }
 
-    fn row(&self, node: &Node, gauges: &BTreeSet<&str>) -> Vec<Cell> {
+    fn row(&self, node: &Node) -> Vec<Cell> {
         let id = node.id.map_or("?".into(), |id| id.to_string());
         let mut row = vec![id, escape::message(&node.address)];
         let condition = node.id.and_then(|id| self.health.condition(id));
@@ -383,31 +361,20 @@ impl Report {
         match &node.answer {
             Err(_) => {
                 row.push(if is_empty { "no data" } else { "no answer" }.into());
-                row.resize(11 + gauges.len(), "-".into());
+                row.extend(["-"; 3].map(String::from));
             }
             Ok(status) => {
                 // A leader that was cut off may still report that it leads, so only the leader of
                 // the highest term is marked.
                 let mark = if self.leader == node.id { " *" } else { "" };
-                let gauge = |name: &str| status.gauge(name).map_or("-".into(), |n| n.to_string());
                 let role = match self.learners.contains(&status.id) {
                     _ if is_empty => "no data".into(),
                     true if status.role == RoleName::Follower => "learner".into(),
                     _ => status.role.to_string(),
                 };
                 row.push(format!("{role}{mark}"));
-                let counts = [
-                    status.term,
-                    status.commit,
-                    status.applied,
-                    status.last_index,
-                ];
-                row.extend(counts.map(|count| count.to_string()));
-                row.push(size(status.log_bytes));
-                row.push(gauge(SESSIONS));
-                row.push(snapshot(status));
+                row.extend([status.term, status.applied].map(|count| count.to_string()));
                 row.push(duration(status.uptime_ms));
-                row.extend(gauges.iter().map(|name| gauge(name)));
             }
         }
         let align = |(column, text)| match column {
@@ -415,6 +382,41 @@ impl Report {
             _ => Cell::new(text).set_alignment(CellAlignment::Right),
         };
         row.into_iter().enumerate().map(align).collect()
+    }
+
+    /// A row for each figure, and a column for each node that answers.
+    fn details(&self) -> Option<String> {
+        self.statuses().next()?;
+        let mut table = new_table();
+        let mut add = |name: &str, cell: &dyn Fn(&Status) -> String| {
+            let right = |status| Cell::new(cell(status)).set_alignment(CellAlignment::Right);
+            let name = Cell::new(escape::message(name));
+            table.add_row(std::iter::once(name).chain(self.statuses().map(right)));
+        };
+        let of_snapshot = |status: &Status, text| match status.snapshot_index {
+            0 => "-".into(),
+            _ => text,
+        };
+        add("commit", &|it| it.commit.to_string());
+        add("last index", &|it| it.last_index.to_string());
+        add("log", &|it| size(it.log_bytes));
+        add("snapshot", &|it| {
+            of_snapshot(it, it.snapshot_index.to_string())
+        });
+        add("snapshot size", &|it| {
+            of_snapshot(it, size(it.snapshot_bytes))
+        });
+        add("snapshot age", &|it| {
+            of_snapshot(it, duration(it.snapshot_age_ms))
+        });
+        for name in BTreeSet::from_iter(self.gauges().filter(|name| has_row(name))) {
+            add(name, &|it| {
+                it.gauge(name).map_or("-".into(), |n| n.to_string())
+            });
+        }
+        let ids = self.statuses().map(|status| status.id.to_string());
+        table.set_header(std::iter::once("node".to_string()).chain(ids));
+        Some(format!("{table}\n"))
     }
 
     /// The state of each node in one line of `name=value` words, for scripts.
@@ -516,19 +518,11 @@ fn disk_lines(node: &Node) -> Vec<String> {
     lines
 }
 
-/// Describes a node's newest snapshot: its last index, its size and its age.
-fn snapshot(status: &Status) -> String {
-    let writing = if status.snapshot_pending {
-        format!(" (writing: {})", size(status.snapshot_written))
-    } else {
-        String::new()
-    };
-    if status.snapshot_index == 0 {
-        return format!("-{writing}");
-    }
-    let (index, bytes) = (status.snapshot_index, size(status.snapshot_bytes));
-    let age = duration(status.snapshot_age_ms);
-    format!("{index}, {bytes}, {age} ago{writing}")
+/// Says that a node is writing a snapshot.
+fn snapshot_line(status: &Status) -> Option<String> {
+    let (id, written) = (status.id, size(status.snapshot_written));
+    let line = || format!("node {id} is writing a snapshot: {written} so far\n");
+    status.snapshot_pending.then(line)
 }
 
 #[cfg(test)]

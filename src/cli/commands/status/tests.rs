@@ -54,13 +54,13 @@ fn one_down() -> Report {
 #[test]
 fn the_table_marks_the_leader_and_unreachable_nodes() {
     let expected = "\
-┌────┬────────────────┬───────────┬──────┬────────┬─────────┬────────────┬─────────┬──────────┬──────────┬────────┐
-│ id ┆ address        ┆ role      ┆ term ┆ commit ┆ applied ┆ last index ┆ log     ┆ sessions ┆ snapshot ┆ uptime │
-╞════╪════════════════╪═══════════╪══════╪════════╪═════════╪════════════╪═════════╪══════════╪══════════╪════════╡
-│  1 ┆ 127.0.0.1:7001 ┆ follower  ┆    5 ┆     40 ┆      40 ┆         41 ┆ 3.0 MiB ┆        2 ┆        - ┆ 1h 02m │
-│  2 ┆ 127.0.0.1:7002 ┆ leader *  ┆    5 ┆     40 ┆      40 ┆         41 ┆ 3.0 MiB ┆        2 ┆        - ┆ 1h 02m │
-│  3 ┆ 127.0.0.1:7003 ┆ no answer ┆    - ┆      - ┆       - ┆          - ┆       - ┆        - ┆        - ┆      - │
-└────┴────────────────┴───────────┴──────┴────────┴─────────┴────────────┴─────────┴──────────┴──────────┴────────┘
+┌────┬────────────────┬───────────┬──────┬─────────┬────────┐
+│ id ┆ address        ┆ role      ┆ term ┆ applied ┆ uptime │
+╞════╪════════════════╪═══════════╪══════╪═════════╪════════╡
+│  1 ┆ 127.0.0.1:7001 ┆ follower  ┆    5 ┆      40 ┆ 1h 02m │
+│  2 ┆ 127.0.0.1:7002 ┆ leader *  ┆    5 ┆      40 ┆ 1h 02m │
+│  3 ┆ 127.0.0.1:7003 ┆ no answer ┆    - ┆       - ┆      - │
+└────┴────────────────┴───────────┴──────┴─────────┴────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
 2 of 3 voters answer, leader 2";
     assert_eq!(one_down().table(false), expected);
@@ -70,9 +70,25 @@ node 3 at 127.0.0.1:7003 does not answer: connection refused
 fn verbose_adds_the_counters_of_the_state_machine() {
     let table = one_down().table(true);
     assert!(
-        table.lines().nth(1).unwrap().ends_with("┆ uptime ┆ keys │"),
+        table.contains("│ last index    ┆      41 ┆      41 │"),
         "{table}"
     );
+    assert!(table.contains("│ keys "), "{table}");
+}
+
+#[test]
+fn the_tables_fit_80_columns_after_a_restore() {
+    let answers = [1, 2, 3].map(|id| {
+        let mut status = status(id, RoleName::Follower, 9999);
+        status.members = Vec::new();
+        status.applied = 99_999_999_999_999;
+        status.commit = status.applied;
+        (format!("192.168.100.10{id}:7000"), Ok(status))
+    });
+    let text = Report::new(answers.into()).table(true);
+    let rows = Vec::from_iter(text.lines().filter(|line| line.starts_with('│')));
+    assert!(rows.len() > 10, "{text}");
+    assert!(rows.iter().all(|row| row.chars().count() <= 80), "{text}");
 }
 
 #[test]
@@ -198,9 +214,14 @@ fn snapshots_and_their_transfers_are_shown() {
     let mut follower = status(1, RoleName::Follower, 5);
     (follower.snapshot_pending, follower.snapshot_written) = (true, 3 << 20);
     let report = asked([Ok(follower), Ok(leader), Err("connection refused")]);
-    let table = report.table(false);
-    assert!(table.contains("30, 12.0 MiB, 1m 05s ago ┆"), "{table}");
-    assert!(table.contains(" - (writing: 3.0 MiB) ┆"), "{table}");
+    let table = report.table(true);
+    for text in [
+        " 12.0 MiB ",
+        " 1m 05s ",
+        " is writing a snapshot: 3.0 MiB so far\n",
+    ] {
+        assert!(table.contains(text), "{table}");
+    }
     let line = "\nnode 2 is sending its snapshot to 3: 41 % of 12.0 MiB\n";
     assert!(table.contains(line), "{table}");
     let words = "snapshot_index=30 snapshot_bytes=12582912 snapshot_age_ms=65000";
