@@ -85,7 +85,7 @@ visit() { # COMMAND...
     local printed
     at_door DEL visits >/dev/null
     printed=$("$@")
-    [[ $printed == 1 ]] || die "the example of docs/redis.md printed '$printed' and not 1: $*"
+    [[ $printed == 1 ]] || die "the manual's example printed '$printed' and not 1: $*"
 }
 
 # Types a line into redis-cli, and waits until the text is to be seen.

@@ -15,7 +15,7 @@
 //! | test against a whole cluster | [`testkit::Cluster`] |
 //!
 //! These pages show the supported API. Other public items serve the programs and the simulator;
-//! those of a release keep compiling. `docs/architecture.md` is a guide to the code.
+//! those of a release keep compiling. `docs/internals/architecture.md` is a guide to the code.
 //!
 //! ```
 //! use raftkv::testkit::Cluster;
@@ -67,7 +67,7 @@ pub mod tls;
 pub mod users;
 pub mod wire;
 
-/// The programs in Rust of docs/recipes.md, as tests.
+/// The programs in Rust of docs/clients/recipes.md, as tests.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/recipes.md")]
+#[doc = include_str!("../docs/clients/recipes.md")]
 struct Recipes;

@@ -189,7 +189,7 @@ fn a_version_and_revisions_add_little_memory_per_key() {
     assert!(each[1] - each[0] <= MOST_FOR_A_STAMP);
 }
 
-/// Prints the table of docs/deployment.md.
+/// Prints the table of docs/operate/sizing.md.
 #[test]
 fn a_key_needs_its_size_plus_a_bounded_overhead() {
     const NAME: &str = "memory::a_key_needs_its_size_plus_a_bounded_overhead";

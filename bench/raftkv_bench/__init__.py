@@ -1,4 +1,4 @@
-"""The benchmarks behind scripts/bench.sh. docs/performance.md describes the method.
+"""The benchmarks behind scripts/bench.sh. docs/internals/benchmarking.md describes the method.
 
 A suite (`suites`) gets a `run.Run`, starts servers (`systems`) and fills tables (`report`).
 `builds` provides the binaries; `host` reads kernel counters; `resp` generates Redis load; `writers`

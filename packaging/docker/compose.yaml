@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/containers.md says how to build the image and the secrets.
+# Three nodes on one machine. docs/operate/containers.md says how to build the image and the secrets.
 x-node: &node
   image: raftkv:0.4.0
   command:

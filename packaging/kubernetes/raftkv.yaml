@@ -1,4 +1,4 @@
-# Three nodes. docs/containers.md says how to build the image and create the Secret.
+# Three nodes. docs/operate/containers.md says how to build the image and create the Secret.
 apiVersion: v1
 kind: Service
 metadata:

@@ -6,8 +6,8 @@
 #         - targets: [10.0.0.1:7000, 10.0.0.2:7000, 10.0.0.3:7000]
 #       basic_auth: {username: prometheus, password_file: FILE} # if the cluster has users
 #
-# raftkv.rules.test.yml tests each alert. docs/metrics.md explains the
-# metrics, docs/monitoring.md the setup.
+# raftkv.rules.test.yml tests each alert. docs/reference/metrics.md explains the
+# metrics, docs/operate/monitoring.md the setup.
 groups:
   - name: raftkv
     rules:

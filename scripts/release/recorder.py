@@ -1,4 +1,4 @@
-"""A TCP proxy that records the frames of protocol 4 (docs/formats.md) and names their kinds."""
+"""A TCP proxy that records the frames of protocol 4 and names their kinds."""
 
 import contextlib
 import re

@@ -1,4 +1,5 @@
-//! The verdict and the advice in the situations of `docs/recovery.md` and `docs/failures.md`.
+//! The verdict and the advice in the situations of `docs/operate/recovery.md` and
+//! `docs/internals/failures.md`.
 
 use super::*;
 

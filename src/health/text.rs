@@ -126,7 +126,7 @@ impl Health {
             let recovery = self.recovery();
             format!("Only if a majority is permanently lost or damaged: {recovery}")
         } else {
-            "If a majority has lost its data permanently, see docs/recovery.md".into()
+            "If a majority has lost its data permanently, see docs/operate/recovery.md".into()
         };
         let down = names(&down);
         format!(
@@ -154,7 +154,7 @@ impl Health {
     /// The procedure for a lost majority, in short.
     fn recovery(&self) -> String {
         const REST: &str = "start it, and add the other nodes on empty directories with kvcli \
-                            member add or --join (docs/recovery.md)";
+                            member add or --join (docs/operate/recovery.md)";
         let candidates = self.candidates();
         // If one more voter would make a quorum, a majority is lost only with all that are down.
         let are_all_lost = self.state == State::NoQuorum
@@ -163,7 +163,7 @@ impl Health {
         let is_certain = are_all_lost || self.are_all_copies_known();
         match (self.survivor.filter(|_| is_certain), &candidates[..]) {
             (_, []) => "stop all nodes, and restore a backup on each with kvnode restore \
-                        (docs/recovery.md)"
+                        (docs/operate/recovery.md)"
                 .into(),
             (Some(id), _) | (None, &[id]) => {
                 format!("stop node {id}, run kvnode recover on its data directory, {REST}")

@@ -1,6 +1,6 @@
 //! Renders a node's metrics in the Prometheus text format.
 //!
-//! A test checks that `docs/metrics.md` lists them all.
+//! A test checks that `docs/reference/metrics.md` lists them all.
 
 pub(crate) mod etcd;
 

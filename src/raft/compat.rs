@@ -1,4 +1,5 @@
-//! Names from earlier releases. `docs/upgrading.md` lists the methods whose signatures differ.
+//! Names from earlier releases. `docs/operate/upgrading.md` lists the methods whose signatures
+//! differ.
 
 use std::collections::BTreeSet;
 

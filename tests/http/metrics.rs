@@ -99,7 +99,7 @@ fn the_metrics_docs_list_every_metric_with_its_help_text() {
             .find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
         rows.push(format!("| `{name}` | {} | {help} |", kind.unwrap()));
     }
-    let page = include_str!("../../docs/metrics.md");
+    let page = include_str!("../../docs/reference/metrics.md");
     let listed: Vec<&str> = page
         .lines()
         .filter(|line| line.starts_with("| `"))
@@ -107,7 +107,7 @@ fn the_metrics_docs_list_every_metric_with_its_help_text() {
     assert_eq!(
         listed,
         rows,
-        "docs/metrics.md should have these rows:\n{}\n",
+        "docs/reference/metrics.md should have these rows:\n{}\n",
         rows.join("\n")
     );
 }

@@ -1,4 +1,4 @@
-//! docs/day-one.md, command by command.
+//! docs/operate/day-one.md, command by command.
 //!
 //! The three machines are directories, and addresses of this machine. What would go there by `scp`
 //! and `ssh` is done in the directory, and systemd is a function that starts and stops the node.
@@ -11,7 +11,7 @@ use raftkv::testkit::free_addresses;
 
 use super::examples::{Example, blocks, check};
 
-const PAGE: &str = include_str!("../../docs/day-one.md");
+const PAGE: &str = include_str!("../../docs/operate/day-one.md");
 
 /// What the machines lack here.
 const MACHINES: &str = r#"

@@ -2,9 +2,9 @@
 //!
 //! The calls say which bytes went to which file, when a sync of the file and of the directory began
 //! and ended, and which bytes left on which socket. The bytes of the log and the vote, and those of
-//! the sockets, are read in the formats of `docs/formats.md`. A write is durable when a sync of its
-//! file has ended that began behind it, and findable when the directory was synced behind the last
-//! change of the file's name.
+//! the sockets, are read in the formats of `docs/internals/formats.md`. A write is durable when a
+//! sync of its file has ended that began behind it, and findable when the directory was synced
+//! behind the last change of the file's name.
 
 mod files;
 mod sockets;

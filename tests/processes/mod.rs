@@ -41,6 +41,7 @@ mod quarantine;
 mod recipes;
 mod recover;
 mod redis_import;
+mod reference;
 mod resident_memory;
 mod rot;
 mod scans;

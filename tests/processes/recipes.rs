@@ -1,4 +1,4 @@
-//! The examples for a terminal in docs/recipes.md, executed from the page.
+//! The examples for a terminal in docs/clients/recipes.md, executed from the page.
 
 use super::examples;
 use crate::common::processes::Cluster;
@@ -9,7 +9,7 @@ fn the_recipes_work_as_documented() {
     // The nodes have agreed on what they can do when this is answered.
     cluster.clerk().revision().unwrap();
     let addresses: Vec<_> = cluster.addresses().into_iter().collect();
-    for block in examples::blocks(include_str!("../../docs/recipes.md")) {
+    for block in examples::blocks(include_str!("../../docs/clients/recipes.md")) {
         examples::check("sh", "", &block, |shell| {
             shell.env("RAFTKV_CLUSTER", addresses.join(","));
         });

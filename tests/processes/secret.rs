@@ -147,7 +147,7 @@ fn a_new_node_joins_with_the_secret_only() {
     cluster.change(&["remove", "1"]);
 }
 
-/// As docs/tls.md has it: each node is restarted twice, and the cluster never stops.
+/// As docs/operate/tls.md has it: each node is restarted twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_gets_a_secret() {
     let mut cluster = with_files(3);

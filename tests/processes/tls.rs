@@ -293,7 +293,7 @@ fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
     assert_eq!(clerk.stats().repeats_in_doubt, 0);
 }
 
-/// As docs/tls.md has it: each node is restarted twice, and the cluster never stops.
+/// As docs/operate/tls.md has it: each node is restarted twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_switches_to_tls() {
     let mut cluster = Cluster::not_started(3);

@@ -89,7 +89,7 @@ const FORMS: &[(&str, &[&str])] = &[
     ("redis.replicate_commands", &["@()"]),
 ];
 
-/// The functions that docs/redis.md lists as missing or different.
+/// The functions that docs/reference/lua.md lists as missing or different.
 const DIFFERENT: &str = "collectgarbage gcinfo load loadstring string.dump table.setn cjson.new \
     redis.breakpoint redis.debug redis.set_repl";
 

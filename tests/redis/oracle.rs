@@ -1,7 +1,7 @@
 //! Redis itself says what the answers are: a real `redis-server` and a node get the same commands.
 //!
-//! What differs on purpose is not among the commands here; `docs/redis.md` lists it with the
-//! reason.
+//! What differs on purpose is not among the commands here; `docs/reference/redis-commands.md` lists
+//! it with the reason.
 
 use std::net::SocketAddr;
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! Who may import whom: the arrows of `docs/architecture.md`, as a table.
+//! Who may import whom: the arrows of `docs/internals/architecture.md`, as a table.
 
 use crate::source::{File, Finding, line_of};
 

@@ -4,7 +4,7 @@ use crate::bans::ASYNCHRONOUS;
 use crate::source::{File, Finding};
 
 /// Where the reasons stand.
-const REASONS: &str = "docs/dependencies.md";
+const REASONS: &str = "docs/internals/dependencies.md";
 
 /// No dependency brings an asynchronous runtime, but for that of the load for etcd.
 pub fn runtimes(file: &File, findings: &mut Vec<Finding>) {

@@ -111,12 +111,12 @@ fn markdown_links_are_not_broken() {
     report(&findings);
 }
 
-/// The README links to them in docs/redis.md, and `scripts/redis_clients.sh` runs them.
+/// `scripts/redis_clients.sh` runs them.
 #[test]
-fn the_readme_shows_the_redis_client_examples_as_they_are() {
+fn the_manual_shows_the_redis_client_examples_as_they_are() {
     let root = Tree::load().root;
     let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("it can be read");
-    let page = read("docs/redis.md");
+    let page = read("docs/clients/redis.md");
     for (language, file) in [
         ("python", "visits.py"),
         ("js", "visits.mjs"),
@@ -124,12 +124,25 @@ fn the_readme_shows_the_redis_client_examples_as_they_are() {
     ] {
         let text = read(&format!("examples/redis/{file}"));
         let block = format!("\n```{language}\n{text}```\n");
-        assert!(page.contains(&block), "docs/redis.md differs from {file}");
+        assert!(
+            page.contains(&block),
+            "docs/clients/redis.md differs from {file}"
+        );
     }
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
+fn the_tutorial_shows_the_embedding_example_as_it_is() {
+    let block = format!(
+        "\n```rust\n{}```\n",
+        include_str!("../../examples/embedded.rs")
+    );
+    let page = std::fs::read_to_string(Tree::load().root.join("docs/start/state-machine.md"));
+    assert!(page.expect("it can be read").contains(&block));
+}
+
+#[test]
+fn the_table_of_contents_has_every_page() {
     let mut findings = Vec::new();
     markdown::index(&Tree::load().files, &mut findings);
     report(&findings);

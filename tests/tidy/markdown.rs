@@ -33,14 +33,16 @@ pub fn links(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The README links to every page in `docs/`.
+const CONTENTS: &str = "docs/SUMMARY.md";
+
+/// The table of contents links to every page in `docs/`.
 pub fn index(files: &[File], findings: &mut Vec<Finding>) {
-    let readme = files.iter().find(|file| file.path == "README.md");
-    let linked = targets(readme.map_or("", |file| &file.text));
+    let contents = files.iter().find(|file| file.path == CONTENTS);
+    let linked = targets(contents.map_or("", |file| &file.text));
+    let linked = Vec::from_iter(linked.iter().map(|(_, target)| resolve("docs", target)));
     for page in files.iter().filter(|file| file.path.starts_with("docs/")) {
-        if page.is_markdown() && !linked.iter().any(|(_, target)| *target == page.path) {
-            let rule = "add this page to the index in README.md".to_string();
-            findings.push(page.finding(1, rule));
+        if page.is_markdown() && page.path != CONTENTS && !linked.contains(&page.path) {
+            findings.push(page.finding(1, format!("add this page to {CONTENTS}")));
         }
     }
 }
@@ -125,9 +127,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_missing_from_the_readme_is_found() {
-        let files = ["README.md", "docs/a.md", "docs/b.md"];
-        let files = files.map(|path| File::new(path, "[a](docs/a.md)"));
+    fn a_page_missing_from_the_contents_is_found() {
+        let files = [CONTENTS, "docs/a.md", "docs/b.md"];
+        let files = files.map(|path| File::new(path, "[a](a.md)"));
         let mut findings = Vec::new();
         index(&files[..2], &mut findings);
         assert!(findings.is_empty());

@@ -6,14 +6,14 @@ use crate::source::{File, Finding, Tree};
 
 /// Where every name in `code` is looked up.
 const PAGES: [&str; 4] = [
-    "docs/failures.md",
-    "docs/simulator.md",
-    "docs/soak.md",
-    "docs/testing.md",
+    "docs/internals/failures.md",
+    "docs/internals/simulator.md",
+    "docs/internals/soak.md",
+    "docs/internals/testing.md",
 ];
 
 /// The page whose tables name a test in their last column, in whatever form.
-const NAMES_TESTS: &str = "docs/failures.md";
+const NAMES_TESTS: &str = "docs/internals/failures.md";
 
 /// The list of the scenarios that are run as tests, each in a line of the form `name: 3;`.
 const SCENARIOS: &str = "verify/src/course/mod.rs";

@@ -132,7 +132,7 @@ impl Forms for Comparison {
             exit::DONE => format!("{nodes}all replicas are equal at revision {revision}"),
             exit::NO => format!(
                 "{nodes}replicas DIFFER at revision {revision}. One that differs from a majority \
-                 is rebuilt automatically; without a majority, see docs/recovery.md"
+                 is rebuilt automatically; without a majority, see docs/operate/recovery.md"
             ),
             _ => format!(
                 "{nodes}not all members reported a digest for revision {revision}: see kvcli \

@@ -135,7 +135,7 @@ fn report<S: StateMachine>(shared: &Shared<S>, left: &ApplyMark, mut clock: Wall
         "this node died while applying entry {index} of term {term} ({what}). {verdict}. \
          `kvnode inspect {data} --from {index} --to {index}` lists its commands. If it keeps \
          stopping the nodes, give them more memory, or drop it and all later entries with \
-         `kvnode recover {data} --before-index {index}`; see docs/recovery.md"
+         `kvnode recover {data} --before-index {index}`; see docs/operate/recovery.md"
     );
 }
 

@@ -1,4 +1,5 @@
-//! Looks up commands, here and then in the store's table. `docs/redis.md` lists the same ones.
+//! Looks up commands, here and then in the store's table. `docs/reference/redis-commands.md` lists
+//! the same ones.
 
 use std::sync::LazyLock;
 

@@ -85,7 +85,7 @@ fn the_certificate_authority_derived_from_a_secret_is_stable() {
     assert!(shown.contains(key), "{shown}");
 }
 
-/// As docs/tls.md has it: in each step nodes with the file of before meet nodes with the
+/// As docs/operate/tls.md has it: in each step nodes with the file of before meet nodes with the
 /// next one.
 #[test]
 fn a_secret_is_rotated_while_all_nodes_keep_authenticating_each_other() {

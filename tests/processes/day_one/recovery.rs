@@ -1,4 +1,5 @@
-//! docs/recovery.md, command by command, on the cluster that docs/day-one.md sets up.
+//! docs/operate/recovery.md, command by command, on the cluster that docs/operate/day-one.md sets
+//! up.
 //!
 //! The nodes run with the packaged settings file, under a supervisor that has the unit's command
 //! line and restart policy. If the test runs as root, so do the operator's commands, and the nodes
@@ -9,7 +10,7 @@ use raftkv::testkit::free_addresses;
 
 use crate::processes::examples::{Example, blocks, check};
 
-const PAGE: &str = include_str!("../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 
 /// Three machines as directories, with `scp`, `ssh`, `apt-get` and `systemctl` for them.
 const MACHINES: &str = r#"

@@ -1,4 +1,4 @@
-"""The largest calls that docs/redis.md promises succeed, and cause no election.
+"""The largest calls that docs/reference/limits.md promises succeed, and cause no election.
 
 Each is sent to a follower, while another client writes a small key at the leader. That write may
 be refused with -TRYAGAIN, and its wait includes the retries.

@@ -1,4 +1,4 @@
-//! Runs simulator seeds and reports the results. See `docs/simulator.md`.
+//! Runs simulator seeds and reports the results. See `docs/internals/simulator.md`.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -179,7 +179,7 @@ fn all_moments(seed: u64, trials: &[Trial], threads: u64) -> bool {
     failed == 0
 }
 
-/// Prints the table in docs/deployment.md, with `seeds` runs per row.
+/// Prints the table in docs/operate/sizing.md, with `seeds` runs per row.
 fn distances(seeds: u64) {
     let numbers = "write at the leader, ms | failover, ms | needless elections per minute";
     println!("| nodes | `--election-ms` | {numbers} |");

@@ -1,4 +1,4 @@
-//! Runs the soak test and reports the results. See `docs/soak.md`.
+//! Runs the soak test and reports the results. See `docs/internals/soak.md`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -6,8 +6,8 @@
 //! time.
 //!
 //! `world` is the event loop. It drives `node`, `network`, `client` and `membership`, injects
-//! `faults` and runs `check`. `scenarios` holds the scripted runs. See `docs/simulator.md` for
-//! usage and limits.
+//! `faults` and runs `check`. `scenarios` holds the scripted runs. See
+//! `docs/internals/simulator.md` for usage and limits.
 
 mod check;
 mod client;

@@ -3,8 +3,8 @@
 //!
 //! The seed determines the plan of a run, but not thread scheduling. At the end all faults are
 //! healed: clients must make progress, all nodes must converge, and their data directories must
-//! hold the same state. The history is saved so that it can be checked again. See `docs/soak.md`
-//! for how to run the test and read its report.
+//! hold the same state. The history is saved so that it can be checked again. See
+//! `docs/internals/soak.md` for how to run the test and read its report.
 
 mod clients;
 mod convergence;

@@ -144,7 +144,7 @@ fn old_version(status: &Status, newest: u32) -> Option<Finding> {
             Severity::Warning,
             format!("node {} runs an older version than others", status.id),
             "the cluster refuses commands that this node does not support",
-            "upgrade it: see docs/upgrading.md",
+            "upgrade it: see docs/operate/upgrading.md",
         )
     })
 }

@@ -1,4 +1,4 @@
-//! Measures write and election latency with multi-region delays, for `docs/deployment.md`.
+//! Measures write and election latency with multi-region delays, for `docs/operate/sizing.md`.
 
 use std::time::Duration;
 
