@@ -1,11 +1,14 @@
-# The volume for the scheduled backups of all pods. kustomization.yaml mounts it.
+# Generated from packaging/helm/raftkv by scripts/check_helm.sh --write.
+# docs/operate/containers.md says how to build the image and create the Secret.
+# The volume for the scheduled backups of all pods.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: raftkv-backups
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   # Set storageClassName if the default class cannot be mounted on several machines.
   accessModes: [ReadWriteMany]
   resources:
-    # Three pods keep seven backups each.
+    # Each pod keeps its own backups and its own log archive here.
     requests: {storage: 20Gi}

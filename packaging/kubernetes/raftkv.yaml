@@ -1,4 +1,14 @@
-# Three nodes. docs/operate/containers.md says how to build the image and create the Secret.
+# Generated from packaging/helm/raftkv by scripts/check_helm.sh --write.
+# docs/operate/containers.md says how to build the image and create the Secret.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftkv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: raftkv}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -19,15 +29,6 @@ spec:
   selector: {app.kubernetes.io/name: raftkv}
   ports:
     - {name: raftkv, port: 7000}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: raftkv
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: raftkv}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -89,8 +90,11 @@ spec:
             - {name: raftkv, containerPort: 7000}
           # The memory quota follows from the limit.
           resources:
-            requests: {cpu: 500m, memory: 2Gi}
-            limits: {memory: 2Gi}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 2Gi
           # A node loads its data before it answers.
           startupProbe:
             httpGet: {path: /livez, port: raftkv}
@@ -115,7 +119,7 @@ spec:
         # For kvcli backup and export.
         - {name: tmp, emptyDir: {}}
         - name: secrets
-          secret: {secretName: raftkv, defaultMode: 0440}
+          secret: {secretName: "raftkv", defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,409 @@
+"""Tests the Helm chart and the manifests generated from it. scripts/check_helm.sh starts this."""
+
+import copy
+import json
+import os
+import re
+import secrets
+import subprocess
+import tempfile
+import time
+import unittest
+import urllib.request
+from pathlib import Path
+
+import yaml
+
+PACKAGING = Path(__file__).parents[2] / "packaging"
+CHART = PACKAGING / "helm/raftkv"
+MANIFESTS = PACKAGING / "kubernetes"
+EVERYTHING = yaml.safe_load((Path(__file__).parent / "everything.yaml").read_text())
+# The branches that neither the defaults nor EVERYTHING take.
+ALTERNATIVES = {
+    "clusterSecret": {"name": "peers", "key": "secret"},
+    "users": {"applications": {"shop": EVERYTHING["users"]["applications"]["shop"]}},
+    "backups": {"enabled": True, "volume": "data", "archiveSize": "1GiB"},
+    "monitoring": {"podMonitor": {"enabled": True}},
+    "zones": {"spread": "preferred"},
+}
+SERVER_TLS = {
+    "replicas": 1,
+    "tls": {"secretName": "certificates"},
+    "users": ALTERNATIVES["users"],
+    "backups": {"enabled": True, "existingClaim": "archive"},
+}
+PROGRAMS = Path(os.environ["RAFTKV_BIN_DIR"])
+PORT = int(os.environ["RAFTKV_HELM_PORTS"])
+HOST = "127.0.0.1"
+
+
+def attempt(*words, stdin="", env=None):
+    return subprocess.run(
+        words, input=stdin, env=env, text=True, capture_output=True, check=False, timeout=120
+    )
+
+
+def run(*words, **options):
+    done = attempt(*words, **options)
+    assert done.returncode == 0, f"{str(words)[:300]}:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def template(values, chart=CHART):
+    words = ["helm", "template", "raftkv", chart, "--namespace=shop", "--values=-"]
+    return attempt(*words, stdin=json.dumps(values))
+
+
+def parse(text):
+    return {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all(text) if it}
+
+
+def render(values, chart=CHART):
+    done = template(values, chart)
+    assert done.returncode == 0, done.stderr
+    return parse(done.stdout)
+
+
+def pod_of(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+def fetch(port, path):
+    """The body of a successful answer, or None."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://{HOST}:{port}{path}", timeout=5) as answer:
+            return answer.read().decode()
+    except OSError:
+        return None
+
+
+class Templates(unittest.TestCase):
+    def test_bad_values_are_refused(self):
+        def user(name="ann", **fields):
+            secret = {"passwordSecret": {"name": "a", "key": "b"}}
+            return {"users": {"applications": {name: secret | fields}}}
+
+        for values, cause in [
+            ({"replica": 3}, "replica"),
+            ({"replicas": 2}, "replicas"),
+            ({"tls": {"secret": "a"}}, "secret"),
+            ({"tls": {"clientAuth": True}}, "needs tls.secretName"),
+            ({"image": {"tag": "a\nb: c"}}, "tag"),
+            ({"storage": {"size": "10GB"}}, "size"),
+            ({"resources": {"limits": {"memory": "2m"}}}, "memory"),
+            ({"backups": {"keep": 0}}, "keep"),
+            ({"zones": {"spread": True}}, "spread"),
+            (user("admin"), "admin"),
+            (user("a b"), "a b"),
+            (user(password="secret"), "password"),
+            (user(certificate=True), "ann"),
+            (user(grants=[{"right": "read"}]), "prefix"),
+            (user(grants=[{"right": "admin", "prefix": "a/"}]), "grants"),
+            (user(grants=[{"right": "read", "prefix": "", "db": 16}]), "db"),
+            ({"users": {"applications": {"ann": {"certificate": True}}}}, "needs tls.secretName"),
+        ]:
+            with self.subTest(values):
+                done = template(values)
+                self.assertNotEqual(done.returncode, 0)
+                self.assertIn(cause, done.stderr.partition("Error:")[2])
+
+    def test_existing_installations_keep_their_pods_and_volumes(self):
+        label = {"app.kubernetes.io/name": "raftkv"}
+        for values in ({}, EVERYTHING):
+            spec = render(values)["StatefulSet", "raftkv"]["spec"]
+            self.assertEqual(spec["selector"], {"matchLabels": label})
+            self.assertEqual(spec["template"]["metadata"], {"labels": label})
+            self.assertEqual(spec["serviceName"], "raftkv-peers")
+            claims = [it["metadata"] for it in spec["volumeClaimTemplates"]]
+            self.assertEqual(claims, [{"name": "data"}])
+
+    def test_the_kustomization_equals_the_chart_with_backups(self):
+        overlay = parse(run("kubectl", "kustomize", MANIFESTS))
+        self.assertEqual(overlay, render({"backups": {"enabled": True}}))
+
+    def test_a_packaged_chart_has_the_alert_rules(self):
+        rules = yaml.safe_load((PACKAGING / "prometheus/raftkv.rules.yml").read_text())
+        with tempfile.TemporaryDirectory() as folder:
+            run("helm", "package", CHART, "--destination", folder)
+            objects = render(EVERYTHING, next(Path(folder).iterdir()))
+        self.assertEqual(objects["PrometheusRule", "raftkv"]["spec"], rules)
+
+
+class Servers(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
+
+    def start(self, name, words, env):
+        with open(self.folder / f"{name}.log", "w") as log:
+            process = subprocess.Popen(words, env=env, stdout=log, stderr=log)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+
+    def wait_for(self, holds):
+        deadline = time.monotonic() + 90
+        while not holds():
+            if time.monotonic() > deadline:
+                logs = (f"{it.name}:\n{it.read_text()[-3000:]}" for it in self.folder.glob("*.log"))
+                self.fail("\n".join(logs))
+            time.sleep(0.2)
+
+    def create_certificates(self):
+        folder = self.folder / "certificates"
+        run("kvcli", "tls", "init", folder, "--hosts", HOST, env=self.env)
+        return folder / "ca.pem", folder / f"{HOST}.pem", folder / f"{HOST}-key.pem"
+
+
+def operator_definition(kind, **spec):
+    """A stand-in for a definition of the Prometheus Operator, with the fields that we use."""
+
+    def schema(shape):
+        if isinstance(shape, dict):
+            return {"type": "object", "properties": {k: schema(v) for k, v in shape.items()}}
+        if isinstance(shape, list):
+            return {"type": "array", "items": schema(shape[0])}
+        if shape is dict:
+            return {"type": "object", "additionalProperties": {"type": "string"}}
+        return {"type": "string"}
+
+    group, plural = "monitoring.coreos.com", f"{kind.lower()}s"
+    version = {"name": "v1", "served": True, "storage": True}
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": [version | {"schema": {"openAPIV3Schema": schema({"spec": spec})}}],
+        },
+    }
+
+
+class ApiServer(Servers):
+    def start_api_server(self):
+        store, token = f"{HOST}:{PORT}", secrets.token_hex()
+        ca, certificate, key = self.create_certificates()
+        node = ["kvnode", "--dev", f"--listen={store}", f"--data={self.folder}/store"]
+        self.start("store", node, self.env)
+        self.wait_for(lambda: fetch(PORT, "/readyz") is not None)
+        (self.folder / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+        server = [
+            "kube-apiserver",
+            f"--etcd-servers=http://{store}",
+            f"--bind-address={HOST}",
+            f"--advertise-address={HOST}",
+            "--endpoint-reconciler-type=none",
+            f"--secure-port={PORT + 1}",
+            f"--tls-cert-file={certificate}",
+            f"--tls-private-key-file={key}",
+            f"--token-auth-file={self.folder}/tokens.csv",
+            "--authorization-mode=RBAC",
+            "--service-cluster-ip-range=10.96.0.0/24",
+            f"--service-account-issuer=https://{HOST}:{PORT + 1}",
+            f"--service-account-key-file={certificate}",
+            f"--service-account-signing-key-file={key}",
+            # No controller creates the namespaces' accounts.
+            "--disable-admission-plugins=ServiceAccount",
+        ]
+        self.start("kube-apiserver", server, self.env)
+        cluster = {"server": f"https://{HOST}:{PORT + 1}", "certificate-authority": str(ca)}
+        config = {
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "current-context": "test",
+        }
+        (self.folder / "kubeconfig").touch(0o600)
+        (self.folder / "kubeconfig").write_text(json.dumps(config))
+        self.env |= {"KUBECONFIG": f"{self.folder}/kubeconfig", "HOME": str(self.folder)}
+        self.wait_for(lambda: not attempt("kubectl", "get", "--raw=/readyz", env=self.env).stderr)
+
+    def kubectl(self, *words, stdin=""):
+        return run("kubectl", "--warnings-as-errors", *words, stdin=stdin, env=self.env)
+
+    def apply(self, objects, *options):
+        text = yaml.safe_dump_all(objects)
+        self.kubectl("apply", "--validate=strict", "--filename=-", *options, stdin=text)
+
+    def helm(self, namespace, values, *words):
+        # No pod runs, so the Job would never finish.
+        options = ["raftkv", CHART, f"--namespace={namespace}", "--no-hooks", "--values=-"]
+        run("helm", *words, *options, stdin=json.dumps(values), env=self.env)
+
+    def create_namespace(self, name):
+        labels = {f"pod-security.kubernetes.io/{it}": "restricted" for it in ("enforce", "warn")}
+        metadata = {"name": name, "labels": labels}
+        self.apply([{"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}])
+
+    def define_monitoring(self):
+        relabeling = {"action": str, "targetLabel": str, "replacement": str, "sourceLabels": [str]}
+        endpoint = {"port": str, "path": str, "interval": str, "relabelings": [relabeling]}
+        rule = {"alert": str, "expr": str, "for": str, "labels": dict, "annotations": dict}
+        monitor = {"selector": {"matchLabels": dict}, "podMetricsEndpoints": [endpoint]}
+        rules = {"groups": [{"name": str, "rules": [rule]}]}
+        self.apply([operator_definition("PodMonitor", **monitor)])
+        self.apply([operator_definition("PrometheusRule", **rules)])
+        self.kubectl("wait", "--for=condition=Established", "crd", "--all")
+
+    def validate(self, objects):
+        """Also submits the pods, because a StatefulSet's template is not validated in full."""
+        pods = []
+        for (_, name), it in objects.items():
+            if "template" in it["spec"]:
+                pod = copy.deepcopy(pod_of(it))
+                for claim in it["spec"].get("volumeClaimTemplates", []):
+                    pod["volumes"].append({"name": claim["metadata"]["name"], "emptyDir": {}})
+                metadata = {"name": name}
+                pods.append({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod})
+        self.apply([*objects.values(), *pods], "--namespace=shop", "--dry-run=server")
+
+    def test_chart_and_manifests(self):
+        self.start_api_server()
+        self.define_monitoring()
+        self.create_namespace("shop")
+        for values in ({}, EVERYTHING, ALTERNATIVES, SERVER_TLS):
+            self.validate(render(values))
+        misspelled = render(EVERYTHING)
+        pod_of(misspelled["Job", "raftkv-users"])["volume"] = []
+        with self.assertRaisesRegex(AssertionError, "unknown field"):
+            self.validate(misspelled)
+
+        self.helm("shop", {"storage": EVERYTHING["storage"]}, "install")
+        self.helm("shop", EVERYTHING, "upgrade")
+        run("helm", "uninstall", "raftkv", "--namespace=shop", env=self.env)
+        self.kubectl("get", "pvc", "raftkv-backups", "--namespace=shop")
+
+        # Helm takes over the plain manifests without a change to the pods.
+        self.create_namespace("plain")
+        apply = ("apply", "--validate=strict", "--namespace=plain")
+        self.kubectl(*apply, "--filename", MANIFESTS / "raftkv.yaml")
+        self.kubectl(*apply, "--filename", MANIFESTS / "maintenance.yaml")
+        self.kubectl(*apply, "--kustomize", MANIFESTS)
+        spec = ("get", "statefulset", "raftkv", "--namespace=plain", "--output=jsonpath={.spec}")
+        before = self.kubectl(*spec)
+        self.helm("plain", {"backups": {"enabled": True}}, "install", "--take-ownership")
+        self.assertEqual(self.kubectl(*spec), before)
+
+
+class Nodes(Servers):
+    """Runs the containers' commands with local paths, and with ports in place of DNS names."""
+
+    def setUp(self):
+        super().setUp()
+        ca, certificate, key = (it.read_text() for it in self.create_certificates())
+        self.secrets = {
+            "raftkv": {"admin-password": "correct horse"},
+            "root": {"password": "battery staple"},
+            "peers": {"secret": "x" * 44},
+            "certificates": {"ca.crt": ca, "tls.crt": certificate, "tls.key": key},
+            "shop": {"password": "$(PEERS) 'a' \\ b"},
+            "123": {"true": "another"},
+        }
+
+    def mount(self, volume, folder):
+        folder.mkdir(parents=True, exist_ok=True)
+        sources = [volume] if "secret" in volume else volume.get("projected", {}).get("sources", [])
+        for source in (it["secret"] for it in sources):
+            secret = self.secrets[source.get("name") or source["secretName"]]
+            for item in source.get("items", [{"key": key, "path": key} for key in secret]):
+                (folder / item["path"]).touch(0o640)
+                (folder / item["path"]).write_text(secret[item["key"]])
+
+    def prepare(self, name, pod):
+        """Fills a pod's volumes. Returns its command line and its environment."""
+        (container,), root, env = pod["containers"], self.folder / name, {}
+        volumes = {it["name"]: it for it in pod["volumes"]}
+        for mount in container["volumeMounts"]:
+            self.mount(volumes.get(mount["name"], {}), root / mount["mountPath"][1:])
+
+        def expand(text):
+            variables = env | {None: "$"}
+            text = re.sub(r"\$\$|\$\((\w+)\)", lambda it: variables.get(it[1], it[0]), text)
+            pods = r"raftkv-(\d)\.raftkv-peers\.shop\.svc:7000"
+            text = re.sub(pods, lambda it: f"{HOST}:{PORT + int(it[1])}", text)
+            return re.sub(r"(^|=)/(run|var)/", rf"\1{root}/\2/", text)
+
+        fields = {"metadata.name": name, "metadata.namespace": "shop"}
+        for it in container["env"]:
+            value = it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            env[it["name"]] = expand(value)
+        words = [expand(it) for it in container.get("command", ["kvnode"]) + container["args"]]
+        return words, self.env | env
+
+    def start_nodes(self, objects):
+        statefulset = objects["StatefulSet", "raftkv"]
+        (container,) = pod_of(statefulset)["containers"]
+        ports = {it["name"]: it["containerPort"] for it in container["ports"]}
+        local = [{"raftkv": PORT + n, "metrics": PORT + 5 + n} for n in range(5)]
+        local = local[: statefulset["spec"]["replicas"]]
+        for n, port in enumerate(local):
+            words, env = self.prepare(f"raftkv-{n}", pod_of(statefulset))
+            words[words.index("--id=ordinal")] = f"--id={n + 1}"
+            listen = words.index(f"--metrics-listen=0.0.0.0:{ports['metrics']}")
+            words[listen] = f"--metrics-listen={HOST}:{port['metrics']}"
+            env["RAFTKV_DATA"] = f"{self.folder}/raftkv-{n}/var/lib/raftkv/node"
+            self.start(f"raftkv-{n}", words, env)
+        return container, local
+
+    def check(self, values):
+        objects = render(values)
+        container, ports = self.start_nodes(objects)
+
+        def run_job():
+            words, env = self.prepare("job", pod_of(objects["Job", "raftkv-users"]))
+            return attempt(*words, env=env)
+
+        # The Job starts before the cluster is ready.
+        done = run_job()
+        self.assertEqual(done.returncode, 0, done.stderr)
+        for port in ports:
+            for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
+                probe = container[kind]["httpGet"]
+                target = port[probe["port"]], probe["path"]
+                self.wait_for(lambda target=target: fetch(*target) is not None)
+            self.assertIn("raftkv_is_leader", fetch(port["metrics"], "/metrics"))
+        self.wait_for(lambda: list(self.folder.glob("raftkv-0/var/**/*.backup")))
+
+        # As with kubectl exec. The image names the local node.
+        _, env = self.prepare("raftkv-0", pod_of(objects["StatefulSet", "raftkv"]))
+        env = {"RAFTKV_CLUSTER": f"{HOST}:{PORT}"} | env
+        password = self.folder / "raftkv-0/run/secrets/raftkv/admin-password"
+        listing = ("kvcli", "--output=json", "--timeout=5s", "user", "list")
+        admin = {"RAFTKV_USER": "admin", "RAFTKV_PASSWORD_FILE": str(password)}
+        users = run(*listing, env=env | admin)
+        rights = {it["name"]: it["rights"] for it in json.loads(users)["users"]}
+        for name, user in values["users"]["applications"].items():
+            self.assertCountEqual(rights[name], user["grants"])
+        self.assertEqual(run_job().stdout, "the users are up to date\n")
+
+        def logs_in(password, env=env):
+            login = env | {"RAFTKV_USER": "shop", "RAFTKV_PASSWORD": password}
+            return attempt(*listing, env=login).returncode == 0
+
+        old, self.secrets["shop"]["password"] = self.secrets["shop"]["password"], "new"
+        self.assertTrue(logs_in(old))
+        self.assertIn("changing the login of shop", run_job().stdout)
+        self.assertTrue(logs_in("new"))
+        self.assertFalse(logs_in(old))
+        if "RAFTKV_TLS_CERT" in env:
+            del env["RAFTKV_TLS_CERT"], env["RAFTKV_TLS_KEY"]
+            self.assertFalse(logs_in("new"))
+
+        self.secrets["root"]["password"] = self.secrets["raftkv"]["admin-password"] = "wrong"
+        self.assertEqual(run_job().returncode, 1)
+
+    def test_client_certificates(self):
+        self.check(EVERYTHING)
+
+    def test_server_certificates(self):
+        self.check(SERVER_TLS)
+
+    def test_cluster_secret(self):
+        self.check(ALTERNATIVES)
+
+
+if __name__ == "__main__":
+    unittest.main()
