@@ -10,7 +10,9 @@ use raftkv::node::{Config, Node};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Bank(BTreeMap<String, u64>);
+struct Bank {
+    balances: BTreeMap<String, u64>,
+}
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -29,17 +31,17 @@ impl State for Bank {
         let (to, amount) = match command {
             Command::Deposit(to, amount) => (to, amount),
             Command::Transfer(from, to, amount) => {
-                let balance = self.0.get_mut(&from).ok_or("no such account")?;
+                let balance = self.balances.get_mut(&from).ok_or("no such account")?;
                 *balance = balance.checked_sub(amount.into()).ok_or("too little")?;
                 (to, amount)
             }
         };
-        *self.0.entry(to).or_default() += u64::from(amount);
+        *self.balances.entry(to).or_default() += u64::from(amount);
         Ok(())
     }
 
     fn query(&self, (): ()) -> Self::Answer {
-        self.0.clone()
+        self.balances.clone()
     }
 }
 

@@ -10,8 +10,8 @@
 //! Integers are little-endian and take eight bytes, except for the checksum's four.
 
 use bytes::{Buf, BufMut, Bytes};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::client::Ticket;
@@ -42,9 +42,11 @@ pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
 
 pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
     check_len(what, bytes)?;
-    let mut input = rmp_serde::Deserializer::from_read_ref(bytes);
-    input.set_max_depth(MAX_DEPTH + 1);
-    T::deserialize(&mut input).map_err(|error| format!("the {what} cannot be decoded: {error}"))
+    // The decoder counts no depth within enums, so a pass without types checks it first.
+    let mut untyped = rmp_serde::Deserializer::from_read_ref(bytes);
+    untyped.set_max_depth(MAX_DEPTH + 1);
+    let value = IgnoredAny::deserialize(&mut untyped).and_then(|_| rmp_serde::from_slice(bytes));
+    value.map_err(|error| format!("the {what} cannot be decoded: {error}"))
 }
 
 fn check_len(what: &str, bytes: &[u8]) -> Result<(), String> {

@@ -52,9 +52,13 @@ pub use machine::Machine;
 /// The state that a cluster replicates. It starts as its [`Default`].
 ///
 /// All types are stored or sent as MessagePack, with the names of their fields and variants. So a
-/// later version of your program may add a variant, or a field with `#[serde(default)]`. Upgrade
-/// every node before a client uses it. A command, a query and a reply may each take 8 MiB, and nest
-/// 128 levels deep.
+/// later version of your program may add a variant, or a named field with `#[serde(default)]`.
+/// Upgrade every node before a client uses it. A command, a query and a reply may each take 8 MiB,
+/// and nest 128 levels deep.
+///
+/// Each value must be equal after it is encoded and decoded, or a restarted node would differ from
+/// the others. `#[serde(skip)]` breaks that, and so do `Some(None)` and `Some(())`, which become
+/// `None`.
 ///
 /// The first command during a snapshot clones the state. A large state should therefore use
 /// persistent collections, such as those of `imbl`.

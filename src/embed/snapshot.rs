@@ -105,7 +105,10 @@ fn put(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
 }
 
 fn take<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<T> {
-    decode::from_read(input).map_err(|error| match error {
+    let mut input = decode::Deserializer::new(input);
+    // Writing has no limit on depth, and what was written must be readable.
+    input.set_max_depth(u16::MAX.into());
+    T::deserialize(&mut input).map_err(|error| match error {
         decode::Error::InvalidMarkerRead(error) | decode::Error::InvalidDataRead(error)
             if error.kind() != ErrorKind::UnexpectedEof =>
         {

@@ -156,6 +156,13 @@ fn malformed_and_deeply_nested_commands_stay_out_of_the_log() {
     };
     assert_eq!(nested(128), Ok(()));
     assert!(nested(1_000_000).unwrap_err().contains("depth"));
+
+    #[derive(Debug, Deserialize)]
+    enum Filter {
+        Not(#[expect(dead_code)] Box<Filter>),
+    }
+    let error = encoding::decode::<Filter>("", &b"\x81\xa3Not".repeat(1_000_000));
+    assert!(error.unwrap_err().contains("depth"));
 }
 
 #[test]
