@@ -1,7 +1,7 @@
 //! Decompresses a message in short steps, so that the event loop can serve others between them.
 
 use std::io::{self, BufRead, ErrorKind, Read};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use flate2::bufread::MultiGzDecoder;
@@ -12,6 +12,9 @@ use super::status::{Code, Status};
 /// A step is bounded by its input too: an empty block takes ten bits and ten microseconds.
 const STEP_INPUT: usize = 256;
 const STEP_OUTPUT: usize = 16 << 10;
+/// Forty times what the largest ordinary message takes. Empty blocks could take over a minute, and
+/// the node notices a disconnect only afterwards.
+const MAX_TIME: Duration = Duration::from_secs(10);
 
 /// A compressed message, of which the decoder may read only `allowed` more bytes for now.
 struct Input {
@@ -48,6 +51,7 @@ pub struct Decompression {
     plain: Vec<u8>,
     /// The most bytes that the message may have.
     limit: usize,
+    spent: Duration,
 }
 
 impl Decompression {
@@ -60,11 +64,17 @@ impl Decompression {
             }),
             plain: Vec::new(),
             limit,
+            spent: Duration::ZERO,
         }
     }
 
     /// Takes at least one step. Returns `None` if the message is still incomplete at `until`.
     pub fn advance(&mut self, until: Instant, limits: &Limits) -> Option<Result<Bytes, Status>> {
+        if self.spent >= MAX_TIME {
+            let why = "the gzip data takes too long to decompress: send it uncompressed";
+            return Some(Err(Status::new(Code::ResourceExhausted, why)));
+        }
+        let began = Instant::now();
         let mut buffer = [0; STEP_OUTPUT];
         loop {
             self.decoder.get_mut().allowed = STEP_INPUT;
@@ -84,6 +94,7 @@ impl Decompression {
                 }
             }
             if Instant::now() >= until {
+                self.spent += began.elapsed();
                 return None;
             }
         }
@@ -134,6 +145,15 @@ mod tests {
         let (plain, steps) = in_single_steps(compressed(&vec![7; 1 << 20]));
         assert_eq!(plain.unwrap(), vec![7; 1 << 20]);
         assert!(steps > 60, "{steps}");
+    }
+
+    #[test]
+    fn a_message_is_refused_once_its_steps_have_taken_too_long() {
+        let mut decompression = Decompression::new(compressed(&[7; 100_000]).into(), 1 << 20);
+        decompression.spent = MAX_TIME - Duration::from_nanos(1);
+        let mut step = || decompression.advance(Instant::now(), &Limits::default());
+        assert!(step().is_none());
+        assert!(step().unwrap().is_err());
     }
 
     #[test]
