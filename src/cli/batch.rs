@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::commands::catalog;
 use super::dispatch::Session;
 use super::error::{Failure, Outcome, UsageError, exit, write_line};
 use super::output::{Printer, Style};
@@ -153,16 +154,28 @@ struct Lines<'a> {
 impl Lines<'_> {
     fn next_line(&mut self) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
         if self.rest.trim_ascii_start().is_empty() {
-            // Within a command that ends with a line feed, a carriage return is a blank.
-            let is_whole = |it: &[u8]| it.ends_with(b"\n") && !it.trim_ascii().starts_with(b"#");
             match next_line(self.input)? {
-                Some(Ok(line)) if !is_whole(&line) => self.rest = line.into(),
+                Some(Ok(line)) if has_several_lines(&line) => self.rest = line.into(),
                 other => return Ok(other),
             }
         }
         let len = lexer::until_carriage_return(&self.rest);
         Ok(Some(Ok(self.rest.split_to(len).to_vec())))
     }
+}
+
+/// Whether the carriage returns in what was read as one line are line ends. Between the arguments
+/// of a command that ends with a line feed, they are blanks.
+fn has_several_lines(text: &[u8]) -> bool {
+    if !text.trim_ascii().contains(&b'\r') {
+        return false;
+    }
+    let second = text[lexer::until_carriage_return(text)..].trim_ascii_start();
+    let name = second.split(u8::is_ascii_whitespace).next();
+    !text.ends_with(b"\n")
+        || text.trim_ascii_start().starts_with(b"#")
+        || second.starts_with(b"# ")
+        || name.and_then(catalog::find).is_some()
 }
 
 /// Reads a line; `None` at end of input. An overlong line is consumed and reported as an error.
