@@ -174,7 +174,7 @@ fn an_import_does_not_use_a_lease_that_was_granted_here() {
     for first in [Step::Lease(lease), Step::NewLease(lease)] {
         let reply = client.import(&[first, step("b/6", (900, 900), Life::Lease(id))]);
         let is_taken = matches!(&reply, Reply::Refused(why) if why.contains("6 is taken"));
-        assert!(is_taken, "{reply:?}");
+        assert!(is_taken, "the lease was shared: {reply:?}");
     }
     assert_eq!(client.stamps(), []);
 }
