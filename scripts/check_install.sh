@@ -1,10 +1,14 @@
 #!/usr/bin/env bash
-# Checks the README's ways to a running store: scripts/run.sh, and cargo install from the packaged
-# crate and from a git URL. All use the profile quick, so the dependencies are built once.
+# Checks the manual's ways to a running store.
 #
-# usage: scripts/check_install.sh [source] [crate] [git]
+# usage: scripts/check_install.sh [source] [crate] [git] [release] [embedding]
 #
-# The default is all three. Each compiles the library once.
+#   source       scripts/run.sh
+#   crate, git   cargo install from the packaged crate, and from a git URL, with the profile quick
+#   release      the archive and the Debian package, unpacked, without a Rust toolchain
+#   embedding    the tutorial's state machine, as a new crate outside the checkout
+#
+# The default is all. Each compiles the library once; release uses RAFTKV_BIN_DIR if it is set.
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
@@ -40,12 +44,46 @@ from_git() {
     installs git --git "file://$WORK/raftkv.git" raftkv
 }
 
-(($#)) || set -- source crate git
+from_release() {
+    local way
+    scripts/package.sh "$WORK/files" >/dev/null
+    (cd "$WORK/files" && sha256sum --quiet --check SHA256SUMS)
+    mkdir "$WORK/archive"
+    tar -xzf "$WORK"/files/*.tar.gz -C "$WORK/archive" --strip-components 1
+    dpkg-deb --extract "$WORK"/files/*.deb "$WORK/package"
+    for way in archive package/usr; do
+        PATH=/usr/bin:/bin RAFTKV_BIN_DIR=$WORK/$way/bin serves "$way"
+    done
+}
+
+tutorial_block() { # LANGUAGE
+    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{//!p}" docs/start/state-machine.md
+}
+
+embeds() {
+    local crate=$WORK/bank base printed
+    cargo new --quiet --vcs none "$crate"
+    ln -s "$ROOT" "$WORK/raftkv"
+    tutorial_block toml | tail -n +2 >>"$crate/Cargo.toml"
+    base=$(free_ports 7101 3)
+    tutorial_block rust | sed "s/7101, 7102, 7103/$base, $((base + 1)), $((base + 2))/" \
+        >"$crate/src/main.rs"
+    # A new release of a dependency must not fail an unrelated change.
+    cp Cargo.lock "$crate"
+    printed=$(CARGO_PROFILE_DEV_DEBUG=false cargo run --quiet --manifest-path "$crate/Cargo.toml" \
+        --target-dir "$TARGET")
+    [[ $printed == "$(tutorial_block text)" ]] || die "embedding: the bank printed '$printed'"
+    say "embedding: ok"
+}
+
+(($#)) || set -- source crate git release embedding
 for way in "$@"; do
     case $way in
     source) RAFTKV_BIN_DIR='' serves source ;;
     crate) from_crate ;;
     git) from_git ;;
-    *) die 2 "there is no way to install from $way; use source, crate or git" ;;
+    release) from_release ;;
+    embedding) embeds ;;
+    *) die 2 "there is no way '$way'; use source, crate, git, release or embedding" ;;
     esac
 done

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Makes a Debian package of kvnode and kvcli, with a unit for systemd, a user of its own, a
-# commented file of settings, manual pages, completion for shells, the alerts for Prometheus and the
-# dashboard for Grafana.
+# Builds the release files: an archive, a Debian package, and SHA256SUMS for both. Each has kvnode
+# and kvcli, a unit for systemd, a commented file of settings, manual pages, completion for shells,
+# the alerts for Prometheus and the dashboard for Grafana. Prints the path of the package.
 #
-# usage: scripts/package.sh [FOLDER]      where the package is put; by default target/package
+# usage: scripts/package.sh [FOLDER]      where the files are put; by default target/package
 #
 # The node is not started by the installation: it needs settings first (/etc/raftkv/kvnode.toml).
 # RAFTKV_BIN_DIR names a folder with the programs, if they are not to be built.
@@ -19,11 +19,9 @@ main() {
         print_help
         exit 0
     fi
-    command -v dpkg-deb >/dev/null || die "dpkg-deb is not installed: this needs Debian's dpkg"
     local out=${1:-$ROOT/target/package} version architecture program
     RAFTKV_PROFILE=release find_binaries
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml" | head -n 1)
-    architecture=$(dpkg --print-architecture)
     mkdir -p -- "$out"
     TREE=$(mktemp -d "$out/tree.XXXXXX")
     trap 'rm -rf -- "$TREE"' EXIT
@@ -46,6 +44,17 @@ main() {
             "$TREE/manuals/completion/$program.fish"
     done
     rm -rf -- "$TREE/manuals"
+    local name archive
+    name=raftkv-$version-linux-$(uname -m)
+    archive=$out/$name.tar.gz
+    tar --create --gzip --file "$archive" --owner=0 --group=0 --mode=go=rX --sort=name \
+        --transform "s,^usr/,,; s,^etc/,share/,; s,^lib/systemd/system,share/raftkv,; s,^,$name/," \
+        --directory "$TREE" usr/bin usr/share etc/raftkv/kvnode.toml \
+        lib/systemd/system/raftkv.service
+    (cd "$out" && sha256sum -- "$name.tar.gz" >SHA256SUMS)
+    say "$archive"
+    command -v dpkg-deb >/dev/null || die "the Debian package needs dpkg-deb: install dpkg"
+    architecture=$(dpkg --print-architecture)
     install -Dm755 -t "$TREE/DEBIAN" -- "$ROOT"/packaging/debian/{postinst,prerm,postrm}
     printf '%s\n' /etc/raftkv/kvnode.toml >"$TREE/DEBIAN/conffiles"
     sed "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/" \
@@ -53,6 +62,7 @@ main() {
     chmod 755 -- "$TREE"
     local package=$out/raftkv_${version}_$architecture.deb
     dpkg-deb --root-owner-group --build "$TREE" "$package" >/dev/null
+    (cd "$out" && sha256sum -- "${package##*/}" >>SHA256SUMS)
     printf '%s\n' "$package"
 }
 

@@ -1,4 +1,4 @@
-//! The Debian package: what it installs.
+//! The Debian package and the archive: what they install.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -62,5 +62,20 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
         "usr/share/bash-completion/completions/kvcli",
     ] {
         assert!(tree.join(file).exists(), "{file}");
+    }
+
+    let in_folder = |line: &str| run(Command::new("sh").args(["-c", line]).current_dir(&folder));
+    let checked = in_folder("sha256sum --check SHA256SUMS");
+    assert_eq!(text(&checked.stdout).lines().count(), 2);
+    in_folder("mkdir archive && tar -xzf raftkv-*.tar.gz -C archive --strip-components 1");
+    for file in [
+        "bin/kvnode",
+        "bin/kvcli",
+        "share/man/man1/kvcli.1.gz",
+        "share/raftkv/kvnode.toml",
+        "share/raftkv/raftkv.service",
+        "share/doc/raftkv/LICENSE-MIT",
+    ] {
+        assert!(folder.path().join("archive").join(file).exists(), "{file}");
     }
 }
