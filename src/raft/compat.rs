@@ -1,5 +1,4 @@
-//! Names from earlier releases. `docs/operate/upgrading.md` lists the methods whose signatures
-//! differ.
+//! Names from earlier releases. `CHANGELOG.md` lists the methods whose signatures differ.
 
 use std::collections::BTreeSet;
 
