@@ -20,15 +20,6 @@ PORTS=${RAFTKV_HELM_PORTS:-29300}
 WORK=
 TOOLS=
 
-from_conda_forge() { # PROGRAM PACKAGE VERSION
-    if command -v "$1" >/dev/null; then return; fi
-    if [[ ! -x $TOOLS/$2/bin/$1 ]]; then
-        command -v micromamba >/dev/null || die "this needs $1 on PATH, or micromamba to install it"
-        micromamba create --quiet --yes --prefix "$TOOLS/$2" --channel conda-forge "$2=$3" >&2
-    fi
-    PATH=$PATH:$TOOLS/$2/bin
-}
-
 # Helm reports the chart's link to the alert rules on every run.
 quiet_helm() { # ARGUMENT...
     helm "$@" 2> >(grep -v 'found symbolic link' >&2)
@@ -57,7 +48,7 @@ main() {
     unset "${!HELM_@}" "${!KUBERNETES_@}"
     export KUBECONFIG=$WORK/kubeconfig KUBECACHEDIR=$WORK/cache HELM_CACHE_HOME=$WORK/cache
 
-    from_conda_forge helm kubernetes-helm 3
+    from_conda_forge "$TOOLS" helm kubernetes-helm 3
     generate raftkv.yaml >"$WORK/raftkv.yaml"
     generate backups.yaml --set backups.enabled=true >"$WORK/backups.yaml"
     if [[ $* == --write ]]; then
@@ -72,8 +63,8 @@ main() {
     quiet_helm lint --quiet --strict "$CHART" --values "$ROOT/tests/helm/everything.yaml"
 
     find_binaries
-    from_conda_forge kubectl kubernetes-client 1.34
-    from_conda_forge kube-apiserver kubernetes-server 1.34
+    from_conda_forge "$TOOLS" kubectl kubernetes-client 1.34
+    from_conda_forge "$TOOLS" kube-apiserver kubernetes-server 1.34
     base=$(free_ports "$((10#$PORTS))" 10)
     RAFTKV_HELM_PORTS=$base python_with_packages "$ROOT/tests/helm/chart.py" --verbose
 }

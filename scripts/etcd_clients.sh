@@ -57,15 +57,6 @@ from_pypi() { # FOLDER PYTHON PACKAGE...
     "$TOOLS/$1/bin/pip" install --quiet --disable-pip-version-check "${@:3}" >&2
 }
 
-from_conda_forge() { # PROGRAM PACKAGE VERSION
-    if command -v "$1" >/dev/null; then return; fi
-    if [[ ! -x $TOOLS/$2/bin/$1 ]]; then
-        command -v micromamba >/dev/null || die "this needs $1 on PATH, or micromamba to install it"
-        micromamba create --quiet --yes --prefix "$TOOLS/$2" --channel conda-forge "$2=$3" >&2
-    fi
-    PATH=$PATH:$TOOLS/$2/bin
-}
-
 # Clippy runs here because it needs the dependencies, which scripts/lint_scripts.sh does not build.
 build_rust_client() {
     local package=(--quiet --locked --manifest-path "$ROOT/tests/etcd/suites/rust/Cargo.toml"
@@ -87,7 +78,7 @@ prepare() { # SUITE
         ;;
     kubernetes)
         need openssl openssl
-        from_conda_forge kube-apiserver kubernetes-server 1.34
+        from_conda_forge "$TOOLS" kube-apiserver kubernetes-server 1.34
         ;;
     kubernetes_move)
         [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
@@ -112,7 +103,7 @@ prepare() { # SUITE
         ;;
     coredns)
         from_pypi python python3 'dnspython==2.*'
-        from_conda_forge coredns coredns 1
+        from_conda_forge "$TOOLS" coredns coredns 1
         ;;
     libraries)
         need npm npm

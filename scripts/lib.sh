@@ -78,6 +78,16 @@ find_binaries() {
     export RAFTKV_BIN_DIR=$folder
 }
 
+# Puts a program on PATH. If it is not there, installs its package below FOLDER, once.
+from_conda_forge() { # FOLDER PROGRAM PACKAGE VERSION
+    if command -v "$2" >/dev/null; then return; fi
+    if [[ ! -x $1/$3/bin/$2 ]]; then
+        command -v micromamba >/dev/null || die "this needs $2 on PATH, or micromamba to install it"
+        micromamba create --quiet --yes --prefix "$1/$3" --channel conda-forge "$3=$4" >&2
+    fi
+    PATH=$PATH:$1/$3/bin
+}
+
 # Prints the inode of each socket that listens on the port, on whatever address of this machine.
 listeners() { # PORT
     local hex table fields

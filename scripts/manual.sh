@@ -17,12 +17,7 @@ WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-manual.XXXXXX")
 trap 'rm -rf -- "$WORK"' EXIT
 cd "$ROOT"
 
-if ! command -v mdbook >/dev/null; then
-    command -v micromamba >/dev/null || die "this needs mdBook: cargo install mdbook"
-    micromamba create --quiet --yes --prefix "$WORK/tools" --channel conda-forge mdbook=0.5 >&2
-    PATH=$PATH:$WORK/tools/bin
-fi
-
+from_conda_forge "$WORK" mdbook mdbook 0.5
 mkdir "$WORK/tree"
 git ls-files -z --cached --others --exclude-standard |
     tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$WORK/tree"

@@ -26,13 +26,6 @@ need() { # PROGRAM DEBIAN_PACKAGE
     command -v "$1" >/dev/null || die "this needs $1: apt-get install $2"
 }
 
-from_conda_forge() { # PROGRAM PACKAGE VERSION
-    if command -v "$1" >/dev/null; then return; fi
-    command -v micromamba >/dev/null || die "this needs $1 on PATH, or micromamba to install it"
-    micromamba create --quiet --yes --prefix "$WORK/$2" --channel conda-forge "$2=$3" >&2
-    PATH=$PATH:$WORK/$2/bin
-}
-
 # Installs what the page requires, in the versions that it names.
 prepare() { # NAME
     local folder
@@ -45,8 +38,8 @@ prepare() { # NAME
         ;;
     kubernetes)
         need openssl openssl
-        from_conda_forge kube-apiserver kubernetes-server 1.34
-        from_conda_forge kubectl kubernetes-client 1.34
+        from_conda_forge "$WORK" kube-apiserver kubernetes-server 1.34
+        from_conda_forge "$WORK" kubectl kubernetes-client 1.34
         ;;
     patroni)
         for folder in /usr/lib/postgresql/*/bin; do PATH=$folder:$PATH; done
