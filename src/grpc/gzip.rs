@@ -16,7 +16,7 @@ const STEP_OUTPUT: usize = 16 << 10;
 /// the node notices a disconnect only afterwards.
 const MAX_TIME: Duration = Duration::from_secs(10);
 
-/// A compressed message, of which the decoder may read only `allowed` more bytes for now.
+/// A compressed message, of which the decoder may read only `allowed` more bytes in this step.
 struct Input {
     rest: Bytes,
     allowed: usize,
