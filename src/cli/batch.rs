@@ -12,6 +12,7 @@ use super::output::{Printer, Style};
 use super::parse::invocation::Invocation;
 use super::parse::request::Request;
 use super::parse::{lexer, parser};
+use crate::input::BOM;
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The maximum line length in bytes: the largest request, with each byte escaped as `\xNN`.
@@ -154,7 +155,14 @@ struct Lines<'a> {
 impl Lines<'_> {
     fn next_line(&mut self) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
         if self.rest.trim_ascii_start().is_empty() {
-            match next_line(self.input)? {
+            let mut read = next_line(self.input)?;
+            // Windows editors begin a file with a byte-order mark, and no command begins with one.
+            if let Some(Ok(line)) = &mut read
+                && let Some(rest) = line.strip_prefix(BOM.to_string().as_bytes())
+            {
+                *line = rest.to_vec();
+            }
+            match read {
                 Some(Ok(line)) if has_several_lines(&line) => self.rest = line.into(),
                 other => return Ok(other),
             }
@@ -164,18 +172,17 @@ impl Lines<'_> {
     }
 }
 
-/// Whether the carriage returns in what was read as one line are line ends. Between the arguments
-/// of a command that ends with a line feed, they are blanks.
+/// Whether the carriage returns in what was read as one line are line ends. One between the
+/// arguments of an incomplete command is a blank, if that command ends with a line feed.
 fn has_several_lines(text: &[u8]) -> bool {
     if !text.trim_ascii().contains(&b'\r') {
         return false;
     }
-    let second = text[lexer::until_carriage_return(text)..].trim_ascii_start();
-    let name = second.split(u8::is_ascii_whitespace).next();
+    let (first, rest) = text.split_at(lexer::until_carriage_return(text));
+    let next_word = rest.trim_ascii().split(u8::is_ascii_whitespace).next();
     !text.ends_with(b"\n")
-        || text.trim_ascii_start().starts_with(b"#")
-        || second.starts_with(b"# ")
-        || name.and_then(catalog::find).is_some()
+        || Invocation::parse_line(first).is_ok()
+        || next_word.and_then(catalog::find).is_some()
 }
 
 /// Reads a line; `None` at end of input. An overlong line is consumed and reported as an error.

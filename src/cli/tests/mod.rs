@@ -145,6 +145,8 @@ fn a_script_may_end_its_lines_with_carriage_returns_alone() {
         ("# a comment\rput a 1\rget a\r\n", "ok\n1\n"),
         ("put a 1\rdelete b\rget a", "ok\n0\n1\n"),
         ("delete a\rput b 1\r\n", "0\nok\n"),
+        ("delete a\r#note\rput b 1\r\n", "0\nok\n"),
+        ("\u{feff}put a 1\r\nget a\r\n", "ok\n1\n"),
         ("put a 'x\ry'\rappend a z\r", "ok\n4\n"),
         ("put a\r1\r\nget a\r\n", "ok\n1\n"),
     ] {
