@@ -72,11 +72,13 @@ fn a_command_that_cannot_use_the_selected_database_never_runs_in_database_0() {
         "'select' 16",
         "slect 3",
         "select3",
-        "\u{feff}select 3",
+        "\u{200b}select 3",
     ] {
         let output = fed(&cluster, &[], format!("{select}\ndelete k\n").as_bytes());
         assert_eq!(text(&output.stdout), "(error)\n", "{select}");
     }
+    let output = fed(&cluster, &[], "\u{feff}select 9\ncount\n".as_bytes());
+    assert_eq!(text(&output.stdout), "ok\n0\n");
     let output = fed(&cluster, &[], b"delet 3\nget k\n");
     assert_eq!(text(&output.stdout), "(error)\nzero\n");
 }
