@@ -48,7 +48,7 @@ main() {
     name=raftkv-$version-linux-$(uname -m)
     archive=$out/$name.tar.gz
     tar --create --gzip --file "$archive" --owner=0 --group=0 --mode=go=rX --sort=name \
-        --transform "s,^usr/,,; s,^etc/,share/,; s,^lib/systemd/system,share/raftkv,; s,^,$name/," \
+        --transform "s,^usr/,,;s,^etc/,share/,;s,^lib/systemd/system,share/raftkv,;s,^,$name/," \
         --directory "$TREE" usr/bin usr/share etc/raftkv/kvnode.toml \
         lib/systemd/system/raftkv.service
     (cd "$out" && sha256sum -- "$name.tar.gz" >SHA256SUMS)
