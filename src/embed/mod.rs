@@ -6,7 +6,7 @@
 //! own, implement [`StateMachine`](crate::machine::StateMachine) instead.
 //!
 //! ```
-//! use raftkv::embed::{Client, Machine, State};
+//! use raftkv::embed::{Machine, State};
 //! use raftkv::testkit::Cluster;
 //!
 //! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -29,7 +29,7 @@
 //! }
 //!
 //! let cluster = Cluster::start(3, Machine::<Counter>::default);
-//! let client = Client::<Counter>::from(cluster.clerk());
+//! let client = cluster.client();
 //! client.apply(&5)?;
 //! assert_eq!(client.query(&())?, 5);
 //! # Ok::<(), raftkv::client::Error>(())

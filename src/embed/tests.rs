@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::*;
-use crate::client::{Error, Kind, Ticket};
+use crate::client::{Clerk, Error, Kind, Options, Ticket};
 use crate::kv::{Command, Limits, Reply};
 use crate::machine::StateMachine;
 use crate::testkit::Cluster;
@@ -168,8 +168,10 @@ fn malformed_and_deeply_nested_commands_stay_out_of_the_log() {
 #[test]
 fn requests_for_another_state_and_oversized_ones_get_clear_errors() {
     let cluster = Cluster::start(1, Machine::<Words>::default);
-    let client = Client::<Words>::from(cluster.clerk());
-    let other = Client::<Other>::from(cluster.clerk());
+    let client = cluster.client();
+    let servers = client.clerk().servers();
+    let clerk = Clerk::over(cluster.transport(), servers, Options::default());
+    let other = Client::<Other>::from(clerk.unwrap());
     for error in [
         other.apply(&"a".into()).unwrap_err(),
         other.query(&"a".into()).unwrap_err(),
@@ -192,7 +194,7 @@ fn requests_for_another_state_and_oversized_ones_get_clear_errors() {
 #[test]
 fn commands_take_effect_once_while_leaders_crash_and_snapshots_are_taken() {
     let cluster = Cluster::start(3, Machine::<Words>::default);
-    let client = Client::<Words>::from(cluster.clerk());
+    let client = cluster.client();
     let write = || client.apply(&("a".into(), 0)).unwrap().0;
     let mut counts = vec![write()];
     cluster.wait_for_members(&[1, 2, 3], &[]);

@@ -12,7 +12,8 @@ use super::network::{Link, Network};
 use super::peer_transport::PeerTransport;
 use super::transport::{InProcess, Nodes, address};
 use crate::client::{self, Clerk, Options};
-use crate::kv::{Kv, Limits, Reply};
+use crate::embed;
+use crate::kv::{Kv, Limits};
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node};
 use crate::raft::{Index, MemberRole, NodeId, RoleName};
@@ -49,9 +50,7 @@ impl Cluster<Kv> {
     pub fn of_stores(size: u64) -> Self {
         Self::start(size, || Kv::new(Limits::default()))
     }
-}
 
-impl<S: StateMachine<Reply = Reply>> Cluster<S> {
     /// A client that may talk to every node.
     pub fn clerk(&self) -> Clerk {
         self.clerk_with(Options::default())
@@ -78,6 +77,15 @@ impl<S: StateMachine<Reply = Reply>> Cluster<S> {
     ) -> Clerk {
         let clerk = Clerk::over(transport, ids.into_iter().map(address), options);
         clerk.unwrap_or_else(|error| panic!("no clerk: {error}"))
+    }
+}
+
+impl<S: embed::State> Cluster<embed::Machine<S>> {
+    /// A typed client that may talk to every node.
+    pub fn client(&self) -> embed::Client<S> {
+        let servers = self.ids().map(address);
+        let clerk = Clerk::over(self.transport(), servers, Options::default());
+        embed::Client::from(clerk.expect("a cluster has valid addresses"))
     }
 }
 

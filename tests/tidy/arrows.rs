@@ -157,6 +157,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "resp",
             "frontend::forwarder::policy",
+            "embed",
             "client",
             "node",
             "redis",
