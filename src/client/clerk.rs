@@ -251,7 +251,8 @@ impl Clerk {
         self.shared.execute(&op)
     }
 
-    /// As [`execute`](Self::execute), for the command of another state machine.
+    /// Executes a command that is no [`Op`], exactly once. `encode` must put the session's numbers
+    /// into the command, because the state machine recognises a retry by those numbers.
     pub(crate) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
         self.shared.execute_encoded(encode)
     }

@@ -41,7 +41,8 @@ impl<S: State> Client<S> {
     /// Executes a command exactly once, however often it must be sent.
     ///
     /// # Errors
-    /// Any [`Error`]; [`Error::kind`] tells whether the command may have been executed.
+    /// Any [`Error`]. Check [`Error::kind`] before you call again: if the outcome is unknown, the
+    /// cluster may have executed the command, and a new call would execute it a second time.
     pub fn apply(&self, command: &S::Command) -> Result<S::Reply, Error> {
         let value = encoding::encode("command", command).map_err(unsent)?;
         let encode = |ticket| encoding::command::<S>(ticket, &value);

@@ -77,9 +77,11 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
 
     /// Executes a committed command, on every node and again when a node replays its log.
     ///
-    /// The result must depend only on the state, the command and `at`: not on a clock, a random
-    /// number or the order of a `HashMap`. A panic stops every node at every start, so refuse bad
-    /// commands through the reply.
+    /// This method must use only the state, the command and `at`. A clock, a random number or the
+    /// order of a `HashMap` differs between nodes, so their states would diverge.
+    ///
+    /// Report a bad command in the reply. A panic would stop every node, and would do so again
+    /// whenever a node replays the command.
     fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
 
     /// Answers a read. The state has every command that was acknowledged before the read began.

@@ -104,7 +104,8 @@ impl Connection {
         self.events = events;
     }
 
-    /// Continues with the compressed message, if any. Returns false if that needs another turn.
+    /// Decompresses the pending message and passes it to the service. Returns false if the message
+    /// is incomplete at `until`: later events must then wait, or they would overtake the message.
     fn decompress(&mut self, until: Instant) -> bool {
         let Some((id, message)) = &mut self.compressed else {
             return true;

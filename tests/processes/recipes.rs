@@ -1,4 +1,4 @@
-//! The examples for a terminal in docs/clients/recipes.md, executed from the page.
+//! Runs the shell commands of docs/clients/recipes.md, so that the page shows their real output.
 
 use super::examples;
 use crate::common::processes::Cluster;

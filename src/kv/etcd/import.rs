@@ -164,7 +164,8 @@ impl Import {
 fn lease_id(store: &Store, id: i64) -> Result<LeaseId, String> {
     let chosen = lease_ids::chosen(id).filter(|_| id != 0);
     let deadlines = &details(store).deadlines;
-    // The owner of a lease that was granted here could end the imported keys of other users.
+    // An import must not use a lease that a client has created in this cluster. That client could
+    // revoke the lease, which would delete the imported keys of other users.
     let is_free = |chosen: &LeaseId| {
         lease_ids::find(deadlines, id).is_none_or(|it| it == *chosen && deadlines.is_imported(it))
     };
