@@ -215,13 +215,12 @@ fn snapshots_and_their_transfers_are_shown() {
     (follower.snapshot_pending, follower.snapshot_written) = (true, 3 << 20);
     let report = asked([Ok(follower), Ok(leader), Err("connection refused")]);
     let table = report.table(true);
-    for text in [
-        " 12.0 MiB ",
-        " 1m 05s ",
-        " is writing a snapshot: 3.0 MiB so far\n",
-    ] {
-        assert!(table.contains(text), "{table}");
-    }
+    let cells = table.split_whitespace().collect::<Vec<_>>().join(" ");
+    let rows = "│ snapshot ┆ - ┆ 30 │ │ snapshot size ┆ - ┆ 12.0 MiB │ \
+                │ snapshot age ┆ - ┆ 1m 05s │";
+    assert!(cells.contains(rows), "{table}");
+    let line = "\nnode 1 is writing a snapshot: 3.0 MiB so far\n";
+    assert!(report.table(false).contains(line), "{table}");
     let line = "\nnode 2 is sending its snapshot to 3: 41 % of 12.0 MiB\n";
     assert!(table.contains(line), "{table}");
     let words = "snapshot_index=30 snapshot_bytes=12582912 snapshot_age_ms=65000";
