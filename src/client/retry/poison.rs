@@ -25,7 +25,7 @@ use crate::client::transport::{CallError, LARGE_REQUEST};
 use crate::kv::redis::request::{self, Body, Call, Envelope, Traits};
 use crate::kv::redis::response;
 use crate::kv::redis::table::{INTERNAL, SCRIPT, SLOW};
-use crate::kv::{Query, Reply, Step};
+use crate::kv::{Query, Reply, Step, etcd};
 use crate::resp::Value;
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Doubt};
@@ -75,7 +75,8 @@ impl PoisonCheck {
                     let is_any = found.iter().flatten().any(Option::is_some);
                     (is_any || body.len() > LARGE_REQUEST).then_some(found)?
                 }
-                [request::PREFIX, ..] => return None,
+                // Decoding one of these as a native query would format an error for each read.
+                [request::PREFIX | request::BRIEF | etcd::request::PREFIX, ..] => return None,
                 native => reads_many_ranges(native).then(Vec::new)?,
             },
             _ => return None,
