@@ -1,16 +1,21 @@
 //! A tree whose changes can be rolled back.
 //!
 //! A clone would allow that too, but makes the next change copy a node at each level. So the first
-//! few changes are recorded instead, and only a longer series gets a clone.
+//! changes are recorded instead, and only a very long series gets a clone.
 
 use std::borrow::Borrow;
 use std::mem;
 use std::ops::Deref;
 
+use imbl::OrdMap;
+
 use super::{KeyRef, Lookup, Tree, TreeKey};
 
 /// The most keys in a journal. Each change searches it, and each clone of the state copies it.
 pub(in crate::kv) const MAX_JOURNAL: usize = if cfg!(test) { 4 } else { 32 };
+
+/// The most keys in an indexed journal. A rollback takes time for each key, and a clone does not.
+const MAX_INDEXED: usize = if cfg!(test) { 7 } else { 16 << 10 };
 
 /// Reads go to the tree. A clone takes O(1).
 pub(in crate::kv) struct Journaled<K: TreeKey, V> {
@@ -24,6 +29,8 @@ enum Undo<K: TreeKey, V> {
     /// Each changed key once, with its first value. Keeping later values would keep every
     /// intermediate result of a transaction in memory.
     Journal(Vec<(K, Option<V>)>),
+    /// A longer journal. With a clone, each of many scattered keys would copy a whole leaf.
+    Indexed(OrdMap<K, Option<V>>),
     Copy(Tree<K, V>),
 }
 
@@ -59,25 +66,39 @@ impl<K: TreeKey, V> Deref for Journaled<K, V> {
 
 impl<K: TreeKey, V: Clone> Undo<K, V> {
     fn record(&mut self, key: &K, value: Option<&V>) {
-        if let Self::Journal(journal) = self
-            && journal.iter().all(|(other, _)| other != key)
-        {
-            journal.push((key.clone(), value.cloned()));
+        match self {
+            Self::Journal(journal) if journal.iter().all(|(other, _)| other != key) => {
+                journal.push((key.clone(), value.cloned()));
+                if journal.len() > MAX_JOURNAL {
+                    *self = Self::Indexed(journal.drain(..).collect());
+                }
+            }
+            Self::Indexed(journal) => {
+                journal.entry(key.clone()).or_insert_with(|| value.cloned());
+            }
+            _ => {}
+        }
+    }
+
+    /// The number of recorded keys, or `None` if changes are not recorded.
+    fn len(&self) -> Option<usize> {
+        match self {
+            Self::Journal(journal) => Some(journal.len()),
+            Self::Indexed(journal) => Some(journal.len()),
+            Self::Off | Self::Copy(_) => None,
         }
     }
 
     fn apply(self, tree: &mut Tree<K, V>) {
+        let restore = |(key, value)| match value {
+            Some(value) => drop(tree.insert(key, value)),
+            None => drop(tree.remove(&key)),
+        };
         match self {
             Self::Off => {}
             Self::Copy(copy) => *tree = copy,
-            Self::Journal(journal) => {
-                for (key, value) in journal {
-                    match value {
-                        Some(value) => drop(tree.insert(key, value)),
-                        None => drop(tree.remove(&key)),
-                    }
-                }
-            }
+            Self::Journal(journal) => journal.into_iter().for_each(restore),
+            Self::Indexed(journal) => journal.into_iter().for_each(restore),
         }
     }
 }
@@ -99,7 +120,7 @@ impl<K: TreeKey, V: Clone> Journaled<K, V> {
     /// Replaces a journal of at least `len` keys by a copy of the saved tree.
     #[inline]
     fn copy_from(&mut self, len: usize) {
-        if matches!(&self.undo, Undo::Journal(journal) if journal.len() >= len) {
+        if self.undo.len() >= Some(len) {
             let mut copy = self.tree.clone();
             mem::replace(&mut self.undo, Undo::Off).apply(&mut copy);
             self.undo = Undo::Copy(copy);
@@ -113,15 +134,15 @@ impl<K: TreeKey, V: Clone> Journaled<K, V> {
     }
 
     pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(KeyRef<'_, K>, &mut V)> {
-        self.copy_from(MAX_JOURNAL);
+        self.copy_from(MAX_INDEXED);
         let (key, value) = self.tree.entry_mut(key)?;
         self.undo.record(key.borrow(), Some(value));
         Some((key, value))
     }
 
     pub fn insert(&mut self, key: K, value: V) {
-        self.copy_from(MAX_JOURNAL);
-        let recorded = matches!(self.undo, Undo::Journal(_)).then(|| key.clone());
+        self.copy_from(MAX_INDEXED);
+        let recorded = self.undo.len().map(|_| key.clone());
         let replaced = self.tree.insert(key, value);
         if let Some(key) = recorded {
             self.undo.record(&key, replaced.as_ref());
@@ -129,9 +150,56 @@ impl<K: TreeKey, V: Clone> Journaled<K, V> {
     }
 
     pub fn remove<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
-        self.copy_from(MAX_JOURNAL);
+        self.copy_from(MAX_INDEXED);
         let (key, value) = self.tree.remove(key)?;
         self.undo.record(&key, Some(&value));
         Some((key, value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn filled<V: Clone>(keys: u64, value: V) -> Journaled<u64, V> {
+        let mut tree = Journaled::default();
+        (0..keys).for_each(|key| tree.insert(key, value.clone()));
+        tree
+    }
+
+    #[test]
+    fn scattered_changes_copy_no_leaf() {
+        let old = Arc::new(());
+        let mut tree = filled(1000, old.clone());
+        tree.save();
+        for key in 0..MAX_INDEXED as u64 {
+            tree.insert(100 * key, Arc::new(()));
+        }
+        assert_eq!(Arc::strong_count(&old), 1 + 1000);
+    }
+
+    proptest! {
+        #[test]
+        fn journals_of_any_length_restore_the_first_values(
+            changes in vec((0..3u8, 0..12u64, 1..99u8), 0..20),
+        ) {
+            let mut tree = filled(6, 0);
+            tree.save();
+            for (kind, key, value) in changes {
+                match kind {
+                    0 => tree.insert(key, value),
+                    1 => _ = tree.remove(&key),
+                    _ => _ = tree.entry_mut(&key).map(|(_, it)| *it = value),
+                }
+            }
+            tree.roll_back();
+            let values = Vec::from_iter((0..12).map(|key| tree.get(&key).copied()));
+            prop_assert_eq!(values, [[Some(0); 6], [None; 6]].concat());
+        }
     }
 }
