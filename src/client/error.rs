@@ -364,7 +364,8 @@ impl fmt::Display for Advice<'_> {
             ),
             (_, 0) => write!(
                 f,
-                "None of {asked} servers answers: check the addresses and whether the nodes run"
+                "None of {asked} servers answers: check the addresses, the TLS options and whether \
+                 the nodes run"
             ),
             _ if answered * 2 <= asked => write!(
                 f,

@@ -220,6 +220,7 @@ fn with_client_auth_a_client_needs_a_certificate() {
     assert_eq!(nobody.status.code(), Some(3), "{nobody:?}");
     let said = text(&nobody.stderr);
     assert!(said.contains("wants a certificate"), "{said}");
+    assert!(said.contains("the TLS options"), "{said}");
 }
 
 #[test]
