@@ -11,4 +11,4 @@ spec:
   accessModes: [ReadWriteMany]
   resources:
     # Each pod keeps its own backups and its own log archive here.
-    requests: {storage: 20Gi}
+    requests: {storage: 60Gi}

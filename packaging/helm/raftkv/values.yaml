@@ -57,9 +57,10 @@ backups:
   # shared: one ReadWriteMany volume for all pods, which helm uninstall keeps.
   # data: each pod's own volume, so its backups are lost with it.
   volume: shared
-  # The shared volume: an existing claim, or else a new one with this size and class.
+  # The shared volume: an existing claim, or else a new one with this size and class. It
+  # holds the backups and the log archive of every node.
   existingClaim: ""
-  size: 20Gi
+  size: 60Gi
   className: ""
   # These apply to each node. Without them, kvnode's defaults hold.
   #   interval: 1d
