@@ -6,9 +6,10 @@ KEYS = 10_000
 VALUE_BYTES = 128
 # How long a client of an overloaded system waits before its write counts as failed.
 PATIENCE_SECONDS = 10
-NAMES = {"txn": "transaction", "renew": "lease renewal"}
+NAMES = {"txn": "transaction", "renew": "lease renewal", "expiring": "put with a lease"}
 REDIS_NAMES = {
     "put": "SET",
+    "expiring": "SET with a TTL",
     "get": "GET",
     "lrange": "LRANGE of 300 elements",
     "script": "rate-limiter script on one key",
@@ -79,6 +80,7 @@ COORDINATION = {
 GRPC = {
     **{row: replace(load, minimal=True) for row, load in BASIC.items() if not load.threads},
     **{f"txn{clients}": Load("txn", clients, minimal=True) for clients in (64, 256)},
+    "leased64": Load("expiring", minimal=True),
     **{f"tonic-{row}": BASIC[row] for row in ("put64", "get64")},
     **{row: COORDINATION[row] for row in ("renew64", "watch1000")},
 }
@@ -89,6 +91,6 @@ RESP = {
     for command, kind in (("SET", "put"), ("GET", "get"))
     for connections, depth in ((1, 1), (64, 1), (256, 1), (64, 16))
 }
-REDIS = RESP | {"LRANGE300": Load("lrange"), "script": Load("script")}
+REDIS = RESP | {"LRANGE300": Load("lrange"), "script": Load("script"), "SETEX64": Load("expiring")}
 # The loads whose CPU time is compared with Redis's.
 COSTED = ("SET64", "SET64p16", "GET64p16", "LRANGE300", "script")

@@ -46,13 +46,20 @@ fn main() -> ExitCode {
 
 fn run() -> Result<String, Failure> {
     let plan = Plan::parse(std::env::args().skip(1))?;
-    if plan.is_minimal {
-        return minimal::load(&Rc::new(plan));
-    }
+    let plan = Rc::new(plan);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    LocalSet::new().block_on(&runtime, load(Rc::new(plan)))
+    if plan.leases > 0 {
+        runtime.block_on(async {
+            let line = Line::open(Rc::clone(&plan), 0).await?;
+            streams::grant(&line, plan.leases as i64).await
+        })?;
+    }
+    if plan.is_minimal {
+        return minimal::load(&plan);
+    }
+    LocalSet::new().block_on(&runtime, load(plan))
 }
 
 /// Runs all clients to their end, and returns the line with the result.
@@ -65,9 +72,6 @@ async fn load(plan: Rc<Plan>) -> Result<String, Failure> {
     }
     if plan.kind == Kind::Renew {
         streams::grant(&lines[0], plan.clients as i64).await?;
-    }
-    if plan.kind == Kind::Fill {
-        streams::grant(&lines[0], plan.leases as i64).await?;
     }
     if plan.kind == Kind::Watch {
         return streams::watch(&plan, &lines).await;

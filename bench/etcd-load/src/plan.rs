@@ -49,7 +49,7 @@ pub struct Plan {
     pub kind: Kind,
     /// How many keys there are.
     pub keys: u64,
-    /// How many leases the keys of [`Kind::Fill`] are divided among; 0: they have none.
+    /// How many leases the written keys are divided among; 0: they have none.
     pub leases: u64,
     /// The value of every key.
     pub value: Bytes,

@@ -69,8 +69,8 @@ def against_redis(run: Run, rows: Sequence[str]) -> None:
 def grpc(run: Run) -> None:
     """etcd-load over gRPC against three nodes of raftkv and three of etcd. It uses a minimal HTTP/2
     client or, where stated, tonic, which needs more of the shared CPUs. A transaction has four
-    puts. For watches, notifications are counted, and latency runs from sending the put. A list
-    reads all keys and values in one response.
+    puts. Leased keys share 100 leases. For watches, notifications are counted, and latency runs
+    from sending the put. A list reads all keys and values in one response.
     """
     if not run.has("etcd-load"):
         return

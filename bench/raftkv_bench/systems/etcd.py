@@ -15,8 +15,9 @@ from .raftkv import Raftkv
 
 
 def grpc_load(cluster: Cluster, load: Load, seconds: float) -> Command:
+    kind = ["kind=put", "leases=100"] if load.kind == "expiring" else [f"kind={load.kind}"]
     return [
-        *(tool("etcd-load"), cluster.leader_first(), f"kind={load.kind}", f"keys={load.keys}"),
+        *(tool("etcd-load"), cluster.leader_first(), *kind, f"keys={load.keys}"),
         *(f"clients={load.clients}", f"connections={load.connections}"),
         *(f"value_size={load.value_bytes}", f"seconds={seconds}", "warm_up=0"),
         *([f"rate={load.rate}"] if load.rate else []),

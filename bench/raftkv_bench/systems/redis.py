@@ -22,6 +22,7 @@ LIMITER = (
 )
 COMMANDS: dict[str, Command] = {
     "put": ("-t", "set"),
+    "expiring": ("SET", "key:__rand_int__", "v" * VALUE_BYTES, "EX", 3600),
     "get": ("-t", "get"),
     "lrange": ("LRANGE", "list", 0, 299),
     "script": ("EVALSHA", sha1(LIMITER.encode()).hexdigest(), 1, "limit", 1000, 100),
