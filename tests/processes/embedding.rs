@@ -65,6 +65,8 @@ fn an_embedded_cluster_grows_and_is_restored_from_a_backup() {
     cli(&format!("member add 2={second}"));
     assert_eq!(client(second).apply(&()), Ok(2));
     assert!(cli("-o table status").contains("2 of 2 voters answer"));
+    cli("transfer 2");
+    cli("snapshot");
     cli("backup counter.backup");
     assert_eq!(client(second).apply(&()), Ok(3));
 
