@@ -51,7 +51,8 @@ pub(super) fn invoke(
 ///
 /// Blank lines and comments are skipped. Every other command gets one line of answer, `(error)` if
 /// the command failed; the error itself goes to `errors` with the number of the line. After a
-/// failed command the next ones are executed, unless `stop_on_error` is set or it was `select`.
+/// failed command the next ones are executed, unless `stop_on_error` is set, or they depend on it:
+/// it was `select`, or may have been the beginning of a transaction.
 pub fn run(
     session: &mut Session,
     input: &mut dyn BufRead,
@@ -68,13 +69,14 @@ pub fn run(
     };
     loop {
         let (start, number) = (Instant::now(), lines + 1);
-        let mut is_select = false;
+        let (mut is_select, mut is_fragment) = (false, false);
         let result = match next_command(&mut input, &mut lines) {
             Err(error) => Some(Err(Failure::Unreadable(error))),
             Ok(None) => break,
             Ok(Some(line)) => {
                 let command = line.as_deref().ok().and_then(parser::intended_command);
                 is_select = command == Some("select");
+                is_fragment = line.as_deref().is_ok_and(parser::is_transaction_fragment);
                 execute(session, line, &mut printer)
             }
         };
@@ -90,8 +92,9 @@ pub fn run(
             Ok(_) => said_no |= code != exit::DONE,
             Err(failure) => {
                 failed = failed.or(Some(code));
-                // After a failed `select`, later commands would run in the wrong database.
-                if stop_on_error || is_select || failure.is_final() {
+                // Later commands would run in the wrong database, or without their condition.
+                let is_needed = is_select || is_fragment && matches!(failure, Failure::Usage(_));
+                if stop_on_error || is_needed || failure.is_final() {
                     break;
                 }
             }
@@ -135,6 +138,7 @@ fn next_command(
         };
         *lines += 1;
         match line {
+            Ok(line) if !whole.is_empty() && line.trim_ascii_start().starts_with(b"#") => {}
             Ok(line) if whole.len() + line.len() <= MAX_LINE => whole.extend(line),
             Ok(_) => return Ok(Some(Err(too_long()))),
             Err(error) => return Ok(Some(Err(error))),
@@ -173,16 +177,27 @@ impl Lines<'_> {
 }
 
 /// Whether the carriage returns in what was read as one line are line ends. One between the
-/// arguments of an incomplete command is a blank, if that command ends with a line feed.
+/// arguments of an incomplete command is a blank, if that command ends with a line feed and no
+/// later part looks like a command or a comment.
 fn has_several_lines(text: &[u8]) -> bool {
     if !text.trim_ascii().contains(&b'\r') {
         return false;
     }
-    let (first, rest) = text.split_at(lexer::until_carriage_return(text));
-    let next_word = rest.trim_ascii().split(u8::is_ascii_whitespace).next();
-    !text.ends_with(b"\n")
-        || Invocation::parse_line(first).is_ok()
-        || next_word.and_then(catalog::find).is_some()
+    let (first, mut rest) = text.split_at(lexer::until_carriage_return(text));
+    if !text.ends_with(b"\n") || Invocation::parse_line(first).is_ok() {
+        return true;
+    }
+    while !rest.is_empty() {
+        let line = rest.split_off(..lexer::until_carriage_return(rest));
+        let mut words = line
+            .unwrap_or_default()
+            .trim_ascii()
+            .split(u8::is_ascii_whitespace);
+        if (words.next()).is_some_and(|it| it.starts_with(b"#") || catalog::find(it).is_some()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Reads a line; `None` at end of input. An overlong line is consumed and reported as an error.

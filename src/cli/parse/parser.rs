@@ -103,6 +103,27 @@ pub fn goes_on(line: &[u8]) -> bool {
     })
 }
 
+/// Whether a malformed line looks like a part of a transaction that continues on the next line.
+pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
+    const CONNECTIVES: [&str; 4] = ["if", "then", "and", "else"];
+    let words = || {
+        line.split(u8::is_ascii_whitespace)
+            .filter(|it| !it.is_empty())
+    };
+    let is_connective = |word: &[u8]| {
+        let word = String::from_utf8_lossy(&word[..word.len().min(32)]);
+        nearest(&word, CONNECTIVES.into_iter()).is_some()
+    };
+    if intended_command(line) != Some("txn") {
+        return CONNECTIVES
+            .iter()
+            .any(|it| words().next() == Some(it.as_bytes()));
+    }
+    let has = |word: &[u8]| words().any(|it| it.eq_ignore_ascii_case(word));
+    let last = words().take_while(|it| !it.starts_with(b"#")).last();
+    last.is_some_and(is_connective) || has(b"if") && !has(b"then")
+}
+
 /// The command that a line names or resembles, even if the line is malformed.
 pub(crate) fn intended_command(line: &[u8]) -> Option<&'static str> {
     let mut words = line.split(|byte| !byte.is_ascii_alphanumeric());

@@ -158,6 +158,40 @@ fn a_script_may_end_its_lines_with_carriage_returns_alone() {
 }
 
 #[test]
+fn a_mistake_in_a_script_deletes_nothing() {
+    for script in [
+        "txn if missing a then\n# note\ndelete b\n",
+        "txn if missing a and\rmissing b then\rdelete b\rget a\n",
+        "txn if mising a then\ndelete b\n",
+        "txn if value a == 9 then\nput a 2 and\ndelete b\n",
+        "tnx if missing a then\ndelete b\n",
+        "txn if missing a then # note\ndelete b\n",
+        "txn if missing a thn\ndelete b\n",
+        "txn if missing a\nthen\ndelete b\n",
+        "txn if missing a then put a 2 adn\ndelete b\n",
+        "txn if exists a then put a 2\nelse\ndelete b\n",
+        "delete\r# keep b\r\n",
+        "delete\rgte b\rget a\n",
+    ] {
+        let cluster = Arc::default();
+        let script = format!("put a 1\nput b 1\n{script}");
+        pipe(&cluster, script.as_bytes(), Format::Raw, false);
+        let (out, ..) = pipe(&cluster, b"get b\n", Format::Raw, false);
+        assert_eq!(out, "1\n", "{script:?}");
+    }
+    let (out, ..) = pipe(
+        &Arc::default(),
+        b"txn frob a\nput a 1\n",
+        Format::Raw,
+        false,
+    );
+    assert_eq!(out, "(error)\nok\n", "a whole transaction ends no script");
+    let commented = b"txn put a 1 and\n # it's a note\nput b 2\n";
+    let (_, errors, code) = pipe(&Arc::default(), commented, Format::Raw, false);
+    assert_eq!((&*errors, code), ("", exit::DONE));
+}
+
+#[test]
 fn a_pipe_stops_at_exit_and_optionally_at_the_first_failure() {
     let (out, _, code) = pipe(&Arc::default(), b"gte a\nput a 1\n", Format::Raw, true);
     assert_eq!((out.as_str(), code), ("(error)\n", exit::USAGE));
