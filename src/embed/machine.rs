@@ -143,10 +143,10 @@ impl<S: State> StateMachine for Machine<S> {
 
     /// Hashes a snapshot, so replicas agree only if the state has no unordered collection.
     fn digest(&self) -> u64 {
-        let mut bytes = Vec::new();
+        let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
         // A state that cannot be encoded fails its snapshots, and the node reports that.
-        _ = snapshot::write(self, &mut bytes);
-        xxhash_rust::xxh3::xxh3_64(&bytes)
+        _ = snapshot::write(self, &mut hasher);
+        hasher.digest()
     }
 
     fn events(&self) {}
