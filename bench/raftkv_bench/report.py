@@ -61,7 +61,8 @@ COLUMNS = {
 
 
 def wrap(text: str) -> str:
-    return textwrap.fill(" ".join(text.split()), 100, break_on_hyphens=False)
+    paragraphs = (" ".join(it.split()) for it in text.strip().split("\n\n"))
+    return "\n\n".join(textwrap.fill(it, 100, break_on_hyphens=False) for it in paragraphs)
 
 
 def parse_fields(line: str) -> dict[str, str]:

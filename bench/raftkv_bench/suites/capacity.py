@@ -36,7 +36,11 @@ OVERLOAD_KEYS = 8
 
 
 def cost(run: Run) -> None:
-    """One node's cost under Redis clients, against one Redis with `appendfsync always`."""
+    """One node's cost under Redis clients, against one Redis with `appendfsync always`.
+
+    CPU time is that of the leader's process with its snapshots, and of Redis without the child that
+    rewrites its log. Other suites publish the same loads, so this one only prints its figures.
+    """
     if run.wants("cpu"):
         against_redis(run, COSTED)
     if run.wants("get") and run.has("redis-benchmark"):
@@ -53,6 +57,15 @@ def cost(run: Run) -> None:
 def overload(run: Run) -> None:
     """Completed writes per second when twice the peak rate is offered in an open loop, and at the
     peak, which is the better of two closed loops.
+
+    Each size, system and round gets new servers. Each client has one write in flight, and *not
+    begun* counts the writes that still wait for a client at the end. Only acknowledged writes count
+    towards the rate, so large values need long loads. *Elections* is the growth of the highest
+    term.
+
+    `kvcli bench` retries a write for 10 s. The Redis load comes from a Python client, which can
+    limit the peak of small values. It never retries: an error, a lost connection or no reply within
+    10 s of the load's end is a failure.
     """
     rates = ("throughput", "offered", "clients", "not_begun", "generator_us")
     columns = (*rates, "failures", "elections", "crashes")

@@ -33,6 +33,11 @@ def failover(run: Run) -> None:
     """The longest pause of a client that writes serially while the leader of three nodes fails. A
     killed process closes its sockets; a frozen one (SIGSTOP) stays silent, like a lost machine.
     Short timeouts, for one data centre, are a heartbeat of 20 ms and an election timeout of 100 ms.
+
+    All of raftkv's clients see the same failures, and rest 2 ms between writes. The native client
+    is `kvcli`. Redis, HTTP and JSON gateway clients connect to each follower, and the slower one
+    counts. The comparison with etcd uses etcd-load, which starts at the leader. The election's time
+    comes from the winner's log.
     """
     protocols = run.table(
         *(*PAUSE[:2], "slow_rounds", "after_election_ms", *PAUSE[2:]),

@@ -49,6 +49,10 @@ def quota(run: Run) -> None:
     1 MiB as fast as it can, and another single keys, whose longest pause is shown. With *everything
     at once*, the store is a full cache whose values change their size five times, snapshots run, a
     follower is down, and eight clients request large replies that they do not read.
+
+    The filling client retries `-TRYAGAIN`, `-CLUSTERDOWN` and `-LOADING`. Any other error is a
+    failure, except the final `-OOM`. Peak memory is the highest `VmHWM` of any node. The returning
+    follower must install a snapshot, or its phase is marked as not completed.
     """
     for limit_mib in sorted({min(SMALL_MIB, run.options.limit_mib), run.options.limit_mib}):
         measure(run, limit_mib << 20)

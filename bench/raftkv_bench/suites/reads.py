@@ -13,6 +13,9 @@ SIZES = {"three": 3, "five": 5}
 def reads(run: Run) -> None:
     """Linearizable GETs from 64 connections of `redis-benchmark`, all at one follower or all at
     the leader.
+
+    Nodes that share CPUs cannot show that reads scale. The rates are therefore calculated from each
+    node's CPU time, which assumes that batches keep their size and that the network is no limit.
     """
     if not run.has("redis-benchmark"):
         return

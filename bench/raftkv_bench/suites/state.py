@@ -25,6 +25,9 @@ NO_SNAPSHOTS = "--snapshot-log-bytes=-1"
 def memory(run: Run) -> None:
     """Resident memory after writing every key once and after a restart, which is timed from
     SIGKILL of all nodes to the first write. Three nodes restart on the CPUs that Redis has alone.
+
+    The page cache is warm. Memory is the nodes' mean `VmRSS` once all have caught up and been idle
+    for 2 s, so no kill interrupts a snapshot.
     """
     keys = run.options.keys
     if run.wants("restart"):
