@@ -7,7 +7,7 @@
 #        scripts/sim.sh --etcd         etcd's requests and watches, under the same faults
 #        scripts/sim.sh --distances    how long writes and elections take between continents
 #
-# Exit code 0 only if every seed held; the last line is a summary. See docs/internals/testing.md.
+# Exit code 0 only if every seed held; the last line is a summary. See docs/internals/simulator.md.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cargo build --profile verify --package raftkv-verify --bin kvsim

@@ -14,7 +14,7 @@
 # the process, so that kill -9 loses and tears it as a power failure does.
 #
 # The report goes to standard output. It stays in a folder beside the history, which --check checks
-# again. Exit code 0 only if everything held. See docs/internals/testing.md.
+# again. Exit code 0 only if everything held. See docs/internals/soak.md.
 #
 #   RAFTKV_BIN_DIR   a folder with the programs; without it they are built
 #   RAFTKV_NODE      the node's program: kvnode_unsynced, or kvnode for the real disk

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use raftkv::kv::{Limits, MAX_DELETED, MAX_STEPS};
 
+use crate::common::processes::{kvcli, text};
+
 fn page(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/reference/{name}.md"))
 }
@@ -43,10 +45,38 @@ fn the_configuration_page_lists_every_option() {
         }
         writeln!(text, "| `{flag}` | {variable} | {default} | {help} |").unwrap();
     }
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(page("configuration"), &text).unwrap();
+    assert_generated("configuration", &text);
+}
+
+#[test]
+fn the_kvcli_page_has_the_help_of_every_command() {
+    let help = |words: &[&str]| {
+        let output = kvcli().env_remove("COLUMNS").args(words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = text(&output.stdout);
+        Vec::from_iter(text.lines().map(str::trim_end)).join("\n")
+    };
+    let overview = help(&["--help"]);
+    let mut page = format!(
+        "# kvcli commands\n\nThis page is generated from `kvcli --help` and `kvcli help`.\n\n\
+         ```text\n{overview}\n```\n"
+    );
+    let (_, commands) = overview.split_once("\nCommands:\n").unwrap();
+    let lines = commands
+        .lines()
+        .map_while(|it| it.split_whitespace().next());
+    let sections = lines.map(|name| (name, help(&["help", name])));
+    for (name, help) in sections.chain([("bench", help(&["bench", "--help"]))]) {
+        write!(page, "\n## {name}\n\n```text\n{help}\n```\n").unwrap();
     }
-    let is_current = fs::read_to_string(page("configuration")).unwrap() == text;
+    assert_generated("kvcli", &page);
+}
+
+fn assert_generated(name: &str, text: &str) {
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(page(name), text).unwrap();
+    }
+    let is_current = fs::read_to_string(page(name)).unwrap() == text;
     assert!(is_current, "UPDATE_GOLDEN=1 cargo test regenerates it");
 }
 
@@ -60,7 +90,8 @@ fn count(number: usize) -> String {
 fn size(bytes: usize) -> String {
     match bytes >> 20 {
         0 => format!("{} KiB", bytes >> 10),
-        mib => format!("{mib} MiB"),
+        mib @ ..1024 => format!("{mib} MiB"),
+        mib => format!("{} GiB", mib >> 10),
     }
 }
 
@@ -96,5 +127,73 @@ fn the_limits_page_has_the_figures_of_the_code() {
             .find(|it| it.starts_with(&format!("| {row}")))
             .expect(row);
         assert!(line.contains(&format!(" {figure}")), "not {figure}: {line}");
+    }
+}
+
+/// The value of a private constant that is written as `1_000` or `16 << 20`.
+fn constant(file: &str, name: &str) -> usize {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{file}.rs"));
+    let source = fs::read_to_string(path).expect(file);
+    let (_, rest) = source.split_once(&format!("const {name}: ")).expect(name);
+    let value = rest.split(['=', ';']).nth(1).unwrap().replace('_', "");
+    let mut numbers = value.split("<<").map(|it| it.trim().parse().expect(name));
+    let first: usize = numbers.next().unwrap();
+    first << numbers.next().unwrap_or(0)
+}
+
+#[test]
+fn the_limits_page_has_the_figures_of_the_protocols() {
+    let text = fs::read_to_string(page("limits")).unwrap();
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    // The file, the constant, and the page's words around its value: `#` a count, `@` a size.
+    let table = "\
+        redis/handlers/limits MAX_KEYS | command | # keys
+        redis/handlers/limits MAX_ARGS # arguments for `WATCH`
+        redis/handlers/limits MAX_NAMES filters in `CLIENT KILL` | #
+        redis/parser MAX_COMMAND a command of over @
+        redis/parser MAX_ARGUMENT an argument of over @
+        kv/redis/spool MAX_STREAMED (#large-requests-and-replies) | @
+        kv/redis/context MAX_REPLY script or transaction | @
+        redis/blocking/mod MAX_COMMAND blocking command | @
+        redis/blocking/read_ahead MAX_READ_AHEAD once @ of commands
+        kv/redis/commands/groups MAX_NAME consumer or a group | @
+        redis/client/queue MAX_QUEUED transaction | # commands
+        redis/client/queue MAX_QUEUE such as `COMMAND` | @
+        redis/handlers/transactions MAX_NODE_WIDE commands in a transaction | #
+        redis/handlers/keyspace MAX_ANSWER `KEYS` reply | @
+        resp/glob/mod MAX_PATTERN glob pattern | @
+        resp/glob/mod MAX_WILD match at most # bytes
+        redis/handlers/client MAX_NAME library version | @
+        redis/pubsub/subscriptions MAX_NAMES channel names | @
+        redis/pubsub/subscriptions MAX_UNSELECTIVE that have none | #
+        redis/pubsub/tracking MAX_PREFIXES tracked prefixes | #
+        redis/pubsub/tracked_keys MAX_KEYS `tracking-table-max-keys` (#
+        redis/pubsub/tracking MAX_REQUEST_READS reads over # keys
+        redis/client/responder MAX_UNREAD has @ of unread replies
+        kv/policy/limits MAX_STRING memory, and at most @
+        kv/etcd/request MAX_REQUEST | request | @
+        kv/etcd/request MAX_OPS in a transaction | # in all
+        kv/policy/limits MAX_MESSAGE request that writes | @
+        etcd/load MAX_READS 32 MiB | # and
+        etcd/caller MAX_UNREAD its client has @ unread
+        etcd/caller MAX_UNREAD_FOR_WRITES At @, the large reply
+        etcd/watch/engine MAX_QUEUED pauses at @ unread
+        etcd/watch/engine MAX_CONNECTION_QUEUED or at @ on its connection
+        etcd/watch/page MAX_REVISION_BYTES one revision has over @
+        etcd/watch/inbox STREAM_BYTES unanswered watch requests | @
+        http/request MAX_BODY body of a `PUT` | @
+        http/request MAX_GATEWAY_BODY JSON gateway | @
+        http/watch MAX_ON_ADMIN_PORT # may be watches
+        http/streams MAX_UNREAD none while @ are unread";
+    for line in table.lines() {
+        let [file, name, words] = Vec::from_iter(line.trim().splitn(3, ' '))[..] else {
+            panic!("{line}");
+        };
+        let value = constant(file, name);
+        let words = match words.contains('@') {
+            true => words.replace('@', &size(value)),
+            false => words.replace('#', &count(value)),
+        };
+        assert!(text.contains(&words), "{file}: the page lacks {words:?}");
     }
 }
