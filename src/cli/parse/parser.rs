@@ -103,25 +103,29 @@ pub fn goes_on(line: &[u8]) -> bool {
     })
 }
 
-/// Whether a malformed line looks like a part of a transaction that continues on the next line.
+/// Whether a malformed line may be a part of a transaction that continues on the next line. Any
+/// conditional one may: its mistake can hide that it continues.
 pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
-    const CONNECTIVES: [&str; 4] = ["if", "then", "and", "else"];
     let words = || {
-        line.split(u8::is_ascii_whitespace)
-            .filter(|it| !it.is_empty())
+        let words = line.split(|byte| !byte.is_ascii_alphanumeric());
+        words.filter(|it| !it.is_empty())
     };
-    let is_connective = |word: &[u8]| {
-        let word = String::from_utf8_lossy(&word[..word.len().min(32)]);
-        nearest(&word, CONNECTIVES.into_iter()).is_some()
+    let resembles = |word: Option<&[u8]>, names: &[&str]| {
+        let word = String::from_utf8_lossy(word.unwrap_or_default());
+        nearest(&word, names.iter().copied()).is_some()
     };
-    if intended_command(line) != Some("txn") {
-        return CONNECTIVES
-            .iter()
-            .any(|it| words().next() == Some(it.as_bytes()));
+    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let first = words().next().unwrap_or_default();
+    if catalog::find(first).is_some_and(|spec| spec.name != "txn") {
+        return false;
     }
-    let has = |word: &[u8]| words().any(|it| it.eq_ignore_ascii_case(word));
-    let last = words().take_while(|it| !it.starts_with(b"#")).last();
-    last.is_some_and(is_connective) || has(b"if") && !has(b"then")
+    let continues = match intended_command(line) {
+        Some("txn") => resembles(words().next_back(), &["and"]),
+        Some(_) => false,
+        None => resembles(Some(first), &["then", "else"]),
+    };
+    let is_connective = |word| ["if", "then", "else"].iter().any(|name| is(word, name));
+    continues || is(first, "and") || words().any(is_connective)
 }
 
 /// The command that a line names or resembles, even if the line is malformed.

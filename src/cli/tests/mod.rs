@@ -170,6 +170,14 @@ fn a_mistake_in_a_script_deletes_nothing() {
         "txn if missing a\nthen\ndelete b\n",
         "txn if missing a then put a 2 adn\ndelete b\n",
         "txn if exists a then put a 2\nelse\ndelete b\n",
+        "txn if value a == \"x #1\" then\ndelete b\n",
+        "txn if missing a then \\\ndelete b\n",
+        "txn if missing a then\n// note\ndelete b\n",
+        "txn if missing a then\nptu c 1\ndelete b\n",
+        "txn if exists a then put a 2\nELSE:\ndelete b\n",
+        "txn if exists a then put a 2\nesle\ndelete b\n",
+        "transaction if missing a then\ndelete b\n",
+        "txn ptu a 2 and\ndelete b\n",
         "delete\r# keep b\r\n",
         "delete\rgte b\rget a\n",
     ] {
@@ -185,7 +193,10 @@ fn a_mistake_in_a_script_deletes_nothing() {
         Format::Raw,
         false,
     );
-    assert_eq!(out, "(error)\nok\n", "a whole transaction ends no script");
+    assert_eq!(
+        out, "(error)\nok\n",
+        "only a conditional one ends the script"
+    );
     let commented = b"txn put a 1 and\n # it's a note\nput b 2\n";
     let (_, errors, code) = pipe(&Arc::default(), commented, Format::Raw, false);
     assert_eq!((&*errors, code), ("", exit::DONE));
