@@ -49,7 +49,8 @@ pub struct Plan {
     pub kind: Kind,
     /// How many keys there are.
     pub keys: u64,
-    /// How many leases the written keys are divided among; 0: they have none.
+    /// The load grants this many leases first, and attaches each written key to one of the leases.
+    /// With 0, the keys have no lease and never expire.
     pub leases: u64,
     /// The value of every key.
     pub value: Bytes,

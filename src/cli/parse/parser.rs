@@ -103,8 +103,9 @@ pub fn goes_on(line: &[u8]) -> bool {
     })
 }
 
-/// Whether a malformed line may be a part of a transaction that continues on the next line. Any
-/// conditional one may: its mistake can hide that it continues.
+/// Returns whether a malformed line may belong to a transaction of several lines. The script must
+/// then stop, or the following steps would run as separate commands, without their condition. Every
+/// transaction with a condition counts, because a typo can hide the word that continues the line.
 pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
     let words = || {
         let words = line.split(|byte| !byte.is_ascii_alphanumeric());

@@ -75,7 +75,7 @@ impl PoisonCheck {
                     let is_any = found.iter().flatten().any(Option::is_some);
                     (is_any || body.len() > LARGE_REQUEST).then_some(found)?
                 }
-                // Decoding one of these as a native query would format an error for each read.
+                // The native decoder would reject these reads, and format an error for each.
                 [request::PREFIX | request::BRIEF | etcd::request::PREFIX, ..] => return None,
                 native => reads_many_ranges(native).then(Vec::new)?,
             },

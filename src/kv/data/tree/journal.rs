@@ -1,7 +1,8 @@
 //! A tree whose changes can be rolled back.
 //!
-//! A clone would allow that too, but makes the next change copy a node at each level. So the first
-//! changes are recorded instead, and only a very long series gets a clone.
+//! A clone would allow that too, but makes the next change copy a node at each level. So a journal
+//! stores the old value of each changed key, and a clone replaces the journal only after
+//! `MAX_INDEXED` keys.
 
 use std::borrow::Borrow;
 use std::mem;
@@ -14,7 +15,8 @@ use super::{KeyRef, Lookup, Tree, TreeKey};
 /// The most keys in a journal. Each change searches it, and each clone of the state copies it.
 pub(in crate::kv) const MAX_JOURNAL: usize = if cfg!(test) { 4 } else { 32 };
 
-/// The most keys in an indexed journal. A rollback takes time for each key, and a clone does not.
+/// A clone of the tree replaces a journal of this many keys. A rollback rewrites each key in the
+/// journal, so without this limit a refused write of a million keys would do its work twice.
 const MAX_INDEXED: usize = if cfg!(test) { 7 } else { 16 << 10 };
 
 /// Reads go to the tree. A clone takes O(1).
@@ -29,7 +31,8 @@ enum Undo<K: TreeKey, V> {
     /// Each changed key once, with its first value. Keeping later values would keep every
     /// intermediate result of a transaction in memory.
     Journal(Vec<(K, Option<V>)>),
-    /// A longer journal. With a clone, each of many scattered keys would copy a whole leaf.
+    /// Holds the old values once more than `MAX_JOURNAL` keys have changed. A list would need a
+    /// linear search per change, and a clone of the tree would copy a leaf per scattered key.
     Indexed(OrdMap<K, Option<V>>),
     Copy(Tree<K, V>),
 }
@@ -80,7 +83,8 @@ impl<K: TreeKey, V: Clone> Undo<K, V> {
         }
     }
 
-    /// The number of recorded keys, or `None` if changes are not recorded.
+    /// Counts the keys in the journal. Returns `None` if no journal needs the old values, because
+    /// no savepoint is open or a clone already holds the old tree.
     fn len(&self) -> Option<usize> {
         match self {
             Self::Journal(journal) => Some(journal.len()),
