@@ -85,6 +85,8 @@ def shapes(run: Run) -> None:
     """The leader of three nodes against one Redis with `appendfsync always`, on keys of 44 bytes
     with a TTL. Unless stated, 16 connections send pipelines of 16. Single transactions and scripts
     come from 64 connections. Snapshots and rewrites of Redis's log run as by default.
+
+    A load is a fixed number of requests, 3,000 times `--seconds`, instead of a duration.
     """
     if run.wants("requests"):
         cpu_time(run, max(1000, run.options.keys // 5))

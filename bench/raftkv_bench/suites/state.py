@@ -102,6 +102,8 @@ def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequen
 def verify(run: Run) -> None:
     """Replica verification, with snapshots off: the duration of `kvcli verify` on an idle cluster,
     the CPU time of each node's verify thread, and puts while verifications run back to back.
+
+    Verification computes SHA-256, so it depends on whether the CPU has instructions for that.
     """
     table, keys = run.table("duration_ms", "cpu_ms"), run.options.keys
     with run.started(Raftkv(NO_SNAPSHOTS), keys) as cluster:
