@@ -94,7 +94,12 @@ pub fn run(
                 failed = failed.or(Some(code));
                 // Later commands would run in the wrong database, or without their condition.
                 let is_needed = is_select || is_fragment && matches!(failure, Failure::Usage(_));
-                if stop_on_error || is_needed || failure.is_final() {
+                if stop_on_error || failure.is_final() {
+                    break;
+                }
+                if is_needed {
+                    let reason = "the script ends here, because later lines may depend on this one";
+                    write_line(errors, &format!("line {number}: {reason}"));
                     break;
                 }
             }

@@ -104,8 +104,9 @@ pub fn goes_on(line: &[u8]) -> bool {
 }
 
 /// Returns whether a malformed line may belong to a transaction of several lines. The script must
-/// then stop, or the following steps would run as separate commands, without their condition. Every
-/// transaction with a condition counts, because a typo can hide the word that continues the line.
+/// then stop, or the following steps would run as separate commands, without their condition. A
+/// typo can hide the word that continues the line, so a conditional transaction counts unless the
+/// line ends with valid steps.
 pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
     let words = || {
         let words = line.split(|byte| !byte.is_ascii_alphanumeric());
@@ -126,7 +127,20 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
         None => resembles(Some(first), &["then", "else"]),
     };
     let is_connective = |word| ["if", "then", "else"].iter().any(|name| is(word, name));
-    continues || is(first, "and") || words().any(is_connective)
+    continues || is(first, "and") || words().any(is_connective) && !ends_with_steps(line)
+}
+
+/// Whether valid steps follow the last `then` or `else`, so that the next line is a new command.
+fn ends_with_steps(line: &[u8]) -> bool {
+    let Ok(mut words) = lexer::split(line) else {
+        return false;
+    };
+    let is_branch = |word: &Word| matches!(&*word.bytes.to_ascii_lowercase(), b"then" | b"else");
+    let Some(branch) = words.iter().rposition(is_branch) else {
+        return false;
+    };
+    words[branch] = Word::bare("txn");
+    Invocation::parse(&words[branch..]).is_ok()
 }
 
 /// The command that a line names or resembles, even if the line is malformed.

@@ -187,16 +187,23 @@ fn a_mistake_in_a_script_deletes_nothing() {
         let (out, ..) = pipe(&cluster, b"get b\n", Format::Raw, false);
         assert_eq!(out, "1\n", "{script:?}");
     }
-    let (out, ..) = pipe(
-        &Arc::default(),
-        b"txn frob a\nput a 1\n",
-        Format::Raw,
-        false,
-    );
-    assert_eq!(
-        out, "(error)\nok\n",
-        "only a conditional one ends the script"
-    );
+}
+
+#[test]
+fn a_pipe_ends_only_at_a_transaction_that_may_continue_and_says_so() {
+    for (line, ends) in [
+        ("txn frob a", false),
+        ("txn if mising a then put a 2", false),
+        ("txn --db 3 if exists a then ptu a 2 ELSE delete a", false),
+        ("txn if mising a then", true),
+        ("txn if mising a then put a and", true),
+        ("select 16", true),
+    ] {
+        let script = format!("{line}\nput b 1\n");
+        let (out, errors, _) = pipe(&Arc::default(), script.as_bytes(), Format::Raw, false);
+        assert_eq!(!out.ends_with("ok\n"), ends, "{line}");
+        assert_eq!(errors.contains("line 1: the script ends"), ends, "{line}");
+    }
     let commented = b"txn put a 1 and\n # it's a note\nput b 2\n";
     let (_, errors, code) = pipe(&Arc::default(), commented, Format::Raw, false);
     assert_eq!((&*errors, code), ("", exit::DONE));
