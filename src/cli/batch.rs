@@ -52,7 +52,7 @@ pub(super) fn invoke(
 /// Blank lines and comments are skipped. Every other command gets one line of answer, `(error)` if
 /// the command failed; the error itself goes to `errors` with the number of the line. After a
 /// failed command the next ones are executed, unless `stop_on_error` is set. A failed `select` or a
-/// malformed part of a transaction always ends the script, because later lines depend on that line.
+/// malformed transaction that may continue ends the script, because later lines depend on it.
 pub fn run(
     session: &mut Session,
     input: &mut dyn BufRead,

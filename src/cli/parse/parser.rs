@@ -2,6 +2,8 @@
 //!
 //! The command's `Spec` in the catalog defines the options and operands that it accepts.
 
+use bytes::Bytes;
+
 use super::invocation::{Invocation, Target};
 use super::lexer::{self, Word};
 use super::request::{Command, Format, Request};
@@ -105,48 +107,55 @@ pub fn goes_on(line: &[u8]) -> bool {
 
 /// Returns whether a malformed line may belong to a transaction of several lines. The script must
 /// then stop, or the following steps would run as separate commands, without their condition. A
-/// typo can hide the word that continues the line, so a conditional transaction counts unless the
-/// line ends with valid steps.
+/// typo can hide the word that continues the line, so a conditional transaction counts unless its
+/// branches are valid.
 pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
-    let words = || {
-        let words = line.split(|byte| !byte.is_ascii_alphanumeric());
-        words.filter(|it| !it.is_empty())
-    };
     let resembles = |word: Option<&[u8]>, names: &[&str]| {
         let word = String::from_utf8_lossy(word.unwrap_or_default());
         nearest(&word, names.iter().copied()).is_some()
     };
-    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let first = words().next().unwrap_or_default();
+    let first = names_in(line).next().unwrap_or_default();
     if catalog::find(first).is_some_and(|spec| spec.name != "txn") {
         return false;
     }
     let continues = match intended_command(line) {
-        Some("txn") => resembles(words().next_back(), &["and"]),
+        Some("txn") => resembles(names_in(line).next_back(), &["and"]),
         Some(_) => false,
         None => resembles(Some(first), &["then", "else"]),
     };
-    let is_connective = |word| ["if", "then", "else"].iter().any(|name| is(word, name));
-    continues || is(first, "and") || words().any(is_connective) && !ends_with_steps(line)
+    let is_conditional = match lexer::split(line) {
+        Ok(words) => {
+            let mut bare = words.iter().filter(|word| !word.quoted);
+            bare.any(|word| has_condition_keyword(&word.bytes)) && !has_valid_branches(&words)
+        }
+        Err(_) => has_condition_keyword(line),
+    };
+    continues || first.eq_ignore_ascii_case(b"and") || is_conditional
 }
 
-/// Whether valid steps follow the last `then` or `else`, so that the next line is a new command.
-fn ends_with_steps(line: &[u8]) -> bool {
-    let Ok(mut words) = lexer::split(line) else {
-        return false;
-    };
-    let is_branch = |word: &Word| matches!(&*word.bytes.to_ascii_lowercase(), b"then" | b"else");
-    let Some(branch) = words.iter().rposition(is_branch) else {
-        return false;
-    };
-    words[branch] = Word::bare("txn");
-    Invocation::parse(&words[branch..]).is_ok()
+/// Splits `text` at everything but letters and digits, so that stray punctuation hides no keyword.
+fn names_in(text: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    let names = text.split(|byte| !byte.is_ascii_alphanumeric());
+    names.filter(|name| !name.is_empty())
+}
+
+fn has_condition_keyword(text: &[u8]) -> bool {
+    names_in(text).any(|name| matches!(&*name.to_ascii_lowercase(), b"if" | b"then" | b"else"))
+}
+
+/// Whether everything from the first `then` on is valid, so that the next line is a new command. A
+/// later `then` may belong to a misplaced comment.
+fn has_valid_branches(words: &[Word]) -> bool {
+    let branches = (words.iter())
+        .skip_while(|word| !word.bytes.eq_ignore_ascii_case(b"then"))
+        .map(|word| word.bytes.clone().into());
+    let condition = ["if", "exists", "key"].map(Bytes::from);
+    transaction::read(&condition.into_iter().chain(branches).collect::<Vec<_>>()).is_ok()
 }
 
 /// The command that a line names or resembles, even if the line is malformed.
 pub(crate) fn intended_command(line: &[u8]) -> Option<&'static str> {
-    let mut words = line.split(|byte| !byte.is_ascii_alphanumeric());
-    let name = words.find(|word| !word.is_empty())?;
+    let name = names_in(line).next()?;
     let resembled = || {
         // `select` comes first to win a tie with `elect`: missing it does more harm.
         let names = catalog::COMMANDS.iter().flat_map(Spec::names);

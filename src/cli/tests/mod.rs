@@ -178,6 +178,11 @@ fn a_mistake_in_a_script_deletes_nothing() {
         "txn if exists a then put a 2\nesle\ndelete b\n",
         "transaction if missing a then\ndelete b\n",
         "txn ptu a 2 and\ndelete b\n",
+        "txn if missing a then put c 1 and # then delete b\ndelete b\n",
+        "txn if exists a then put c 1 else # else delete b\ndelete b\n",
+        "txn if missing a then\n// then delete b\ndelete b\n",
+        "txn if missing a # only then delete b\nthen\ndelete b\n",
+        "txn if exists a then put c 1\nelse put d and\ndelete b\n",
         "delete\r# keep b\r\n",
         "delete\rgte b\rget a\n",
     ] {
@@ -194,7 +199,9 @@ fn a_pipe_ends_only_at_a_transaction_that_may_continue_and_says_so() {
     for (line, ends) in [
         ("txn frob a", false),
         ("txn if mising a then put a 2", false),
-        ("txn --db 3 if exists a then ptu a 2 ELSE delete a", false),
+        ("txn --db 3 if exsts a then put a 2 ELSE delete a", false),
+        ("ptu note 'if only'", false),
+        ("txn if missing a then ptu a 2", true),
         ("txn if mising a then", true),
         ("txn if mising a then put a and", true),
         ("select 16", true),
