@@ -107,8 +107,8 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
 def migration(run: Run) -> None:
     """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
     with 128-byte values in random key order. Pipelined SETs of the same keys show the cluster's own
-    rate. With `--follow`, the source takes writes at a fixed rate from the end of the copy until
-    the import is told to finish.
+    rate. With `--follow`, the source is offered writes at a fixed rate from the end of the copy
+    until the import is told to finish. On the shared CPUs it may complete fewer.
     """
     if run.wants("import"):
         import_and_export(run)
