@@ -114,6 +114,11 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
         let word = String::from_utf8_lossy(word.unwrap_or_default());
         nearest(&word, names.iter().copied()).is_some()
     };
+    // After a forgotten `and`, the next step is read as a command that ends with a connective.
+    let last = line.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next();
+    if last.is_some_and(|it| matches!(&*it.to_ascii_lowercase(), b"and" | b"then" | b"else")) {
+        return true;
+    }
     let first = names_in(line).next().unwrap_or_default();
     if catalog::find(first).is_some_and(|spec| spec.name != "txn") {
         return false;
@@ -125,8 +130,9 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
     };
     let is_conditional = match lexer::split(line) {
         Ok(words) => {
-            let mut bare = words.iter().filter(|word| !word.quoted);
-            bare.any(|word| has_condition_keyword(&word.bytes)) && !has_valid_branches(&words)
+            // A keyword may be quoted, but a quoted sentence is a value.
+            let mut single = words.iter().filter(|word| !word.bytes.contains(&b' '));
+            single.any(|word| has_condition_keyword(&word.bytes)) && !has_valid_branches(&words)
         }
         Err(_) => has_condition_keyword(line),
     };
