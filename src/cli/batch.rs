@@ -50,9 +50,10 @@ pub(super) fn invoke(
 /// none failed, returns 1 if an answer was "no", as for a missing key, else 0.
 ///
 /// Blank lines and comments are skipped. Every other command gets one line of answer, `(error)` if
-/// the command failed; the error itself goes to `errors` with the number of the line. After a
-/// failed command the next ones are executed, unless `stop_on_error` is set. A failed `select` or a
-/// malformed transaction that may continue ends the script, because later lines depend on it.
+/// the command failed; the error itself goes to `errors` with the number of the line. The script
+/// continues after a failed command, unless `stop_on_error` is set. Two failures always end the
+/// script. After a failed `select`, later commands would run in the wrong database. After a
+/// malformed line of a `txn`, the remaining steps would run without the condition.
 pub fn run(
     session: &mut Session,
     input: &mut dyn BufRead,
@@ -76,8 +77,10 @@ pub fn run(
             Ok(Some(line)) => {
                 let command = line.as_deref().ok().and_then(parser::intended_command);
                 is_select = command == Some("select");
-                is_fragment = line.as_deref().is_ok_and(parser::is_transaction_fragment);
-                execute(session, line, &mut printer)
+                let result = execute(session, line.as_deref(), &mut printer);
+                is_fragment = matches!(result, Some(Err(_)))
+                    && line.as_deref().is_ok_and(parser::is_transaction_fragment);
+                result
             }
         };
         let Some(result) = result else {
@@ -111,11 +114,12 @@ pub fn run(
 /// Executes one line. `None` if the line is blank or a comment.
 fn execute(
     session: &mut Session,
-    line: Result<Vec<u8>, UsageError>,
+    line: Result<&[u8], &UsageError>,
     printer: &mut Printer,
 ) -> Option<Result<Outcome, Failure>> {
     let error = match line
-        .and_then(|line| Invocation::parse_line(&line))
+        .map_err(UsageError::clone)
+        .and_then(Invocation::parse_line)
         .transpose()?
     {
         Ok(request) => return Some(session.invoke(&request, printer)),

@@ -105,16 +105,19 @@ pub fn goes_on(line: &[u8]) -> bool {
     })
 }
 
-/// Returns whether a malformed line may belong to a transaction of several lines. The script must
-/// then stop, or the following steps would run as separate commands, without their condition. A
-/// typo can hide the word that continues the line, so a conditional transaction counts unless its
-/// branches are valid.
+/// Guesses whether a malformed line belongs to a `txn` command that spans several lines. The caller
+/// then ends the script. Otherwise the script would run a later step, such as `delete b`, as a
+/// separate command without the transaction's condition.
+///
+/// A typo can hide the `and` that continues a line. The function therefore also returns true for a
+/// line with `if`, `then` or `else`, unless the line has valid branches.
 pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
     let resembles = |word: Option<&[u8]>, names: &[&str]| {
         let word = String::from_utf8_lossy(word.unwrap_or_default());
         nearest(&word, names.iter().copied()).is_some()
     };
-    // After a forgotten `and`, the next step is read as a command that ends with a connective.
+    // A forgotten `and` ends a transaction early, and the next step, such as `put d 1 and`, fails
+    // as a separate command. More steps follow that command.
     let last = line.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next();
     if last.is_some_and(|it| matches!(&*it.to_ascii_lowercase(), b"and" | b"then" | b"else")) {
         return true;
@@ -149,8 +152,11 @@ fn has_condition_keyword(text: &[u8]) -> bool {
     names_in(text).any(|name| matches!(&*name.to_ascii_lowercase(), b"if" | b"then" | b"else"))
 }
 
-/// Whether everything from the first `then` on is valid, so that the next line is a new command. A
-/// later `then` may belong to a misplaced comment.
+/// Parses a transaction's branches behind a placeholder condition. Valid branches show that the
+/// transaction ends on this line, so the script can safely run the next line.
+///
+/// The branches start at the first `then`. Starting at the last `then` would accept the comment in
+/// `txn if missing a then # only then delete b` as a branch.
 fn has_valid_branches(words: &[Word]) -> bool {
     let branches = (words.iter())
         .skip_while(|word| !word.bytes.eq_ignore_ascii_case(b"then"))

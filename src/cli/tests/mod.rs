@@ -211,7 +211,8 @@ fn a_pipe_ends_only_at_a_transaction_that_may_continue_and_says_so() {
     ] {
         let script = format!("{line}\nput b 1\n");
         let (out, errors, _) = pipe(&Arc::default(), script.as_bytes(), Format::Raw, false);
-        assert_eq!(!out.ends_with("ok\n"), ends, "{line}");
+        let expected = if ends { "(error)\n" } else { "(error)\nok\n" };
+        assert_eq!(out, expected, "{line}");
         assert_eq!(errors.contains("line 1: the script ends"), ends, "{line}");
     }
     let commented = b"txn put a 1 and\n # it's a note\nput b 2\n";

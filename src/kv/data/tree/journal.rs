@@ -31,8 +31,9 @@ enum Undo<K: TreeKey, V> {
     /// Each changed key once, with its first value. Keeping later values would keep every
     /// intermediate result of a transaction in memory.
     Journal(Vec<(K, Option<V>)>),
-    /// Holds the old values once more than `MAX_JOURNAL` keys have changed. A list would need a
-    /// linear search per change, and a clone of the tree would copy a leaf per scattered key.
+    /// Maps each changed key to the value that a rollback restores. The map replaces the list above
+    /// `MAX_JOURNAL` keys, because each change searches the whole list. A clone of the tree would
+    /// slow imports: the first write to each leaf would copy the leaf.
     Indexed(OrdMap<K, Option<V>>),
     Copy(Tree<K, V>),
 }
@@ -83,8 +84,9 @@ impl<K: TreeKey, V: Clone> Undo<K, V> {
         }
     }
 
-    /// Counts the keys in the journal. Returns `None` if no journal needs the old values, because
-    /// no savepoint is open or a clone already holds the old tree.
+    /// Counts the keys that a rollback would restore one by one, so that the caller can limit the
+    /// journal's size. Returns `None` without a journal: no savepoint is open, or a rollback
+    /// restores a clone of the whole tree.
     fn len(&self) -> Option<usize> {
         match self {
             Self::Journal(journal) => Some(journal.len()),
