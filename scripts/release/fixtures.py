@@ -4,8 +4,8 @@ usage: fixtures.py SOURCE_DIR BINARY_DIR OUTPUT_DIR
 
 Writes two clusters, `open` (no users) and `users`. Each has keys, TTLs, leases, history and member
 changes both in its snapshots and in the log behind them. From 0.3.0, a third cluster, `redis`,
-has the Redis data types, and from 0.4.0 a fourth, `etcd`, has what etcd clients wrote.
-tests/upgrade/recorded asserts the contents.
+has the Redis data types, and from 0.4.0 a fourth, `etcd`, has what etcd clients wrote. From 0.5.0,
+`archive` has a backup directory with its log archive. tests/upgrade/recorded asserts the contents.
 
 A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block.
 """
@@ -13,8 +13,10 @@ A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block
 import json
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import etcd_data
@@ -115,10 +117,10 @@ def record(nodes: Nodes, recorder: Recorder, to: Path, has_users: bool, has_redi
     pack_nodes(nodes, "1245", to)
 
 
-def start_alone(nodes: Nodes) -> str:
-    address = free_address()
+def start_alone(nodes: Nodes, *options: str) -> str:
+    address = nodes.env.get("RAFTKV_CLUSTER") or free_address()
     nodes.env.update(RAFTKV_CLUSTER=address, RAFTKV_CLUSTER_NAME="upgrade")
-    nodes.start(1, "--cluster", f"1={address}", "--memory-limit", "1GiB")
+    nodes.start(1, "--cluster", f"1={address}", "--memory-limit", "1GiB", *options)
     nodes.wait_for_transactions()
     return address
 
@@ -191,6 +193,38 @@ def record_redis(nodes: Nodes, source: Path, to: Path, is_since_0_4: bool) -> No
         back_up(nodes, to / "backup-3")
 
 
+def record_archive(nodes: Nodes, to: Path) -> None:
+    """Writes a backup directory, two backups that its archive leads to, and a time between them."""
+    backups = nodes.directory / "backups"
+    start_alone(nodes, f"--backup-dir={backups}")
+    wait_for("the scheduled backup", lambda: list(backups.glob("*.backup")))
+
+    def await_archive(marker: str) -> None:
+        nodes.cli("delete", marker, check=False)
+        listing = ["kvnode", "inspect", str(backups), "--entries"]
+        wait_for("the archive", lambda: marker in nodes.run(*listing))
+
+    write_keys(nodes, "early/")
+    back_up(nodes, to / "backup-1")
+    await_archive("first-marker")
+    # The cluster's clock is not exactly this one, so no write may be close to the time.
+    time.sleep(2)
+    (to / "time.txt").write_text(f"{datetime.now(UTC).isoformat(timespec='seconds')}\n")
+    time.sleep(2)
+    nodes.kill(1)
+    start_alone(nodes, f"--backup-dir={backups}")
+    write_keys(nodes, "late/")
+    nodes.cli("quota", "64KiB", "--db", "1")
+    nodes.add_user("root", "--admin")
+    nodes.log_in("root")
+    nodes.add_user("ann", "--write", "", "--db", "1")
+    back_up(nodes, to / "backup-2")
+    await_archive("second-marker")
+    nodes.close()
+    for file in filter(Path.is_file, backups.rglob("*")):
+        pack(file.read_bytes(), to / file.relative_to(nodes.directory))
+
+
 def main() -> None:
     source, binaries, output = map(Path, sys.argv[1:])
     recorder = Recorder(source)
@@ -205,6 +239,9 @@ def main() -> None:
     if is_since_0_4:
         with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
             record_etcd(nodes, output / "etcd")
+    if (source / "src/storage/archive").exists():
+        with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
+            record_archive(nodes, output / "archive")
     pack(recorder.lines().encode(), output / "frames")
 
 

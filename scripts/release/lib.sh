@@ -15,6 +15,7 @@ extract_release() { # VERSION|REVISION
     0.2.0) revision=030144a ;;
     0.3.0) revision=2980117 ;;
     0.4.0) revision=ee0ba57 ;;
+    0.5.0) revision=8ff1dd7 ;;
     esac
     commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
         die 2 "revision $revision is not in this repository;" \
@@ -25,13 +26,15 @@ extract_release() { # VERSION|REVISION
 }
 
 # Sets OLDER to a directory with a release's kvnode and kvcli: RAFTKV_OLDER_DIR, or a cached build.
-build_release() { # VERSION|REVISION
+# The Cargo profile is release unless one is given.
+build_release() { # VERSION|REVISION [PROFILE]
+    local profile=${2:-release}
     OLDER=${RAFTKV_OLDER_DIR:-}
     [[ -z $OLDER ]] || return 0
     extract_release "$1"
-    OLDER=$SOURCE/target/release
+    OLDER=$SOURCE/target/$profile
     say "building $1"
-    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --release --bins) >&2 ||
+    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --profile "$profile" --bins) >&2 ||
         die "the build of $1 failed; the compiler's messages are above"
 }
 

@@ -148,7 +148,7 @@ def write_large_changes(redis: Redis) -> None:
     bits = "; ".join(f"SETBIT bitmap {bit} 1" for bit in range(40))
     redis.run(f"SETBIT bitmap 4000000 1\nMULTI; {bits}; EXEC\n{bits}")
     redis.run("""EVAL "for i = 50, 60 do redis.call('SETBIT', 'bitmap', i, 1) end" 0""")
-    redis.expect_error("ERR", "SETRANGE bitmap 9000000 x")
+    redis.expect_error("ERR", "SETRANGE bitmap 900000000 x")
     redis.expect_error("ERR", "MULTI", "SET undone x", *["GET bitmap"] * 40, "EXEC")
 
 

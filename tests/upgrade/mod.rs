@@ -21,6 +21,7 @@ use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
 mod contents;
+mod embedded;
 mod frames;
 mod logs;
 mod names;
@@ -49,6 +50,10 @@ fn unpack_directory(from: &Path, to: &Path) {
     let entries = fs::read_dir(from).expect("the folder is kept");
     for entry in entries {
         let path = entry.expect("the folder can be listed").path();
+        if path.is_dir() {
+            unpack_directory(&path, &to.join(path.file_name().expect("it has a name")));
+            continue;
+        }
         // Without `.lz4`.
         unpack(
             &path,

@@ -10,7 +10,7 @@ use raftkv::testkit::{RedisRequest, etcd};
 use raftkv::users::Principal;
 use raftkv::wire::codec;
 
-use super::{Effects, Input, Log, Step, VERSION_5, VERSION_6, contains, exceeds_budget};
+use super::{Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, contains, exceeds_budget};
 
 #[rustfmt::skip]
 const SINCE_5: &[&str] = &[
@@ -45,6 +45,16 @@ const SINCE_6: &[&str] = &[
     "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl",
 ];
 
+/// The numbers are those of the variants of `RoleChange`.
+#[rustfmt::skip]
+const SINCE_7: &[&str] = &[
+    "ShortFork", "ReleaseHistory", "Restore", "administration query", "administration Denied",
+    "administration Refused", "database grant", "database quota", "token key", "import",
+    "role change 0", "role change 1", "role change 2", "role change 3", "role change 4",
+    "role change 5", "role change 6", "role change 7", "role change 8", "role change 9",
+    "role change 10",
+];
+
 const MODES: [&str; 7] = [
     "pipeline",
     "blocking",
@@ -68,9 +78,10 @@ fn without_principal(request: &[u8]) -> &[u8] {
 
 fn protocol(request: &[u8]) -> &'static str {
     match without_principal(request)[0] {
+        245 => "administration",
         246 => "etcd",
         247 => "read sample",
-        248 => "Redis",
+        244 | 248 => "Redis",
         249 => "maintenance",
         _ => "native",
     }
@@ -81,7 +92,12 @@ fn jobs(command: &[u8]) -> &[u8] {
     fn skip_numbers(bytes: &[u8], count: usize) -> &[u8] {
         bytes.splitn(count + 1, |byte| *byte < 0x80).last().unwrap()
     }
-    let body = skip_numbers(&without_principal(command)[1..], 3);
+    let command = match without_principal(command) {
+        // An evaluated command begins with the time of its evaluation.
+        [244, rest @ ..] => skip_numbers(rest, 1),
+        other => other,
+    };
+    let body = skip_numbers(&command[1..], 3);
     skip_numbers(&body[1..], 2)
 }
 
@@ -113,6 +129,8 @@ impl Applied<'_> {
 struct Situations {
     found: BTreeSet<String>,
     eviction_policy: String,
+    /// What the quota counts for a short string, besides its name and value.
+    bytes_per_key: u64,
 }
 
 impl Situations {
@@ -164,6 +182,7 @@ impl Situations {
             "native" => self.read_native(it),
             "Redis" => self.read_redis(it),
             "etcd" => self.read_etcd(&it.reply),
+            "administration" => self.read_administration(it),
             "maintenance" => {
                 let command = codec::decode::<Maintenance>(&without_principal(it.command)[1..]);
                 self.add(variant(&command.unwrap()));
@@ -208,7 +227,7 @@ impl Situations {
             CommandOf::Expire => {
                 let freed = it.before().used_bytes.saturating_sub(it.after().used_bytes);
                 self.add_if(freed > 0 && it.after().evicted_keys == 0, "expiry");
-                return self.add_if(freed > 1024 * 96, "expiry of 1,024 keys");
+                return self.add_if(freed > 1024 * self.bytes_per_key, "expiry of 1,024 keys");
             }
             other => return self.add(variant(&other)),
         };
@@ -264,6 +283,26 @@ impl Situations {
         }
     }
 
+    fn read_administration(&mut self, it: &Applied) {
+        if !matches!(it.reply, Reply::Done | Reply::Transacted(_)) {
+            return self.add(format!("administration {}", variant(&it.reply)));
+        }
+        let command = without_principal(it.command);
+        let mut body = &command[2..];
+        // Skips the session and the two sequence numbers.
+        for _ in 0..3 {
+            let len = body[0].checked_sub(251).map_or(0, |it| 2_usize << it);
+            body = &body[1 + len..];
+        }
+        match (command[1], body) {
+            (0, [_, 0, ..]) => self.add("database grant"),
+            (0, _) => self.add("database quota"),
+            (1, _) => self.add("token key"),
+            (2, _) => self.add(format!("role change {}", body[0])),
+            _ => self.add_if(it.has_changed_keys(), "import"),
+        }
+    }
+
     fn read_etcd(&mut self, reply: &Reply) {
         match etcd::decode(reply) {
             Some(Ok(response)) => self.add(format!("etcd {}", variant(&response.outcome))),
@@ -275,7 +314,10 @@ impl Situations {
 
 /// Besides the situations, every Redis command of the cluster version must have succeeded.
 fn assert_contains(logs: &[Log], version: u32, situations: &[&str]) {
-    let mut seen = Situations::default();
+    let mut seen = Situations {
+        bytes_per_key: if version < 7 { 96 } else { 48 },
+        ..Situations::default()
+    };
     logs.iter().for_each(|log| seen.read_log(log));
     let commands = RedisRequest::names().into_iter().filter(|name| {
         let shortest = (1..20).find_map(|words| RedisRequest::new(0, &vec![name; words]));
@@ -297,4 +339,14 @@ fn logs_of_cluster_version_6_contain_every_command_and_situation() {
     // The logs lower the limit on work, and then restore the value of the release.
     let limit = format!("work {MAX_WORK}");
     assert_contains(&VERSION_6, 6, &[SINCE_5, SINCE_6, &[&limit]].concat());
+}
+
+#[test]
+fn logs_of_cluster_version_7_contain_every_command_and_situation() {
+    let limit = format!("work {MAX_WORK}");
+    assert_contains(
+        &VERSION_7,
+        7,
+        &[SINCE_5, SINCE_6, SINCE_7, &[&limit]].concat(),
+    );
 }

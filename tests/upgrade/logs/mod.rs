@@ -1,6 +1,6 @@
-//! Generated logs of the frozen cluster versions, with everything that 0.4.0 computed from them.
+//! Generated logs of the frozen cluster versions, with all that a release computed from them.
 //!
-//! A file in `0.4.0/logs` is a [`Log`] in the form of [`codec`], compressed as one LZ4 block. It
+//! A file in `RELEASE/logs` is a [`Log`] in the form of [`codec`], compressed as one LZ4 block. It
 //! holds the requests as bytes, so a replay does not use the [`generator`].
 //!
 //! A difference in an entry or a snapshot makes old and new replicas diverge. Queries, watches,
@@ -29,6 +29,7 @@ const MAX_DIGESTED: u64 = 4 << 20;
 
 static VERSION_5: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 5));
 static VERSION_6: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 6));
+static VERSION_7: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.5.0", 7));
 
 /// The steps that one store has taken since it was empty.
 #[derive(Clone, Serialize, Deserialize)]
@@ -163,9 +164,10 @@ impl Effects {
         let gauges = store.gauges();
         let gauge = |name| gauges.iter().find(|it| it.0 == name).expect(name).1;
         let records = store.take_audit_records();
-        // The recorded release did not audit these events.
+        // 0.4.0 did not audit these events.
         let newer = ["event=delete", "event=compact", "event=restore"];
-        let is_newer = |it: &String| newer.iter().any(|event| it.starts_with(event));
+        let is_newer =
+            |it: &String| store.level() < 7 && newer.iter().any(|event| it.starts_with(event));
         let records = records.iter().map(ToString::to_string);
         Self {
             required_version: Kv::level_of(&entry.command),
@@ -325,6 +327,16 @@ fn logs_of_cluster_version_5_replay_as_recorded_from_their_snapshots() {
 #[test]
 fn logs_of_cluster_version_6_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_6, Replica::Restarting);
+}
+
+#[test]
+fn logs_of_cluster_version_7_replay_as_recorded() {
+    assert_replays(&VERSION_7, Replica::Continuous);
+}
+
+#[test]
+fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
+    assert_replays(&VERSION_7, Replica::Restarting);
 }
 
 #[test]

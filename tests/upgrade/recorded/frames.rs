@@ -27,7 +27,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(name: &str, bytes: &[u8]) -> T {
 }
 
 fn is_redis(request: &[u8]) -> bool {
-    Principal::read(request).unwrap().1[0] == 248
+    matches!(Principal::read(request).unwrap().1[0], 243 | 248)
 }
 
 /// Returns the `Debug` form of the enum that names the frame.
@@ -88,6 +88,11 @@ fn frames_of_0_3_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
 #[test]
 fn frames_of_0_4_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
     assert_frames("0.4.0", 6);
+}
+
+#[test]
+fn frames_of_0_5_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
+    assert_frames("0.5.0", 7);
 }
 
 fn assert_frames(release: &str, level: u32) {

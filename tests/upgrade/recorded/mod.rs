@@ -5,6 +5,7 @@
 //! `snapshot/` precede the newest snapshot and the backup; keys under `log/` are only in the log.
 //! Node 4 joined and node 3 was removed before the snapshot; learner 5 joined after it.
 
+mod archive;
 mod cluster;
 mod etcd;
 mod frames;
@@ -177,6 +178,16 @@ fn data_directories_of_0_4_0_keep_users_and_their_rights() {
 }
 
 #[test]
+fn data_directories_of_0_5_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.5.0/open", None, assert_no_users);
+}
+
+#[test]
+fn data_directories_of_0_5_0_keep_users_and_their_rights() {
+    assert_upgrades("0.5.0/users", Some("root"), assert_rights);
+}
+
+#[test]
 fn backups_of_0_2_0_become_clusters() {
     assert_restores([("0.2.0/open", 2, None), ("0.2.0/users", 3, Some("root"))]);
 }
@@ -189,6 +200,11 @@ fn backups_of_0_3_0_become_clusters() {
 #[test]
 fn backups_of_0_4_0_become_clusters() {
     assert_restores([("0.4.0/open", 7, None), ("0.4.0/users", 7, Some("root"))]);
+}
+
+#[test]
+fn backups_of_0_5_0_become_clusters() {
+    assert_restores([("0.5.0/open", 8, None), ("0.5.0/users", 8, Some("root"))]);
 }
 
 fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {

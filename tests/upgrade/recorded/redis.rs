@@ -94,3 +94,13 @@ fn a_data_directory_of_0_4_0_keeps_all_redis_data() {
 fn backups_of_0_4_0_keep_all_redis_data() {
     assert_restores("0.4.0");
 }
+
+#[test]
+fn a_data_directory_of_0_5_0_keeps_all_redis_data() {
+    assert_upgrades("0.5.0");
+}
+
+#[test]
+fn backups_of_0_5_0_keep_all_redis_data() {
+    assert_restores("0.5.0");
+}

@@ -4,6 +4,7 @@
 use std::fmt::Write;
 use std::fs;
 use std::io::Read;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,11 +40,15 @@ fn commands(node: &str) -> Vec<(At, Bytes)> {
 }
 
 /// The last index in a recorded backup, and its state.
-fn backup(name: &str) -> (Index, Vec<u8>) {
+pub fn backup(name: &str) -> (Index, Vec<u8>) {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("backup");
     unpack(&fixture(name), &file);
-    let (mut reader, mut state) = (open_backup(&file).unwrap().1, Vec::new());
+    read_backup(&file)
+}
+
+pub fn read_backup(file: &Path) -> (Index, Vec<u8>) {
+    let (mut reader, mut state) = (open_backup(file).unwrap().1, Vec::new());
     reader.read_to_end(&mut state).unwrap();
     (reader.info().meta.last.index, state)
 }
@@ -118,12 +123,18 @@ fn assert_replays(node: &str, backups: &[String]) {
 
 #[test]
 fn the_logs_of_releases_replay_to_the_same_snapshot_bytes() {
-    for release in ["0.2.0", "0.3.0", "0.4.0"] {
+    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
         for name in [format!("{release}/open"), format!("{release}/users")] {
             assert_replays(&format!("{name}/node-2"), &[format!("{name}/backup.lz4")]);
         }
     }
-    for (name, count) in [("0.3.0/redis", 3), ("0.4.0/redis", 3), ("0.4.0/etcd", 2)] {
+    for (name, count) in [
+        ("0.3.0/redis", 3),
+        ("0.4.0/redis", 3),
+        ("0.4.0/etcd", 2),
+        ("0.5.0/redis", 3),
+        ("0.5.0/etcd", 2),
+    ] {
         let backups = (1..=count).map(|number| format!("{name}/backup-{number}.lz4"));
         assert_replays(&format!("{name}/node-1"), &backups.collect::<Vec<_>>());
     }

@@ -1,5 +1,6 @@
 //! Generates the logs. It runs once for each cluster version, on the source of a release.
 
+mod administration;
 mod budget;
 mod etcd;
 mod native;

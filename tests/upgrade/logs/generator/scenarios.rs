@@ -58,6 +58,23 @@ pub fn logs(version: u32) -> Vec<Log> {
             log("uploads", &short_history, Generator::uploads),
         ]);
     }
+    if version >= 7 {
+        logs.extend([
+            log(
+                "database-grants",
+                &short_history,
+                Generator::database_grants,
+            ),
+            log(
+                "database-quotas",
+                &short_history,
+                Generator::database_quotas,
+            ),
+            log("roles", &short_history, Generator::roles),
+            log("imports", &short_history, Generator::imports),
+            log("encodings", &short_history, Generator::encodings),
+        ]);
+    }
     logs
 }
 
@@ -76,10 +93,12 @@ fn upgrade(version: u32) -> Log {
     for command in [
         clock(5000, false),
         Maintenance::Checkpoint,
+        Maintenance::ReleaseHistory,
         Maintenance::HistorySize { bytes: Some(1) },
         Maintenance::HistorySize {
             bytes: Some(1 << 20),
         },
+        Maintenance::ShortFork { unix_ms: EPOCH_MS },
         Maintenance::Fork { unix_ms: EPOCH_MS },
         clock(0, false),
         clock(0, true),
@@ -95,14 +114,14 @@ fn upgrade(version: u32) -> Log {
 }
 
 impl Generator {
-    fn repeat(&mut self, count: usize, request: impl Fn(&mut Self)) {
+    pub fn repeat(&mut self, count: usize, request: impl Fn(&mut Self)) {
         for _ in 0..count {
             self.pass_time();
             request(self);
         }
     }
 
-    fn any_request(&mut self) {
+    pub fn any_request(&mut self) {
         let group = &TEMPLATES.groups[self.below(TEMPLATES.groups.len() as u64) as usize];
         let database = self.pick(&[0, 0, 0, 1]);
         match self.below(10) {
@@ -234,12 +253,12 @@ impl Generator {
         }
     }
 
-    fn set_quota(&mut self, bytes: u64) {
+    pub fn set_quota(&mut self, bytes: u64) {
         self.maintain(Maintenance::Quota(Quota::Bytes(bytes)));
     }
 
     /// Sets a key in one of five ways.
-    fn write(&mut self, way: u64, key: &str, len: usize) {
+    pub fn write(&mut self, way: u64, key: &str, len: usize) {
         let value = "v".repeat(len);
         let set = self.words(&format!("SET {key} {value}"));
         let key = Bytes::from(key.to_string());
@@ -371,6 +390,43 @@ impl Generator {
             ..Range::default()
         })));
         self.run("DEL a");
+    }
+
+    /// The forms of values that cluster version 7 adds, and every type through DUMP and RESTORE.
+    fn encodings(&mut self) {
+        for line in [
+            "SET a text",
+            "RPUSH a x 1",
+            "SADD a 1 70000 -5000000000",
+            "SADD a 1 x",
+            "ZADD a 1.5 x",
+            "HSET a f v",
+            "HSETEX a EX 100 FIELDS 1 f v",
+            "XADD a * f 1 g 2",
+        ] {
+            self.run("DEL a b");
+            // The entries of a stream share their names from the second on.
+            self.repeat(3, |it| drop(it.run(line)));
+            let bulk = Bytes::from(RedisRequest::reply(&self.run("DUMP a").unwrap()).unwrap());
+            let start = bulk.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+            for (ttl, options) in [(0, "FREQ 3"), (0, "IDLETIME 5"), (5000, "REPLACE")] {
+                let mut words = self.words(&format!("RESTORE b {ttl} {options}"));
+                words.insert(3, bulk.slice(start..bulk.len() - 2));
+                self.call(words);
+            }
+            self.run("FINGERPRINT b");
+            self.record(Input::Snapshot);
+        }
+        self.run("SETRANGE long 9000000 x");
+        self.run("APPEND long y");
+        self.run("GETRANGE long -3 -1");
+        self.execute(Op::Get { key: "long".into() });
+        self.run("DEL long");
+        // Above 1,000 keys, SWAPDB exchanges the databases instead of moving their keys.
+        let calls = (0..1001).map(|key| self.words(&format!("SET {key} 1")));
+        self.redis(&[Job::new(Mode::Transaction(Vec::new()), 1, calls.collect())]);
+        self.run("SWAPDB 1 2");
+        self.run("SWAPDB 0 2");
     }
 
     /// More keys expire at once than one entry deletes.
