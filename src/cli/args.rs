@@ -24,6 +24,9 @@ use crate::client::{Clerk, Options, Tcp};
 use crate::input;
 use crate::tls::{Credentials, Settings};
 
+#[cfg(test)]
+mod global_options;
+
 /// Command-line client for raftkv. Without a command, kvcli opens an interactive shell, or reads
 /// one command per line from standard input.
 #[derive(Debug, Parser)]
@@ -150,7 +153,9 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     {
         write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
     }
-    let options = args.options(request.as_ref())?;
+    // Local commands need no password and no certificates, which may not exist yet.
+    let is_local = request.as_ref().is_some_and(Invocation::is_local);
+    let options = args.options(!is_local && args.backup.is_none())?;
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
     let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
@@ -217,20 +222,10 @@ impl Args {
     /// Runs `kvcli bench`, with the options that follow the word `bench`.
     fn bench(&self) -> Result<u8, UsageError> {
         let args = bench::args::Args::parse_from(&self.command);
-        if self.db.is_some_and(|number| number != 0) {
-            return Err(UsageError("bench uses only database 0: omit --db".into()));
+        if let Some(warning) = self.check_for_bench()? {
+            write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }
-        if self.backup.is_some() {
-            return Err(UsageError(
-                "bench writes to a cluster: omit --backup".into(),
-            ));
-        }
-        if self.timing || self.stats || self.stop_on_error {
-            let text =
-                "kvcli: warning: --timing, --stats and --stop-on-error have no effect on bench";
-            write_line(&mut io::stderr(), text);
-        }
-        let options = self.options(None)?;
+        let options = self.options(true)?;
         let format = self.output.unwrap_or(Format::Table);
         let ended = bench::run(&args, &self.servers()?, &options, format);
         Ok(ended.unwrap_or_else(|failure| {
@@ -239,16 +234,26 @@ impl Args {
         }))
     }
 
-    /// Client options for one command or, with `None`, for a shell or pipe.
-    fn options(&self, command: Option<&Invocation>) -> Result<Options, UsageError> {
+    /// Returns a warning if `bench` ignores one of the global options.
+    fn check_for_bench(&self) -> Result<Option<&'static str>, UsageError> {
+        if self.db.is_some_and(|number| number != 0) {
+            return Err(UsageError("bench uses only database 0: omit --db".into()));
+        }
+        let is_ignored = self.backup.is_some() || self.timing || self.stats || self.stop_on_error;
+        Ok(is_ignored.then_some(
+            "--backup, --timing, --stats and --stop-on-error have no effect on bench, which runs \
+             against the cluster",
+        ))
+    }
+
+    /// The client's options, with credentials if it `connects` to a cluster.
+    fn options(&self, connects: bool) -> Result<Options, UsageError> {
         let mut options = Options {
             deadline: self.timeout,
             cluster: self.cluster_name.clone().unwrap_or_default(),
             ..Options::default()
         };
-        let is_local = command.is_some_and(Invocation::is_local);
-        // Local commands need no password and no certificates, which may not exist yet.
-        if !is_local && self.backup.is_none() {
+        if connects {
             options.tls = self.tls()?;
             let login = self.identity.login(self.tls_cert.is_some());
             options.login = login.map_err(|failure| UsageError(failure.to_string()))?;

@@ -21,7 +21,7 @@ use super::error::{Failure, Outcome, exit, write_line};
 use super::interrupt::Interrupt;
 use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
-use super::parse::invocation::{Action, Invocation};
+use super::parse::invocation::{Action, Invocation, Target};
 use super::parse::lexer;
 use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range, Request};
 use super::{confirm, defaults};
@@ -44,7 +44,7 @@ pub struct Session {
     pub(super) is_terminal: bool,
     /// The database chosen with `select` or the global `--db`.
     pub(super) selected: Option<u8>,
-    /// Whether `select` set `selected`. Unlike `--db`, it allows commands for the whole cluster.
+    /// Whether `select` set `selected`. Commands for the whole cluster then get no warning.
     has_selected: bool,
     pub(super) backend: Backend,
 }
@@ -141,7 +141,11 @@ impl Session {
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
         match &invocation.action {
             Action::Command(Command::User(command)) => {
-                let answer = user::execute_in(&self.clerk, command, chosen, printer.is_piped())?;
+                let execute = match invocation.target {
+                    Target::Named(_) => user::execute_in,
+                    Target::Selected | Target::All(_) => user::execute_in_selected,
+                };
+                let answer = execute(&self.clerk, command, chosen, printer.is_piped())?;
                 printer.answer(&answer)?;
                 Ok(Outcome {
                     note: user::note(&self.clerk, command).filter(|_| !printer.is_single()),

@@ -1,5 +1,6 @@
 //! The 16 databases: `--db`, `select`, `count`, and the database in which a command runs.
 
+use super::user;
 use crate::cli::error::{Failure, UsageError};
 use crate::cli::parse::invocation::{Action, Invocation, Target};
 use crate::cli::parse::request::{BackupCommand, Command, UserCommand};
@@ -60,39 +61,55 @@ pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
     }
 }
 
-/// Checks a single command that has `--db`. Refuses it if it would reach further than that option
-/// says. Returns a warning if the option has no effect: scripts pass it to all their commands.
+/// Checks a single command that has `--db`, and returns a warning if the option has no effect.
+///
+/// Scripts pass the global option to all their commands, and releases have accepted that, so it is
+/// never refused here. The `--db` of `user` itself is refused if the change would reach further.
 pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
-    let refusal = |why| Err(UsageError(format!("{why}: omit --db")));
-    let Action::Command(command) = &invocation.action else {
-        return match invocation.action {
-            Action::History(_) if number != 0 => refusal("only database 0 has a history"),
-            Action::Verify | Action::Tls(_) => Ok(Some(no_effect(number))),
-            _ => Ok(None),
-        };
+    let why = match unlimited_user_change(invocation) {
+        Some(why) if matches!(invocation.target, Target::Named(_)) => {
+            return Err(UsageError(format!("{why}: omit --db")));
+        }
+        Some(why) => Some(why),
+        None => why_ignored(&invocation.action, number),
     };
-    match command {
+    Ok(why.map(|why| format!("--db {number} has no effect: {why}")))
+}
+
+/// Why a change of a user's access cannot be limited to a database, if it is such a change.
+fn unlimited_user_change(invocation: &Invocation) -> Option<&'static str> {
+    match invocation.command()? {
         Command::User(UserCommand::Change(Change::Remove { .. })) => {
-            refusal("user remove ends the user's access to all databases")
+            Some("user remove ends the user's access to all databases")
         }
-        Command::User(UserCommand::Change(Change::Grant { .. } | Change::Revoke { .. })) => {
-            Ok(None)
+        Command::User(command) if user::names_cluster_right(command) => {
+            Some("with admin or backup, the command's rights cover all databases")
         }
-        Command::User(UserCommand::Add { grants, .. }) if !grants.is_empty() => Ok(None),
-        // Only warn: a refusal would break existing backup jobs that pass `--db 0`.
-        Command::Backup(BackupCommand::Make { .. }) if number == 0 => Ok(Some(no_effect(number))),
-        Command::Backup(BackupCommand::Make { .. }) => refusal("a backup holds all databases"),
-        Command::Backup(BackupCommand::Restore { .. }) => Ok(None),
-        Command::User(_)
-        | Command::Status { .. }
-        | Command::Top
-        | Command::Doctor
-        | Command::Transfer { .. }
-        | Command::Snapshot { .. }
-        | Command::Members
-        | Command::ChangeMembers { .. }
-        | Command::Tls(_) => Ok(Some(no_effect(number))),
-        _ => Ok(None),
+        _ => None,
+    }
+}
+
+fn why_ignored(action: &Action, number: u8) -> Option<&'static str> {
+    match action {
+        Action::History(_) if number != 0 => Some("only database 0 has a history"),
+        Action::Command(Command::Backup(BackupCommand::Make { .. })) => {
+            Some("a backup holds all databases")
+        }
+        Action::Command(Command::User(command)) if !user::grants(command).is_empty() => None,
+        Action::Verify
+        | Action::Tls(_)
+        | Action::Command(
+            Command::User(_)
+            | Command::Status { .. }
+            | Command::Top
+            | Command::Doctor
+            | Command::Transfer { .. }
+            | Command::Snapshot { .. }
+            | Command::Members
+            | Command::ChangeMembers { .. }
+            | Command::Tls(_),
+        ) => Some("this command concerns the whole cluster"),
+        _ => None,
     }
 }
 
@@ -116,16 +133,14 @@ pub fn check_line(
     };
     match (invocation.target, selected) {
         (Target::Named(number), _) => check(number),
-        (_, Some(number)) if !is_from_select => check(number).map(|_| None),
+        (_, Some(number)) if !is_from_select => check(number),
+        (_, Some(number)) => Ok(unlimited_user_change(invocation)
+            .map(|why| format!("select {number} has no effect: {why}"))),
         (_, None) if is_from_select && widens => Ok(Some(
             "after select 0, this holds for all databases; --db 0 limits it to database 0".into(),
         )),
         _ => Ok(None),
     }
-}
-
-fn no_effect(number: u8) -> String {
-    format!("--db {number} has no effect: this command concerns the whole cluster")
 }
 
 /// The database in which a command runs. Fails if the command would ignore the user's choice and

@@ -169,15 +169,9 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
 fn no_command_silently_ignores_the_database() {
     let cluster = cluster();
     for (line, reason) in [
-        ("--db 1 user add root --admin", "admin covers all databases"),
-        (
-            "user grant ann backup --db 0",
-            "backup covers all databases",
-        ),
-        ("--db 1 user remove ann", "access to all databases"),
-        ("--db 1 backup file", "holds all databases"),
-        ("--db 1 history 8MiB", "only database 0"),
-        ("--backup file bench", "omit --backup"),
+        ("user add root --admin --db 1", "cover all databases"),
+        ("user grant ann backup --db 0", "cover all databases"),
+        ("user remove ann --db 1", "access to all databases"),
     ] {
         let (code, said) = run(&cluster, line);
         assert!(code == USAGE && said.contains(reason), "{line}: {said}");
@@ -191,6 +185,39 @@ fn no_command_silently_ignores_the_database() {
 }
 
 #[test]
+fn a_script_that_passes_its_database_to_every_command_can_end_access() {
+    let cluster = cluster();
+    let mut command = cluster.cli();
+    command.env("RAFTKV_NEW_PASSWORD", "secret");
+    let added = command.args("--db 1 user add root --admin".split(' '));
+    assert!(added.output().unwrap().status.success());
+    let script = "\
+        user add bob --certificate --backup\n user remove bob\n\
+        user add ann --certificate --write both/\n select 0\n\
+        user grant ann write both/\n user grant ann write all/\n user grant ann write kept/\n\
+        select 1\n user revoke ann write both/\n user revoke ann write all/\n\
+        user revoke ann write kept/ --db 1\n user list\n";
+    let (input, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(script.as_bytes()).unwrap();
+    drop(writer);
+    let mut command = cluster.cli();
+    command.envs([("RAFTKV_USER", "root"), ("RAFTKV_PASSWORD", "secret")]);
+    let output = command.args(["--db", "1"]).stdin(input).output().unwrap();
+    let expected = "ok\n".repeat(10)
+        + "(error)\nname=root login=password admin \
+           name=ann login=certificate write both/ write kept/\n";
+    let errors = text(&output.stderr);
+    assert_eq!(text(&output.stdout), expected, "{errors}");
+    for warning in [
+        "--db 1 has no effect",
+        "still has this right",
+        "lost it in all",
+    ] {
+        assert!(errors.contains(warning), "{errors}");
+    }
+}
+
+#[test]
 fn a_pipe_does_not_ignore_the_database_either() {
     let cluster = cluster();
     let piped = |options: &[&str], lines: &str| {
@@ -200,9 +227,9 @@ fn a_pipe_does_not_ignore_the_database_either() {
         let output = cluster.cli().args(options).stdin(input).output().unwrap();
         [text(&output.stdout), text(&output.stderr)].concat()
     };
-    assert!(piped(&["--db", "1"], "history 8MiB\n").contains("omit --db"));
+    assert!(piped(&["--db", "1"], "history 8MiB\n").contains("has no effect"));
     assert!(piped(&[], "user remove ann --db 1\n").contains("omit --db"));
-    assert!(!piped(&[], "select 1\nhistory\n").contains("omit --db"));
+    assert!(!piped(&[], "select 1\nhistory\n").contains("has no effect"));
     assert!(piped(&[], "select 1\nselect 0\nquota 1GiB\n").contains("holds for all databases"));
 }
 

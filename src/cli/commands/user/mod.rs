@@ -6,7 +6,7 @@ pub mod list;
 use std::io;
 use std::path::Path;
 
-use crate::cli::error::{Failure, UsageError, exit, write_line};
+use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::login;
 use crate::cli::output::Answer;
 use crate::cli::parse::request::{Credential, UserCommand};
@@ -20,28 +20,67 @@ pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<A
     execute_in(clerk, command, None, is_piped)
 }
 
-/// As [`execute`]. With a `database`, the command's grants hold only there.
+/// The grants that a command gives or revokes.
+pub(crate) fn grants(command: &UserCommand) -> &[Grant] {
+    match command {
+        UserCommand::Add { grants, .. } => grants,
+        UserCommand::Change(change) => change.grants(),
+        UserCommand::List | UserCommand::Password { .. } => &[],
+    }
+}
+
+/// Whether a command names `admin` or `backup`, which no database can limit.
+pub(crate) fn names_cluster_right(command: &UserCommand) -> bool {
+    grants(command).iter().any(|it| it.right == Right::Admin)
+}
+
+/// As [`execute_in`], for a database that the global `--db` or `select` has chosen.
+///
+/// 0.4.0 ignored that choice, so the grants that its scripts made hold in all databases. Those
+/// scripts must still be able to revoke them: a failure would leave the user's access.
+pub(crate) fn execute_in_selected(
+    clerk: &Clerk,
+    command: &UserCommand,
+    selected: Option<u8>,
+    is_piped: bool,
+) -> Result<Answer, Failure> {
+    if let Some(number) = selected
+        && let UserCommand::Change(Change::Revoke { name, grant }) = command
+        && grant.right != Right::Admin
+        && let Some(user) = clerk.users()?.iter().find(|user| user.name == *name)
+        && user.grants.contains(grant)
+    {
+        let limited = clerk
+            .database_grants()?
+            .remove(&user.id)
+            .unwrap_or_default();
+        let is_limited = limited
+            .iter()
+            .any(|it| it.database == number && it.grant == *grant);
+        let answer = execute_in(clerk, command, is_limited.then_some(number), is_piped)?;
+        let warning = if is_limited {
+            "still has this right in all databases: repeat the command to revoke that too"
+        } else {
+            "had this right in all databases, and has lost it in all of them"
+        };
+        write_line(
+            &mut io::stderr(),
+            &format!("kvcli: warning: \"{name}\" {warning}"),
+        );
+        return Ok(answer);
+    }
+    execute_in(clerk, command, selected, is_piped)
+}
+
+/// As [`execute`]. With a `database`, the command's grants hold only there, if they all can.
 pub(crate) fn execute_in(
     clerk: &Clerk,
     command: &UserCommand,
     database: Option<u8>,
     is_piped: bool,
 ) -> Result<Answer, Failure> {
-    let grants = match command {
-        UserCommand::Add { grants, .. } => grants,
-        UserCommand::Change(change) => change.grants(),
-        UserCommand::List | UserCommand::Password { .. } => &[],
-    };
-    let database = database.filter(|_| !grants.is_empty());
-    if let Some(number) = database
-        && let Some(grant) = grants.iter().find(|grant| grant.right == Right::Admin)
-    {
-        return Err(UsageError(format!(
-            "{} covers all databases, not only database {number}: omit --db, or run select 0",
-            grant.right_name()
-        ))
-        .into());
-    }
+    let database =
+        database.filter(|_| !grants(command).is_empty() && !names_cluster_right(command));
     let change = match command {
         UserCommand::List => {
             let rights = Rights {

@@ -1,0 +1,76 @@
+//! Every command with every global option. A script passes the same options to all its commands,
+//! so a new refusal breaks it.
+
+use clap::{CommandFactory, Parser};
+
+use super::Args;
+use crate::cli::commands::catalog::COMMANDS;
+use crate::cli::commands::database;
+use crate::cli::parse::invocation::Invocation;
+
+/// The commands that have refused a selected database ever since `--db` exists. They would
+/// otherwise touch the keys of another one.
+const ONLY_DATABASE_0: &[&str] = &["lease", "watch", "lock", "elect", "holder", "bench"];
+const ALL_DATABASES: &[&str] = &["restore", "import", "export"];
+
+fn each_global_option() -> Vec<Args> {
+    let mut lines = vec!["--db 0".to_string(), "--db 15".to_string()];
+    for option in Args::command().get_arguments() {
+        lines.push(match option.get_long() {
+            None => continue,
+            Some("output") => "--output json".into(),
+            Some("tls-cert" | "tls-key") => "--tls-ca a --tls-cert b --tls-key c".into(),
+            Some("password-file") => "--user a --password-file b".into(),
+            Some(name) if option.get_action().takes_values() => format!("--{name} 1"),
+            Some(name) => format!("--{name}"),
+        });
+    }
+    let parse = |line: &String| Args::try_parse_from(format!("kvcli {line}").split(' ')).unwrap();
+    lines.iter().map(parse).collect()
+}
+
+fn was_always_refused(command: &str, database: Option<u8>) -> bool {
+    database.is_some_and(|number| {
+        ALL_DATABASES.contains(&command) || number != 0 && ONLY_DATABASE_0.contains(&command)
+    })
+}
+
+#[test]
+fn no_command_refuses_a_global_option_that_a_release_accepted() {
+    for args in each_global_option() {
+        let is_refused = args.check_for_bench().is_err();
+        assert_eq!(is_refused, was_always_refused("bench", args.db), "{args:?}");
+        for spec in COMMANDS
+            .iter()
+            .filter(|it| !was_always_refused(it.name, args.db))
+        {
+            for line in spec.examples {
+                let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+                database::resolve(&command, args.db).expect(line);
+                if let Some(number) = database::chosen(&command, args.db) {
+                    database::check_option(&command, number).expect(line);
+                }
+                for is_from_select in [false, true] {
+                    database::check_line(&command, args.db, is_from_select).expect(line);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_command_that_reaches_beyond_the_selected_database_warns() {
+    for (line, reason) in [
+        ("backup file", "holds all databases"),
+        ("history 8MiB", "only database 0"),
+        ("user remove ann", "access to all databases"),
+        ("user add ann --backup --read a", "cover all databases"),
+        ("user revoke ann admin", "cover all databases"),
+    ] {
+        let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+        let warning = database::check_option(&command, 1).unwrap().unwrap();
+        assert!(warning.contains(reason), "{line}: {warning}");
+        let piped = database::check_line(&command, Some(1), false).unwrap();
+        assert_eq!(piped, Some(warning));
+    }
+}
