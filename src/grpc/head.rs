@@ -13,6 +13,8 @@ pub(crate) struct Head {
     metadata: Vec<u8>,
     /// The method of a request that is plain HTTP, and no gRPC call.
     pub http_method: Option<String>,
+    /// Whether the request ends with its headers, and so has no body, not even an empty one.
+    pub ends_stream: bool,
 }
 
 impl Head {

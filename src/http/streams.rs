@@ -153,7 +153,8 @@ fn parse(head: &Head) -> Result<(Request, Option<usize>), Response> {
     let (method, path) = (head.http_method.as_deref().unwrap_or(""), &head.path);
     let mut text = format!("{method} {path} HTTP/1.1\r\n").into_bytes();
     let has_length = head.metadata("content-length").is_some();
-    if !has_length && method == "PUT" {
+    // A PUT with neither a length nor a body gets 411, as in HTTP/1.1. It must not empty the key.
+    if !has_length && !head.ends_stream && method == "PUT" {
         text.extend_from_slice(b"transfer-encoding:chunked\r\n");
     }
     // No route reads cookies. Browsers send one header per cookie in HTTP/2, so keeping them could

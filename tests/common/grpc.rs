@@ -102,14 +102,50 @@ impl Client {
         self.frame(DATA, END_STREAM, stream, b"");
     }
 
+    /// Sends a plain HTTP `PUT`. Without a body, the request ends with its headers. Returns the
+    /// escaped header block of the response.
+    pub fn put(&mut self, path: &str, length: Option<&str>, body: Option<&str>) -> String {
+        let stream = self.next_stream;
+        self.next_stream += 2;
+        let fields = [
+            (":method", "PUT"),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", "localhost"),
+        ];
+        let fields = fields
+            .into_iter()
+            .chain(length.map(|it| ("content-length", it)));
+        let block: Vec<u8> = fields
+            .flat_map(|(name, value)| header(name, value))
+            .collect();
+        if let Some(body) = body {
+            self.frame(HEADERS, END_HEADERS, stream, &block);
+            self.frame(DATA, END_STREAM, stream, body.as_bytes());
+        } else {
+            self.frame(HEADERS, END_HEADERS | END_STREAM, stream, &block);
+        }
+        loop {
+            if let (HEADERS, _, block) = self.read_frame() {
+                return block.escape_ascii().to_string();
+            }
+        }
+    }
+
+    /// The type, flags and payload of the next frame.
+    fn read_frame(&mut self) -> (u8, u8, Vec<u8>) {
+        let mut head = [0; 9];
+        self.socket.read_exact(&mut head).unwrap();
+        let [_, high, low, kind, flags, ..] = head;
+        let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
+        self.socket.read_exact(&mut payload).unwrap();
+        (kind, flags, payload)
+    }
+
     pub fn receive(&mut self) -> Result<Vec<u8>, String> {
         let mut response = Vec::new();
         loop {
-            let mut head = [0; 9];
-            self.socket.read_exact(&mut head).unwrap();
-            let [_, high, low, kind, flags, ..] = head;
-            let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
-            self.socket.read_exact(&mut payload).unwrap();
+            let (kind, flags, payload) = self.read_frame();
             match kind {
                 DATA => response.extend(payload),
                 HEADERS if flags & END_STREAM == 0 => {}

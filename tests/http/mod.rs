@@ -2,6 +2,7 @@
 
 mod apart;
 mod databases;
+mod http2;
 mod keys;
 mod metrics;
 mod names;

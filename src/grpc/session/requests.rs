@@ -89,7 +89,8 @@ impl Session {
         Ok(())
     }
 
-    fn open(&mut self, id: u32, head: Head, ends_stream: bool, now: Instant) {
+    fn open(&mut self, id: u32, mut head: Head, ends_stream: bool, now: Instant) {
+        head.ends_stream = ends_stream;
         let timeout = match head.http_method {
             Some(_) => (!ends_stream).then_some(BODY_TIMEOUT),
             None => head.timeout,
