@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Fails if this tree breaks a program or a script that was written against a release.
 #
-# usage: scripts/check_api.sh [library] [dependents] [programs]
+# usage: scripts/check_api.sh [library] [dependents] [programs] [behaviour]
 #        scripts/check_api.sh --record VERSION
 #
 #   library     public items, signatures, trait implementations, and the fields and variants of
@@ -10,11 +10,15 @@
 #   dependents  the release's examples and verify/ (dependents.tar.gz) compile against this library
 #   programs    kvnode and kvcli have the commands, flags, environment variables, routes, JSON keys
 #               and metrics of programs.txt
+#   behaviour   the documented command lines of 0.4.0 and later still work against this kvnode,
+#               with the release's kvcli and with this one; builds those releases, unoptimised
 #
-# The default is all three, for every release in tests/api. Only --record needs the git history.
+# The default is the first three, for every release in tests/api. Only behaviour and --record need
+# the git history.
 #
 #   RAFTKV_BIN_DIR    a directory with this version's kvnode and kvcli; without it they are built
 #   RAFTKV_OLDER_DIR  the same for the release that is recorded
+#   RAFTKV_RELEASES   for behaviour, a directory with VERSION/kvnode and VERSION/kvcli
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
@@ -53,7 +57,7 @@ dependents() { # RELEASE_DIR...
         if [[ -d $package/src ]]; then
             printf '[lib]\nname = "raftkv_verify"\n' >>"$package/Cargo.toml"
         else
-            sed -i '/^\[\[test\]\]/,/^$/d' "$package/Cargo.toml"
+            sed -Ei '/^\[+(lib|bin|test)\]/,/^$/d' "$package/Cargo.toml"
         fi
     done
     printf '[workspace]\nresolver = "3"\nmembers = ["release-*"]\n' >"$workspace/Cargo.toml"
@@ -67,6 +71,20 @@ dependents() { # RELEASE_DIR...
 programs() { # RELEASE_DIR...
     [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
     api check programs "$ROOT" "${RAFTKV_BIN_DIR:-$TARGET/debug}" "$@"
+}
+
+behaviour() { # RELEASE_DIR...
+    local version
+    [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
+    for version in "${@##*/}"; do
+        # The kvcli of these releases has no --db.
+        [[ $version != 0.[23].* ]] || continue
+        extract_release "$version"
+        RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} \
+            build_release "$version" quick
+        python3 "$ROOT/scripts/release/behaviour.py" "$version" "$SOURCE" "$OLDER" \
+            "${RAFTKV_BIN_DIR:-$TARGET/debug}"
+    done
 }
 
 record() { # VERSION
@@ -91,6 +109,7 @@ check() { # PART...
         library) library "${releases[@]}" ;;
         dependents) dependents "${releases[@]}" ;;
         programs) programs "${releases[@]}" ;;
+        behaviour) behaviour "${releases[@]}" ;;
         *) die 2 "there is no check $part; see --help" ;;
         esac
     done
