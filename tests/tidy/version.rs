@@ -26,7 +26,9 @@ fn the_version_is_above_every_pinned_release() {
 fn the_packaging_and_its_instructions_name_this_version() {
     for (path, before) in [
         ("docs/operate/containers.md", " raftkv:"),
+        ("docs/operate/day-one.md", "raftkv_"),
         ("docs/operate/install.md", "raftkv-"),
+        ("docs/operate/install.md", "raftkv_"),
         ("fuzz/Cargo.lock", "name = \"raftkv\"\nversion = \""),
         ("packaging/docker/Dockerfile", "-t raftkv:"),
         ("packaging/docker/compose.yaml", "image: raftkv:"),
