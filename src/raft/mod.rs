@@ -50,4 +50,4 @@ pub(crate) use extension::Extension;
 pub(crate) use log::on_disk::{LogRead, OnDisk};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -426,3 +426,6 @@ fn all_spans(series: &Series) -> Vec<Span> {
     let lineage = number.and_then(|it| Lineage::all_in(series.directory()).remove(&it));
     Archive::open(&[], lineage.unwrap_or_default().disks()).spans()
 }
+
+#[cfg(test)]
+mod tests;

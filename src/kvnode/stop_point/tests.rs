@@ -1,3 +1,5 @@
+mod archived;
+
 use super::*;
 use crate::raft::{Entry, EntryId, HardState, Term, Write};
 use crate::storage::{Identity, Options, RealDisk, Storage, WallClock};

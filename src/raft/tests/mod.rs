@@ -3,6 +3,8 @@
 mod admission;
 mod changes;
 mod describe;
+pub(crate) mod dice;
+mod durable_commit;
 mod failover;
 mod figure_eight;
 mod follower_reads;

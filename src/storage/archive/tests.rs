@@ -3,6 +3,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::raft::{EntryId, Payload};
 use crate::storage::SimDisk;
+use crate::testkit::{Access, HookedDisk};
 
 const FILE_BYTES: u64 = BLOCK as u64 + 1000;
 
@@ -116,4 +117,83 @@ fn deleting_keeps_the_open_file_and_the_position() {
     writer.complete_file().unwrap();
     assert_eq!(writer.delete_while(|_, _| true).unwrap(), Some(31));
     assert_eq!((writer.last(), writer.bytes_after(0)), (31, 0));
+}
+
+#[test]
+fn merged_spans_cover_the_same_entries_and_join_unless_one_is_missing() {
+    let all = Vec::from_iter((1..=6).flat_map(|first| (first..=6).map(move |last| first..=last)));
+    for one in &all {
+        for other in &all {
+            let spans: [Span; 3] = [one.clone(), other.clone(), 2..=2];
+            let is_covered = |index: &Index| spans.iter().any(|it| it.contains(index));
+            let covered = Vec::from_iter((1..=6).filter(is_covered));
+            let runs = covered.chunk_by(|one, next| one + 1 == *next);
+            let expected = Vec::from_iter(runs.map(|run| run[0]..=run[run.len() - 1]));
+            assert_eq!(merged(spans), expected);
+        }
+    }
+}
+
+#[test]
+fn entries_after_a_gap_begin_a_new_file() {
+    let disk = Arc::new(SimDisk::new(1));
+    let mut writer = ArchiveWriter::open(disk.clone()).unwrap();
+    let frames = [1..=3, 5..=6, 7..=7].map(entries);
+    for frame in &frames {
+        writer.append(frame, u64::MAX).unwrap();
+    }
+    assert!(writer.spans().eq([1..=3, 5..=7]));
+    assert_eq!(read(&[&disk], 1), (frames.concat(), Vec::new()));
+}
+
+#[test]
+fn a_file_without_one_of_its_frames_is_reported_and_read_up_to_there() {
+    let header = block::seal(MAGIC, &Header { first: 1 });
+    for missing in 1..=3 {
+        let disk = Arc::new(SimDisk::new(1));
+        let others = (1..=3).filter(|index| *index != missing);
+        let mut bytes = header.to_vec();
+        bytes.extend(others.flat_map(|index| Frame::encode(&entries(index..=index))));
+        let folder = Folder::new(disk.clone());
+        folder
+            .create(&file_name(1, Some(3)), |file| file.write(&bytes, 0))
+            .unwrap();
+        let (found, damage) = read(&[&disk], 1);
+        assert_eq!(found, entries(1..=missing - 1));
+        assert_eq!(damage.len(), 1);
+    }
+}
+
+#[test]
+fn entries_that_cannot_be_read_back_do_not_count_as_archived() {
+    let faults: [fn(&SimDisk, &str); 2] = [
+        |disk, name| disk.take_away(name),
+        |disk, name| disk.flip_bit(name, BLOCK + 30, 1),
+    ];
+    for fault in faults {
+        let disk = SimDisk::new(1);
+        let name = file_name(1, None);
+        let hooked = HookedDisk::new(disk.clone(), move |_, access| {
+            let has_frame = disk.contents(&name).is_some_and(|it| it.len() > BLOCK);
+            if matches!(access, Access::Open) && has_frame {
+                fault(&disk, &name);
+            }
+        });
+        let mut writer = ArchiveWriter::open(Arc::new(hooked)).unwrap();
+        assert!(writer.append(&entries(1..=3), u64::MAX).is_err());
+        assert_eq!(writer.last(), 0);
+    }
+}
+
+#[test]
+fn an_unsynced_frame_that_the_next_writer_accepts_survives_a_power_failure() {
+    for seed in 0..8 {
+        let disk = Arc::new(SimDisk::new(seed));
+        archive(&disk, 1..=1, &mut 0).unwrap();
+        let file = Folder::new(disk.clone()).open(&file_name(1, None)).unwrap();
+        let frame = Frame::encode(&entries(2..=4));
+        file.write(&frame, file.len().unwrap()).unwrap();
+        assert_eq!(ArchiveWriter::open(disk.clone()).unwrap().last(), 4);
+        assert_eq!(read(&[&Arc::new(disk.crash())], 1).0, entries(1..=4));
+    }
 }

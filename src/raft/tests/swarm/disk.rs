@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::plan::Dice;
+use crate::raft::tests::dice::Dice;
 use crate::raft::{Entry, HardState, Index, Write, WriteId};
 
 #[derive(Default)]

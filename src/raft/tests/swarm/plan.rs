@@ -1,29 +1,10 @@
 //! What a run may do to its cluster: drawn from the seed, so that some runs know no loss and
 //! others no crash. A mix of everything hides what needs one fault alone, or another's absence.
 
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{Rng, SeedableRng};
-
+use crate::raft::tests::dice::Dice;
 use crate::raft::{Config, Configuration, NodeId};
 
-/// The only source of randomness in a run.
-pub struct Dice(ChaCha8Rng);
-
 impl Dice {
-    pub fn new(seed: u64) -> Self {
-        Self(ChaCha8Rng::seed_from_u64(seed))
-    }
-
-    /// A random number below `bound`; zero if `bound` is zero.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0.next_u64() % bound.max(1)
-    }
-
-    /// True `per_mille` times in a thousand.
-    pub fn chance(&mut self, per_mille: u64) -> bool {
-        self.below(1000) < per_mille
-    }
-
     /// A random rate up to `most`; zero in half of the runs.
     fn rate(&mut self, most: u64) -> u64 {
         if self.chance(500) {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::checker::Checker;
 use super::disk::Disk;
-use super::plan::{Dice, Plan};
+use super::plan::Plan;
+use crate::raft::tests::dice::Dice;
 use crate::raft::{
     Capacity, Config, Configuration, Envelope, HardState, MemberId, NodeId, Raft, RoleName,
 };
