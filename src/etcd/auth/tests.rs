@@ -243,3 +243,143 @@ fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
     assert_eq!(refusal.code, Code::Unavailable);
     assert_ne!(refusal, status::NO_LEADER);
 }
+
+impl FrontEnd {
+    /// A signed and a sealed token of ann.
+    fn tokens_until(&self, expires_s: u64) -> [String; 2] {
+        let users = (self.server.context.users)();
+        let ann = users.named("ann").unwrap();
+        let signer = self.server.tokens.signer.get().unwrap().as_ref().unwrap();
+        [
+            signer.sign(ann, expires_s),
+            sealed::seal(ann, "secret", expires_s).unwrap(),
+        ]
+    }
+}
+
+#[test]
+fn a_token_is_cached_with_its_own_expiry() {
+    let (mut front, _) = with_token();
+    let expires_s = now_s() + 3600;
+    for token in front.tokens_until(expires_s) {
+        front.credentials.token = Some(token.clone());
+        // The second call finds the token in the cache, and must not extend it.
+        for _ in 0..2 {
+            assert_eq!(front.put("a/k", 1), Ok(()));
+            let cached_s = front.server.tokens.verified.lock()[&token].expires_s;
+            assert_eq!(cached_s, expires_s, "a cached token outlives its expiry");
+        }
+    }
+}
+
+#[test]
+fn a_token_is_refused_from_the_second_of_its_expiry_even_if_it_is_cached() {
+    let (mut front, _) = with_token();
+    let expires_s = now_s();
+    let user = (front.server.context.users)().named("ann").unwrap().id;
+    for token in front.tokens_until(expires_s) {
+        front.credentials.token = Some(token.clone());
+        assert_eq!(front.status(), Err(status::INVALID_TOKEN));
+        let claim = Verified {
+            user,
+            hash: "hash".into(),
+            expires_s,
+        };
+        front.server.tokens.verified.lock().insert(token, claim);
+        assert_eq!(front.status(), Err(status::INVALID_TOKEN));
+    }
+}
+
+#[test]
+fn a_login_gets_a_token_for_one_day() {
+    let before_s = now_s();
+    let (front, _) = with_token();
+    let users = (front.server.context.users)();
+    let token = front.credentials.token.as_deref().unwrap();
+    let signed = token::verify(token, |id| users.get(id), 0).unwrap();
+    assert!((before_s..=now_s()).contains(&(signed.expires_s - 86_400)));
+}
+
+#[test]
+fn a_token_is_refused_if_its_confirmation_reveals_a_new_password() {
+    for is_cached in [false, true] {
+        let (mut front, _) = with_token();
+        if is_cached {
+            assert_eq!(front.status(), Ok(()));
+        }
+        let (_call, answer) = front.begin("/etcdserverpb.Lease/LeaseLeases", &());
+        front.change(Change::Password {
+            name: "ann".into(),
+            password: "new hash".into(),
+        });
+        while front.server.flush(&mut front.node) {}
+        assert_eq!(answer.try_recv().unwrap(), Err(status::INVALID_TOKEN));
+    }
+}
+
+#[test]
+fn a_role_gets_exactly_the_requested_permission_or_none() {
+    use pb::PermissionType::{Read, ReadWrite, Write};
+
+    let mut front = FrontEnd::new(false);
+    for (key, end, prefix) in [
+        ("a/", "a0", Some("a/")),
+        ("\0", "\0", Some("")),
+        ("", "\0", Some("")),
+        ("a/", "", None),
+        ("\0", "", None),
+        ("a/", "a/z", None),
+        ("a/", "a1", None),
+        ("a/", "\0", None),
+        ("\0", "a", None),
+    ] {
+        for (kind, right) in [
+            (Read, Some(Right::Read)),
+            (ReadWrite, Some(Right::Write)),
+            (Write, None),
+        ] {
+            let name = format!("{key:?} to {end:?} as {right:?}");
+            let add = pb::AuthNameRequest { name: name.clone() };
+            front
+                .call::<()>("/etcdserverpb.Auth/RoleAdd", &add)
+                .unwrap();
+            let grant = pb::AuthRoleGrantPermissionRequest {
+                name: name.clone(),
+                perm: Some(pb::Permission {
+                    perm_type: kind as i32,
+                    key: key.into(),
+                    range_end: end.into(),
+                }),
+            };
+            let result = front.call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &grant);
+            let expected = prefix.map(Bytes::from).zip(right);
+            assert_eq!(result.is_ok(), expected.is_some(), "{name}");
+            let role = (front.server.context.users)().roles().roles[&name].clone();
+            assert_eq!(Vec::from_iter(role), Vec::from_iter(expected), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_user_neither_sees_nor_changes_other_users_and_takes_no_snapshot() {
+    let (mut front, _) = with_token();
+    let named = |name: &str| pb::AuthNameRequest { name: name.into() };
+    assert_eq!(
+        front.call("/etcdserverpb.Auth/UserGet", &named("ann")),
+        Ok(())
+    );
+    for (method, name) in [
+        ("Auth/UserGet", "admin"),
+        ("Auth/UserGet", "missing"),
+        ("Auth/UserList", ""),
+        ("Auth/UserAdd", "new"),
+        ("Auth/UserDelete", "ann"),
+        ("Auth/RoleGet", "root"),
+        ("Auth/RoleList", ""),
+        ("Auth/RoleAdd", "new"),
+        ("Maintenance/Snapshot", ""),
+    ] {
+        let result = front.call::<()>(&format!("/etcdserverpb.{method}"), &named(name));
+        assert_eq!(result, Err(status::PERMISSION_DENIED), "{method} {name}");
+    }
+}

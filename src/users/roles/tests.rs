@@ -1,3 +1,5 @@
+mod model;
+
 use super::RoleChange::*;
 use super::*;
 
@@ -140,4 +142,73 @@ fn the_first_native_user_drops_the_inactive_ones() {
     table.change(Enable);
     let listing = table.users.list_roles(Principal::Node);
     assert_eq!(Vec::from_iter(listing.users.keys()), ["admin"]);
+}
+
+fn grant_to(role: &str, right: Right, prefix: String) -> RoleChange {
+    let prefix = prefix.into();
+    RoleChange::Grant {
+        role: role.into(),
+        grant: crate::users::Grant { right, prefix },
+    }
+}
+
+#[test]
+fn a_native_user_inherits_no_role_from_an_inactive_user_of_its_name() {
+    let mut table = Table::default();
+    table.add_role("one", Right::Write, "a/");
+    table.add_user("ann", &["one"]);
+    table.index += 1;
+    table.users.begin(table.index, "admin", "").unwrap();
+    let listing = table.users.list_roles(Principal::Node);
+    assert_eq!(Vec::from_iter(listing.users.keys()), ["admin"]);
+    table.add_user("ann", &[]);
+    table.change(grant_to("one", Right::Write, "b/".into()));
+    assert!(table.grants().is_empty());
+}
+
+#[test]
+fn a_change_of_a_role_keeps_what_kvcli_has_granted_or_revoked() {
+    let mut table = Table::enabled();
+    let id = table.users.named("ann").unwrap().id;
+    let mut grants = table.users.database_grants(id).to_vec();
+    grants[0].database = 1;
+    table.users.set_database_grants(id, grants).unwrap();
+    table.add_user("bob", &["one"]);
+    assert_eq!(table.grants(), ["1:a/"]);
+    table.change(grant_to("one", Right::Write, "b/".into()));
+    assert_eq!(table.grants(), ["0:b/", "1:a/"]);
+    table.change(RemoveRole { role: "one".into() });
+    assert_eq!(table.grants(), ["1:a/"]);
+}
+
+#[test]
+fn a_change_beyond_a_limit_is_refused_and_changes_nothing() {
+    let mut table = Table::enabled();
+    table.add_role("unused", Right::Read, "a/");
+    let add_role = |len| AddRole {
+        role: "r".repeat(len),
+    };
+    table.change(add_role(256));
+    table.change(grant_to("unused", Right::Read, "p".repeat(MAX_PREFIX)));
+    table.add_role("full", Right::Read, "a/");
+    for number in 1..MAX_GRANTS {
+        table.change(grant_to("one", Right::Read, number.to_string()));
+        table.change(grant_to("full", Right::Read, number.to_string()));
+    }
+    let before = table.users.clone();
+    for change in [
+        add_role(0),
+        add_role(257),
+        grant_to("unused", Right::Admin, String::new()),
+        grant_to("unused", Right::Read, "p".repeat(MAX_PREFIX + 1)),
+        grant_to("full", Right::Read, "more".into()),
+        // The role has room, but its member has none.
+        grant_to("two", Right::Read, "more".into()),
+    ] {
+        assert!(
+            table.try_change(Principal::Node, change.clone()).is_err(),
+            "{change:?}"
+        );
+        assert_eq!(table.users, before);
+    }
 }
