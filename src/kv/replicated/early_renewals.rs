@@ -52,6 +52,8 @@ enum Effect {
     Chooses(i64),
     Revokes(Vec<LeaseId>),
     ChangesUser(Change),
+    /// Changes revisions, leases or rights, if its sender is an administrator.
+    Administers,
     Unknown,
 }
 
@@ -137,10 +139,19 @@ impl EarlyRenewals {
                 self.restricted.extend(users.named(&name).map(|it| it.id));
             }
             Effect::ChangesUser(change) => {
+                // A first grant that is for one database keeps its user out of the others.
+                if let Change::Grant { name, .. } = &change
+                    && let Some(user) = users.named(name)
+                    && users.lacks_grants(Principal::User(user.id))
+                {
+                    self.restricted.insert(user.id);
+                }
                 if change.grants().iter().any(|it| it.right == Right::Admin) {
                     self.promoted.insert(change.name().into());
                 }
             }
+            Effect::Administers if may_be_admin => self.copy = None,
+            Effect::Administers => {}
             Effect::Unknown => self.copy = None,
         }
     }
@@ -201,11 +212,9 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. },
         ) => Effect::Unknown,
         Logged::Maintenance(..) => Effect::Nothing,
-        // Only an administrator's command changes revisions, leases or rights.
-        Logged::Administration(
-            sender,
-            Administration::Import(..) | Administration::ChangeRoles(..),
-        ) if kv.users.allow_all(sender).is_ok() => Effect::Unknown,
+        Logged::Administration(_, Administration::Import(..) | Administration::ChangeRoles(..)) => {
+            Effect::Administers
+        }
         Logged::Administration(_, command) => match command.user_change() {
             Some((_, change)) => Effect::ChangesUser(change.clone()),
             None => Effect::Nothing,
