@@ -71,3 +71,85 @@ pub fn copy_at<E>(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::kv::{Command, Limits};
+    use crate::machine::{At, StateMachine};
+
+    /// The index of a fork, from which on revisions differ from indexes.
+    const FORK: u64 = 3;
+
+    fn state_at(applied: u64) -> Kv {
+        let mut kv = Kv::new(Limits::default());
+        for index in 1..=applied {
+            let command = match index {
+                1 => Command::Raise { level: 7 }.to_bytes(),
+                FORK => kv.fork(FORK - 1, 1_800_000_000_000).unwrap(),
+                _ => Command::OpenSession.to_bytes(),
+            };
+            kv.apply(At { index, time_ms: 0 }, &command);
+        }
+        kv
+    }
+
+    /// A node that applies only the entries that a read waits for.
+    fn node_at(applied: u64) -> LocalNode {
+        let state = Arc::new(Mutex::new(state_at(applied)));
+        let copied = state.clone();
+        LocalNode {
+            events: Arc::new(move |index, then| {
+                assert!(index < 10, "a read waits for an entry that may never come");
+                *state.lock() = state_at(index);
+                then(index, Box::new(()));
+            }),
+            copy: Arc::new(move || Some(Box::new(copied.lock().clone()))),
+            confirm: Arc::new(drop),
+            time_ms: Arc::new(|| 0),
+            has_leader: Arc::new(|| true),
+            is_stalled: Arc::new(|| false),
+            round_trips: Arc::new(Vec::new),
+            log_index: Arc::new(Some),
+            identity: Arc::new(|| None),
+            requests: Arc::default(),
+            memory: Arc::default(),
+        }
+    }
+
+    #[test]
+    fn a_copy_is_taken_as_soon_as_the_leaders_position_is_applied() {
+        for applied in 1..=5 {
+            for wanted in 1..=5 {
+                for position in [
+                    Position::Revision(state_at(wanted).revision()),
+                    #[cfg(feature = "cli")]
+                    Position::Index(wanted),
+                ] {
+                    let copy = copy_at::<()>(Some(&node_at(applied)), position, || Ok(()));
+                    assert_eq!(
+                        copy.map(|it| it.last().index),
+                        Ok(applied.max(wanted)),
+                        "a read gets a copy of the wrong state"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_stalled_node_refuses_a_read_instead_of_serving_its_old_state() {
+        let waiting = Mutex::new(Vec::new());
+        let node = LocalNode {
+            events: Arc::new(move |_, then| waiting.lock().push(then)),
+            is_stalled: Arc::new(|| true),
+            ..node_at(1)
+        };
+        let copy = copy_at::<()>(Some(&node), Position::Revision(2), || Ok(()));
+        assert_eq!(copy.err(), Some(NoState::Stalled));
+    }
+}

@@ -127,3 +127,65 @@ impl Retained {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::kv::data::value::Value;
+    use crate::kv::history::History;
+    use crate::kv::history::retention::Spare;
+    use crate::raft::tests::dice::Dice;
+
+    const KEYS: [&str; 3] = ["a", "b", "c"];
+    const SIZE: usize = 40_000;
+
+    #[test]
+    fn a_watch_without_a_gap_gets_all_its_changes_with_their_values() {
+        let values = [10, 9000, 9000, 50_000].map(|len| Bytes::from(vec![0; len]));
+        let mut served_from_dropped = 0;
+        for seed in 0..8 {
+            let mut dice = Dice::new(seed);
+            let mut history = History::after(0);
+            history.raise(0, 0);
+            let mut log = Vec::new();
+            let mut now_ms = 0;
+            for revision in 1..25 {
+                if dice.chance(700) {
+                    history.note_watcher();
+                }
+                now_ms += dice.pick(&[0, 0, 0, 500, 1500]);
+                let spare = Spare {
+                    replicated: 0,
+                    total: dice.pick(&[30_000, 100_000]),
+                };
+                history.tick(now_ms, SIZE, Some(spare), 0);
+                for _ in 0..=dice.below(2) {
+                    let key = dice.pick(&KEYS);
+                    let bytes = dice.pick(&values);
+                    let value = Value::new(&bytes, &bytes, None);
+                    // A large change weighs as much as its previous value.
+                    history.set((revision, key.as_bytes()), (&value, Some(&value)), None);
+                    log.push((revision, key));
+                }
+                history.trim(SIZE);
+                assert!(history.retained_bytes() <= SIZE * 3 / 2 + spare.total);
+                for key in KEYS {
+                    let watch = Watch::key(key, 0);
+                    let from = (1..).find(|it| history.gap(&watch, *it).is_none()).unwrap();
+                    let is_whole =
+                        |it: &Event| it.key == key.as_bytes() && matches!(it.now, Now::Value(_));
+                    let found = history.for_watchers(from, 0).filter(is_whole);
+                    let expected = log.iter().filter(|it| it.0 >= from && it.1 == key);
+                    assert!(
+                        found.map(|it| it.revision).eq(expected.map(|it| it.0)),
+                        "seed {seed}: a change of {key} from {from} on is lost"
+                    );
+                    served_from_dropped += usize::from(from <= history.forgotten());
+                }
+            }
+        }
+        assert!(served_from_dropped > 100);
+    }
+}

@@ -4,6 +4,7 @@ mod always_writing;
 mod cluster_versions;
 mod confirmations;
 pub(super) mod disk;
+mod early_replies;
 mod handshakes;
 mod members;
 mod memory_pressure;

@@ -403,3 +403,206 @@ fn a_small_write_removes_few_keys_of_a_mass_expiry() {
     assert_eq!(client.redis("SET k v;EXISTS 999"), "+OK :0");
     assert!(client.replica.kv.keyspace.first.len() > 2900);
 }
+
+#[test]
+fn a_write_of_any_protocol_fits_its_share_to_the_byte() {
+    let writes: [fn(&mut Client); 5] = [
+        |it| _ = it.redis("SET new v"),
+        |it| _ = it.redis("RPUSH new v; SET more v"),
+        |it| _ = it.within(1, "MOVE k 0"),
+        |it| _ = it.run(put("new", "v")),
+        |it| {
+            let numbers = it.numbers();
+            it.replica.apply(&super::numbered(
+                numbers.session,
+                numbers.seq,
+                1,
+                super::append("v"),
+            ));
+        },
+    ];
+    let mut base = Client::newest();
+    base.redis("SETRANGE filler 70000 v");
+    base.within(1, "SET k v");
+    base.configure(1, Quota::Bytes(64 * KIB), None);
+    for (number, write) in writes.into_iter().enumerate() {
+        let mut unlimited = base.clone();
+        write(&mut unlimited);
+        assert!(unlimited.usage_of(0) > base.usage_of(0));
+        for is_own in [false, true] {
+            for (lacking, expected) in [(0, &unlimited), (1, &base)] {
+                let mut client = base.clone();
+                let room = unlimited.usage_of(0) - lacking;
+                match is_own {
+                    true => _ = client.configure(0, Quota::Bytes(room), None),
+                    false => client.set_quota(room + 64 * KIB),
+                }
+                write(&mut client);
+                assert_eq!(
+                    client.usage_of(0),
+                    expected.usage_of(0),
+                    "write {number} lacks {lacking} bytes; own quota: {is_own}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_write_evicts_a_neighbours_keys_only_from_a_cache_in_the_same_share() {
+    const CACHE: Option<&str> = Some("allkeys-random");
+    let own = Quota::Bytes(64 * KIB);
+    let settings = [
+        (Quota::Automatic, None),
+        // Changes nothing, so the cluster's policy still applies.
+        (Quota::Unlimited, None),
+        (Quota::Unlimited, Some("noeviction")),
+        (Quota::Unlimited, CACHE),
+        (own, None),
+        (own, CACHE),
+    ];
+    for cluster_policy in ["noeviction", "allkeys-random"] {
+        let mut base = Client::newest();
+        base.set_quota(128 * KIB);
+        base.redis(&format!("setmemory maxmemory-policy {cluster_policy}"));
+        base.within(1, "SETRANGE k 30000 v");
+        base.within(2, "SETRANGE k 30000 v");
+        for writer_quota in [Quota::Unlimited, own] {
+            for (quota, policy) in settings {
+                let mut client = base.clone();
+                // The writer may evict, but has no key with a TTL to give up.
+                assert_eq!(
+                    client.configure(1, writer_quota, Some("volatile-random")),
+                    Reply::Done
+                );
+                assert_eq!(client.configure(2, quota, policy), Reply::Done);
+                let replies = ["a", "b", "c"].map(|key| client.within(1, &format!("COPY k {key}")));
+                let is_shared = writer_quota != own && quota != own;
+                let may_evict = is_shared && policy.or(Some(cluster_policy)) == CACHE;
+                let case = format!("{cluster_policy}, {writer_quota:?}, {quota:?}, {policy:?}");
+                assert_eq!(client.within(2, "DBSIZE") == ":0", may_evict, "{case}");
+                assert_eq!(replies[2] == ":1", may_evict, "{case}");
+            }
+        }
+    }
+}
+
+/// A smaller member can lower the cluster's quota below the reservations.
+#[test]
+fn shares_shrink_with_the_clusters_quota_and_with_an_overfull_neighbour() {
+    let mut client = Client::newest();
+    client.redis("SETRANGE k 10000 v");
+    client.within(1, "SETRANGE k 70000 v");
+    let shared = client.usage_of(0);
+    let own = client.usage_of(1);
+    for (reserved, cluster, expected) in [
+        (100_000, 200_000, [100_000, 100_000]),
+        (100_000, 100_000, [0, 100_000 - shared]),
+        (100_000, 99_999, [99_999 - own, 99_999 - shared]),
+        (66_000, 200_000, [200_000 - own, 66_000]),
+    ] {
+        client.configure(1, Quota::Bytes(reserved), None);
+        let keyspace = &client.replica.kv.keyspace;
+        let quotas = [0, 1].map(|it| keyspace.quota_of(keyspace.share_of(it), Some(cluster)));
+        assert_eq!(quotas, expected.map(Some), "{reserved} of {cluster}");
+        let needed = shared + own.max(reserved);
+        assert!(keyspace.check_cluster_quota(Some(needed)).is_ok());
+        assert!(keyspace.check_cluster_quota(Some(needed - 1)).is_err());
+    }
+}
+
+#[test]
+fn the_gate_keeps_invalid_settings_of_a_database_out_of_the_log() {
+    let gate = Client::newest().replica.kv.gate();
+    let set = |bytes, policy| DatabaseOp::SetQuota {
+        quota: Some(Quota::Bytes(bytes)),
+        policy,
+    };
+    let grant = |right| {
+        DatabaseOp::ChangeUsers(Change::Grant {
+            name: "ann".into(),
+            grant: everything_in(right),
+        })
+    };
+    for (database, op, is_valid) in [
+        (15, set(64 * KIB, None), true),
+        (16, set(64 * KIB, None), false),
+        (15, set(64 * KIB - 1, None), false),
+        (15, set(64 * KIB, Some(99)), false),
+        (15, grant(Right::Write), true),
+        (16, grant(Right::Write), false),
+        (15, grant(Right::Admin), false),
+    ] {
+        let command = Administration::Execute {
+            session: 1,
+            seq: 1,
+            lowest_unanswered: 1,
+            database,
+            op,
+        };
+        assert_eq!(gate(&command.to_bytes()).is_ok(), is_valid, "{command:?}");
+    }
+}
+
+#[test]
+fn a_user_who_loses_its_last_grant_gains_no_database() {
+    let user = limited_user();
+    let mut admin = user.copy_as(ADMIN);
+    for (database, right) in [(1, Right::Write), (2, Right::Read)] {
+        let revoke = Change::Revoke {
+            name: "cache".into(),
+            grant: everything_in(right),
+        };
+        assert_eq!(
+            admin.administer(database, DatabaseOp::ChangeUsers(revoke)),
+            Reply::Done
+        );
+    }
+    admin.restart();
+    let users = &admin.replica.kv.users;
+    assert!((0..16).all(|it| users.allow_database(user.principal, it).is_err()));
+}
+
+#[test]
+fn a_user_neither_lists_the_grants_of_others_nor_compacts_without_writing_database_0() {
+    let mut client = limited_user();
+    let mut admin = client.copy_as(ADMIN);
+    for name in ["user1", "cache"] {
+        let grant = Change::Grant {
+            name: name.into(),
+            grant: everything_in(Right::Read),
+        };
+        assert_eq!(
+            admin.administer(0, DatabaseOp::ChangeUsers(grant)),
+            Reply::Done
+        );
+    }
+    client = admin.copy_as(client.principal);
+    let told = client
+        .replica
+        .kv
+        .users
+        .told_database_grants(client.principal);
+    assert!(told.iter().map(|it| it.0).eq(client.principal.user()));
+    assert_eq!(
+        client.send(Request::Compact(3)).err(),
+        Some(Refusal::PermissionDenied)
+    );
+}
+
+/// Whoever adds a key and has a backup can sign tokens for every user.
+#[test]
+fn only_a_node_adds_a_key_for_tokens() {
+    let mut client = limited_user();
+    let add = Administration::AddTokenKey([7; 32]).to_bytes();
+    for sender in [Principal::Nobody, client.principal, ADMIN, Principal::Node] {
+        client.replica.apply_encoded(&sender.with_header(&add));
+        client.restart();
+        let keys = client.replica.kv.users.token_keys();
+        assert_eq!(
+            keys.len(),
+            usize::from(sender == Principal::Node),
+            "{sender:?}"
+        );
+    }
+}

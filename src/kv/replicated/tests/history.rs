@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// Answers a watch as a node does.
-    fn watch(&self, watch: Watch) -> Option<Reply> {
+    pub(super) fn watch(&self, watch: Watch) -> Option<Reply> {
         let (kv, question) = (&self.replica.kv, (Principal::Nobody, watch));
         match kv.events().needs_complete(&question, None) {
             true => kv.complete_events().answer(&question, None),

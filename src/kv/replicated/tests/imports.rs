@@ -190,3 +190,205 @@ fn an_import_is_no_fork_and_a_later_fork_passes_its_revisions() {
     let forked = client.replica.forked(1_800_000_000_000);
     assert!(forked.kv.revision() > client.revision());
 }
+
+#[test]
+fn imported_changes_get_the_lowest_revisions_that_keep_their_order() {
+    let mut client = Client::newest();
+    client.import(&[key("a", 100)]);
+    for number in 0..125_u64 {
+        let sources: [Revision; 3] = [1, 5, 25].map(|digit| 99 + number / digit % 5);
+        if !sources.is_sorted() {
+            continue;
+        }
+        let mut client = client.clone();
+        let steps = Vec::from_iter(
+            ["a", "b", "c"]
+                .into_iter()
+                .zip(sources)
+                .map(|it| key(it.0, it.1)),
+        );
+        assert_eq!(client.import(&steps), Reply::Done);
+        let mut free = 101..;
+        let mut expected = Vec::new();
+        for group in sources.chunk_by(|one, next| one == next) {
+            let revision = free.find(|it| *it >= group[0]).unwrap();
+            expected.extend(group.iter().map(|source| (*source, revision, 3)));
+        }
+        assert_eq!(client.stamps(), expected);
+        assert_eq!(client.revision(), expected[2].1);
+    }
+}
+
+#[test]
+fn an_imported_stamp_stays_within_the_stores_history() {
+    let mut client = Client::newest();
+    client.import(&[step("a", (50, 100), Life::UntilDeleted)]);
+    let farthest = 101 + (1 << 32);
+    for (created, expected) in [
+        (None, (50, 200, 1)),
+        (Some(0), (1, 200, 1)),
+        (Some(300), (300, 300, 1)),
+        (Some(u64::MAX), (farthest, farthest, 1)),
+    ] {
+        let mut client = client.clone();
+        client.import(&[Step::Put(Put {
+            key: "a".into(),
+            value: "v".into(),
+            revision: 200,
+            created,
+            version: 0,
+            life: Life::UntilDeleted,
+        })]);
+        client.restart();
+        assert_eq!(client.stamps(), [expected]);
+    }
+}
+
+#[test]
+fn an_imported_key_expires_exactly_when_its_time_is_up() {
+    let lease = |ttl_ms, left_ms| Lease {
+        id: 5,
+        ttl_ms,
+        left_ms,
+    };
+    for (life, update, lasts_ms) in [
+        (Life::For(70), None, 70),
+        (Life::Lease(5), None, 50),
+        (Life::Lease(5), Some(Step::Lease(lease(100, 20))), 20),
+        (Life::Lease(5), Some(Step::Lease(lease(100, 80))), 80),
+        (Life::Lease(5), Some(Step::Lease(lease(200, 900))), 200),
+        (Life::Lease(5), Some(Step::NewLease(lease(100, 80))), 50),
+    ] {
+        let mut client = Client::newest();
+        client.replica.at.time_ms = 1000;
+        client.import(&[Step::NewLease(lease(100, 50)), step("a", (900, 900), life)]);
+        assert_eq!(client.import(update.as_slice()), Reply::Done);
+        let exists = [lasts_ms, lasts_ms + 1].map(|ms| {
+            client.replica.at.time_ms = 1000 + ms;
+            client.replica.apply(&Command::Expire);
+            client.replica.read("a").is_some()
+        });
+        assert_eq!(
+            exists,
+            [true, false],
+            "an imported key expires at the wrong time: {update:?}"
+        );
+    }
+}
+
+#[test]
+fn an_import_beyond_a_limit_neither_deletes_nor_compacts() {
+    let mut client = Client::newest();
+    client.import(&[key("a", 100)]);
+    let lease = |id| {
+        Step::Lease(Lease {
+            id,
+            ttl_ms: 1,
+            left_ms: 1,
+        })
+    };
+    let deletion = |revision| Step::Delete {
+        key: "a".into(),
+        revision,
+    };
+    for (rest, is_accepted) in [
+        (vec![Step::Compact(200); import::MAX_STEPS - 2], true),
+        (vec![Step::Compact(200); import::MAX_STEPS - 1], false),
+        (vec![Step::Compact(MAX_REVISION + 1)], false),
+        (vec![deletion(MAX_REVISION + 1)], false),
+        (vec![key("", 200)], false),
+        (vec![lease(0)], false),
+        (vec![lease(i64::MIN)], false),
+    ] {
+        let mut client = client.clone();
+        let reply = client.import(&[vec![deletion(200), Step::Compact(200)], rest].concat());
+        assert_eq!(reply == Reply::Done, is_accepted, "{reply:?}");
+        assert_eq!(client.stamps().is_empty(), is_accepted);
+        assert_eq!(client.run(Op::Range(everything(100))).is_err(), is_accepted);
+    }
+}
+
+#[test]
+fn a_watch_that_waits_during_an_import_gets_all_its_changes() {
+    use crate::machine::Events as _;
+
+    let mut client = Client::newest();
+    let looked = client.replica.at.index;
+    let watch = crate::kv::Watch::prefix("", looked + 1);
+    client.import(&[key("a", 100), key("b", 900)]);
+    let events = client.replica.kv.events();
+    let mut told = 0;
+    let is_complete = events.since(looked, &mut |_| told += 1);
+    assert!(!is_complete || told == 2);
+    let reply = events.answer(&(Principal::Nobody, watch), Some(looked));
+    assert!(matches!(reply, Some(Reply::Changes(it)) if it.changes.len() == 2));
+}
+
+#[test]
+fn a_large_read_after_an_import_waits_for_a_log_index_and_not_a_revision() {
+    let mut client = Client::newest();
+    client.import(&[key("a", 900)]);
+    client.run(put("large", vec![0; 300_000])).unwrap();
+    let index = client.replica.at.index;
+    assert_eq!(
+        client.run(Op::Range(everything(0))),
+        Err(Refusal::ReadLocally { index })
+    );
+}
+
+#[test]
+fn an_import_fits_a_quota_to_the_byte() {
+    let mut client = Client::newest();
+    client.redis("SETRANGE filler 70000 v");
+    let steps = ["a", "b", "c"].map(|name| step(name, (900, 900), Life::For(1000)));
+    let mut unlimited = client.clone();
+    unlimited.import(&steps);
+    for lacking in [1, 0] {
+        client.set_quota(unlimited.usage() - lacking);
+        assert_eq!(client.import(&steps) == Reply::Done, lacking == 0);
+    }
+}
+
+#[test]
+fn native_requests_need_the_right_to_every_key_of_an_imported_lease() {
+    let mut client = Client::newest();
+    let id = 1 << 60;
+    let [first, second] = ["a", "b"].map(|name| step(name, (900, 900), Life::Lease(id)));
+    client.import(&[
+        Step::Lease(Lease {
+            id,
+            ttl_ms: 1000,
+            left_ms: 1000,
+        }),
+        first,
+        second,
+    ]);
+    client.add_user(&[(Right::Admin, "")]);
+    let lease = id as u64;
+    for (grants, expected) in [
+        (&[(Right::Write, "a")][..], [false, false]),
+        (&[(Right::Write, "a"), (Right::Read, "b")], [true, false]),
+        (&[(Right::Write, "a"), (Right::Write, "b")], [true, true]),
+    ] {
+        let user = client.add_user(grants);
+        let list = Query::LeaseKeys {
+            lease,
+            start: Bytes::new(),
+        };
+        let listed = client
+            .replica
+            .kv
+            .query(0, &user.with_header(&list.to_bytes()));
+        let revoke = crate::kv::Op::Transact(crate::kv::Transaction {
+            then: vec![crate::kv::Step::Revoke { lease }],
+            ..Default::default()
+        });
+        let numbers = client.numbers();
+        let revoke = numbered(numbers.session, numbers.seq, numbers.seq, revoke);
+        let revoked = client
+            .replica
+            .apply_encoded(&user.with_header(&revoke.to_bytes()));
+        let allowed = [listed, revoked].map(|it| !matches!(it, Reply::Denied(_)));
+        assert_eq!(allowed, expected, "{grants:?}");
+    }
+}

@@ -3,7 +3,9 @@
 
 mod bounds;
 mod client;
+mod copies;
 mod databases;
+mod early_replies;
 mod etcd;
 mod etcd_permissions;
 mod etcd_rules;
@@ -18,8 +20,10 @@ mod packing;
 mod quota;
 mod redis_permissions;
 mod renewals;
+mod resumption;
 mod snapshots;
 mod transactions;
+mod twins;
 mod uploads;
 mod users;
 

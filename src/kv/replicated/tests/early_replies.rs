@@ -1,0 +1,228 @@
+//! An early reply equals the one that its command gets when it is applied, whatever precedes it.
+
+use super::client::{Client, leased};
+use super::*;
+use crate::kv::api::administration::{Administration, DatabaseOp};
+use crate::kv::etcd::import;
+use crate::kv::etcd::request::Request;
+use crate::kv::{Condition, Step, Transaction};
+use crate::users::roles::RoleChange;
+use crate::users::{Change, Grant, Right};
+
+const ADMIN: Principal = Principal::NodeFor(1);
+/// May write database 0, and no other.
+const OWNER: Principal = Principal::NodeFor(2);
+const OTHER: Principal = Principal::NodeFor(3);
+const WITHOUT_GRANTS: Principal = Principal::NodeFor(4);
+
+/// The etcd ids of a lease from before the first user, and of one that does not exist.
+const OWNERLESS: i64 = 700;
+const MISSING: i64 = 701;
+
+#[derive(Clone, Debug)]
+enum Action {
+    Etcd(Request),
+    Native(Op),
+    InDatabase(u8, Change),
+    Roles(RoleChange),
+    Import(import::Step),
+    ExpireAfter(u64),
+    Begin,
+}
+
+fn encode(client: &mut Client, (sender, action): &(Principal, Action)) -> Bytes {
+    let numbers = client.numbers();
+    sender.with_header(&match action.clone() {
+        Action::Etcd(request) => crate::kv::etcd::request::command(numbers, &request.encode()),
+        Action::Native(op) => numbered(numbers.session, numbers.seq, numbers.seq, op).to_bytes(),
+        Action::InDatabase(database, change) => Administration::Execute {
+            session: numbers.session,
+            seq: numbers.seq,
+            lowest_unanswered: numbers.seq,
+            database,
+            op: DatabaseOp::ChangeUsers(change),
+        }
+        .to_bytes(),
+        Action::Roles(change) => Administration::ChangeRoles(numbers, change).to_bytes(),
+        Action::Import(step) => Administration::Import(numbers, import::encode(&[step])).to_bytes(),
+        Action::ExpireAfter(ms) => {
+            client.replica.at.time_ms += ms;
+            Command::Expire.to_bytes()
+        }
+        Action::Begin => Command::Begin {
+            name: "first".into(),
+            password: "hash".into(),
+        }
+        .to_bytes(),
+    })
+}
+
+/// Returns how many of the actions are answered early.
+fn compare(mut client: Client, actions: &[&(Principal, Action)]) -> usize {
+    let mut early = client.replica.kv.early_replies().unwrap();
+    let mut count = 0;
+    for (place, action) in actions.iter().enumerate() {
+        let command = encode(&mut client, action);
+        let real = client.replica.apply_encoded(&command);
+        if let Some(reply) = early(client.replica.at, &command) {
+            assert_eq!(reply, real, "a wrong early reply: {:?}", &actions[..=place]);
+            count += 1;
+        }
+    }
+    count
+}
+
+fn on_all_keys(right: Right) -> Grant {
+    Grant {
+        right,
+        prefix: Bytes::new(),
+    }
+}
+
+fn grant(name: &str, right: Right) -> Change {
+    Change::Grant {
+        name: name.into(),
+        grant: on_all_keys(right),
+    }
+}
+
+fn add_admin() -> Action {
+    Action::Native(Op::ChangeUsers(Change::Add {
+        name: "new".into(),
+        password: String::new(),
+        grants: vec![on_all_keys(Right::Admin)],
+    }))
+}
+
+fn transact(conditions: Vec<Condition>, then: Vec<Step>, otherwise: Vec<Step>) -> Action {
+    Action::Native(Op::Transact(Transaction {
+        conditions,
+        then,
+        otherwise,
+        ..Transaction::default()
+    }))
+}
+
+/// What can end the lease `id` of [`OWNER`], or change the reply to a renewal.
+fn threats(id: i64) -> Vec<Action> {
+    let lease = id as u64;
+    let name = || "user2".to_string();
+    vec![
+        Action::Etcd(Request::Revoke(id)),
+        Action::Etcd(Request::Revoke(OWNERLESS)),
+        Action::Etcd(Request::Grant {
+            id: MISSING,
+            ttl_s: 5,
+        }),
+        transact(
+            vec![],
+            vec![Step::Renew { lease }, Step::Revoke { lease }],
+            vec![],
+        ),
+        transact(
+            vec![Condition::missing("k")],
+            vec![Step::Renew { lease }],
+            vec![Step::Revoke { lease }],
+        ),
+        Action::Native(Op::ChangeUsers(Change::Remove { name: name() })),
+        Action::InDatabase(
+            0,
+            Change::Revoke {
+                name: name(),
+                grant: on_all_keys(Right::Write),
+            },
+        ),
+        // The first grant in one database keeps its user out of the others.
+        Action::InDatabase(1, grant("user4", Right::Read)),
+        Action::Roles(RoleChange::RemoveUser { name: name() }),
+        Action::Import(import::Step::Compact(9000)),
+    ]
+}
+
+#[test]
+fn no_change_of_leases_or_rights_makes_an_early_reply_wrong() {
+    let mut client = Client::newest();
+    client.grant(OWNERLESS).unwrap();
+    client.run(leased("k", "v", OWNERLESS)).unwrap();
+    for grants in [&[(Right::Admin, "")][..], &[], &[(Right::Write, "")], &[]] {
+        client.add_user(grants);
+    }
+    let limit = encode(
+        &mut client,
+        &(ADMIN, Action::InDatabase(0, grant("user2", Right::Write))),
+    );
+    assert_eq!(client.replica.apply_encoded(&limit), Reply::Done);
+    client.principal = WITHOUT_GRANTS;
+    let keyless = client.grant(0).unwrap();
+    client.principal = OWNER;
+    let id = client.grant(0).unwrap();
+    let renew = |id| Action::Etcd(Request::Renew(vec![id, MISSING]));
+    let native = transact(vec![], vec![Step::Renew { lease: id as u64 }], vec![]);
+    let renewals = [
+        (OWNER, renew(id)),
+        (OWNER, native.clone()),
+        (OWNER, renew(OWNERLESS)),
+        (WITHOUT_GRANTS, renew(keyless)),
+        (OTHER, renew(id)),
+        (OTHER, native),
+    ];
+    assert_eq!(compare(client.clone(), &renewals.each_ref()), 4);
+
+    let nothing = Action::ExpireAfter(0);
+    for (preparation, sender) in [
+        (nothing.clone(), ADMIN),
+        (nothing.clone(), OWNER),
+        (nothing, OTHER),
+        (
+            Action::Native(Op::ChangeUsers(grant("user3", Right::Admin))),
+            OTHER,
+        ),
+        (
+            Action::Roles(RoleChange::GrantRole {
+                name: "user3".into(),
+                role: "root".into(),
+            }),
+            OTHER,
+        ),
+        (add_admin(), Principal::NodeFor(client.revision() + 1)),
+    ] {
+        for threat in threats(id) {
+            let before = [(ADMIN, preparation.clone()), (sender, threat)];
+            compare(
+                client.clone(),
+                &Vec::from_iter(before.iter().chain(&renewals)),
+            );
+        }
+    }
+}
+
+#[test]
+fn a_refused_import_or_change_of_roles_delays_no_renewal() {
+    let mut client = Client::newest();
+    client.grant(OWNERLESS).unwrap();
+    client.add_user(&[(Right::Admin, "")]);
+    let user = client.add_user(&[(Right::Write, "")]);
+    let actions = [
+        (user, Action::Roles(RoleChange::Enable)),
+        (user, Action::Import(import::Step::Compact(9000))),
+        (ADMIN, Action::Etcd(Request::Renew(vec![OWNERLESS]))),
+    ];
+    assert_eq!(compare(client, &actions.each_ref()), 1);
+}
+
+#[test]
+fn an_anonymous_renewal_is_early_until_its_lease_runs_out_or_a_user_exists() {
+    let mut client = Client::newest();
+    let id = client.grant(0).unwrap();
+    let renewal = (Principal::Nobody, Action::Etcd(Request::Renew(vec![id])));
+    for (action, expected) in [
+        (Action::ExpireAfter(10_000), 2),
+        (Action::ExpireAfter(10_001), 0),
+        (Action::Begin, 0),
+        (add_admin(), 0),
+    ] {
+        let before = (Principal::Node, action);
+        let count = compare(client.clone(), &[&before, &renewal, &before, &renewal]);
+        assert_eq!(count, expected, "{before:?}");
+    }
+}
