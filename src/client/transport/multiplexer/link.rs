@@ -2,6 +2,9 @@
 //!
 //! Requests are held back until the handshake completes. So one that fails before then was
 //! certainly not executed.
+//!
+//! They are also held back while the socket is behind, because encoding a request copies it. With a
+//! slow server, those copies and the copies of their retries would fill the memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{ErrorKind, Read, Write};
@@ -34,6 +37,9 @@ const MAX_WAITING: usize = 4096;
 /// How many bytes the fields of a request other than its command or query take at most.
 const OVERHEAD: usize = 64;
 
+/// Once this many bytes are encoded, further requests wait until those are written.
+const MAX_ENCODED: usize = 256 << 10;
+
 pub(super) struct Link {
     server: usize,
     /// The member list of a dropped answer, for the next one. The server sends each list only once.
@@ -49,8 +55,8 @@ pub(super) struct Link {
     established: bool,
     /// The TLS session. It buffers requests until they are encrypted into `out`.
     session: Option<Session>,
-    /// Encoded requests that wait for the handshake, by their ids.
-    held: BTreeMap<u64, Vec<u8>>,
+    /// The requests that wait for the handshake or for the socket, by their ids.
+    held: BTreeMap<u64, Request>,
     /// The bytes to write to the socket, of which the first `written` have been written.
     out: Vec<u8>,
     written: usize,
@@ -121,15 +127,23 @@ impl Link {
         }
     }
 
-    /// Encrypts the next requests once the last ones are written. Returns whether there is
-    /// something to write now.
-    fn seal(&mut self) -> bool {
-        let Some(session) = &mut self.session else {
-            return false;
-        };
+    fn may_encode(&mut self) -> bool {
+        self.established && self.queue().len() < MAX_ENCODED
+    }
+
+    /// Encodes and encrypts the next requests once the last ones are written. Returns whether there
+    /// is something to write now.
+    fn refill(&mut self) -> bool {
         self.out.clear();
         self.written = 0;
-        session.seal(&mut self.out, false);
+        while self.may_encode()
+            && let Some((_, request)) = self.held.pop_first()
+        {
+            frame::put(&request, self.queue());
+        }
+        if let Some(session) = &mut self.session {
+            session.seal(&mut self.out, false);
+        }
         !self.out.is_empty()
     }
 
@@ -156,13 +170,13 @@ impl Link {
         }
         self.last_id += 1;
         let (id, is_large) = (self.last_id, is_large(&ask));
-        let out = if self.established {
-            self.queue()
+        let request = Request::new(id, ask, known, timeout);
+        let needs_flush = self.established && self.queue().is_empty();
+        if self.held.is_empty() && self.may_encode() {
+            frame::put(&request, self.queue());
         } else {
-            self.held.entry(id).or_default()
-        };
-        let was_empty = out.is_empty();
-        frame::put(&Request::new(id, ask, known, timeout), out);
+            self.held.insert(id, request);
+        }
         let (sent, until) = (now, now + timeout);
         self.waiting.insert(
             id,
@@ -173,7 +187,7 @@ impl Link {
                 is_large,
             },
         );
-        Ok(self.established && was_empty)
+        Ok(needs_flush)
     }
 
     /// Whether a request or the handshake is in flight.
@@ -183,7 +197,7 @@ impl Link {
 
     /// Writes until the socket would block. The next writable event resumes it.
     pub(super) fn flush(&mut self) -> Result<(), String> {
-        while self.written < self.out.len() || self.seal() {
+        while self.written < self.out.len() || self.refill() {
             match self.stream.write(&self.out[self.written..]) {
                 Ok(0) => return Err("the connection takes no more bytes".into()),
                 Ok(count) => self.written += count,
@@ -192,8 +206,6 @@ impl Link {
                 Err(error) => return Err(error.kind().to_string()),
             }
         }
-        self.out.clear();
-        self.written = 0;
         Ok(())
     }
 
@@ -338,9 +350,6 @@ impl Link {
             return Err(error.to_string());
         }
         self.established = true;
-        for mut request in std::mem::take(&mut self.held).into_values() {
-            self.queue().append(&mut request);
-        }
         // The server gets its full time, however long the handshake took.
         for waiting in self.waiting.values_mut() {
             waiting.until += self.heard.saturating_sub(waiting.sent);
@@ -372,10 +381,11 @@ impl Link {
         }
         let (heard, server) = (self.heard, self.server);
         let (mut silent, mut timed_out_sent) = (false, Duration::MAX);
-        self.waiting.retain(|_, waiting| {
+        self.waiting.retain(|id, waiting| {
             if now < waiting.until + allowance {
                 return true;
             }
+            self.held.remove(id);
             timed_out_sent = timed_out_sent.min(waiting.sent);
             silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
             completions.push(Completion {
@@ -409,6 +419,7 @@ impl Link {
             at: now,
             result: Err(CallError::Lost(SUPERSEDED.into())),
         }));
+        self.held.retain(|id, _| self.waiting.contains_key(id));
         true
     }
 
@@ -453,4 +464,68 @@ fn next<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<Option<(T, us
 /// still connecting.
 fn is_not_yet(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::NotConnected)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use bytes::Bytes;
+    use mio::Poll;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    const REQUEST_BYTES: usize = 1 << 20;
+
+    /// A link with more requests than its socket takes, to a server that reads nothing.
+    fn congested() -> (Link, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let poll = Poll::new().unwrap();
+        let mut link = Link::open(
+            (0, listener.local_addr().unwrap()),
+            None,
+            ("test", &Caller::Client),
+            (poll.registry(), Token(0)),
+            Duration::ZERO,
+        )
+        .unwrap();
+        link.established = true;
+        let ask = Ask::Submit(Bytes::from(vec![0; REQUEST_BYTES]));
+        for tag in 0..64 {
+            link.ask(tag, (ask.clone(), 0), Duration::ZERO, TIMEOUT)
+                .unwrap();
+            link.flush().unwrap();
+        }
+        (link, listener)
+    }
+
+    #[test]
+    fn requests_to_a_slow_server_are_copied_one_at_a_time() {
+        let (link, _server) = congested();
+        let copied = link.out.len();
+        assert!(
+            copied < 2 * REQUEST_BYTES,
+            "the link has copied {copied} bytes"
+        );
+    }
+
+    #[test]
+    fn requests_that_end_while_they_wait_for_the_socket_are_dropped() {
+        let (mut link, _server) = congested();
+        link.expire(TIMEOUT / 2, &mut Vec::new());
+        assert!(!link.held.is_empty());
+        link.expire(60 * TIMEOUT, &mut Vec::new());
+        assert!(
+            link.held.is_empty(),
+            "they would be sent before their retries"
+        );
+
+        let (mut link, _server) = congested();
+        link.abandon(TIMEOUT, TIMEOUT, &mut Vec::new());
+        assert!(
+            link.held.is_empty(),
+            "they would be sent to a former leader"
+        );
+    }
 }
