@@ -1,8 +1,10 @@
 //! `kvcli import` of RDB files, and of a Redis that clients write to.
 
 use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -11,7 +13,7 @@ use raftkv::testkit::signal;
 use super::migration::{check, import};
 use crate::common::processes::{Cluster, text};
 use crate::common::resp::Client;
-use crate::common::wait_for;
+use crate::common::{connect, wait_for};
 use crate::redis::oracle::Redis;
 use crate::redis::since_8::{contents, fill};
 
@@ -67,6 +69,47 @@ fn a_damaged_rdb_file_writes_nothing() {
     assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
 }
 
+/// Imports through a relay, which runs `meanwhile` before it passes on the import's `SCAN`.
+fn import_during(from: &Cluster, to: &Cluster, meanwhile: impl Fn() + Send + 'static) -> Output {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    let source = from.address(1);
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let server = connect(source);
+            let mut replies = client.try_clone().unwrap();
+            thread::scope(|scope| {
+                scope.spawn(|| io::copy(&mut &server, &mut replies));
+                let mut request = [0; 4096];
+                while let Ok(len @ 1..) = client.read(&mut request) {
+                    if text(&request[..len]).contains("\nSCAN\r") {
+                        meanwhile();
+                    }
+                    (&server).write_all(&request[..len]).unwrap();
+                }
+                server.shutdown(Shutdown::Both).unwrap();
+            });
+        }
+    });
+    to.run(&["import", &url])
+}
+
+#[test]
+fn a_raftkv_source_has_changed_only_if_a_client_has_written() {
+    let [from, to] = [(); 2].map(|()| Cluster::start_newest(1, &[]));
+    from.redis(1).ask("SET k old");
+    let source = from.address(1);
+    let during = |line| import_during(&from, &to, move || drop(Client::connect(source).ask(line)));
+    // Like the entries that carry the time, a message is logged and changes no key.
+    check(&during("PUBLISH news 1"), 0, "imported=1 skipped=0", &[]);
+    check(
+        &during("SET k new"),
+        1,
+        "imported=1 skipped=0",
+        &["the source changed"],
+    );
+}
+
 /// `kvcli import --follow`, with its messages in a file.
 pub struct Follower(Child, PathBuf);
 
@@ -96,7 +139,7 @@ impl Follower {
     /// Returns the exit code, and the messages followed by the summary.
     pub fn finish(mut self) -> (i32, String) {
         signal(self.0.id(), "TERM").unwrap();
-        let summary = std::io::read_to_string(self.0.stdout.take().unwrap()).unwrap();
+        let summary = io::read_to_string(self.0.stdout.take().unwrap()).unwrap();
         (
             self.0.wait().unwrap().code().unwrap(),
             self.messages() + &summary,

@@ -69,6 +69,7 @@ fn has_row(name: &str) -> bool {
         gauge::CLIENTS,
         gauge::MAX_CLIENTS,
         "expired_keys",
+        "last_write",
     ];
     !others.contains(&name)
         && !name.starts_with(health::gauges::PREFIX)

@@ -50,6 +50,9 @@ pub(in crate::kv) struct Keyspace {
     pub settled_ms: u64,
     /// How many keys this replica has deleted because they expired. Not replicated.
     pub expired_keys: u64,
+    /// No client has changed a key or a library after this revision. An import compares it, because
+    /// the log also grows while nobody writes. Not replicated.
+    pub last_write: Revision,
     /// The databases that were [swapped](Self::swap) since the last savepoint began.
     pub swaps: Vec<[u8; 2]>,
 }
@@ -205,7 +208,14 @@ impl Keyspace {
             .into_iter()
             .chain(self.others.values_mut())
         {
+            let mut has_lost_last_field = false;
             for notice in Notices(Reader(&store.notices)) {
+                match notice.effect {
+                    Effect::Expired | Effect::Message(_) | Effect::ShardMessage(_) => {}
+                    Effect::Changed(_, len, b"hexpired") => has_lost_last_field = len == 0,
+                    Effect::Deleted if has_lost_last_field => has_lost_last_field = false,
+                    _ => self.last_write = notice.revision,
+                }
                 self.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
                 let kind = match notice.effect {
                     Effect::Deleted | Effect::Expired | Effect::Evicted => Some(Kind::Deletion),

@@ -24,6 +24,7 @@ pub(in crate::kv) struct Savepoint {
     settings: Vec<eviction::Savepoint>,
     settled_ms: u64,
     expired_keys: u64,
+    last_write: u64,
 }
 
 impl Keyspace {
@@ -42,6 +43,7 @@ impl Keyspace {
             settings,
             settled_ms,
             expired_keys,
+            last_write,
             swaps,
         } = self;
         swaps.clear();
@@ -59,6 +61,7 @@ impl Keyspace {
             settings: settings.values_mut().map(|it| it.save()).collect(),
             settled_ms: *settled_ms,
             expired_keys: *expired_keys,
+            last_write: *last_write,
         }
     }
 
@@ -91,6 +94,7 @@ impl Keyspace {
         (self.libraries, self.removals) = (saved.libraries, saved.removals);
         (self.clock, self.settled_ms) = (saved.clock, saved.settled_ms);
         self.expired_keys = saved.expired_keys;
+        self.last_write = saved.last_write;
     }
 }
 

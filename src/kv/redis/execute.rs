@@ -632,6 +632,10 @@ impl<'a> Executor<'a> {
         }
         let result = handler(&mut self.cx, &call.words);
         self.audited.note(&self.cx, spec, &call.words, &result);
+        // Changes of consumer groups and of libraries cause no notice.
+        if result.is_ok() && matches!(spec.group, "stream" | "scripting") {
+            self.cx.keyspace.last_write = self.cx.at.index;
+        }
         self.take_notices();
         result
     }

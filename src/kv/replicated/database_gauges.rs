@@ -92,7 +92,7 @@ impl Kv {
         }
     }
 
-    /// The expired keys, and each database's mean TTL at the time of the last command.
+    /// The expired keys, the last write, and each database's mean TTL at the last command.
     pub(super) fn database_counters(&self) -> Vec<(&'static str, u64)> {
         if self.version < cluster_version::REDIS {
             return Vec::new();
@@ -105,7 +105,10 @@ impl Kv {
             let end = store.details()?.deadlines.mean_end()?;
             Some((name, end.saturating_sub(self.last.time_ms)))
         });
-        ttls.chain([("expired_keys", self.keyspace.expired_keys)])
-            .collect()
+        ttls.chain([
+            ("expired_keys", self.keyspace.expired_keys),
+            ("last_write", self.keyspace.last_write),
+        ])
+        .collect()
     }
 }

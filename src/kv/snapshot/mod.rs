@@ -192,6 +192,7 @@ impl Snapshot {
         }
         let mut keyspace = Keyspace {
             first: store,
+            last_write: last.index,
             ..Keyspace::default()
         };
         let redis = input

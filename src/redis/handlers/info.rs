@@ -313,6 +313,7 @@ fn about_raft(status: &Status) -> String {
     let leader = status
         .leader
         .map_or("none".to_string(), |leader| leader.to_string());
+    let last_write = status.gauge("last_write").unwrap_or(status.applied);
     info_lines(&[
         ("raft_id", &status.id),
         ("raft_cluster", &status.cluster),
@@ -324,6 +325,7 @@ fn about_raft(status: &Status) -> String {
         ("raft_applied", &status.applied),
         ("raft_log_bytes", &status.log_bytes),
         ("raft_snapshot_index", &status.snapshot_index),
+        ("raft_last_write", &last_write),
     ])
 }
 

@@ -132,31 +132,53 @@ pub(super) fn info(redis: &mut Client, section: &str, field: &str) -> io::Result
     Ok(value.and_then(|value| value.parse().ok()))
 }
 
-/// The server's count of changes, which starts anew with each save.
+/// What a server tells about its writes so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Writes {
-    saved_at: u64,
-    since: u64,
+enum Writes {
+    /// Redis's count of changes, which starts anew with each save.
+    Counted { saved_at: u64, since: u64 },
+    /// The revision of raftkv's last write.
+    Last(u64),
+    /// The log index of raftkv before 0.6.0, which also advances while nobody writes.
+    Applied(u64),
 }
 
 impl Writes {
     fn of(redis: &mut Client) -> io::Result<Option<Self>> {
+        if let Some(applied) = info(redis, "raft", "raft_applied")? {
+            // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
+            redis.call(&[b"DBSIZE"])?;
+            let last = info(redis, "raft", "raft_last_write")?;
+            return Ok(Some(last.map_or(Self::Applied(applied), Self::Last)));
+        }
         let since = info(redis, "persistence", "rdb_changes_since_last_save")?;
         let saved_at = info(redis, "persistence", "rdb_last_save_time")?;
         Ok(saved_at
             .zip(since)
-            .map(|(saved_at, since)| Self { saved_at, since }))
+            .map(|(saved_at, since)| Self::Counted { saved_at, since }))
+    }
+
+    /// Whether only a write can explain that `later` differs.
+    fn proves_write(self, later: Self) -> bool {
+        match (self, later) {
+            (
+                Self::Counted {
+                    saved_at: before, ..
+                },
+                Self::Counted { saved_at, since },
+            ) => before == saved_at || since > 0,
+            (Self::Last(_), Self::Last(_)) => true,
+            _ => false,
+        }
     }
 }
 
 /// `is_whole`: whether every change at the server concerns the import.
 fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, report: &Report) {
     const ADVICE: &str = "Stop its writers and import again, or use --follow";
-    let is_certain =
-        |(before, after): (Writes, Writes)| before.saved_at == after.saved_at || after.since > 0;
     match counts {
         Some((before, after)) if before == after => {}
-        Some(counts) if is_whole && is_certain(counts) => {
+        Some((before, after)) if is_whole && before.proves_write(after) => {
             report.is_inconsistent.set(true);
             report.note(&format!(
                 "the source changed while it was read, so the copy is inconsistent, and can lack \
