@@ -432,6 +432,14 @@ impl Clerk {
         }
     }
 
+    /// Another Clerk over the same transport.
+    #[cfg(all(test, feature = "cli"))]
+    pub(crate) fn sibling(&self) -> Self {
+        let transport = self.shared.transport.clone();
+        Self::over(transport, self.servers(), self.options().clone())
+            .expect("the servers are valid")
+    }
+
     /// The counters of this Clerk since it was created.
     pub fn stats(&self) -> Stats {
         let state = self.shared.state.lock();

@@ -357,3 +357,122 @@ impl<'a> Forecast<'a> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::loader::tests::{key, run, store};
+    use crate::wire::codec;
+
+    /// Database 1 has 30 bytes left of its own quota, and the others share 100. Database 2 evicts
+    /// within those.
+    fn capacity(policy: &str, evictable_percent: u64) -> Capacity {
+        let policies = [1, 2].map(|number| format!("db{number}_{}", Policy::GAUGE));
+        let gauges = [
+            ("used_bytes", 870),
+            ("quota_bytes", 1000),
+            ("shared_used_bytes", 700),
+            ("shared_quota_bytes", 800),
+            ("db1_used_bytes", 170),
+            ("db1_quota_bytes", 200),
+            (&policies[0], Policy::default().number()),
+            ("db2_used_bytes", 50),
+            ("db2_evictable_percent", evictable_percent),
+            (
+                &policies[1],
+                Policy::named(policy.as_bytes()).unwrap().number(),
+            ),
+        ];
+        // Only the gauges matter, so every other field is zero.
+        let mut status: Status = codec::decode_prefix(&[0; 256]).unwrap();
+        status.gauges = gauges.map(|(name, value)| (name.into(), value)).into();
+        Capacity::of(&status).unwrap()
+    }
+
+    /// Judges a load that adds these bytes to the databases 0, 1 and 2.
+    fn verdict(capacity: Capacity, added: [u64; 3], life: Life) -> &'static str {
+        let mut effect = Effect::default();
+        for (change, bytes) in effect.changes.iter_mut().zip(added) {
+            change.replace(
+                0,
+                Footprint {
+                    bytes,
+                    ..Footprint::of_string(&key("k"), 0, life)
+                },
+            );
+            effect.peak += bytes;
+        }
+        match capacity.check(&effect) {
+            Ok(None) => "fits",
+            Ok(Some(_)) => "warned",
+            Err(_) => "refused",
+        }
+    }
+
+    #[test]
+    fn a_load_must_fit_each_quota_to_the_byte_unless_keys_can_be_evicted() {
+        let strict = capacity("noeviction", 0);
+        assert!(strict.has_room_for(30) && !strict.has_room_for(31));
+        let cache = capacity("allkeys-lru", 100);
+        let volatile = capacity("volatile-lru", 0);
+        for (capacity, added, expected) in [
+            (strict, [60, 30, 40], "fits"),
+            (strict, [60, 0, 41], "refused"),
+            (strict, [0, 31, 0], "refused"),
+            (cache, [150, 0, 999], "warned"),
+            (cache, [151, 0, 0], "refused"),
+            (cache, [0, 31, 0], "refused"),
+            (volatile, [0, 0, 101], "refused"),
+        ] {
+            assert_eq!(
+                verdict(capacity, added, Life::UntilDeleted),
+                expected,
+                "{added:?}"
+            );
+        }
+        assert_eq!(verdict(volatile, [0, 0, 101], Life::For(1)), "warned");
+    }
+
+    #[test]
+    fn a_staged_value_counts_beside_the_one_that_it_replaces() {
+        let most = Limits::default().max_value_bytes;
+        for (len, copies) in [(most, 0), (most + 1, 1)] {
+            let new = Footprint::of_string(&key("k"), len, Life::UntilDeleted);
+            let mut change = Change::default();
+            change.replace(new.bytes, new);
+            assert_eq!(change.peak, copies * new.bytes);
+        }
+    }
+
+    #[test]
+    fn a_key_is_predicted_to_take_what_the_store_charges_for_it() {
+        let clerk = store("");
+        for len in [SHORT_VALUE, SHORT_VALUE + 1] {
+            run(&clerk, &format!("SET k {} PX 9", "v".repeat(len)));
+            let new = Footprint::of_string(&key("k"), len, Life::For(9));
+            for keeps_existing in [false, true] {
+                let mut forecast = Forecast::new(&clerk, Some(DATABASES_VERSION));
+                forecast.keeps_existing = keeps_existing;
+                for database in [0, 0, 1] {
+                    forecast
+                        .add(
+                            Key {
+                                database,
+                                ..key("k")
+                            },
+                            new,
+                        )
+                        .unwrap();
+                }
+                let effect = forecast.finish().unwrap();
+                let [replaced, created, ..] = effect.changes;
+                assert_eq!(effect.overwritten, Some(1));
+                assert_eq!(replaced.added, replaced.freed);
+                assert_eq!(
+                    replaced.added,
+                    if keeps_existing { 0 } else { created.added }
+                );
+            }
+        }
+    }
+}

@@ -271,3 +271,6 @@ fn ttl_ms(life: Life) -> Option<Bytes> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+pub(super) mod tests;

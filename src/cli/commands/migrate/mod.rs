@@ -20,6 +20,8 @@ mod redis;
 mod redis_collections;
 mod sink;
 mod spool;
+#[cfg(test)]
+mod tests;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -116,4 +116,28 @@ mod tests {
         let mut pieces = taken.chunks(1 << 20).zip(0..);
         assert!(pieces.all(|(piece, number)| *piece == vec![number; 1 << 20]));
     }
+
+    #[test]
+    fn the_first_byte_beyond_the_memory_goes_to_a_file_and_the_end_comes_last() {
+        let backlog = Backlog::default();
+        let usage = || {
+            let state = backlog.state.lock();
+            (MAX_MEMORY - state.memory, state.on_disk)
+        };
+        let take = || backlog.take(Duration::ZERO);
+        backlog.state.lock().memory = MAX_MEMORY - 1;
+        assert_eq!(take().unwrap(), b"");
+        for bytes in [&b"a"[..], b"b", &vec![b'b'; PIECE - 1], b"c"] {
+            backlog.push(bytes).unwrap();
+        }
+        assert_eq!(usage(), (0, PIECE as u64 + 1));
+        assert_eq!(take().unwrap(), b"a");
+        backlog.push(b"d").unwrap();
+        backlog.end("closed".into());
+        for bytes in [&vec![b'b'; PIECE][..], b"c", b"d"] {
+            assert!(take().unwrap() == bytes);
+        }
+        assert_eq!(usage(), (1, 0));
+        assert_eq!(take().unwrap_err().to_string(), "closed");
+    }
 }

@@ -195,3 +195,65 @@ fn keep_up<S: Source>(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies one write in each step.
+    struct Counter {
+        applied: u64,
+        head: u64,
+        written_during_comparison: u64,
+    }
+
+    impl Source for Counter {
+        const UNIT: &'static str = "writes";
+
+        fn progress(&self) -> Progress {
+            Progress {
+                position: self.applied,
+                changes: self.applied,
+                writes: self.applied,
+            }
+        }
+
+        fn head(&mut self) -> Result<u64, Failure> {
+            Ok(self.head)
+        }
+
+        fn step(&mut self) -> Result<(), Failure> {
+            self.applied += 1;
+            Ok(())
+        }
+
+        fn compare(&mut self, _: &mut Comparison) -> Result<(), Failure> {
+            assert_eq!(self.applied, self.head);
+            self.head += self.written_during_comparison;
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn the_last_change_is_applied_before_and_after_the_comparison() {
+        for late in [0, 1] {
+            let mut source = Counter {
+                applied: 0,
+                head: 3,
+                written_during_comparison: late,
+            };
+            let idle = Some(Duration::ZERO);
+            let followed = run(
+                &mut source,
+                Until { idle },
+                &Interrupt::that_ends(),
+                &Report::quiet(),
+            )
+            .unwrap();
+            assert_eq!(
+                (followed.changes, followed.is_equal()),
+                (3 + late, late == 0)
+            );
+        }
+    }
+}

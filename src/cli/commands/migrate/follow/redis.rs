@@ -32,7 +32,7 @@ const JOB_COMMANDS: usize = 50_000;
 /// A replica that has received the source's RDB file.
 pub struct Replica<'a> {
     pub(super) url: &'a Url,
-    pub(super) clerk: Clerk,
+    pub clerk: Clerk,
     /// The target database.
     pub(super) database: u8,
     stream: Stream,

@@ -291,4 +291,69 @@ mod tests {
         }
         assert!(translated(false, "FLUSHALL").is_err());
     }
+
+    #[test]
+    fn each_command_gets_the_grace_in_its_own_unit_up_to_the_far_future() {
+        let in_seconds = "SETEX k # v; EXPIRE k #; EXPIREAT k #; HEXPIRE k # FIELDS 1 f; \
+                          HEXPIREAT k # FIELDS 1 f; SET k v EXAT #; GETEX k EX #";
+        let in_ms = "PSETEX k # v; PEXPIRE k #; PEXPIREAT k #; HPEXPIRE k # FIELDS 1 f; \
+                     HPEXPIREAT k # FIELDS 1 f; SET k v NX PX #; HGETEX k PXAT # FIELDS 1 f";
+        for (commands, far, grace) in [
+            (in_seconds, FAR_MS / 1000, 3600),
+            (in_ms, FAR_MS, 3_600_000),
+        ] {
+            let at = |time: i64| commands.replace('#', &time.to_string());
+            assert_eq!(translated(true, &at(far - 1)), Ok(at(far - 1 + grace)));
+            assert_eq!(translated(true, &at(far)), Ok(at(far)));
+        }
+    }
+
+    #[test]
+    fn a_long_value_is_set_with_its_options_and_then_appended() {
+        let lengths = |len| {
+            let words = vec![
+                "set".into(),
+                "k".into(),
+                vec![0; len].into(),
+                "keepttl".into(),
+            ];
+            Vec::from_iter(set(words).iter().map(|it| (it.len(), it[2].len())))
+        };
+        assert_eq!(lengths(2 * STRING_PART), [(4, 2 * STRING_PART)]);
+        assert_eq!(
+            lengths(2 * STRING_PART + 1),
+            [(4, STRING_PART), (3, STRING_PART), (3, 1)]
+        );
+    }
+
+    #[test]
+    fn each_part_of_a_command_has_its_key_and_whole_items() {
+        let long = Bytes::from(vec![0; STRING_PART]);
+        for (name, expected) in [("del", &[2; 5][..]), ("rpush", &[3; 4]), ("hset", &[4; 2])] {
+            let words = [vec![name.into(), "k".into()], vec![long.clone(); 4]].concat();
+            let parts = extended(name.as_bytes(), words);
+            assert_eq!(
+                Vec::from_iter(parts.iter().map(Vec::len)),
+                expected,
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_command_ends_the_import_only_if_its_effect_cannot_be_repeated() {
+        for commands in [
+            "SWAPDB 0 2",
+            "FLUSHDB",
+            "SELECT 1; FLUSHALL",
+            "EVAL x 0",
+            "EVALSHA x 0",
+        ] {
+            assert!(translated(false, commands).is_err(), "{commands}");
+        }
+        let elsewhere = "SWAPDB 2 2; PUBLISH c m; SELECT 1; FLUSHDB; MOVE k 3; COPY a b";
+        assert_eq!(translated(false, elsewhere).unwrap(), "");
+        let unconditional = translated(false, "MSETNX a 1 b 2; COPY a b").unwrap();
+        assert_eq!(unconditional, "set a 1; set b 2; COPY a b replace");
+    }
 }

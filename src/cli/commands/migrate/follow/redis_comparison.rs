@@ -258,3 +258,47 @@ fn find_extra_keys(source: &mut Following, comparison: &mut Comparison) -> Resul
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ttls(summary: Summary) -> Vec<i64> {
+        let commands = exact_ttls(&"k".into(), summary);
+        commands.map(|words| integer(&words[2]).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_key_in_its_last_millisecond_loses_its_grace_too() {
+        for (ttl_ms, expected) in [(-1, &[][..]), (0, &[1]), (2, &[2])] {
+            assert_eq!(
+                ttls(Summary {
+                    ttl_ms,
+                    ..Summary::default()
+                }),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn each_field_with_a_ttl_gets_the_time_until_its_end() {
+        let mut summary = Summary {
+            ttl_ms: -1,
+            ..Summary::default()
+        };
+        let end = unix_ms() + 600_000;
+        summary.row(RowType::Hash, &[b"stays", b"v"]).unwrap();
+        for end in [1, end] {
+            summary
+                .row(RowType::Hash, &[b"f", b"v", end.to_string().as_bytes()])
+                .unwrap();
+        }
+        let ttls = ttls(summary);
+        let expected = end - unix_ms()..=600_000;
+        assert!(
+            matches!(ttls[..], [1, left] if expected.contains(&left)),
+            "{ttls:?}"
+        );
+    }
+}

@@ -124,7 +124,7 @@ pub fn start(url: &Url, interrupt: &Interrupt) -> io::Result<(File, Stream)> {
 }
 
 /// The file has a length, or ends with a random mark that its header announces.
-fn download(socket: &mut BufReader<Socket>, is_wanted: &dyn Fn() -> bool) -> io::Result<File> {
+fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Result<File> {
     let header = text_line(socket, is_wanted)?;
     let (mark, len) = match header.strip_prefix("$EOF:") {
         Some(mark) => (Some(mark.as_bytes()), Some(u64::MAX)),
@@ -275,5 +275,48 @@ impl Read for Stream {
         let len = self.fill_buf()?.read(buffer)?;
         self.consume(len);
         Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_ends_at_its_length_or_its_whole_mark_however_it_arrives() {
+        for (input, len, rest) in [
+            ("\n$3\r\nabc*1", Some(3), "*1"),
+            ("$3\r\nab", None, ""),
+            ("$EOF:mark\r\nmar-ark-mark", Some(12), ""),
+            ("$EOF:mark\r\nabcmar", None, ""),
+        ] {
+            for piece in 1..=input.len() {
+                let mut socket = BufReader::with_capacity(piece, input.as_bytes());
+                let file = download(&mut socket, &|| true).ok();
+                assert_eq!(file.map(|it| it.metadata().unwrap().len()), len, "{input}");
+                assert_eq!(io::read_to_string(socket).unwrap(), rest);
+            }
+        }
+    }
+
+    #[test]
+    fn only_commands_that_were_read_are_acknowledged() {
+        let mut stream = Stream {
+            shared: Arc::default(),
+            piece: Vec::new(),
+            used: 0,
+            offset: 100,
+        };
+        stream
+            .shared
+            .backlog
+            .push(b"*1\r\n$2\r\n\r\n\r\n*1\r\n$2\r\na")
+            .unwrap();
+        stream.shared.backlog.end("closed".into());
+        assert_eq!(stream.command().unwrap(), ["\r\n"]);
+        assert_eq!(stream.shared.applied.load(Ordering::SeqCst), 0);
+        stream.acknowledge();
+        assert_eq!(stream.shared.applied.load(Ordering::SeqCst), 112);
+        assert!(stream.command().is_err());
     }
 }

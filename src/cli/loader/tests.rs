@@ -1,0 +1,171 @@
+//! Loads into a store in memory. Its time stands still, so TTLs can be compared exactly.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{BATCH_BYTES, Key, Loader};
+use crate::cli::interrupt::Interrupt;
+use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, transaction};
+use crate::kv::collection::rows::RowType;
+use crate::kv::{Command, Kv, Life, Limits};
+use crate::machine::{At, StateMachine};
+use crate::raft::Index;
+use crate::resp::Version;
+use crate::wire::client::{Answer, Ask};
+
+/// A store at the newest cluster version, and the index of its last command.
+struct Store(Mutex<(Kv, Index)>);
+
+impl Transport for Store {
+    fn call(
+        &self,
+        _: &str,
+        ask: &Ask,
+        _: Index,
+        _: Duration,
+        _: &Stop,
+    ) -> Result<Answered, CallError> {
+        let (kv, last) = &mut *self.0.lock();
+        let reply = match ask {
+            Ask::Submit(command) => {
+                *last += 1;
+                kv.apply(at(*last), command)
+            }
+            Ask::Query(query) => kv.query(0, query),
+            _ => return Ok(Answer::Invalid("this is only a store".into()).into()),
+        };
+        let mut bytes = Vec::new();
+        Kv::encode_reply(&reply, &mut bytes);
+        Ok(Answer::Reply(bytes.into()).into())
+    }
+}
+
+fn at(index: Index) -> At {
+    At { index, time_ms: 0 }
+}
+
+/// The client of a new store, which has [`run`] these commands.
+pub fn store(commands: &str) -> Clerk {
+    let mut kv = Kv::new(Limits::default());
+    let level = kv.newest_level();
+    kv.apply(at(1), &Command::Raise { level }.to_bytes());
+    let options = Options {
+        deadline: Duration::from_secs(60),
+        ..Options::default()
+    };
+    let store: Arc<dyn Transport> = Arc::new(Store(Mutex::new((kv, 1))));
+    let clerk = Clerk::over(store, ["127.0.0.1:1"], options).unwrap();
+    run(&clerk, commands);
+    clerk
+}
+
+/// The reply to a Redis command, in RESP.
+pub fn reply(clerk: &Clerk, command: &str) -> Vec<u8> {
+    let words = command.split(' ').map(|it| it.to_string().into()).collect();
+    let mut results = clerk.redis(vec![transaction(0, [words])]).expect(command);
+    let mut bytes = Vec::new();
+    results.remove(0).expect(command)[0].write(Version::default(), &mut bytes);
+    bytes
+}
+
+/// Runs Redis commands that semicolons separate. Returns the lines of the replies, without lengths.
+pub fn run(clerk: &Clerk, commands: &str) -> String {
+    let replies = commands
+        .split_terminator("; ")
+        .flat_map(|it| reply(clerk, it));
+    let text = String::from_utf8(replies.collect()).unwrap();
+    Vec::from_iter(text.lines().filter(|it| !it.starts_with(['$', '*']))).join(" ")
+}
+
+pub fn key(name: &'static str) -> Key {
+    let name = name.into();
+    Key { database: 0, name }
+}
+
+/// Returns how many keys were written, and how many were left as they are.
+fn load(clerk: &Clerk, keeps_existing: bool, fill: impl FnOnce(&mut Loader)) -> [u64; 2] {
+    let interrupt = Interrupt::that_ends();
+    let mut on_refusal = |key: Key, error: crate::client::Error, _| panic!("{key}: {error}");
+    let mut loader = Loader::new(clerk, &interrupt, "loaded", &mut on_refusal);
+    loader.existing = keeps_existing.then_some(0);
+    fill(&mut loader);
+    loader.flush().unwrap();
+    [loader.written, loader.existing.unwrap_or(0)]
+}
+
+/// Begins a list of two elements of this size.
+fn begin_list(loader: &mut Loader, name: &'static str, bytes: usize, life: Life) {
+    loader.begin(key(name), life);
+    for _ in 0..2 {
+        loader
+            .row(RowType::List, vec![vec![b'x'; bytes].into()])
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_key_that_appears_after_the_lookup_is_kept_too() {
+    let clerk = store("SET old 0");
+    let counts = load(&clerk, true, |loader| {
+        // One batch looks up all its keys before it writes the first.
+        for (name, value) in [("old", "1"), ("new", "2"), ("new", "3")] {
+            loader.put(key(name), value.into(), Life::For(7)).unwrap();
+        }
+        for name in ["old", "new", "list"] {
+            begin_list(loader, name, 1, Life::For(9));
+            loader.finish().unwrap();
+        }
+    });
+    assert_eq!(counts, [2, 4]);
+    assert_eq!(run(&clerk, "MGET old new; LLEN list; DBSIZE"), "0 2 :2 :3");
+    assert_eq!(run(&clerk, "PTTL old; PTTL new; PTTL list"), ":-1 :7 :9");
+}
+
+#[test]
+fn a_large_collection_is_not_staged_beside_a_key_that_is_kept() {
+    let clerk = store("SET k old");
+    let counts = load(&clerk, true, |loader| {
+        begin_list(loader, "k", BATCH_BYTES / 2, Life::UntilDeleted);
+        assert_eq!(run(&clerk, "DBSIZE"), ":1");
+        loader.finish().unwrap();
+    });
+    assert_eq!(counts, [0, 1]);
+}
+
+#[test]
+fn a_staged_collection_replaces_a_newer_key_unless_existing_keys_are_kept() {
+    for (keeps_existing, expected, found) in [
+        (true, [0, 1], "+string :5 :1"),
+        (false, [1, 0], "+list :-1 :1"),
+    ] {
+        let clerk = store("");
+        let counts = load(&clerk, keeps_existing, |loader| {
+            begin_list(loader, "k", BATCH_BYTES / 2, Life::UntilDeleted);
+            assert_eq!(run(&clerk, "SET k v PX 5; DBSIZE"), "+OK :2");
+            loader.finish().unwrap();
+        });
+        assert_eq!(counts, expected);
+        assert_eq!(run(&clerk, "TYPE k; PTTL k; DBSIZE"), found);
+    }
+}
+
+#[test]
+fn a_string_that_is_one_byte_too_long_for_a_put_is_loaded_in_parts() {
+    let clerk = store("SET k old");
+    let mut value = vec![b'a'; Limits::default().max_value_bytes];
+    value.push(b'z');
+    let expected = format!(":{} az :7 :1", value.len());
+    let put = |loader: &mut Loader| {
+        loader
+            .put(key("k"), Bytes::from(value), Life::For(7))
+            .unwrap()
+    };
+    assert_eq!(load(&clerk, false, put), [1, 0]);
+    assert_eq!(
+        run(&clerk, "STRLEN k; GETRANGE k -2 -1; PTTL k; DBSIZE"),
+        expected
+    );
+}
