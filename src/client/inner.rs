@@ -92,6 +92,15 @@ impl ClerkInner {
         self.cancelled.notify_all();
     }
 
+    #[cfg(test)]
+    pub(super) fn has_pausing_call(&self) -> bool {
+        let state = self.state.lock();
+        let is_pausing = self.cancelled.notify_one();
+        // The woken call gets the lock next, so it pauses again before anybody can cancel it.
+        parking_lot::MutexGuard::unlock_fair(state);
+        is_pausing
+    }
+
     pub(super) fn query(&self, query: bytes::Bytes) -> Result<Reply, Error> {
         check_len(query.len())?;
         let mut call = self.begin(Idempotency::Harmless);

@@ -182,7 +182,7 @@ fn supervise(
     ttl: Duration,
 ) -> (std::io::Result<ExitStatus>, bool) {
     let [mut pause, longest] = POLL_INTERVALS;
-    let mut kill_at = None;
+    let mut terminated_at: Option<Instant> = None;
     *interrupt.program().lock() = Some(program);
     loop {
         let mut slot = interrupt.program().lock();
@@ -190,32 +190,39 @@ fn supervise(
             .as_mut()
             .expect("only this function takes the program out");
         if running.has_ended() {
-            if kill_at.is_some() {
+            if terminated_at.is_some() {
                 // Its descendants may have ignored SIGTERM.
                 running.send(Signal::KILL);
             }
             let status = running.end();
-            let is_lost = kill_at.is_some() || running.has_expired();
+            let is_lost = terminated_at.is_some() || running.has_expired();
             *slot = None;
             return (status, is_lost);
         }
         running.tend(guard_deadline(lock, ttl));
-        match kill_at {
-            None if lock.left() <= ttl / SIGTERM_DIVISOR => {
+        match due_signal(ttl, lock.left(), terminated_at.map(|at| at.elapsed())) {
+            Some(Signal::TERM) => {
                 running.send(Signal::TERM);
                 // A program that is stopped does not see the signal.
                 running.send(Signal::CONT);
-                kill_at = Some(Instant::now() + ttl / SIGKILL_DIVISOR);
+                terminated_at = Some(Instant::now());
             }
-            // Another client may already hold a lost lock.
-            Some(time) if Instant::now() >= time || !lock.is_held() => {
-                running.send(Signal::KILL);
-            }
-            _ => {}
+            Some(signal) => running.send(signal),
+            None => {}
         }
         drop(slot);
         thread::sleep(pause);
         pause = (2 * pause).min(longest);
+    }
+}
+
+/// The signal for a program whose lock has `left` of its `ttl`.
+fn due_signal(ttl: Duration, left: Duration, since_sigterm: Option<Duration>) -> Option<Signal> {
+    match since_sigterm {
+        None if left <= ttl / SIGTERM_DIVISOR => Some(Signal::TERM),
+        // Another client may already hold a lost lock.
+        Some(time) if time >= ttl / SIGKILL_DIVISOR || left.is_zero() => Some(Signal::KILL),
+        _ => None,
     }
 }
 
@@ -272,5 +279,29 @@ impl Forms for Holder {
             Some((value, token)) => format!("{}, with token {token}", shown(Some(value))),
             None => "(free)".into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn due(left_ms: u64, since_sigterm_ms: Option<u64>) -> Option<Signal> {
+        let ms = Duration::from_millis;
+        due_signal(ms(24_000), ms(left_ms), since_sigterm_ms.map(ms))
+    }
+
+    #[test]
+    fn a_program_is_terminated_and_then_killed_before_its_lock_expires() {
+        assert_eq!(due(6001, None), None);
+        assert_eq!(due(6000, None), Some(Signal::TERM));
+        assert_eq!(due(2001, Some(3999)), None);
+        assert_eq!(due(2000, Some(4000)), Some(Signal::KILL));
+    }
+
+    #[test]
+    fn a_program_whose_lock_is_gone_gets_no_grace_period() {
+        assert_eq!(due(1, Some(0)), None);
+        assert_eq!(due(0, Some(0)), Some(Signal::KILL));
     }
 }

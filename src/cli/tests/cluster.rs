@@ -30,6 +30,8 @@ pub enum Trouble {
     Down,
     Doubt,
     Refusal,
+    /// A write neither gets an answer nor times out.
+    Hang,
 }
 
 /// One server.
@@ -216,6 +218,9 @@ impl StoreCluster {
                 match is_operation.then(|| self.trouble()).flatten() {
                     Some(Trouble::Down) => return Err(CallError::NotSent("refused".into())),
                     Some(Trouble::Doubt) => return Ok(Answer::Unknown(Doubt::Timeout)),
+                    Some(Trouble::Hang) => loop {
+                        std::thread::park();
+                    },
                     Some(Trouble::Refusal) => Reply::Refused("the value is too large".into()),
                     None => {
                         let reply = self.store.lock().apply(&command);

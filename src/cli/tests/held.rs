@@ -62,13 +62,16 @@ fn lease_keep_exits_with_1_when_the_lease_has_ended() {
 fn lease_keep_exits_before_expiry_if_the_cluster_is_unreachable() {
     let cluster = Arc::<StoreCluster>::default();
     let id = text(&cluster, "lease grant 600ms");
-    let begun = Instant::now();
     // `lease keep` renews the lease twice at its start. The server answers these two requests, and
     // none after them.
-    cluster.trouble_after(2, Trouble::Down);
-    let kept = single(&cluster, &format!("lease keep {id}"));
-    assert_eq!(code(&kept.1), exit::NO);
-    assert!(begun.elapsed() < Duration::from_secs(5), "{kept:?}");
+    cluster.trouble_after(2, Trouble::Hang);
+    *cluster.timeout.lock() = Duration::from_secs(3600);
+    let keeper = thread::spawn(move || single(&cluster, &format!("lease keep {id}")).1);
+    // The third renewal never ends, and the cluster's time stands still.
+    wait_until(|| keeper.is_finished());
+    let kept = keeper.join().unwrap();
+    assert_eq!(code(&kept), exit::NO);
+    assert!(kept.unwrap_err().to_string().contains("is lost"));
 }
 
 #[test]
@@ -280,16 +283,15 @@ fn a_program_is_terminated_when_its_lock_is_lost() {
     );
 }
 
-/// It had a sixth of --ttl to end by itself, though somebody else could have the lock already.
 #[test]
-fn a_program_whose_lock_is_gone_gets_no_grace_period() {
+fn a_program_that_ignores_sigterm_is_killed_when_its_lock_is_gone() {
     let cluster = Arc::<StoreCluster>::default();
     let folder = tempfile::tempdir().unwrap();
-    let [runs, told] = ["runs", "told"].map(|name| folder.path().join(name));
+    let runs = folder.path().join("runs");
     let holder = {
-        let (trap, runs) = (format!("echo > {}", told.display()), runs.display());
-        let script = format!("trap \"{trap}\" TERM; echo > {runs}; while :; do sleep 0.05; done");
-        let line = format!("lock l --ttl 24s -- sh -c '{script}'");
+        let runs = runs.display();
+        let script = format!("trap : TERM; echo > {runs}; while :; do sleep 0.05; done");
+        let line = format!("lock l --ttl 6s -- sh -c '{script}'");
         let cluster = Arc::clone(&cluster);
         thread::spawn(move || code(&single(&cluster, &line).1))
     };
@@ -298,11 +300,8 @@ fn a_program_whose_lock_is_gone_gets_no_grace_period() {
     let id = listed.split(['=', ' ']).nth(1).unwrap();
     text(&cluster, &format!("lease revoke {id}"));
     // The holder hears of it with the next renewal.
-    wait_until(|| told.exists() || holder.is_finished());
-    let begun = Instant::now();
+    wait_until(|| holder.is_finished());
     assert_eq!(holder.join().unwrap(), exit::UNKNOWN);
-    let gone = begun.elapsed();
-    assert!(gone < Duration::from_secs(3), "it went on for {gone:?}");
 }
 
 #[test]

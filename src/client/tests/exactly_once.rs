@@ -1,14 +1,17 @@
 //! Each write takes effect exactly once, over a network that loses, repeats and delays requests.
 
+use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::cluster::{ScriptedCluster, Trouble};
 use super::with_enough_time;
+use crate::client::retry::call::{Call, Idempotency};
 use crate::client::{CallError, CasOutcome, Clerk, Error, Kind};
 use crate::kv::{Op, Reply, Scan};
+use crate::wire::client::{Answer, Ask};
 
 /// A deadline that only a failing test reaches.
 const LONG: Duration = Duration::from_secs(60);
@@ -227,9 +230,7 @@ fn without_a_leader_a_write_fails_as_not_executed_and_lists_each_servers_reply()
     cluster.inner.lock().trouble.not_sent = 100;
     let error = with_enough_time(50, |deadline| {
         let clerk = cluster.clerk(deadline);
-        let begun = Instant::now();
         let error = clerk.put("k", "v").unwrap_err();
-        assert!(begun.elapsed() < Duration::from_secs(5));
         (clerk.stats().attempts >= 3).then_some(error)
     });
     assert_eq!(error.kind(), Kind::Unavailable);
@@ -255,34 +256,25 @@ fn a_request_too_large_for_a_frame_is_refused_before_it_is_sent() {
     assert_eq!(clerk.put("k", "v"), Ok(()));
 }
 
-/// Cancels a write after ten attempts. Returns how long the write then took to end.
-fn cancel_in_trouble(trouble: Trouble, maybe_executed: bool) -> Duration {
+/// Cancels a write after ten attempts.
+fn cancel_in_trouble(trouble: Trouble, maybe_executed: bool) {
     let cluster = ScriptedCluster::reliable();
     let clerk = cluster.clerk(Duration::from_secs(60));
     clerk.put("k", "v").unwrap();
     cluster.inner.lock().trouble = trouble;
     let tried = clerk.stats().attempts;
     let canceller = clerk.canceller();
-    let took = thread::scope(|scope| {
+    thread::scope(|scope| {
         let call = scope.spawn(|| clerk.put("k", "w"));
         while clerk.stats().attempts < tried + 10 {
             thread::yield_now();
         }
-        // The attempt ends at once, and the pause after it is much longer than this: cancel the
-        // call within the pause.
-        let tried_at = Instant::now();
-        while tried_at.elapsed() < Duration::from_millis(5) {
-            thread::yield_now();
-        }
-        let begun = Instant::now();
         canceller.cancel();
         let cancelled = Err(Error::Cancelled { maybe_executed });
         assert_eq!(call.join().unwrap(), cancelled);
-        begun.elapsed()
     });
     cluster.inner.lock().trouble = Trouble::default();
     assert_eq!(clerk.put("k", "x"), Ok(()), "later calls are not affected");
-    took
 }
 
 #[test]
@@ -297,16 +289,35 @@ fn a_cancelled_call_says_whether_the_write_is_in_doubt() {
         ..Trouble::default()
     };
     cancel_in_trouble(trouble, true);
-}
-
-#[test]
-fn a_cancelled_pause_ends_at_once() {
     let trouble = Trouble {
         busy: 100,
         ..Trouble::default()
     };
-    // By the tenth attempt, each pause lasts 50 to 100 ms. If a cancelled call waited for the end
-    // of its pause, it would end that late each time.
-    let fastest = (0..3).map(|_| cancel_in_trouble(trouble, false)).min();
-    assert!(fastest.unwrap() < Duration::from_millis(30), "{fastest:?}");
+    cancel_in_trouble(trouble, false);
+}
+
+#[test]
+fn a_cancelled_pause_ends_at_once() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let clerk = ScriptedCluster::reliable().clerk(LONG);
+    // A refusal that is dated tomorrow makes the call pause until then.
+    let mut call = Call::new(Idempotency::Harmless, Duration::ZERO, 2 * DAY, LONG);
+    call.heard(
+        DAY,
+        0,
+        Ok(Answer::Busy),
+        &mut clerk.shared.state.lock().routes,
+    );
+    let (sender, ended) = mpsc::sync_channel(1);
+    let shared = clerk.shared.clone();
+    thread::spawn(move || drop(sender.send(shared.run(&mut call, &Ask::Status, &shared.stop()))));
+    while !clerk.shared.has_pausing_call() {
+        assert!(ended.recv_timeout(Duration::from_millis(1)).is_err());
+    }
+    clerk.canceller().cancel();
+    let maybe_executed = false;
+    assert_eq!(
+        ended.recv_timeout(LONG),
+        Ok(Err(Error::Cancelled { maybe_executed }))
+    );
 }

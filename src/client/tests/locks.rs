@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::cluster::ScriptedCluster;
+use crate::client::api::lease::{Lease, now};
 use crate::testkit::Cluster;
 
 #[test]
@@ -32,4 +34,17 @@ fn waiting_for_the_loss_of_a_lease_accepts_an_unlimited_timeout() {
     let revoke = crate::kv::Step::Revoke { lease: id };
     clerk.txn().step(revoke).commit().unwrap();
     assert!(lease.wait_until_lost(Duration::MAX));
+}
+
+#[test]
+fn a_lease_that_is_not_renewed_counts_as_lost_before_its_ttl_has_passed() {
+    let cluster = ScriptedCluster::reliable();
+    cluster.inner.lock().trouble.not_sent = 100;
+    let clerk = cluster.clerk(Duration::from_millis(1));
+    // By the Clerk's clock, 99% of the TTL have passed since the request.
+    let ttl = now();
+    let lease = Lease::keep(&clerk.shared, 1, ttl / 100, ttl);
+    assert!(!lease.is_held());
+    assert_eq!(lease.left(), Duration::ZERO);
+    lease.leave();
 }
