@@ -211,7 +211,8 @@ impl Streams {
             self.deliver(&ids, changes);
             return self.idle.extend(ids.into_iter().map(|id| (at, id)));
         }
-        let is_cut_off = self.is_cut_off(at) || self.frontend.is_stalled();
+        let is_cut_off = self.is_cut_off(at);
+        let is_stalled = !is_cut_off && self.frontend.is_stalled();
         for id in ids {
             let stream = self.open.get_mut(&id).expect("a polling stream is open");
             let failing_since = *stream.failing_since.get_or_insert(at);
@@ -226,6 +227,10 @@ impl Streams {
                     "message": "the history no longer has this revision: read the keys again",
                 }),
                 Some(Reply::Denied(why)) => json!({"error": "denied", "message": why}),
+                _ if is_stalled => json!({
+                    "error": "unavailable",
+                    "message": "this node lags behind the leader: resume at another node",
+                }),
                 _ if !is_cut_off && at < failing_since + MAX_SILENCE => {
                     self.idle.push((at + RETRY_DELAY, id));
                     continue;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -271,7 +271,6 @@ fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
     subscriber.ask("SUBSCRIBE news");
 
     let _hung = syncs[follower].lock();
-    let hung_at = Instant::now();
     // The leader sends a limited number of appends that are not acknowledged.
     for _ in 0..400 {
         clerk.put("k", "v").unwrap();
@@ -289,7 +288,7 @@ fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
     let mut lines = std::iter::repeat_with(|| http_watch.json());
     let end = lines.find(|line| line.get("next").is_none()).unwrap();
     assert_eq!(end["error"], "unavailable");
+    // A watch that ends after a long silence gets another message.
+    assert!(end.to_string().contains("lags behind the leader"), "{end}");
     assert_eq!(subscriber.rest(), "");
-    // Without the stall check, HTTP and Redis would also end these calls, but only after 60 s.
-    assert!(hung_at.elapsed() < Duration::from_secs(55));
 }

@@ -55,11 +55,6 @@ impl Liveness {
         self.failing_since = (!is_current).then(|| self.failing_since.unwrap_or(began));
     }
 
-    /// Whether the last confirmation has failed.
-    pub fn is_failing(&self) -> bool {
-        self.failing_since.is_some()
-    }
-
     /// Forgets earlier failures, when there are no listeners.
     pub fn reset(&mut self) {
         (self.failing_since, self.leaderless_since) = (None, None);
@@ -79,8 +74,16 @@ impl Liveness {
         is_due
     }
 
-    pub fn check(&mut self, now: Duration, has_leader: bool) -> Option<Action> {
+    pub fn check(
+        &mut self,
+        now: Duration,
+        has_leader: bool,
+        is_stalled: impl FnOnce() -> bool,
+    ) -> Option<Action> {
         self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
+        if self.failing_since.is_some() && is_stalled() {
+            return Some(Action::CloseAll);
+        }
         let since = |time: Option<Duration>| now.saturating_sub(time.unwrap_or(now));
         let (leaderless, failing) = (since(self.leaderless_since), since(self.failing_since));
         if leaderless >= MAX_LEADERLESS || failing >= MAX_UNCONFIRMED {
@@ -93,5 +96,20 @@ impl Liveness {
         } else {
             None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stalled_node_closes_its_listeners_at_the_first_failed_confirmation() {
+        let mut liveness = Liveness::default();
+        let now = Duration::ZERO;
+        assert_eq!(liveness.check(now, true, || true), None);
+        liveness.confirmed(now, false);
+        assert_eq!(liveness.check(now, true, || false), None);
+        assert_eq!(liveness.check(now, true, || true), Some(Action::CloseAll));
     }
 }

@@ -341,9 +341,8 @@ impl Listeners {
             }));
         }
         let why = "this node does not follow the log, so the client would miss changes";
-        let action = self.liveness.check(self.now, (node.has_leader)());
-        let is_stalled = self.liveness.is_failing() && (node.is_stalled)();
-        match is_stalled.then_some(Action::CloseAll).or(action) {
+        let has_leader = (node.has_leader)();
+        match self.liveness.check(self.now, has_leader, &*node.is_stalled) {
             None => {}
             Some(Action::InvalidateCaches) => invalidate_caches(&self.subscriptions, replies),
             Some(Action::CloseTrackers) => self.subscriptions.close_trackers(why),
