@@ -385,22 +385,16 @@ fn a_script_logs_no_deletion_of_a_missing_key() {
 }
 
 #[test]
-fn a_script_earns_time_only_for_the_data_that_it_processes() {
+fn an_endless_script_is_stopped_only_after_the_time_that_it_has_earned() {
     let mut node = Alone::at(6);
-    node.ask("RPUSH ids", (0..5000).map(|it| it.to_string()));
-    let mut time_of = |start: &str| {
-        let began = std::time::Instant::now();
-        let reply = node.eval(
-            &format!("{start} while true do redis.call('DEL', 'a') end"),
-            [],
-        );
-        assert!(reply.contains("time limit"), "{reply}");
-        began.elapsed()
-    };
-    time_of("");
-    // A slow machine only makes this longer.
-    let earned = time_of("redis.call('LRANGE', 'ids', 0, 4999)");
-    assert!(earned > Duration::from_millis(1400), "{earned:?}");
+    node.ask("RPUSH ids", (0..20_000).map(|it| it.to_string()));
+    let began = std::time::Instant::now();
+    // The reply earns 200 ms at once. How many writes earn more depends on the machine's speed.
+    let script = "redis.call('LRANGE', 'ids', 0, -1) while true do redis.call('DEL', 'a') end";
+    let reply = node.eval(script, []);
+    assert!(reply.contains("time limit"), "{reply}");
+    let took = began.elapsed();
+    assert!(took > Duration::from_millis(1150), "{took:?}");
 }
 
 #[test]

@@ -79,6 +79,8 @@ impl Overtime {
     fn grant(&mut self, calls: usize) {
         let time = (self.step * u32::try_from(calls).unwrap_or(u32::MAX)).min(self.left);
         (self.left, self.granted) = (self.left - time, self.granted + calls);
+        #[cfg(test)]
+        EARNED.set(EARNED.get() + time);
         lua::extend_time(time);
     }
 }
@@ -107,4 +109,10 @@ pub(super) fn without_missing_keys<'a>(
 /// Whether the result proves that a write has changed no live data.
 pub(super) fn has_no_effect(call: &Call<&[u8]>, result: &Outcome) -> bool {
     matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS)
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The time that the scripts of this thread have earned.
+    pub(crate) static EARNED: std::cell::Cell<Duration> = std::cell::Cell::default();
 }

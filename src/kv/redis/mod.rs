@@ -16,7 +16,7 @@ mod commands;
 mod context;
 pub(crate) mod execute;
 mod geohash;
-mod long_scripts;
+pub(crate) mod long_scripts;
 mod overdue_fields;
 pub(crate) mod rdb;
 pub(crate) mod request;

@@ -238,3 +238,20 @@ fn a_cached_count_ends_with_any_change_of_its_sketch() {
         earlier.push(cached);
     }
 }
+
+#[test]
+#[cfg(feature = "lua")]
+fn a_script_earns_time_only_for_the_data_that_it_processes() {
+    const READ: &str = "redis.call('LRANGE', 'ids', 0, -1)";
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, &format!("RPUSH ids{}", " x".repeat(23)));
+    // `EVAL` has three words. Starting the script and caching it count as one call each, and the
+    // 20 further elements of the reply as two.
+    for (start, writes, calls) in [("", 30, 3), (READ, 1, 5), (READ, 30, 23)] {
+        let script = format!("{start} for i = 1, {writes} do redis.call('DEL', 'a') end");
+        ask(&mut node, client, &format!("EVAL \"{script}\" 0"));
+        let earned = crate::kv::redis::long_scripts::EARNED.take();
+        assert_eq!(earned.as_micros(), 100 * calls, "{script}");
+    }
+}
