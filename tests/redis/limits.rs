@@ -64,7 +64,7 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
             .map(|key| (key + &"x".repeat(*len)).into_bytes())
             .collect();
         let plain = encoded(&distinct);
-        let mut executed = 0;
+        let mut executed = Vec::new();
         // The number of arguments is checked in one place, so a few commands cover that.
         let is_accepted = |name: &&&str| {
             let info = nodes.client(leader).ask(&format!("COMMAND INFO {name}"));
@@ -95,11 +95,15 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
             let is_error = reply.starts_with('-');
             assert!(!is_error || reply.len() < 500, "{form} with {count}");
             assert_eq!(term(), before, "{form} with {count}");
-            executed += usize::from(!is_error);
+            executed.extend((!is_error).then_some(*form));
         }
-        println!("{executed} commands were executed with {count} arguments of {len} bytes");
         let is_legal = *count <= 100_000 && *len < 16 << 20;
-        assert!(!is_legal || executed >= 3, "nearly all were refused");
+        for name in ["del", "exists", "mget"] {
+            assert!(
+                !is_legal || executed.contains(&name),
+                "{name} is refused with {count} arguments of {len} bytes"
+            );
+        }
     }
 }
 
