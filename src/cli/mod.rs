@@ -3,6 +3,7 @@
 //! A command passes through these modules:
 //!
 //! 1. `args` reads the global options, then starts `shell` (a terminal) or `batch` (anything else).
+//!    Both run their lines as a `script`.
 //! 2. `parse` turns words into a typed command, using the catalog in `commands`.
 //! 3. `dispatch` runs it through a [`Clerk`](crate::client::Clerk), directly or via `commands`.
 //! 4. `output` prints the result, and `error` maps failures to exit codes.
@@ -29,6 +30,7 @@ pub mod manual;
 pub mod output;
 mod parse;
 mod resp;
+mod script;
 pub mod shell;
 mod socket;
 pub mod subprocess;

@@ -4,6 +4,7 @@ mod database_settings;
 mod databases;
 mod deleting;
 mod escaping;
+mod pasting;
 mod restoring;
 pub mod terminal;
 

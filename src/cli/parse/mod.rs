@@ -1,13 +1,14 @@
 //! Turns text into typed commands.
 //!
-//! `lexer` splits a line into words. `parser` checks them against the command's `spec` and builds
-//! an `invocation`. `request` has the commands of the public API. `values`, `duration` and
-//! `transaction` parse operands.
+//! `reader` splits text into commands, and `lexer` a command into words. `parser` checks them
+//! against the command's `spec` and builds an `invocation`. `request` has the commands of the
+//! public API. `values`, `duration` and `transaction` parse operands.
 
 pub mod duration;
 pub(crate) mod invocation;
 pub mod lexer;
 pub mod parser;
+pub(crate) mod reader;
 pub mod request;
 pub mod spec;
 pub mod transaction;

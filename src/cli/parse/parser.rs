@@ -118,8 +118,7 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
     };
     // A forgotten `and` ends a transaction early, and the next step, such as `put d 1 and`, fails
     // as a separate command. More steps follow that command.
-    let last = line.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next();
-    if last.is_some_and(|it| matches!(&*it.to_ascii_lowercase(), b"and" | b"then" | b"else")) {
+    if ends_with_connective(line) {
         return true;
     }
     let first = names_in(line).next().unwrap_or_default();
@@ -140,6 +139,12 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
         Err(_) => has_condition_keyword(line),
     };
     continues || first.eq_ignore_ascii_case(b"and") || is_conditional
+}
+
+/// Whether the last word is an unquoted `and`, `then` or `else`.
+pub(crate) fn ends_with_connective(text: &[u8]) -> bool {
+    let last = text.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next();
+    last.is_some_and(|it| matches!(&*it.to_ascii_lowercase(), b"and" | b"then" | b"else"))
 }
 
 /// Splits `text` at everything but letters and digits, so that stray punctuation hides no keyword.

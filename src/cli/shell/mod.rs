@@ -21,8 +21,10 @@ use super::batch::{latency, report};
 use super::dispatch::Session;
 use super::error::{Failure, exit, write_line};
 use super::output::Style;
-use super::parse::invocation::Invocation;
 use super::parse::parser;
+use super::parse::reader::{self, Statement};
+use super::parse::request::Command;
+use super::script::Script;
 use crate::client::{Clerk, Options};
 use crate::kv::Scan;
 use crate::users::prefix_end;
@@ -67,17 +69,23 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
             env!("CARGO_PKG_VERSION")
         ),
     );
+    let mut script = Script::default();
     loop {
         let database = session.selected.unwrap_or(0);
         if let Some(helper) = editor.helper_mut() {
             helper.keys.select(database);
         }
-        match editor.readline(&prompt(database)) {
-            Ok(line) => {
-                // Even a line that is not saved can be recalled, to correct it.
-                let _ = editor.add_history_entry(line.as_str());
-                history.add(&line);
-                match execute(session, &line, out) {
+        match editor.readline(&prompt(database, &script)) {
+            Ok(text) => {
+                // The editor returns pasted lines as one text.
+                let statements = reader::statements(&text);
+                for statement in &statements {
+                    let line = String::from_utf8_lossy(statement.text.trim_ascii_end());
+                    // Even a line that is not saved can be recalled, to correct it.
+                    let _ = editor.add_history_entry(&*line);
+                    history.add(&line);
+                }
+                match execute(session, &mut script, &statements, out) {
                     Ok(true) => {}
                     Ok(false) => return exit::DONE,
                     Err(error) => {
@@ -86,7 +94,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
                     }
                 }
             }
-            Err(ReadlineError::Interrupted) => {}
+            Err(ReadlineError::Interrupted) => script = Script::default(),
             Err(ReadlineError::Eof) => return exit::DONE,
             Err(error) => {
                 write_line(
@@ -99,38 +107,74 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     }
 }
 
-fn prompt(database: u8) -> String {
+fn prompt(database: u8, script: &Script) -> String {
+    let state = if script.is_aborted() {
+        "(aborted) "
+    } else {
+        ""
+    };
     match database {
-        0 => "raftkv> ".into(),
-        _ => format!("raftkv[{database}]> "),
+        0 => format!("{state}raftkv> "),
+        _ => format!("{state}raftkv[{database}]> "),
     }
 }
 
-/// Executes one line. Returns false to exit, and an error if the terminal is no longer writable.
-fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<bool, Failure> {
+/// Executes what was typed or pasted before one Enter. Returns false to exit, and an error if the
+/// terminal is no longer writable.
+///
+/// Not every terminal marks pasted text, so lines that seem typed may be the rest of an aborted
+/// script. They are skipped until Ctrl-C, which no script contains.
+fn execute(
+    session: &mut Session,
+    script: &mut Script,
+    statements: &[Statement],
+    out: &mut dyn Write,
+) -> Result<bool, Failure> {
     let mut errors = io::stderr();
-    let request = match Invocation::parse_line(line.as_bytes()) {
-        Ok(None) => return Ok(true),
-        Ok(Some(request)) => request,
-        Err(error) => {
-            report(&Err(error.into()), "error: ", &mut errors);
-            return Ok(true);
+    let was_aborted = script.is_aborted();
+    let mut rest = statements.iter();
+    while let Some(statement) = rest.next() {
+        if was_aborted && !is_exit_or_help(statement) {
+            continue;
         }
-    };
-    let mut printer = session.printer(out, Style::Shell);
-    let start = Instant::now();
-    let result = match session.invoke(&request, &mut printer) {
-        Err(Failure::Output(error)) => return Err(Failure::Output(error)),
-        result => result,
-    };
-    let before = if result.is_ok() { "" } else { "error: " };
-    report(&result, before, &mut errors);
-    let leave = result.is_ok_and(|outcome| outcome.leave);
-    if session.timing && !leave {
-        writeln!(out, "{}", latency(start))?;
-        out.flush()?;
+        let mut printer = session.printer(out, Style::Shell);
+        let start = Instant::now();
+        let result = match script.execute(session, statement, &mut printer) {
+            None => continue,
+            Some(Err(Failure::Output(error))) => return Err(Failure::Output(error)),
+            Some(result) => result,
+        };
+        let before = if result.is_ok() { "" } else { "error: " };
+        report(&result, before, &mut errors);
+        if result.as_ref().is_ok_and(|outcome| outcome.leave) {
+            return Ok(false);
+        }
+        if session.timing && !matches!(result, Err(Failure::Usage(_))) {
+            writeln!(out, "{}", latency(start))?;
+            out.flush()?;
+        }
+        if result.is_err_and(|failure| failure.is_final() || script.is_aborted())
+            && let Some(last) = rest.next_back()
+        {
+            write_line(&mut errors, "the rest of the pasted text was not executed");
+            // The script ends with the paste, unless a transaction goes on in the next one.
+            if !parser::ends_with_connective(&last.text) {
+                *script = Script::default();
+            }
+            break;
+        }
     }
-    Ok(!leave)
+    if script.is_aborted() {
+        let advice = "commands are skipped until you press Ctrl-C, because they may depend on \
+            the line that failed";
+        write_line(&mut errors, advice);
+    }
+    Ok(true)
+}
+
+fn is_exit_or_help(statement: &Statement) -> bool {
+    let invocation = statement.parse().ok().flatten();
+    invocation.is_some_and(|it| matches!(it.command(), Some(Command::Exit | Command::Help(_))))
 }
 
 fn editor(keys: Clerk) -> rustyline::Result<(Editor<ShellHelper, FileHistory>, HistoryFile)> {
@@ -175,7 +219,8 @@ impl Helper for ShellHelper {}
 impl Validator for ShellHelper {
     /// A transaction may be typed in several lines.
     fn validate(&self, line: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        Ok(if parser::goes_on(line.input().as_bytes()) {
+        let statements = reader::statements(line.input());
+        Ok(if statements.last().is_some_and(Statement::is_incomplete) {
             ValidationResult::Incomplete
         } else {
             ValidationResult::Valid(None)

@@ -22,6 +22,7 @@ mod defaults;
 mod held;
 mod live;
 mod member;
+mod mistakes;
 mod refused;
 mod transactions;
 

@@ -1,0 +1,155 @@
+//! Executes the statements of a pipe or of the shell, and decides when a mistake aborts the rest.
+//!
+//! A script usually continues after a failed command. It is aborted if later lines would then run
+//! in the wrong database, or without their condition: a `txn` has no end marker, and a step such as
+//! `delete b` is also a valid command.
+
+use bytes::Bytes;
+
+use super::dispatch::Session;
+use super::error::{Failure, Outcome, UsageError};
+use super::output::Printer;
+use super::parse::invocation::Invocation;
+use super::parse::reader::Statement;
+use super::parse::request::Command;
+use super::parse::{lexer, parser, transaction};
+
+const AMBIGUOUS: &str = "this line could be a command or a step of the txn before it, and was not \
+    executed. If it is a step, that txn lacks a word and has run without this step. If and or \
+    else is a key or a value, put it in quotes";
+const UNCONDITIONAL: &str = "warning: this line ran as a separate command, without the condition \
+    of the txn before it; a txn continues only after if, then, and or else";
+
+#[derive(Default)]
+pub struct Script {
+    /// The previous command, if it was a `txn` with a condition.
+    previous: Option<Conditional>,
+    is_aborted: bool,
+}
+
+impl Script {
+    /// Whether the caller must not execute further statements.
+    pub fn is_aborted(&self) -> bool {
+        self.is_aborted
+    }
+
+    /// Executes one statement. `None` if it is blank or a comment.
+    pub fn execute(
+        &mut self,
+        session: &mut Session,
+        statement: &Statement,
+        printer: &mut Printer,
+    ) -> Option<Result<Outcome, Failure>> {
+        let parsed = statement.parse().transpose()?;
+        let previous = self.previous.take();
+        let result = match parsed {
+            Ok(invocation) => {
+                self.previous = Conditional::of(statement, &invocation);
+                match previous.map_or(Successor::Command, |it| it.classify(statement)) {
+                    Successor::Command => session.invoke(&invocation, printer),
+                    Successor::Misleading => session.invoke(&invocation, printer).map(warn),
+                    Successor::Ambiguous => {
+                        self.is_aborted = true;
+                        refuse(UsageError(AMBIGUOUS.into()), session, printer)
+                    }
+                }
+            }
+            Err(error) => {
+                self.is_aborted |= may_precede_steps(statement, previous.as_ref());
+                refuse(error, session, printer)
+            }
+        };
+        self.is_aborted |=
+            result.is_err() && parser::intended_command(&statement.text) == Some("select");
+        Some(result)
+    }
+}
+
+fn warn(outcome: Outcome) -> Outcome {
+    let note = outcome.note.map(|note| format!("{note}; {UNCONDITIONAL}"));
+    Outcome {
+        note: note.or_else(|| Some(UNCONDITIONAL.into())),
+        ..outcome
+    }
+}
+
+fn refuse(error: UsageError, session: &Session, printer: &mut Printer) -> Result<Outcome, Failure> {
+    let failure = Failure::Usage(error);
+    printer.format = session.format;
+    printer.failed(failure.kind(), &failure.to_string())?;
+    Err(failure)
+}
+
+/// Whether the lines after a malformed statement could be steps of a transaction.
+fn may_precede_steps(malformed: &Statement, previous: Option<&Conditional>) -> bool {
+    let command = parser::intended_command(&malformed.text);
+    if malformed.is_too_long() {
+        // Its last word is unknown.
+        return previous.is_some() || matches!(command, None | Some("txn"));
+    }
+    previous.is_some_and(|txn| txn.is_multiline || command.is_none())
+        || parser::is_transaction_fragment(&malformed.text)
+}
+
+/// The layout of a valid `txn` with a condition, which its author may have meant to continue.
+struct Conditional {
+    is_multiline: bool,
+    /// Whether the last key or value is `and`, as in `put k $EMPTY and`.
+    ends_with_connective: bool,
+    indentation: usize,
+}
+
+/// How a valid command relates to the [`Conditional`] before it.
+enum Successor {
+    Command,
+    /// Only its layout suggests a step. Correct scripts can look like this, so the command runs.
+    Misleading,
+    /// It is a command only because a connective counts as data, as in `delete b and`.
+    Ambiguous,
+}
+
+impl Conditional {
+    fn of(statement: &Statement, invocation: &Invocation) -> Option<Self> {
+        let Some(Command::Transact(txn)) = invocation.command() else {
+            return None;
+        };
+        (!txn.conditions.is_empty()).then(|| Self {
+            is_multiline: statement.is_multiline,
+            ends_with_connective: parser::ends_with_connective(&statement.text),
+            indentation: indentation(statement),
+        })
+    }
+
+    fn classify(&self, next: &Statement) -> Successor {
+        // A quoted word is data, so a placeholder keeps it from matching a connective.
+        let words = lexer::split(&next.text).unwrap_or_default();
+        let words = words.into_iter().enumerate().map(|(at, word)| {
+            let is_data = word.quoted && at > 0;
+            if is_data {
+                "1".into()
+            } else {
+                word.bytes.into()
+            }
+        });
+        let condition = ["if", "exists", "key", "then"].map(Bytes::from);
+        let words: Vec<_> = condition.into_iter().chain(words).collect();
+        if transaction::goes_on(&words) {
+            return Successor::Ambiguous;
+        }
+        let Ok(txn) = transaction::read(&words) else {
+            return Successor::Command;
+        };
+        let steps = txn.then.len() + txn.otherwise.len();
+        if steps > 1 || self.is_multiline && self.ends_with_connective {
+            Successor::Ambiguous
+        } else if self.ends_with_connective || indentation(next) > self.indentation {
+            Successor::Misleading
+        } else {
+            Successor::Command
+        }
+    }
+}
+
+fn indentation(statement: &Statement) -> usize {
+    statement.text.len() - statement.text.trim_ascii_start().len()
+}
