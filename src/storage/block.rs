@@ -21,6 +21,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::storage::resize_zeroed;
 use crate::wire::codec::{self, DecodeError};
 
 /// The size of a block in bytes.
@@ -87,7 +88,7 @@ pub(super) fn with_body(magic: &[u8; 8], format: u32, body: &[u8]) -> Vec<u8> {
     block.extend_from_slice(&format.to_le_bytes());
     block.extend_from_slice(&(body.len() as u32).to_le_bytes());
     block.extend_from_slice(body);
-    block.resize(CHECKSUM, 0);
+    resize_zeroed(&mut block, CHECKSUM);
     let checksum = crc32c::crc32c(&block);
     block.extend_from_slice(&checksum.to_le_bytes());
     block

@@ -146,3 +146,13 @@ pub use self::{
     CommandValidator as Judge, ObsoleteSegments as Unneeded, PeerMatch as Acquaintance,
     WitnessFacts as Grounds,
 };
+
+/// As `buffer.resize(len, 0)`, which takes several function calls per byte in an unoptimised build.
+fn resize_zeroed(buffer: &mut Vec<u8>, len: usize) {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    buffer.truncate(len);
+    buffer.reserve(len - buffer.len());
+    while buffer.len() < len {
+        buffer.extend_from_slice(&ZEROS[..ZEROS.len().min(len - buffer.len())]);
+    }
+}

@@ -19,6 +19,7 @@ use super::log::segment::{self, SegmentHeader};
 use super::log::{check_records, replay};
 use super::snapshot::{SnapshotReader, Snapshots};
 use super::voter::owner::FolderOwner;
+use crate::storage::resize_zeroed;
 
 /// How many bytes of a segment are read at a time, if no record is longer.
 const CHUNK: u64 = 64 << 10;
@@ -190,7 +191,7 @@ impl Scrub {
             // Evict before reading, to reach the disk, and after, to leave the cache to other
             // files.
             open.file.forget(open.at, len);
-            self.buffer.resize(len as usize, 0);
+            resize_zeroed(&mut self.buffer, len as usize);
             open.file.read(&mut self.buffer, open.at)?;
             open.file.forget(open.at, len);
             let damaged = |damage: Damage| {

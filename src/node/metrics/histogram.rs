@@ -83,11 +83,19 @@ impl Recent {
 /// The figures of the two copies together.
 pub fn sum_up(name: &str, [mut times, others]: [Times; 2]) -> Stage {
     times += others;
+    // In an empty histogram, the search for a quantile reads every bucket.
+    let quantile = |at| {
+        if times.is_empty() {
+            0
+        } else {
+            times.value_at_quantile(at)
+        }
+    };
     Stage {
         name: name.to_string(),
         count: times.len(),
-        p50_ns: times.value_at_quantile(0.5),
-        p99_ns: times.value_at_quantile(0.99),
+        p50_ns: quantile(0.5),
+        p99_ns: quantile(0.99),
         max_ns: times.max(),
     }
 }

@@ -15,6 +15,7 @@ use crate::storage::block::FORMAT;
 use crate::storage::error::{ALLOCATE, CREATE, StorageError, WRITE, at};
 
 use super::{Disk, DiskFile};
+use crate::storage::resize_zeroed;
 
 /// The ending of an incomplete file's name.
 const UNFINISHED: &str = ".new";
@@ -205,7 +206,7 @@ impl NamedFile {
     pub(in crate::storage) fn read_all(&self, buffer: &mut Vec<u8>) -> Result<(), StorageError> {
         let len = self.len()?;
         buffer.clear();
-        buffer.resize(len as usize, 0);
+        resize_zeroed(buffer, len as usize);
         self.read(buffer, 0)
     }
 

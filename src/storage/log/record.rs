@@ -42,6 +42,7 @@ use crate::storage::error::Damage;
 use crate::wire::codec;
 
 use super::sectors::{self, DATA, Marks};
+use crate::storage::resize_zeroed;
 
 /// The length of a record's header, in bytes; the payload follows.
 pub(super) const HEADER: usize = 32;
@@ -92,7 +93,7 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
     }
     encode_entries(entries, out);
     let payload_len = u32::try_from(out.len() - HEADER).expect("a write stays below 4 GiB");
-    out.resize(out.len().next_multiple_of(DATA), 0);
+    resize_zeroed(out, out.len().next_multiple_of(DATA));
     let payload_checksum = crc32c::crc32c(&out[HEADER..]);
     out[..4].copy_from_slice(if restart.is_some() {
         &RESTART_MAGIC

@@ -37,6 +37,7 @@ use crate::raft::{Configuration, EntryId, LoggedConfiguration, NodeId, SnapshotM
 use crate::storage::block::{self, BLOCK, BlockError, Body};
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::{SNAPSHOT_ADVICE, StorageError};
+use crate::storage::resize_zeroed;
 use crate::storage::voter::owner::Identity;
 use crate::wire::codec::{self, DecodeError};
 
@@ -87,7 +88,7 @@ pub(super) enum Compression {
 
 /// Compresses a piece of the state into the start of `out`; `None` if the result is not smaller.
 pub(super) fn compress<'a>(state: &[u8], out: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-    out.resize(lz4_flex::block::get_maximum_output_size(state.len()), 0);
+    resize_zeroed(out, lz4_flex::block::get_maximum_output_size(state.len()));
     let len = lz4_flex::block::compress_into(state, out).ok()?;
     (len < state.len()).then(|| &out[..len])
 }

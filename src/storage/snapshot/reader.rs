@@ -9,6 +9,7 @@ use crate::storage::options::PIECE;
 
 use super::SnapshotInfo;
 use super::format::{Footer, PIECE_HEADER, SnapshotHeader, SnapshotOwner, damaged, decompress};
+use crate::storage::resize_zeroed;
 
 /// Reads the state from a snapshot, through [`io::Read`].
 ///
@@ -104,7 +105,7 @@ impl SnapshotReader {
         self.piece.clear();
         self.taken = 0;
         let mut piece = std::mem::take(&mut self.piece);
-        piece.resize(len as usize, 0);
+        resize_zeroed(&mut piece, len as usize);
         self.file.read(&mut piece, start)?;
         let mut so_far = self.so_far;
         let fits = so_far.add(&header[..8], state_len, &piece) == checksum;

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::crash::{Outcome, kept, next};
 use crate::storage::disk::SECTOR;
+use crate::storage::resize_zeroed;
 
 /// The contents of a file, under whatever names it goes by.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +96,7 @@ fn sectors(offset: usize, len: usize) -> impl Iterator<Item = Range<usize>> {
 fn overwrite(file: &mut Vec<u8>, bytes: &[u8], offset: usize) {
     let end = offset + bytes.len();
     if file.len() < end {
-        file.resize(end, 0);
+        resize_zeroed(file, end);
     }
     file[offset..end].copy_from_slice(bytes);
 }
