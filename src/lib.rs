@@ -27,10 +27,15 @@
 //! # Ok::<(), raftkv::client::Error>(())
 //! ```
 
+#![warn(clippy::unwrap_used)]
+// Only the two programs own a terminal and choose an exit code.
+#![warn(clippy::exit, clippy::print_stderr, clippy::print_stdout)]
+
 #[doc(hidden)]
 pub mod audit;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
+#[allow(clippy::exit)]
 pub mod cli;
 pub mod client;
 mod dial;
@@ -49,6 +54,7 @@ mod input;
 pub mod kv;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
+#[allow(clippy::exit, clippy::print_stderr, clippy::print_stdout)]
 pub mod kvnode;
 mod latency;
 mod lua;

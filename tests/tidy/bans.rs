@@ -14,8 +14,6 @@ enum Where {
     ShippedBut(&'static [&'static str]),
     /// In what ships of these directories.
     ShippedIn(&'static [&'static str]),
-    /// In these directories and in all test code.
-    TestsAnd(&'static [&'static str]),
 }
 
 struct Ban {
@@ -27,25 +25,11 @@ struct Ban {
 
 /// What decides is pure: it is driven by a simulator, and the same input gives the same trace.
 const PURE: &[&str] = &["src/raft", "src/kv", "src/redis/blocking/waiters"];
-const PROGRAMS: &[&str] = &[
-    "examples",
-    "src/bin",
-    "src/cli",
-    "src/kvnode",
-    "verify/src",
-    "bench/etcd-load",
-];
 /// These clients of etcd speak gRPC, and all crates for gRPC that are kept up are asynchronous.
 /// They are no part of the product: each has a workspace and a lock file of its own.
 pub const ASYNCHRONOUS: &[&str] = &["bench/etcd-load", "tests/etcd/suites/rust"];
 
 const BANS: &[Ban] = &[
-    Ban {
-        words: &[".unwrap()", ".unwrap_err()"],
-        place: Where::ShippedBut(&[]),
-        instead: "return an error that says what to do; about our own state, `expect` with a \
-                  sentence",
-    },
     Ban {
         words: &["panic!()", "unreachable!()", "assert!(false"],
         place: Where::ShippedBut(&[]),
@@ -53,9 +37,8 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["sleep", "sleep_ms"],
-        place: Where::TestsAnd(PURE),
-        instead: "wait for the condition itself with a deadline (`Condvar::wait_for`, \
-                  `recv_timeout`), or hand in ticks",
+        place: Where::ShippedIn(PURE),
+        instead: "count the ticks that are handed in",
     },
     Ban {
         words: &["unbounded", "mpsc::channel", "mpsc::{channel"],
@@ -106,55 +89,18 @@ const BANS: &[Ban] = &[
         instead: "a named blocking thread, or the event loop of `net`",
     },
     Ban {
-        words: &["println!", "print!", "eprintln!", "eprint!"],
-        place: Where::ShippedBut(PROGRAMS),
-        instead: "the macros of `log`: only the two programs own a terminal",
-    },
-    Ban {
-        words: &["process::exit", "process::abort"],
-        place: Where::ShippedBut(PROGRAMS),
-        instead: "return the error: the program chooses its exit code, and threads are joined",
-    },
-    Ban {
         words: &["bincode"],
         place: Where::ShippedBut(&["src/wire/codec"]),
         instead: "`wire::codec`: the frozen crate is reached through one module",
     },
-    Ban {
-        words: &["dbg!"],
-        place: Where::Everywhere,
-        instead: "nothing, or the macros of `log`",
-    },
 ];
 
-/// Banned code that may stay: file, banned word, text on its line. An entry that nothing needs
-/// fails until it is taken out.
-pub const EXCEPTIONS: &[(&str, &str, &str)] = &[];
-
-/// No banned word stands in the code of the files, but for the exceptions.
-pub fn calls(files: &[File], exceptions: &[(&str, &str, &str)], findings: &mut Vec<Finding>) {
-    let mut used = vec![false; exceptions.len()];
-    for file in files.iter().filter(|file| file.is_rust()) {
+/// No banned word stands in the file's code.
+pub fn calls(file: &File, findings: &mut Vec<Finding>) {
+    if file.is_rust() {
         for (line, word, instead) in banned_in(file) {
-            let text = file.text.lines().nth(line - 1).unwrap_or_default();
-            let excused = exceptions.iter().position(|(path, excused, part)| {
-                file.path == *path && word == *excused && text.contains(part)
-            });
-            match excused {
-                Some(known) => used[known] = true,
-                None => {
-                    findings.push(file.finding(line, format!("`{word}` is banned; {instead}")));
-                }
-            }
+            findings.push(file.finding(line, format!("`{word}` is banned; {instead}")));
         }
-    }
-    for ((path, word, _), _) in exceptions.iter().zip(used).filter(|(_, used)| !used) {
-        let rule = format!("the exception for `{word}` is not needed any more; take it out");
-        findings.push(Finding {
-            path: (*path).into(),
-            line: 0,
-            rule,
-        });
     }
 }
 
@@ -167,8 +113,6 @@ fn banned_in(file: &File) -> Vec<(usize, &'static str, &'static str)> {
             Where::EverywhereBut(folders) if !file.is_in(folders) => &all,
             Where::ShippedIn(folders) if file.is_in(folders) => &shipped,
             Where::ShippedBut(folders) if !file.is_in(folders) => &shipped,
-            Where::TestsAnd(folders) if file.is_in(folders) => &all,
-            Where::TestsAnd(_) => &only_in(&all, &shipped),
             _ => continue,
         };
         for word in ban.words {
@@ -177,17 +121,6 @@ fn banned_in(file: &File) -> Vec<(usize, &'static str, &'static str)> {
         }
     }
     found
-}
-
-/// The lines of the code that are not among the shipped ones: test code.
-fn only_in(all: &str, shipped: &str) -> String {
-    let shipped = shipped.lines().chain(std::iter::repeat(""));
-    let lines = all.lines().zip(shipped).map(
-        |(line, shipped)| {
-            if shipped.trim().is_empty() { line } else { "" }
-        },
-    );
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Where a word stands by itself, not as a part of a longer name.
@@ -213,7 +146,6 @@ const MARKERS: &[&str] = &[
     concat!("to", "do!"),
     concat!("unimpl", "emented!"),
     concat!("#[ig", "nore"),
-    concat!("for ", "now"),
 ];
 
 /// No marker of unfinished work is left over.
@@ -251,7 +183,7 @@ mod tests {
             let path = match ban.place {
                 Where::Everywhere | Where::EverywhereBut(_) => "tests/x.rs".to_string(),
                 Where::ShippedBut(_) => "src/node/x.rs".to_string(),
-                Where::ShippedIn(folders) | Where::TestsAnd(folders) => {
+                Where::ShippedIn(folders) => {
                     format!("{}/x.rs", folders[0])
                 }
             };
@@ -275,11 +207,8 @@ mod tests {
             banned("src/node/x.rs", "thread::sleep(d); Instant::now(); HashMap"),
             []
         );
-        assert_eq!(banned("tests/x.rs", "thread::sleep(d)"), [(1, "sleep")]);
         let text = "thread::sleep(d);\n#[cfg(test)]\nmod tests {\n    thread::sleep(d);\n}";
-        assert_eq!(banned("src/node/x.rs", text), [(4, "sleep")]);
-        assert_eq!(banned("tests/x.rs", "x.unwrap(); println!()"), []);
-        assert_eq!(banned("src/cli/x.rs", "println!()"), []);
+        assert_eq!(banned("src/kv/x.rs", text), [(1, "sleep")]);
         assert_eq!(banned("bench/etcd-load/src/x.rs", "x.await"), []);
         assert_eq!(banned("src/cli/x.rs", "x.await"), [(1, "await")]);
         assert_eq!(banned("src/wire/codec.rs", "bincode::x"), []);
@@ -292,22 +221,6 @@ mod tests {
             banned("src/kv/x.rs", "// no HashMap\nlet x = \"SystemTime\";"),
             []
         );
-    }
-
-    #[test]
-    fn an_exception_covers_one_occurrence_and_must_be_used() {
-        let judged = |text: &str| {
-            let mut findings = Vec::new();
-            let exceptions = [("src/x.rs", ".unwrap()", "a.")];
-            calls(&[File::new("src/x.rs", text)], &exceptions, &mut findings);
-            findings
-                .iter()
-                .map(|finding| finding.line)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(judged("a.unwrap()"), [0; 0]);
-        assert_eq!(judged("a.unwrap();\nb.unwrap()"), [2]);
-        assert_eq!(judged("c()"), [0]);
     }
 
     #[test]

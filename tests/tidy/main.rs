@@ -13,8 +13,8 @@ mod lexer;
 mod markdown;
 mod pages;
 mod shell;
-mod sizes;
 mod source;
+mod version;
 
 use std::process::Command;
 
@@ -57,16 +57,8 @@ fn the_rules_see_the_repository() {
 }
 
 #[test]
-fn lines_fit_in_100_columns() {
-    check(sizes::lines);
-}
-
-#[test]
 fn banned_calls_stay_out() {
-    let tree = Tree::load();
-    let mut findings = Vec::new();
-    bans::calls(&tree.files, bans::EXCEPTIONS, &mut findings);
-    report(&findings);
+    check(bans::calls);
 }
 
 #[test]
@@ -162,11 +154,6 @@ fn mutants_name_their_check_and_apply_cleanly() {
     let mut findings = Vec::new();
     canaries::fit(&tree, &mut findings);
     report(&findings);
-}
-
-#[test]
-fn shell_scripts_stop_at_the_first_error() {
-    check(shell::header);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Checks that the tests and paths named in the testing pages exist.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::source::{File, Finding, Tree};
@@ -31,6 +32,7 @@ enum Claim<'a> {
 
 /// Every test, file and directory that the pages name is there.
 pub fn names(tree: &Tree, findings: &mut Vec<Finding>) {
+    let tests: BTreeSet<_> = tree.files.iter().flat_map(tests_in).collect();
     for page in tree
         .files
         .iter()
@@ -38,17 +40,17 @@ pub fn names(tree: &Tree, findings: &mut Vec<Finding>) {
     {
         let tables = page.path == NAMES_TESTS;
         for (line, claim) in claims(&page.text, tables) {
-            if let Some(problem) = refuted(&claim, tree) {
+            if let Some(problem) = refuted(&claim, tree, &tests) {
                 findings.push(page.finding(line, problem));
             }
         }
     }
 }
 
-fn refuted(claim: &Claim<'_>, tree: &Tree) -> Option<String> {
+fn refuted(claim: &Claim<'_>, tree: &Tree, tests: &BTreeSet<&str>) -> Option<String> {
     let exists = |path: &str| Path::new(&tree.root).join(path).exists();
     match claim {
-        Claim::Test(name) if !tree.files.iter().any(|file| has_test(file, name)) => Some(format!(
+        Claim::Test(name) if !tests.contains(name) => Some(format!(
             "there is no test `{name}`: name the one that shows this"
         )),
         Claim::TestFile(name)
@@ -64,28 +66,29 @@ fn refuted(claim: &Claim<'_>, tree: &Tree) -> Option<String> {
     }
 }
 
-/// Whether the file has a function of that name which the test runner calls, or is the list of
-/// scenarios, of each of which a macro makes such a function.
-fn has_test(file: &File, name: &str) -> bool {
+/// The functions of a file that the test runner calls, or the scenarios, of each of which a macro
+/// makes such a function.
+fn tests_in(file: &File) -> Vec<&str> {
+    if !file.is_rust() {
+        return Vec::new();
+    }
+    let lines: Vec<&str> = file.text.lines().map(str::trim_ascii_start).collect();
     if file.path == SCENARIOS {
-        let entry = format!("{name}: ");
-        let mut lines = file.text.lines().map(str::trim_start);
-        return lines.any(|line| line.starts_with(&entry) && line.ends_with(';'));
+        let entries = lines.iter().filter(|line| line.ends_with(';'));
+        return entries
+            .filter_map(|line| Some(line.split_once(": ")?.0))
+            .collect();
     }
-    if !file.text.contains(name) {
-        return false;
-    }
-    let lines: Vec<&str> = file.text.lines().map(str::trim_start).collect();
-    let start = format!("fn {name}(");
-    let mut functions = (0..lines.len()).filter(|at| lines[*at].starts_with(&start));
-    file.path.ends_with(".rs")
-        && functions.any(|at| {
-            let above = lines[..at].iter().rev();
-            // Attributes and comments belong to what follows them.
-            let mut own = above.take_while(|line| line.starts_with('#') || line.starts_with("//"));
-            // Within this macro the attribute is optional.
-            own.any(|line| *line == "#[test]") || file.text.contains("proptest! {")
-        })
+    // Within this macro the attribute is optional.
+    let has_macro = lines.iter().any(|line| line.ends_with("proptest! {"));
+    let test_at = |at: usize| {
+        let (name, _) = lines[at].strip_prefix("fn ")?.split_once('(')?;
+        let above = lines[..at].iter().rev();
+        // Attributes and comments belong to what follows them.
+        let mut own = above.take_while(|line| line.starts_with('#') || line.starts_with("//"));
+        (has_macro || own.any(|line| *line == "#[test]")).then_some(name)
+    };
+    (0..lines.len()).filter_map(test_at).collect()
 }
 
 /// What a page claims, with line numbers. In the last column of its tables, if they name tests, any
@@ -173,6 +176,7 @@ mod tests {
             path: "tests/x.rs".into(),
             text: text.into(),
         };
+        let has_test = |file: &File, name| tests_in(file).contains(&name);
         let test = file("#[test]\n// Why.\n#[should_panic]\nfn a_b() {}");
         assert!(has_test(&test, "a_b") && !has_test(&test, "a_"));
         assert!(!has_test(&file("#[test]\nfn c() {}\nfn a_b() {}"), "a_b"));

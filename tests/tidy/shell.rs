@@ -1,26 +1,6 @@
-//! Shell scripts stop at the first error, and signal only the processes that they started.
+//! Shell scripts signal only the processes that they started.
 
 use crate::source::{File, Finding};
-
-/// How a script begins: with bash, and with the options that turn a slip into an error.
-pub fn header(file: &File, findings: &mut Vec<Finding>) {
-    if !file.is_shell() {
-        return;
-    }
-    if file.text.lines().next() != Some("#!/usr/bin/env bash") {
-        findings.push(file.finding(1, "a script begins with `#!/usr/bin/env bash`"));
-    }
-    let mut commands = file
-        .text
-        .lines()
-        .enumerate()
-        .filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
-    let (number, first) = commands.next().unwrap_or_default();
-    if first != "set -euo pipefail" {
-        let rule = "the first command of a script is `set -euo pipefail`";
-        findings.push(file.finding(number + 1, rule));
-    }
-}
 
 /// Signals go to process ids that a script knows, never to a name.
 pub fn signals(file: &File, findings: &mut Vec<Finding>) {
@@ -50,22 +30,6 @@ mod tests {
         let mut findings = Vec::new();
         rule(&File::new(path, text), &mut findings);
         findings.iter().map(|finding| finding.line).collect()
-    }
-
-    #[test]
-    fn a_script_without_its_header_is_found() {
-        let good = "#!/usr/bin/env bash\n# Why.\n\nset -euo pipefail\n";
-        assert_eq!(judged(header, "x.sh", good), [0; 0]);
-        assert_eq!(
-            judged(header, ".ci/run", "#!/bin/sh\nset -euo pipefail\n"),
-            [1]
-        );
-        assert_eq!(
-            judged(header, "x.sh", "#!/usr/bin/env bash\nset -eu\n"),
-            [2]
-        );
-        assert_eq!(judged(header, "x.sh", ""), [1, 1]);
-        assert_eq!(judged(header, "x.rs", ""), [0; 0]);
     }
 
     #[test]

@@ -6,6 +6,8 @@
 //! | [`sim`] | deterministic simulation of whole clusters from a seed |
 //! | [`soak`] | real processes under real faults |
 
+#![warn(clippy::unwrap_used)]
+
 pub mod course;
 pub mod sim;
 pub mod soak;
