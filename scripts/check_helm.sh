@@ -18,7 +18,6 @@ source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
 CHART=$ROOT/packaging/helm/raftkv
 PORTS=${RAFTKV_HELM_PORTS:-29300}
 WORK=
-TOOLS=
 
 # Helm reports the chart's link to the alert rules on every run.
 quiet_helm() { # ARGUMENT...
@@ -43,12 +42,11 @@ main() {
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-helm.XXXXXX")
     trap 'rm -rf -- "$WORK"' EXIT
     trap 'exit 1' HUP INT TERM
-    TOOLS=$(realpath -m -- "${RAFTKV_CLIENT_TOOLS:-$WORK/tools}")
     # No command may reach the caller's own cluster.
     unset "${!HELM_@}" "${!KUBERNETES_@}"
     export KUBECONFIG=$WORK/kubeconfig KUBECACHEDIR=$WORK/cache HELM_CACHE_HOME=$WORK/cache
 
-    from_conda_forge "$TOOLS" helm kubernetes-helm 3
+    from_conda_forge helm kubernetes-helm
     generate raftkv.yaml >"$WORK/raftkv.yaml"
     generate backups.yaml --set backups.enabled=true >"$WORK/backups.yaml"
     if [[ $* == --write ]]; then
@@ -63,8 +61,8 @@ main() {
     quiet_helm lint --quiet --strict "$CHART" --values "$ROOT/tests/helm/everything.yaml"
 
     find_binaries
-    from_conda_forge "$TOOLS" kubectl kubernetes-client 1.34
-    from_conda_forge "$TOOLS" kube-apiserver kubernetes-server 1.34
+    from_conda_forge kubectl kubernetes-client
+    from_conda_forge kube-apiserver kubernetes-server
     base=$(free_ports "$((10#$PORTS))" 10)
     RAFTKV_HELM_PORTS=$base python_with_packages "$ROOT/tests/helm/chart.py" --verbose
 }

@@ -13,7 +13,7 @@
 #   shared_cluster   Kubernetes, BullMQ, a cache and expensive requests, while leaders are killed
 #
 # Libraries and Patroni come from PyPI, npm and crates.io, Kubernetes and CoreDNS from conda-forge
-# (with micromamba, unless they are on PATH). They go into a folder that is removed again. System
+# (with micromamba, unless they are on PATH). The latter are kept in target/tools. System
 # packages are not installed: a suite that lacks one fails, and names it.
 #
 #   RAFTKV_BIN_DIR           a folder with kvnode and kvcli to use, instead of building them
@@ -48,13 +48,11 @@ need_known() { # PROGRAM DEBIAN_PACKAGES
     found=$(known_version "$1") || die "this needs $1 3.4 or 3.5, not $found"
 }
 
-# Each package is held to the major version that was tried, so that a new one cannot fail an
-# unrelated change.
 from_pypi() { # FOLDER PYTHON PACKAGE...
     need "$2" python3-venv
     [[ -x $TOOLS/$1/bin/pip ]] || "$2" -m venv "$TOOLS/$1" ||
         die "this needs Python's venv: apt-get install python3-venv"
-    "$TOOLS/$1/bin/pip" install --quiet --disable-pip-version-check "${@:3}" >&2
+    pip_install "$TOOLS/$1" "${@:3}"
 }
 
 # Clippy runs here because it needs the dependencies, which scripts/lint_scripts.sh does not build.
@@ -78,7 +76,7 @@ prepare() { # SUITE
         ;;
     kubernetes)
         need openssl openssl
-        from_conda_forge "$TOOLS" kube-apiserver kubernetes-server 1.34
+        from_conda_forge kube-apiserver kubernetes-server
         ;;
     kubernetes_move)
         [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
@@ -90,25 +88,24 @@ prepare() { # SUITE
         prepare kubernetes
         need_known etcdctl etcd-client
         need npm npm
-        npm install --silent --no-fund --no-audit --omit=optional --prefix "$TOOLS/node" \
-            bullmq@6 ioredis@6 >&2
+        from_npm "$TOOLS/node" bullmq ioredis
         export NODE_PATH=$TOOLS/node/node_modules
         ;;
     patroni)
         for folder in /usr/lib/postgresql/*/bin; do PATH=$folder:$PATH; done
         need initdb postgresql
         # As root, the suite runs Patroni as nobody, who may be unable to read root's own Python.
-        from_pypi patroni /usr/bin/python3 'patroni[etcd3]==4.*' 'psycopg2-binary==2.*'
+        from_pypi patroni /usr/bin/python3 'patroni[etcd3]' 'psycopg2-binary'
         PATH=$PATH:$TOOLS/patroni/bin
         ;;
     coredns)
-        from_pypi python python3 'dnspython==2.*'
-        from_conda_forge "$TOOLS" coredns coredns 1
+        from_pypi python python3 'dnspython'
+        from_conda_forge coredns coredns
         ;;
     libraries)
         need npm npm
-        from_pypi python python3 'etcd3gw==2.*'
-        npm install --silent --no-fund --no-audit --prefix "$TOOLS/node" etcd3@1 >&2
+        from_pypi python python3 'etcd3gw'
+        from_npm "$TOOLS/node" etcd3
         export NODE_PATH=$TOOLS/node/node_modules
         need go golang-go
         [[ -d /usr/share/gocode/src/go.etcd.io/etcd ]] ||
@@ -152,7 +149,7 @@ main() {
     TOOLS=$(realpath -m -- "${RAFTKV_CLIENT_TOOLS:-$WORK/tools}")
     mkdir -p "$TOOLS"
     # aetcd also provides the gRPC stubs with which the suites send their own requests.
-    from_pypi python python3 'aetcd==1.*'
+    from_pypi python python3 'aetcd'
     for suite in "${suites[@]}"; do prepare "$suite"; done
     for suite in "${suites[@]}"; do
         mkdir -p "$WORK/$suite"

@@ -48,18 +48,26 @@ wait_until() { # SECONDS COMMAND...
     done
 }
 
+# Incremental compilation lengthens a first build. CARGO_INCREMENTAL=1 shortens the later ones.
+prefer_first_build() { export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}; }
+
 # Builds kvcli and a node's program.
 build_programs() { # NODE PROFILE
     local programs=(--bin kvcli --bin "$1")
-    if [[ $1 != kvnode ]]; then programs+=(--workspace); fi
-    (cd "$ROOT" && cargo build --profile "$2" "${programs[@]}" >&2) ||
+    if [[ $2 == dev && -d $ROOT/verify ]]; then
+        # scripts/test.sh then reuses this build, the library included.
+        programs+=(--workspace --features raftkv-verify/as-in-tests)
+    elif [[ $1 != kvnode ]]; then
+        programs+=(--workspace)
+    fi
+    (cd "$ROOT" && prefer_first_build && cargo build --profile "$2" "${programs[@]}" >&2) ||
         die "the build failed; the compiler's messages are above"
 }
 
 # Sets KVNODE and KVCLI: from RAFTKV_BIN_DIR, else built with the Cargo profile RAFTKV_PROFILE.
 # RAFTKV_NODE names the node's program, if it is not kvnode.
 find_binaries() {
-    local folder=${RAFTKV_BIN_DIR:-} node=${RAFTKV_NODE:-kvnode} profile=${RAFTKV_PROFILE:-quick}
+    local folder=${RAFTKV_BIN_DIR:-} node=${RAFTKV_NODE:-kvnode} profile=${RAFTKV_PROFILE:-dev}
     if [[ -z $folder ]]; then
         command -v cargo >/dev/null ||
             die "cargo is not installed: get Rust from https://rustup.rs, or set RAFTKV_BIN_DIR" \
@@ -78,14 +86,41 @@ find_binaries() {
     export RAFTKV_BIN_DIR=$folder
 }
 
-# Puts a program on PATH. If it is not there, installs its package below FOLDER, once.
-from_conda_forge() { # FOLDER PROGRAM PACKAGE VERSION
-    if command -v "$2" >/dev/null; then return; fi
-    if [[ ! -x $1/$3/bin/$2 ]]; then
-        command -v micromamba >/dev/null || die "this needs $2 on PATH, or micromamba to install it"
-        micromamba create --quiet --yes --prefix "$1/$3" --channel conda-forge "$3=$4" >&2
+# Prints each package with its version in scripts/versions.txt, as its installer wants it.
+pinned() { # npm|conda PACKAGE...
+    local package version separator=@
+    if [[ $1 == conda ]]; then separator='=='; fi
+    for package in "${@:2}"; do
+        version=$(sed -n "s|^$1 $package ||p" "$ROOT/scripts/versions.txt")
+        [[ -n $version ]] || die "add a version of $package to scripts/versions.txt"
+        printf '%s\n' "$package$separator$version"
+    done
+}
+
+from_npm() { # FOLDER PACKAGE...
+    local packages
+    packages=$(pinned npm "${@:2}") || exit
+    xargs npm install --loglevel=error --no-fund --no-audit --omit=optional --prefer-offline \
+        --prefix "$1" <<<"$packages" >&2
+}
+
+pip_install() { # VENV ARGUMENT...
+    sed -nE 's/^pypi (.*) /\1==/p' "$ROOT/scripts/versions.txt" >"$1/constraints.txt"
+    "$1/bin/pip" install --quiet --disable-pip-version-check --constraint "$1/constraints.txt" \
+        "${@:2}" >&2
+}
+
+# Puts a program on PATH. If it is not there, installs its package, once for all scripts.
+from_conda_forge() { # PROGRAM PACKAGE
+    if command -v "$1" >/dev/null; then return; fi
+    local package prefix=${RAFTKV_CLIENT_TOOLS:-${CARGO_TARGET_DIR:-$ROOT/target}/tools}
+    package=$(pinned conda "$2") || exit
+    prefix=$(realpath -m -- "$prefix/${package/==/-}")
+    if [[ ! -x $prefix/bin/$1 ]]; then
+        command -v micromamba >/dev/null || die "this needs $1 on PATH, or micromamba to install it"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$package" >&2
     fi
-    PATH=$PATH:$1/$3/bin
+    PATH=$PATH:$prefix/bin
 }
 
 # Prints the inode of each socket that listens on the port, on whatever address of this machine.

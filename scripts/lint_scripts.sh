@@ -24,8 +24,7 @@ python_with_packages -m mypy --strict --cache-dir "$TARGET/mypy" "${typed[@]}"
 
 mapfile -t javascript < <(files '*.js' '*.mjs' '*.cjs')
 modules=$TARGET/eslint/node_modules
-[[ -x $modules/.bin/eslint ]] || npm install --silent --no-audit --prefix "$TARGET/eslint" \
-    eslint@9 @eslint/js@9 globals@16
+from_npm "$TARGET/eslint" eslint @eslint/js globals
 NODE_PATH=$modules "$modules/.bin/eslint" --config scripts/lint/eslint.config.cjs "${javascript[@]}"
 
 # tsc looks for packages beside the sources, so it checks a copy.

@@ -17,7 +17,7 @@ WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-manual.XXXXXX")
 trap 'rm -rf -- "$WORK"' EXIT
 cd "$ROOT"
 
-from_conda_forge "$WORK" mdbook mdbook 0.5
+from_conda_forge mdbook mdbook
 mkdir "$WORK/tree"
 git ls-files -z --cached --others --exclude-standard |
     tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$WORK/tree"

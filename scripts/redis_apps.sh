@@ -28,18 +28,17 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 # The slowest come first.
 ALL=(outage job_queue move sidekiq celery rq bullmq huey dramatiq locks django limits socket_io
     rate_limiter redlock)
-# Major versions are pinned, so that an incompatible release cannot fail an unrelated change.
 declare -A PIP=(
-    [celery]='celery[redis]==5.*' [rq]='rq==3.*' [huey]='huey==3.*' [dramatiq]='dramatiq==2.*'
-    [django]='django==5.*' [limits]='limits==5.*' [locks]='python-redis-lock==4.*'
+    [celery]='celery[redis]' [rq]='rq' [huey]='huey' [dramatiq]='dramatiq'
+    [django]='django' [limits]='limits' [locks]='python-redis-lock'
 )
 PIP[outage]="${PIP[celery]} ${PIP[rq]}"
 # The times include the client's parsing, which hiredis shortens.
-PIP[sizes]='hiredis==3.*'
+PIP[sizes]='hiredis'
 declare -A NPM=(
-    [bullmq]='bullmq@6 ioredis@6' [rate_limiter]='rate-limiter-flexible@11 ioredis@6'
-    [socket_io]='socket.io@4 socket.io-client@4 @socket.io/redis-adapter@8 redis@6'
-    [redlock]='redlock@4 ioredis@6'
+    [bullmq]='bullmq ioredis' [rate_limiter]='rate-limiter-flexible ioredis'
+    [socket_io]='socket.io socket.io-client @socket.io/redis-adapter redis'
+    [redlock]='redlock ioredis'
 )
 NPM[outage]=${NPM[bullmq]}
 NPM[move]=${NPM[bullmq]}
@@ -79,8 +78,7 @@ install_python() { # NAME...
     done
     ((${#packages[@]} > 0)) || return 0
     python3 -m venv "$WORK/python" || die "this needs Python: apt-get install python3-venv"
-    "$WORK/python/bin/pip" install --quiet --disable-pip-version-check --no-compile \
-        'redis==8.*' "${packages[@]}"
+    pip_install "$WORK/python" --no-compile 'redis' "${packages[@]}"
 }
 
 install_node() { # NAME...
@@ -91,8 +89,7 @@ install_node() { # NAME...
     done
     ((${#packages[@]} > 0)) || return 0
     command -v npm >/dev/null || die "this needs npm: apt-get install npm"
-    npm install --loglevel=error --no-fund --no-audit --omit=optional --prefix "$WORK/node" \
-        "${packages[@]}"
+    from_npm "$WORK/node" "${packages[@]}"
 }
 
 # Runs one application, and leaves NAME.ok if it succeeds.

@@ -16,8 +16,7 @@
 #   RAFTKV_CLIENT_LOSSES   how often a client loses its own node, in each of its modes (10)
 #   RAFTKV_BIN_DIR         a folder with kvnode and kvcli to use, instead of building them
 #
-# .ci/run and scripts/campaign.sh run it. It is no part of scripts/test.sh, because it needs the
-# network.
+# It is no part of scripts/test.sh, because it needs the network.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -54,16 +53,9 @@ language() { # CLIENT
     esac
 }
 
-# Of each library, the newest one of the major version that was tried: a new one that is different
-# must not fail changes that have nothing to do with it.
-node_package() { # PACKAGE MAJOR_VERSION
-    mkdir -p "$WORK/node"
-    (cd "$WORK/node" && npm install --silent --no-fund --no-audit "$1@$2" >&2)
-}
-
 python_package() {
     python3 -m venv "$WORK/python"
-    "$WORK/python/bin/pip" install --quiet 'redis==8.*' >&2
+    pip_install "$WORK/python" redis
 }
 
 rust_package() {
@@ -71,7 +63,7 @@ rust_package() {
     cp "$PROGRAMS/client.rs" "$WORK/rust/src/main.rs"
     example visits.rs "$WORK/rust/src/bin/visits.rs"
     printf '%s\n' '[package]' 'name = "client"' 'default-run = "client"' 'edition = "2024"' \
-        '[workspace]' '[dependencies]' 'redis = "1"' >"$WORK/rust/Cargo.toml"
+        '[workspace]' '[dependencies]' 'redis = "=1.8.6"' >"$WORK/rust/Cargo.toml"
     (cd "$WORK/rust" && CARGO_TARGET_DIR=$WORK/rust/target cargo build --quiet >&2)
 }
 
@@ -121,11 +113,11 @@ run() { # CLIENT
         "$WORK/python/bin/python" "$PROGRAMS/client.py" "$host" "$port" "$WRITES"
         ;;
     ioredis)
-        node_package ioredis 6
+        from_npm "$WORK/node" ioredis
         NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/ioredis.js" "$host" "$port" "$WRITES"
         ;;
     node-redis)
-        node_package redis 6
+        from_npm "$WORK/node" redis
         example visits.mjs "$WORK/node/visits.mjs"
         visit node "$WORK/node/visits.mjs"
         NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/node_redis.js" "$host" "$port" "$WRITES"

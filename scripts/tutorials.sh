@@ -9,7 +9,7 @@
 #   patroni         Patroni and PostgreSQL, through failovers of raftkv and of the database
 #
 # The default is all. Patroni comes from PyPI, BullMQ from npm, and Kubernetes from conda-forge
-# (with micromamba, unless it is on PATH). They go into a directory that is removed again. System
+# (with micromamba, unless it is on PATH). Only Kubernetes is kept, in target/tools. System
 # packages are not installed: a tutorial that lacks one fails, and names it.
 #
 #   RAFTKV_BIN_DIR   a directory with kvnode and kvcli to use, instead of building them
@@ -33,13 +33,12 @@ prepare() { # NAME
     job-queue)
         need npm npm
         # Node.js also looks for libraries in the directories above a program.
-        npm install --loglevel=error --no-fund --no-audit --omit=optional --prefix "$WORK" \
-            bullmq@6 ioredis@6 >&2
+        from_npm "$WORK" bullmq ioredis
         ;;
     kubernetes)
         need openssl openssl
-        from_conda_forge "$WORK" kube-apiserver kubernetes-server 1.34
-        from_conda_forge "$WORK" kubectl kubernetes-client 1.34
+        from_conda_forge kube-apiserver kubernetes-server
+        from_conda_forge kubectl kubernetes-client
         ;;
     patroni)
         for folder in /usr/lib/postgresql/*/bin; do PATH=$folder:$PATH; done
@@ -47,8 +46,7 @@ prepare() { # NAME
         # The user nobody may be unable to read root's own Python.
         /usr/bin/python3 -m venv "$WORK/python" ||
             die "this needs Python's venv: apt-get install python3-venv"
-        "$WORK/python/bin/pip" install --quiet --disable-pip-version-check \
-            'patroni[etcd3]==4.*' 'psycopg2-binary==2.*' >&2
+        pip_install "$WORK/python" 'patroni[etcd3]' 'psycopg2-binary'
         ln -sf "$WORK/python/bin/patroni" "$WORK/bin"
         ;;
     esac
