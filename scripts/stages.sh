@@ -1,17 +1,77 @@
 #!/usr/bin/env bash
-# Timed stages for scripts/test.sh and .ci/run. Sourced after lib.sh. WORK names a temporary
-# directory.
+# Runs and times the rows of .ci/stages, for .ci/run, test.sh and campaign.sh. Sourced after lib.sh.
+# WORK names a temporary directory.
+# shellcheck disable=SC2034 # The commands of the table use these variables.
 set -euo pipefail
 
 BACKGROUND=
+PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
+SIMULATOR=(--profile verify --package raftkv-verify --lib --test '*')
+SCHEDULES=(--no-default-features --features shuttle --test schedules)
+# Unoptimised, a schedule takes 20 times as long. A higher level costs more than it saves.
+SCHEDULES_PROFILE=(--profile verify --config profile.verify.package.raftkv.opt-level=1)
 
-# Runs a command, and records its result and its time. A failure does not end the script.
-stage() { # NAME COMMAND...
-    local start=$SECONDS result=ok
+# With --workspace, cargo resolves the same features for verify/ and reuses the library.
+build_tests() { cargo test --locked --workspace --no-run; }
+
+with_debug_programs() { RAFTKV_BIN_DIR=$PROGRAMS "$@"; }
+
+# Sets SEED to RAFTKV_SEED, to the default, or else to a fresh seed.
+choose_seed() { # [DEFAULT]
+    SEED=${RAFTKV_SEED:-${1:-$((RANDOM * 16384 + RANDOM + 1))}}
+    need_number RAFTKV_SEED "$SEED" 1 900000000
+    SEED=$((10#$SEED))
+    export RAFTKV_SEED=$SEED PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$SEED}
+    say "RAFTKV_SEED=$SEED"
+}
+
+# Prints the other columns of the rows whose first column matches.
+rows() { # TABLE PATTERN
+    sed -nE "s/ *\| */|/g; s#^($2)\|##p" "$ROOT/.ci/$1"
+}
+
+# Prints the times on standard error, and the command's own errors on descriptor 3.
+timed() { time { (eval "$1") 2>&3 3>&-; }; }
+
+# Runs a command, and records its result and its times. A failure does not end the script. The CPU
+# time omits nodes that run as daemons.
+stage() { # NAME COMMAND
+    local result=ok times=$WORK/times.$BASHPID TIMEFORMAT='%0R %0U %0S' wall user system
     say "--- $1"
-    "${@:2}" || result=FAILED
-    say "--- $1: $result ($((SECONDS - start)) s)"
-    printf '%-6s %5d s  %s\n' "$result" "$((SECONDS - start))" "$1" >>"$WORK/stages"
+    # The subshell keeps background stages out of the CPU time.
+    (timed "$2") 3>&2 2>"$times" || result=FAILED
+    read -r wall user system < <(tail -n 1 "$times")
+    say "--- $1: $result ($wall s)"
+    printf '%-6s %5d s %5d s CPU  %s\n' "$result" "$wall" $((user + system)) "$1" >>"$WORK/stages"
+}
+
+stages_in_turn() { # NAME COMMAND...
+    while (($#)); do
+        stage "$1" "$2"
+        shift 2
+    done
+}
+
+run_stages() { # TIER[/SUITE]
+    local table row mode name command beside=()
+    mapfile -t table < <(rows stages "$1")
+    ((${#table[@]})) || die ".ci/stages has no stage of $1"
+    for row in "${table[@]}"; do
+        IFS='|' read -r mode name _ command <<<"$row"
+        if [[ $mode == beside ]]; then
+            beside+=("$name" "$command")
+            continue
+        fi
+        if ((${#beside[@]})); then
+            await_background
+            in_background stages_in_turn "${beside[@]}"
+            beside=()
+        fi
+        stage "$name" "$command"
+        if [[ $mode == stop ]] && ! stages_passed; then break; fi
+    done
+    stages_in_turn "${beside[@]}"
+    await_background
 }
 
 # Starts stages beside the script. Their output is held back until await_background.
@@ -24,6 +84,7 @@ in_background() { # COMMAND...
 }
 
 await_background() {
+    [[ -n $BACKGROUND ]] || return 0
     wait "$BACKGROUND" || stage "background job" false
     BACKGROUND=
     cat -- "$WORK/background"

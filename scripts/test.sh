@@ -3,18 +3,20 @@
 #
 # usage: scripts/test.sh              unit, integration and documentation tests, the course's tests
 #                                     in virtual time, and nodes killed with kill -9 under load
-#        scripts/test.sh --long       the rest: the tests in tests/long.txt, the simulator, the
-#                                     course on real threads, the schedule explorer, and real nodes
-#                                     under membership changes and other faults
+#        scripts/test.sh --long       those tests at full size, the tests in tests/long.txt, the
+#                                     simulator, the course on real threads, the schedule explorer,
+#                                     and real nodes under membership changes and other faults
 #        scripts/test.sh ARGUMENT...  the tests that these arguments of cargo test select
 #
 # A test marked #[ignore = "needs PROGRAM..."] runs if this machine has what it needs. Otherwise the
-# summary names it as skipped. All stages run even if one fails; the exit code is then 1.
+# summary names it as skipped. The stages are in .ci/stages. All run even if one fails; the exit
+# code is then 1.
 #
+#   RAFTKV_SEED          the seed of generated inputs and faults (1)
 #   RAFTKV_MAY_SKIP      if set, the only needs that may be missing: any other skip is a failure
 #   RAFTKV_FAILURES      a file to which the start of each failed assertion is appended
 #   RAFTKV_KILL_SECONDS  how long nodes are killed (10; with --long 20)
-#   RAFTKV_SIM_SECONDS   how long the simulator runs (60)
+#   RAFTKV_SIM_SECONDS   the simulator runs more than its 400 seeds if they take less time (0)
 #   RAFTKV_SOAK_SECONDS  how long nodes run under faults (30)
 #   RAFTKV_SCHEDULES     how many thread schedules each test of a node explores (2000)
 set -euo pipefail
@@ -23,14 +25,10 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 # shellcheck source=scripts/stages.sh
 source "$ROOT/scripts/stages.sh"
 
-export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-60}
+export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-0}
 SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
-# In its first half minute a node is killed, one is frozen, one is cut off, and a disk fills up.
-SOAK_SEED=1
-# Cargo builds the programs for the tests, with all assertions.
-PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
-# Ends a test program that hangs. The slowest needs five minutes on two cores.
-TIME_LIMIT='timeout --foreground --verbose 20m'
+# Ends a test program that hangs. The slowest needs a quarter of an hour on two cores.
+RUNNER='timeout --foreground --verbose 45m'
 FAILED=()
 # For each test that cannot run here, what it lacks.
 declare -A SKIPPED=()
@@ -92,11 +90,11 @@ runnable_tests() { # ARGUMENT...
     [[ $* == *-ignored* ]] || arguments+=(--include-ignored)
     for name in "${!SKIPPED[@]}"; do arguments+=(--skip "$name"); done
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} \
-        cargo_test --config "target.'cfg(all())'.runner = '$TIME_LIMIT'" "${arguments[@]}"
+        cargo_test --config "target.'cfg(all())'.runner = '$RUNNER'" "${arguments[@]}"
 }
 
 kill_nodes() { # SECONDS OPTION...
-    RAFTKV_BIN_DIR=$PROGRAMS scripts/kill_restart.sh "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"
+    with_debug_programs scripts/kill_restart.sh --seed "$SEED" "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"
 }
 
 # After a failure, the whole report is printed and the directory is kept.
@@ -104,7 +102,7 @@ soak() {
     local directory
     directory=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-soak.XXXXXX")
     RAFTKV_BIN_DIR=$PROGRAMS RAFTKV_SOAK_DIR=$directory \
-        scripts/soak.sh "$SOAK_SECONDS" "$SOAK_SEED" >"$WORK/report" || {
+        scripts/soak.sh "$SOAK_SECONDS" "$SEED" >"$WORK/report" || {
         cat -- "$WORK/report"
         return 1
     }
@@ -112,48 +110,33 @@ soak() {
     rm -rf -- "$directory"
 }
 
-# With --workspace, cargo resolves the same features for verify/ and reuses the library.
-build() { cargo test --locked --workspace --no-run; }
-
-short_tests() { runnable_tests "$@" -- "${LONG[@]/#/--skip=}"; } # TARGET...
-
-# The stages that mostly compute. They run beside those that mostly wait.
-short_computing() {
-    stage "unit tests" short_tests --lib
-    stage "fuzzing and style" short_tests --test fuzz --test tidy
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(nproc)} stage "course" \
-        cargo_test --workspace --test virtual
+# The test harness reports times only as an unstable option. Given to cargo itself, RUSTC_BOOTSTRAP
+# would make it rebuild dependencies.
+timed_tests() { # ARGUMENT... -- ARGUMENT...
+    RUNNER="env RUSTC_BOOTSTRAP=1 $RUNNER" runnable_tests "$@" -Z unstable-options --report-time
 }
 
-short_stages() {
-    in_background short_computing
-    stage "integration tests" short_tests --test integration
-    stage "documentation tests" short_tests --doc
-    stage "kill and restart" kill_nodes 10
-    await_background
+short_tests() { # TARGET...
+    RAFTKV_SHORT=1 PROPTEST_CASES=${PROPTEST_CASES:-16} timed_tests "$@" -- "${LONG[@]/#/--skip=}"
 }
 
-# The stages with an optimised build come last, so that CI can build it beside the others.
-long_stages() {
-    in_background stage "long unit tests" runnable_tests --lib -- "${LONG[@]}"
-    stage "long integration tests" runnable_tests --test integration -- "${LONG[@]}"
-    await_background
-    stage "kill and restart while members change" kill_nodes 20 --members
-    stage "soak" soak
-    stage "simulator, budget and course" \
-        cargo_test --profile verify --package raftkv-verify --lib --test '*'
-    # Optimised, a schedule takes 0.25 ms instead of 6: far more is saved than the build costs.
-    stage "schedules" cargo_test --profile verify --no-default-features --features shuttle \
-        --test schedules
+full_tests() { timed_tests "$@" --; } # TARGET...
+
+# Tests of real processes mostly wait, so these builds run on the CPU time that is left.
+build_when_idle() {
+    local build=(chrt --idle 0 cargo test --quiet --locked --no-run)
+    "${build[@]}" "${SIMULATOR[@]}" && "${build[@]}" "${SCHEDULES_PROFILE[@]}" "${SCHEDULES[@]}"
 }
 
 summarize() {
     local name
+    sed -nE 's/^test (.*) \.\.\. ok <([0-9]+\.[0-9]).*/\2 s  \1/p' "$WORK"/log* | sort -rn |
+        sed -n '1s/^/\nthe slowest tests:\n/; 1,20p' >&2
     report_stages || FAILED+=("a stage")
     for name in "${!SKIPPED[@]}"; do
         printf 'skipped, needs%s: %s\n' "${SKIPPED[$name]}" "$name"
     done | sort >&2
-    sed -nE 's/^test (.*) \.\.\. FAILED$/failed: \1/p' "$WORK"/log* >&2
+    sed -nE 's/^test (.*) \.\.\. FAILED( <.*)?$/failed: \1/p' "$WORK"/log* >&2
     sed -n "/^thread '.* panicked at /,+4p" "$WORK"/log* >>"${RAFTKV_FAILURES:-/dev/null}"
     say "$(count passed) tests passed, $(count failed) failed, ${#SKIPPED[@]} skipped ($SECONDS s)"
     (($(count passed) > 0)) || FAILED+=("no test was run")
@@ -177,9 +160,10 @@ touch "$WORK/log"
 cd "$ROOT"
 mapfile -t LONG < <(grep '^[^#]' tests/long.txt)
 find_skipped
+choose_seed 1
 case $* in
-'') stage "build" build && if stages_passed; then short_stages; fi ;;
---long) stage "build" build && if stages_passed; then long_stages; fi ;;
-*) stage "cargo test" runnable_tests "$@" ;;
+'') prefer_first_build && run_stages gate/short ;;
+--long) prefer_first_build && run_stages deep/long ;;
+*) stage "cargo test" "runnable_tests ${*@Q}" ;;
 esac
 summarize

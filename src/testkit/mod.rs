@@ -63,3 +63,13 @@ pub use redis::RedisNode;
 pub(crate) use redis::fake_node::FakeNode;
 pub use redis_request::{RedisRequest, usage_outside_database_0};
 pub use transport::{ClientLink, Unreliable, address};
+
+/// A size or a number of repetitions: `short` in `scripts/test.sh` without arguments, else `full`.
+#[cfg(feature = "unstable")]
+pub fn scaled<T>(short: T, full: T) -> T {
+    if std::env::var_os("RAFTKV_SHORT").is_some() {
+        short
+    } else {
+        full
+    }
+}

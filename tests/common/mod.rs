@@ -26,6 +26,7 @@ use raftkv::node::Config;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 pub use nodes::{Nodes, hasten_first_election};
+pub use raftkv::testkit::scaled;
 pub use users::add_users;
 
 /// Longer than anything takes, on a busy machine too: a test that waits this long has failed.

@@ -16,6 +16,7 @@ mod mutate;
 mod targets;
 
 use mutate::Mutator;
+use raftkv::testkit::scaled;
 use targets::{TARGETS, Target, depth};
 
 /// Where the inputs of a target are kept.
@@ -76,7 +77,7 @@ fn short_run(name: &str) {
     let unknown = reached.keys().find(|goal| !target.goals.contains(goal));
     assert_eq!(unknown, None, "target {name} has no such goal");
     let mut mutator = Mutator::new(1);
-    for _ in 0..target.tries {
+    for _ in 0..scaled(target.tries.div_ceil(16), target.tries) {
         run(target, &mutator.next(&corpus));
     }
     // What is made of them may miss one of the goals by chance, but not all.

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::load::Load;
 use crate::common::processes::Cluster;
+use crate::common::scaled;
 
 /// A number below `bound`, another one in each run: where in its work a node is hit must differ.
 /// It is printed for a failure's report. A seed would not repeat the timing of real processes.
@@ -16,7 +17,7 @@ fn chance(bound: u64) -> usize {
 #[test]
 fn acknowledged_writes_outlive_a_crash_of_all_nodes_under_load() {
     let mut cluster = Cluster::start(3);
-    for _ in 0..3 {
+    for _ in 0..scaled(1, 3) {
         let load = Load::start(&cluster, 4);
         load.await_more(20 + chance(200));
         cluster.kill(1..=3).unwrap();
@@ -43,7 +44,7 @@ fn clear(cluster: &Cluster) {
 fn killing_the_leader_under_load_loses_no_write() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster, 4);
-    for _ in 0..3 {
+    for _ in 0..scaled(1, 3) {
         let leader = cluster.leader();
         load.await_more(20 + chance(100));
         cluster.kill([leader]).unwrap();

@@ -28,6 +28,7 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut script = Command::new(root.join("scripts/package.sh"));
     // The script runs cargo. Build scripts watch these variables, so everything would be rebuilt.
+    script.env_remove("RUSTC_BOOTSTRAP");
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

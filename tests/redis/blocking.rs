@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::common::resp::Client;
-use crate::common::{Nodes, wait_until};
+use crate::common::{Nodes, scaled, wait_until};
 
 /// Sends a blocking command, and waits until the node has this many blocked clients.
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
@@ -150,7 +150,8 @@ fn race_waits_and_writes(nodes: &Nodes, seed: u64) {
 #[test]
 fn no_client_stays_blocked_while_one_of_its_lists_has_an_element() {
     let nodes = Nodes::start(3);
-    let cases = std::env::var("RAFTKV_REDIS_CASES").map_or(40, |cases| cases.parse().unwrap());
+    let cases =
+        std::env::var("RAFTKV_REDIS_CASES").map_or(scaled(5, 40), |cases| cases.parse().unwrap());
     (0..cases).for_each(|seed| race_waits_and_writes(&nodes, seed));
 }
 

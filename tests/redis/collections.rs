@@ -12,6 +12,7 @@ use super::oracle::{Redis, answers};
 use crate::common::Nodes;
 use crate::common::installed::{self, Server};
 use crate::common::resp::Client;
+use crate::common::scaled;
 
 const TEMPLATES: &str = include_str!("collections.txt");
 
@@ -93,7 +94,8 @@ fn collection_replies_match_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let templates = Templates::read(matches!(installed::server(), Server::Redis(7, ..4)));
     let clients = RefCell::new((Client::connect(redis.address), nodes.client(0)));
-    let cases = std::env::var("RAFTKV_REDIS_CASES").map_or(60, |cases| cases.parse().unwrap());
+    let cases =
+        std::env::var("RAFTKV_REDIS_CASES").map_or(scaled(10, 60), |cases| cases.parse().unwrap());
     let mut failures = Vec::new();
     for group in &templates.groups {
         // Redis ends waits ten times a second.

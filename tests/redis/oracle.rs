@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::differences::retain_comparable;
 use crate::common::installed;
 use crate::common::resp::{Client, encoded, words};
-use crate::common::{Nodes, PATIENCE, wait_for};
+use crate::common::{Nodes, PATIENCE, scaled, wait_for};
 
 /// A `redis-server`, which ends with this value.
 pub struct Redis {
@@ -404,7 +404,7 @@ fn replies_match_redis_byte_for_byte() {
         .ok()
         .and_then(|cases| cases.parse().ok());
     let mut runner = TestRunner::new(Config {
-        cases: cases.unwrap_or(150),
+        cases: cases.unwrap_or(scaled(30, 150)),
         failure_persistence: None,
         ..Config::default()
     });

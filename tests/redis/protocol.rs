@@ -2,6 +2,7 @@
 
 use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
+use crate::common::scaled;
 
 #[test]
 fn a_protocol_error_gets_the_redis_reply_and_closes_the_connection() {
@@ -56,7 +57,8 @@ fn answers_come_in_the_order_of_the_commands_however_they_arrive() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     let (mut sent, mut expected) = (Vec::new(), String::new());
-    for number in 0..2000 {
+    let rounds = scaled(200, 2000);
+    for number in 0..rounds {
         for (command, answer) in [
             (format!("SET k{number} v{number}"), "+OK\r\n".into()),
             ("PING".into(), "+PONG\r\n".into()),
@@ -74,7 +76,7 @@ fn answers_come_in_the_order_of_the_commands_however_they_arrive() {
     let (whole, bytes) = sent.split_at(sent.len() - 500);
     client.write(whole);
     bytes.iter().for_each(|byte| client.write(&[*byte]));
-    let answers: String = (0..8000).map(|_| client.answer()).collect();
+    let answers: String = (0..4 * rounds).map(|_| client.answer()).collect();
     assert_eq!(answers, expected);
 }
 

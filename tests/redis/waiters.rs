@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftkv::testkit::scaled;
 use raftkv::testkit::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -401,7 +402,8 @@ fn wait_for(keys: Vec<Bytes>, demand: Demand) -> Wait {
 
 #[test]
 fn waiters_lose_no_wake_up_and_are_served_once_and_in_order_under_faults() {
-    let cases = std::env::var("RAFTKV_REDIS_CASES").map_or(500, |cases| cases.parse().unwrap());
+    let cases = std::env::var("RAFTKV_REDIS_CASES")
+        .map_or(scaled(100, 500), |cases| cases.parse().unwrap());
     let mut received = 0;
     for seed in 0..cases {
         println!("seed {seed}");

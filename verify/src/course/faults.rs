@@ -152,7 +152,8 @@ pub fn unreliable_churn(arena: &mut impl Arena) {
 fn churn(arena: &mut impl Arena) {
     arena.agree(5);
     let mut clients: Vec<Client> = (0..3).map(|id| Client::new(arena, id)).collect();
-    for _ in 0..20 {
+    let rounds = if arena.is_short() { 5 } else { 20 };
+    for _ in 0..rounds {
         if arena.chance(20) {
             let server = arena.any_server();
             arena.disconnect(server);

@@ -72,30 +72,31 @@ pub fn persist_partition_unreliable_linearizable(service: &mut impl Service) {
 /// Sequential writes are fast enough: appends as in the 2024 course, and conditional puts as in
 /// 2025. The heartbeat interval is raftkv's 50 ms; the course's limit assumes 100 ms.
 pub fn speed(service: &mut impl Service) {
+    let writes = if service.is_short() { 100 } else { 1000 };
     service.get(0, "x");
     let part = |n| format!("x 0 {n} y");
     let start = service.now();
-    (0..1000).for_each(|n| service.append(0, "x", &part(n)));
-    check_speed(service, start);
-    let expected: String = (0..1000).map(part).collect();
+    (0..writes).for_each(|n| service.append(0, "x", &part(n)));
+    check_speed(service, start, writes);
+    let expected: String = (0..writes).map(part).collect();
     assert_eq!(service.get(0, "x"), expected);
 
     let start = service.now();
-    for n in 0..1000 {
+    for n in 0..writes {
         let reply = service.put_if(0, "versioned", &part(n), n);
         assert_eq!(reply, PutReply::Put(n + 1));
     }
-    check_speed(service, start);
-    let (version, value) = (1000, part(999));
+    check_speed(service, start, writes);
+    let (version, value) = (writes, part(writes - 1));
     let found = service.get_versioned(0, "versioned");
     assert_eq!(found, Versioned { version, value });
     service.check_history();
 }
 
-/// Checks that the 1,000 writes since `start` met the course's time limit.
-fn check_speed(service: &impl Service, start: Time) {
+/// Checks that the writes since `start` met the course's limit of 33.3 ms each.
+fn check_speed(service: &impl Service, start: Time, writes: u64) {
     let took = Duration::from_micros(service.now() - start);
-    assert!(took < Duration::from_millis(33_300), "{took:?}");
+    assert!(took < Duration::from_micros(33_300 * writes), "{took:?}");
 }
 
 /// Concurrent appends to one key each occur once, and in order for each client.

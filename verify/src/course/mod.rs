@@ -163,6 +163,11 @@ pub trait Arena: Sized {
     /// Scales the course's number of rounds for this arena. Real-time runs use fewer.
     fn rounds(&self, course: u64) -> u64;
 
+    /// Whether the run is unoptimised, so that it shortens even what real-time runs do in full.
+    fn is_short(&self) -> bool {
+        false
+    }
+
     /// Switches the course's message loss and delays on or off.
     fn set_unreliable(&mut self, unreliable: bool);
 

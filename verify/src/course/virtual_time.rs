@@ -28,6 +28,10 @@ impl Arena for Lab {
         course.div_ceil(self.rounds_divisor)
     }
 
+    fn is_short(&self) -> bool {
+        self.rounds_divisor > 1
+    }
+
     fn set_unreliable(&mut self, unreliable: bool) {
         Lab::set_unreliable(self, unreliable);
     }

@@ -72,13 +72,13 @@ impl Lab {
         Self::far_apart(setup, Vec::new(), 250)
     }
 
-    /// Starts a cluster with less load, for unoptimised builds: scenarios run half of their rounds,
-    /// and a client's request takes 20 ms to arrive.
+    /// Starts a cluster with less load, for unoptimised builds: scenarios run a third of their
+    /// rounds, and a client's request takes 20 ms to arrive.
     pub fn short(setup: Setup) -> Self {
         let mut delays = vec![Vec::new(); setup.servers];
         delays.resize(setup.servers + setup.clients, vec![20_000; setup.servers]);
         Self {
-            rounds_divisor: 2,
+            rounds_divisor: 3,
             ..Self::far_apart(setup, delays, 250)
         }
     }
