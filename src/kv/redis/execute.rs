@@ -632,8 +632,9 @@ impl<'a> Executor<'a> {
         }
         let result = handler(&mut self.cx, &call.words);
         self.audited.note(&self.cx, spec, &call.words, &result);
-        // Changes of consumer groups and of libraries cause no notice.
-        if result.is_ok() && matches!(spec.group, "stream" | "scripting") {
+        // Changes of consumer groups cause no notice. A null reply has delivered nothing.
+        if spec.group == "stream" && !matches!(result, Err(_) | Ok(Value::Null | Value::NullArray))
+        {
             self.cx.keyspace.last_write = self.cx.at.index;
         }
         self.take_notices();

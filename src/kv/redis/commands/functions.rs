@@ -65,6 +65,7 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
         all.add(library.clone())?;
     }
     cx.keyspace.libraries = all;
+    cx.keyspace.last_write = cx.at.index;
     Ok(Value::OK)
 }
 
@@ -76,6 +77,7 @@ fn delete(cx: &mut Context, words: Words) -> Outcome {
         return Err("ERR Library not found".into());
     }
     budget::work(ENTRY_WORK * (before - libraries.function_count()));
+    cx.keyspace.last_write = cx.at.index;
     Ok(Value::OK)
 }
 
@@ -85,6 +87,7 @@ fn flush(cx: &mut Context, _: Words) -> Outcome {
         cx.allow_admin()?;
     }
     cx.keyspace.libraries = Libraries::default();
+    cx.keyspace.last_write = cx.at.index;
     Ok(Value::OK)
 }
 

@@ -291,6 +291,14 @@ fn the_last_write_of_a_store_moves_with_each_change_but_not_with_time() {
         ("XADD s 1-0 f v", true),
         ("XGROUP CREATE s g 0", true),
         ("XREADGROUP GROUP g c STREAMS s >", true),
+        ("XREADGROUP GROUP g c STREAMS s >", false),
+        ("EVAL return(1) 0", false),
+        ("SCRIPT LOAD return(2)", false),
+        (
+            r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##,
+            true,
+        ),
+        ("FUNCTION DELETE l", true),
         ("XACK s g 1-0", true),
         ("FLUSHALL", true),
     ] {
