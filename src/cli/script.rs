@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
+use super::commands::catalog;
 use super::dispatch::Session;
 use super::error::{Failure, Outcome, UsageError};
 use super::output::Printer;
-use super::parse::invocation::Invocation;
 use super::parse::reader::Statement;
 use super::parse::request::Command;
 use super::parse::{lexer, parser, transaction};
@@ -22,7 +22,7 @@ const UNCONDITIONAL: &str = "warning: this line ran as a separate command, witho
 
 #[derive(Default)]
 pub struct Script {
-    /// The previous command, if it was a `txn` with a condition.
+    /// The previous command, if it was a `txn` that has a condition or is malformed.
     previous: Option<Conditional>,
     is_aborted: bool,
 }
@@ -44,10 +44,20 @@ impl Script {
         let previous = self.previous.take();
         let result = match parsed {
             Ok(invocation) => {
-                self.previous = Conditional::of(statement, &invocation);
+                if let Some(Command::Transact(txn)) = invocation.command()
+                    && !txn.conditions.is_empty()
+                {
+                    self.previous = Some(Conditional::of(statement));
+                }
                 match previous.map_or(Successor::Command, |it| it.classify(statement)) {
                     Successor::Command => session.invoke(&invocation, printer),
-                    Successor::Misleading => session.invoke(&invocation, printer).map(warn),
+                    Successor::Misleading => {
+                        self.previous = previous.map(|txn| Conditional {
+                            ends_with_connective: false,
+                            ..txn
+                        });
+                        session.invoke(&invocation, printer).map(warn)
+                    }
                     Successor::Ambiguous => {
                         self.is_aborted = true;
                         refuse(UsageError(AMBIGUOUS.into()), session, printer)
@@ -55,7 +65,10 @@ impl Script {
                 }
             }
             Err(error) => {
-                self.is_aborted |= may_precede_steps(statement, previous.as_ref());
+                self.is_aborted |= may_precede_steps(statement, previous.is_some());
+                if parser::intended_command(&statement.text) == Some("txn") {
+                    self.previous = Some(Conditional::of(statement));
+                }
                 refuse(error, session, printer)
             }
         };
@@ -81,17 +94,26 @@ fn refuse(error: UsageError, session: &Session, printer: &mut Printer) -> Result
 }
 
 /// Whether the lines after a malformed statement could be steps of a transaction.
-fn may_precede_steps(malformed: &Statement, previous: Option<&Conditional>) -> bool {
+fn may_precede_steps(malformed: &Statement, follows_txn: bool) -> bool {
     let command = parser::intended_command(&malformed.text);
+    // A mistyped step can resemble any command, so only an exact name rules a step out.
+    let mut words = malformed
+        .text
+        .trim_ascii_start()
+        .split(u8::is_ascii_whitespace);
+    let named = words.next().and_then(catalog::find);
+    if follows_txn && named.is_none_or(|spec| transaction::STEPS.contains(&spec.name)) {
+        return true;
+    }
     if malformed.is_too_long() {
         // Its last word is unknown.
-        return previous.is_some() || matches!(command, None | Some("txn"));
+        return matches!(command, None | Some("txn"));
     }
-    previous.is_some_and(|txn| txn.is_multiline || command.is_none())
-        || parser::is_transaction_fragment(&malformed.text)
+    parser::is_transaction_fragment(&malformed.text)
 }
 
-/// The layout of a valid `txn` with a condition, which its author may have meant to continue.
+/// The layout of a `txn`, which its author may have meant to continue.
+#[derive(Clone, Copy)]
 struct Conditional {
     is_multiline: bool,
     /// Whether the last key or value is `and`, as in `put k $EMPTY and`.
@@ -109,15 +131,12 @@ enum Successor {
 }
 
 impl Conditional {
-    fn of(statement: &Statement, invocation: &Invocation) -> Option<Self> {
-        let Some(Command::Transact(txn)) = invocation.command() else {
-            return None;
-        };
-        (!txn.conditions.is_empty()).then(|| Self {
+    fn of(statement: &Statement) -> Self {
+        Self {
             is_multiline: statement.is_multiline,
             ends_with_connective: parser::ends_with_connective(&statement.text),
             indentation: indentation(statement),
-        })
+        }
     }
 
     fn classify(&self, next: &Statement) -> Successor {
@@ -140,9 +159,10 @@ impl Conditional {
             return Successor::Command;
         };
         let steps = txn.then.len() + txn.otherwise.len();
-        if steps > 1 || self.is_multiline && self.ends_with_connective {
+        let is_indented = indentation(next) > self.indentation;
+        if steps > 1 || (self.is_multiline || is_indented) && self.ends_with_connective {
             Successor::Ambiguous
-        } else if self.ends_with_connective || indentation(next) > self.indentation {
+        } else if self.ends_with_connective || is_indented {
             Successor::Misleading
         } else {
             Successor::Command

@@ -17,7 +17,7 @@ const CONDITIONS: &[&str] = &[
     "missing", "exists", "value", "version", "modified", "created",
 ];
 const COMPARISONS: &[&str] = &["=", "!=", "<", ">"];
-const STEPS: &[&str] = &[
+pub(crate) const STEPS: &[&str] = &[
     "get", "put", "append", "incr", "decr", "delete", "expire", "persist", "scan", "clear",
 ];
 

@@ -154,7 +154,7 @@ fn execute(
             out.flush()?;
         }
         if result.is_err_and(|failure| failure.is_final() || script.is_aborted())
-            && let Some(last) = rest.next_back()
+            && let Some(last) = rest.rfind(|it| !matches!(it.parse(), Ok(None)))
         {
             write_line(&mut errors, "the rest of the pasted text was not executed");
             // The script ends with the paste, unless a transaction goes on in the next one.

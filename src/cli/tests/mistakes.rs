@@ -70,6 +70,11 @@ fn no_single_mistake_runs_a_step_without_its_condition_unless_all_lines_are_vali
 fn a_malformed_line_after_a_conditional_transaction_aborts_the_script() {
     for script in [
         "txn if exists a then put c 1\notherwise\n",
+        "txn if missing a then put c 1\nput d 1 adn\n",
+        "txn if missing a then put c 1\n  put d 1\n  clear d adn\n",
+        "txn if missing a then put c 1\ndelete guarded else delete d\n",
+        "txn if mising a then put c 1\ndelete d and\n",
+        "txn if missing a then put c and\n  ",
         "txn if missing a then put c 1\n\n# note\n&&\n",
         "txn if missing a then\nput c 1\nput d 1 and # note\n",
     ] {

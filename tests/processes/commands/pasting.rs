@@ -90,7 +90,10 @@ fn an_aborted_script_lasts_until_its_paste_ends_or_until_ctrl_c() {
     terminal.answer("was not executed", "");
     terminal.answer("raftkv> ", "append k 1\r");
     terminal.answer("1 byte", "");
-    terminal.answer("raftkv> ", &pasted("txn if mising a then\rappend k B and"));
+    terminal.answer(
+        "raftkv> ",
+        &pasted("txn if mising a then\rappend k B and\r\r# note"),
+    );
     terminal.answer("(aborted) raftkv> ", "append k C\r");
     terminal.answer("Ctrl-C", "");
     terminal.answer("(aborted) raftkv> ", "\x03");
