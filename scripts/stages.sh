@@ -54,6 +54,12 @@ stages_in_turn() { # NAME COMMAND...
 
 run_stages() { # TIER[/SUITE]
     local table row mode name command beside=()
+    # A mistyped row would otherwise never run, or pass without a command.
+    local tiers='gate(/short)?|deep(/long)?|clients|release(/campaign)?'
+    if grep -nvE "^(#|$|($tiers) *\| *(stop|beside)? *\|[^|]+\|[^|]*\| *[^ |][^|;]*$)" \
+        "$ROOT/.ci/stages" >&2; then
+        die "these rows of .ci/stages need a tier, a mode, a name, tools and one command"
+    fi
     mapfile -t table < <(rows stages "$1")
     ((${#table[@]})) || die ".ci/stages has no stage of $1"
     for row in "${table[@]}"; do

@@ -27,9 +27,12 @@
 //! # Ok::<(), raftkv::client::Error>(())
 //! ```
 
-#![warn(clippy::unwrap_used)]
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 // Only the two programs own a terminal and choose an exit code.
-#![warn(clippy::exit, clippy::print_stderr, clippy::print_stdout)]
+#![cfg_attr(
+    not(test),
+    warn(clippy::exit, clippy::print_stderr, clippy::print_stdout)
+)]
 
 #[doc(hidden)]
 pub mod audit;

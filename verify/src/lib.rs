@@ -6,7 +6,7 @@
 //! | [`sim`] | deterministic simulation of whole clusters from a seed |
 //! | [`soak`] | real processes under real faults |
 
-#![warn(clippy::unwrap_used)]
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 
 pub mod course;
 pub mod sim;
