@@ -48,8 +48,12 @@ wait_until() { # SECONDS COMMAND...
     done
 }
 
-# Incremental compilation lengthens a first build. CARGO_INCREMENTAL=1 shortens the later ones.
-prefer_first_build() { export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}; }
+# Incremental compilation and debug assertions lengthen a first build. Overflow checks stay on.
+# Unlike the profile quick, this shares the compiled dependencies with plain cargo commands.
+prefer_first_build() {
+    export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+    export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=${CARGO_PROFILE_DEV_DEBUG_ASSERTIONS:-false}
+}
 
 # Builds kvcli and a node's program.
 build_programs() { # NODE PROFILE

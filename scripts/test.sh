@@ -163,7 +163,7 @@ find_skipped
 choose_seed 1
 case $* in
 '') prefer_first_build && run_stages gate/short ;;
---long) prefer_first_build && run_stages deep/long ;;
+--long) run_stages deep/long ;;
 *) stage "cargo test" "runnable_tests ${*@Q}" ;;
 esac
 summarize

@@ -36,6 +36,11 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// after 250 ms without a CPU, or after a sync of one second.
 pub const STEADY: Duration = Duration::from_secs(2);
 
+/// Whether the build is optimised. The short suite is not, although it has no debug assertions.
+pub fn is_optimised() -> bool {
+    scaled(false, !cfg!(debug_assertions))
+}
+
 /// Gives a node the [`STEADY`] election timeout.
 pub fn steady(config: &mut Config) {
     config.timing.election = STEADY;

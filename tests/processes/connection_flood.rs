@@ -17,7 +17,7 @@ use raftkv::client::Clerk;
 
 use super::tls;
 use crate::common::processes::Cluster;
-use crate::common::{PATIENCE, require_sockets};
+use crate::common::{PATIENCE, is_optimised, require_sockets};
 
 /// How many connections the flood keeps open.
 const STRANGERS: usize = 10_000;
@@ -27,10 +27,13 @@ const SPAN: Duration = Duration::from_secs(4);
 
 /// How long the flood waits before it services its connections again. It does not wait when the
 /// table is measured; in a run of all tests it must leave CPU time for the others.
-const PAUSE: Duration = match cfg!(debug_assertions) {
-    true => Duration::from_secs(1),
-    false => Duration::ZERO,
-};
+fn pause() -> Duration {
+    if is_optimised() {
+        Duration::ZERO
+    } else {
+        Duration::from_secs(1)
+    }
+}
 
 /// What the flooding connections do.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +81,7 @@ fn pester(address: SocketAddr, manner: Manner, open: &AtomicUsize, stop: &Atomic
             }
         }
         open.store(sockets.iter().flatten().count(), Ordering::Relaxed);
-        let _ = after(PAUSE).recv();
+        let _ = after(pause()).recv();
     }
 }
 

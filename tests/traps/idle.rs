@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftkv::client::Clerk;
 
-use crate::common::{Nodes, PATIENCE, in_own_process};
+use crate::common::{Nodes, PATIENCE, in_own_process, is_optimised};
 
 /// The kernel's unit of CPU time.
 const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
@@ -14,7 +14,9 @@ const WATCHED: Duration = Duration::from_secs(3);
 
 /// The limit is for the optimised program. Unoptimised ticks cost four times as much, and vary with
 /// the machine's load, so that build is checked only for a thread that spins.
-const LIMIT: f64 = if cfg!(debug_assertions) { 0.25 } else { 0.03 };
+fn limit() -> f64 {
+    if is_optimised() { 0.03 } else { 0.25 }
+}
 
 /// In a process of its own, whose CPU time is the nodes' alone.
 #[test]
@@ -36,7 +38,7 @@ fn measure() {
     let changed = nodes[0].wait_until(WATCHED, leader_changes);
     assert!(!changed, "the leader was lost, so they were not idle");
     let share = (processor_seconds() - before) / WATCHED.as_secs_f64();
-    assert!(share < LIMIT, "{:.1} % of a core", share * 100.0);
+    assert!(share < limit(), "{:.1} % of a core", share * 100.0);
 }
 
 /// The user and system CPU time that this process has used.
