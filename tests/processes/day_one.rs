@@ -71,5 +71,7 @@ fn the_day_one_guide_works_as_written() {
     });
     check("bash", MACHINES, &examples.collect::<Vec<_>>(), |shell| {
         shell.current_dir(folder.path());
+        // The guide starts the nodes without waiting, so its first command waits for them.
+        shell.env("RAFTKV_TIMEOUT", "60s");
     });
 }
