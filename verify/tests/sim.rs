@@ -79,22 +79,19 @@ fn run_checked(scenario: Scenario, seed: u64) -> Report {
     report
 }
 
-/// Runs seeds from `RAFTKV_SEED` or 1 on all cores for `RAFTKV_SIM_SECONDS`, but at least
-/// [`MIN_SEEDS`] of them.
+/// Runs seeds from 1 on all cores for `RAFTKV_SIM_SECONDS`, but at least [`MIN_SEEDS`] of them.
 #[test]
 fn safety_and_liveness_hold_under_random_faults() {
     let seconds = std::env::var("RAFTKV_SIM_SECONDS");
     let seconds = seconds.map_or(Ok(SECONDS), |text| text.parse());
     let seconds = seconds.expect("RAFTKV_SIM_SECONDS is a number of seconds");
     let end = Instant::now() + Duration::from_secs(seconds);
-    let first = std::env::var("RAFTKV_SEED").map_or(Ok(1), |text| text.parse());
-    let first = first.expect("RAFTKV_SEED is a number");
-    let next = AtomicU64::new(first);
+    let next = AtomicU64::new(1);
     let work = || {
         let mut reports = Vec::new();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + MIN_SEEDS && Instant::now() >= end {
+            if seed > MIN_SEEDS && Instant::now() >= end {
                 return reports;
             }
             reports.push(run_checked(Scenario::Drawn, seed));
