@@ -8,7 +8,7 @@ BACKGROUND=
 PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
 SIMULATOR=(--profile verify --package raftkv-verify --lib --test '*')
 SCHEDULES=(--no-default-features --features shuttle --test schedules)
-# Unoptimised, a schedule takes 20 times as long. A higher level costs more than it saves.
+# Unoptimised, a schedule takes 20 times as long. Level 1 shortens the build.
 SCHEDULES_PROFILE=(--profile verify --config profile.verify.package.raftkv.opt-level=1)
 
 # With --workspace, cargo resolves the same features for verify/ and reuses the library.
