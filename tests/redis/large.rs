@@ -389,7 +389,8 @@ fn an_endless_script_is_stopped_only_after_the_time_that_it_has_earned() {
     let mut node = Alone::at(6);
     node.ask("RPUSH ids", (0..20_000).map(|it| it.to_string()));
     let began = std::time::Instant::now();
-    // The reply earns 200 ms at once. How many writes earn more depends on the machine's speed.
+    // The LRANGE reply extends the script's time limit by 200 ms. Each DEL extends it further, and
+    // their number depends on the machine, so the test asserts only a lower bound.
     let script = "redis.call('LRANGE', 'ids', 0, -1) while true do redis.call('DEL', 'a') end";
     let reply = node.eval(script, []);
     assert!(reply.contains("time limit"), "{reply}");

@@ -15,8 +15,9 @@ const OWNER: Principal = Principal::NodeFor(2);
 const OTHER: Principal = Principal::NodeFor(3);
 const WITHOUT_GRANTS: Principal = Principal::NodeFor(4);
 
-/// The etcd ids of a lease from before the first user, and of one that does not exist.
+/// The etcd id of a lease that has no owner, because it was granted before any user existed.
 const OWNERLESS: i64 = 700;
+/// An etcd id that names no lease at the start.
 const MISSING: i64 = 701;
 
 #[derive(Clone, Debug)]
@@ -132,7 +133,7 @@ fn threats(id: i64) -> Vec<Action> {
                 grant: on_all_keys(Right::Write),
             },
         ),
-        // The first grant in one database keeps its user out of the others.
+        // A first grant in database 1 ends the access of user4 to database 0, and so to its leases.
         Action::InDatabase(1, grant("user4", Right::Read)),
         Action::Roles(RoleChange::RemoveUser { name: name() }),
         Action::Import(import::Step::Compact(9000)),

@@ -45,7 +45,7 @@ fn write(client: &mut Client, dice: &mut Dice, log: &mut Vec<Written>) {
             log.push((next + 2, key.into(), None));
         }
         5 => {
-            // So heavy that the history ends up dropping exactly this revision.
+            // A large value makes this change the last that the history drops: the boundary case.
             let value = Bytes::from(vec![0; 40_000]);
             client.run(put(key, value.clone())).unwrap();
             log.push((next, key.into(), Some(value)));
@@ -54,7 +54,7 @@ fn write(client: &mut Client, dice: &mut Dice, log: &mut Vec<Written>) {
     }
 }
 
-/// The changes that a watch gets, and whether it is then told that it has lost some.
+/// Polls a watch to its end. Returns the changes, and whether the store reported lost history.
 fn follow(client: &Client, mut watch: Watch) -> (Vec<Written>, bool) {
     let mut seen = Vec::new();
     loop {
