@@ -4,8 +4,6 @@
 //! in the wrong database, or without their condition: a `txn` has no end marker, and a step such as
 //! `delete b` is also a valid command.
 
-use bytes::Bytes;
-
 use super::commands::catalog;
 use super::dispatch::Session;
 use super::error::{Failure, Outcome, UsageError};
@@ -15,7 +13,7 @@ use super::parse::request::Command;
 use super::parse::{lexer, parser, transaction};
 
 const AMBIGUOUS: &str = "this line could be a command or a step of the txn before it, and was not \
-    executed. If it is a step, that txn lacks a word and has run without this step. If and or \
+    executed. If it is a step, that txn lacks a word and has ended without this step. If and or \
     else is a key or a value, put it in quotes";
 const UNCONDITIONAL: &str = "warning: this line ran as a separate command, without the condition \
     of the txn before it; a txn continues only after if, then, and or else";
@@ -67,7 +65,10 @@ impl Script {
             Err(error) => {
                 self.is_aborted |= may_precede_steps(statement, previous.is_some());
                 if parser::intended_command(&statement.text) == Some("txn") {
-                    self.previous = Some(Conditional::of(statement));
+                    self.previous = Some(Conditional {
+                        is_malformed: true,
+                        ..Conditional::of(statement)
+                    });
                 }
                 refuse(error, session, printer)
             }
@@ -115,10 +116,12 @@ fn may_precede_steps(malformed: &Statement, follows_txn: bool) -> bool {
 /// The layout of a `txn`, which its author may have meant to continue.
 #[derive(Clone, Copy)]
 struct Conditional {
-    is_multiline: bool,
+    is_malformed: bool,
     /// Whether the last key or value is `and`, as in `put k $EMPTY and`.
     ends_with_connective: bool,
     indentation: usize,
+    /// The indentation of the last line, if there are several.
+    step_indentation: Option<usize>,
 }
 
 /// How a valid command relates to the [`Conditional`] before it.
@@ -126,43 +129,41 @@ enum Successor {
     Command,
     /// Only its layout suggests a step. Correct scripts can look like this, so the command runs.
     Misleading,
-    /// It is a command only because a connective counts as data, as in `delete b and`.
+    /// It is a command only because a connective counts as data, as in `delete b and`, or because
+    /// the `txn` is malformed.
     Ambiguous,
 }
 
 impl Conditional {
     fn of(statement: &Statement) -> Self {
+        let text = statement.text.trim_ascii_end();
+        let last_line = text.rsplit(|byte| b"\r\n".contains(byte)).next();
         Self {
-            is_multiline: statement.is_multiline,
-            ends_with_connective: parser::ends_with_connective(&statement.text),
-            indentation: indentation(statement),
+            is_malformed: false,
+            ends_with_connective: parser::ends_with_connective(text),
+            indentation: indentation(text),
+            step_indentation: last_line
+                .filter(|_| statement.is_multiline)
+                .map(indentation),
         }
     }
 
     fn classify(&self, next: &Statement) -> Successor {
-        // A quoted word is data, so a placeholder keeps it from matching a connective.
-        let words = lexer::split(&next.text).unwrap_or_default();
-        let words = words.into_iter().enumerate().map(|(at, word)| {
-            let is_data = word.quoted && at > 0;
-            if is_data {
-                "1".into()
-            } else {
-                word.bytes.into()
-            }
-        });
-        let condition = ["if", "exists", "key", "then"].map(Bytes::from);
-        let words: Vec<_> = condition.into_iter().chain(words).collect();
-        if transaction::goes_on(&words) {
-            return Successor::Ambiguous;
-        }
-        let Ok(txn) = transaction::read(&words) else {
+        let command = parser::intended_command(&next.text);
+        let Some(step) = command.filter(|name| transaction::STEPS.contains(name)) else {
             return Successor::Command;
         };
-        let steps = txn.then.len() + txn.otherwise.len();
-        let is_indented = indentation(next) > self.indentation;
-        if steps > 1 || (self.is_multiline || is_indented) && self.ends_with_connective {
+        let words = lexer::split(&next.text).unwrap_or_default();
+        let mut after_key = words.iter().skip(2).filter(|word| !word.quoted);
+        let has_connective = after_key.any(|word| parser::ends_with_connective(&word.bytes));
+        let is_indented = indentation(&next.text) > self.indentation;
+        let is_aligned = is_indented || self.step_indentation == Some(indentation(&next.text));
+        // Only `delete` takes any number of keys. In other steps, surplus words are an error.
+        if (step == "delete" && has_connective)
+            || (is_aligned && (self.ends_with_connective || self.is_malformed))
+        {
             Successor::Ambiguous
-        } else if self.ends_with_connective || is_indented {
+        } else if is_indented || self.ends_with_connective || (is_aligned && has_connective) {
             Successor::Misleading
         } else {
             Successor::Command
@@ -170,6 +171,6 @@ impl Conditional {
     }
 }
 
-fn indentation(statement: &Statement) -> usize {
-    statement.text.len() - statement.text.trim_ascii_start().len()
+fn indentation(line: &[u8]) -> usize {
+    line.len() - line.trim_ascii_start().len()
 }

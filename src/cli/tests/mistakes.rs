@@ -74,12 +74,43 @@ fn a_malformed_line_after_a_conditional_transaction_aborts_the_script() {
         "txn if missing a then put c 1\n  put d 1\n  clear d adn\n",
         "txn if missing a then put c 1\ndelete guarded else delete d\n",
         "txn if mising a then put c 1\ndelete d and\n",
+        "txn if mising a then put c 1\n  ",
+        "txn exists b\n  ",
+        "txn if missing a then\nput c and\n",
         "txn if missing a then put c and\n  ",
         "txn if missing a then put c 1\n\n# note\n&&\n",
         "txn if missing a then\nput c 1\nput d 1 and # note\n",
     ] {
         let (is_kept, errors) = run(&format!("{script}delete guarded\n"));
         assert!(is_kept && errors.contains("script ends"), "{script:?}");
+    }
+}
+
+#[test]
+fn no_mistake_hides_a_step_after_a_forgotten_connective() {
+    for name in ["delete", "del", "DEL", "'delete'"] {
+        for rest in ["and \n get a", "else set c 1", "d AND del c"] {
+            for step in mistakes(&format!("{name} guarded {rest}")) {
+                let (is_kept, errors) = run(&format!("txn if missing a then put c 1\n  {step}"));
+                let has_connective = (step.to_lowercase().lines())
+                    .filter(|line| line.contains("guarded"))
+                    .any(|line| line.split(' ').any(|word| ["and", "else"].contains(&word)));
+                let is_warned = !has_connective && errors.contains(": warning: ");
+                assert!(is_kept || is_warned, "{step:?}: {errors}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_valid_script_that_only_resembles_a_longer_transaction_runs_with_a_warning() {
+    for script in [
+        "txn if exists a then\n  put c and\ndelete guarded",
+        "txn if missing a then\nput c 1\nset d and\ndelete guarded",
+        "txn if missing a then put c 1\n  del guarded d",
+    ] {
+        let (is_kept, errors) = run(script);
+        assert!(!is_kept && errors.contains(": warning: "), "{script:?}");
     }
 }
 
