@@ -33,7 +33,7 @@ use crate::wire::members::ChangeRequest;
 /// A client and the settings that persist between commands.
 pub struct Session {
     clerk: Clerk,
-    interrupt: Arc<Interrupt>,
+    pub(super) interrupt: Arc<Interrupt>,
     /// The default output format.
     pub format: Format,
     /// Whether to print each command's latency.

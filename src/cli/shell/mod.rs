@@ -21,7 +21,6 @@ use super::batch::{latency, report};
 use super::dispatch::Session;
 use super::error::{Failure, exit, write_line};
 use super::output::Style;
-use super::parse::parser;
 use super::parse::reader::{self, Statement};
 use super::parse::request::Command;
 use super::script::Script;
@@ -75,7 +74,14 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
         if let Some(helper) = editor.helper_mut() {
             helper.keys.select(database);
         }
-        match editor.readline(&prompt(database, &script)) {
+        // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on.
+        let reading = session.interrupt.begin();
+        let read = editor.readline(&prompt(database, &script));
+        if session.interrupt.is_set() {
+            script = Script::default();
+        }
+        drop(reading);
+        match read {
             Ok(text) => {
                 // The editor returns pasted lines as one text.
                 let statements = reader::statements(&text);
@@ -122,8 +128,8 @@ fn prompt(database: u8, script: &Script) -> String {
 /// Executes what was typed or pasted before one Enter. Returns false to exit, and an error if the
 /// terminal is no longer writable.
 ///
-/// Not every terminal marks pasted text, so lines that seem typed may be the rest of an aborted
-/// script. They are skipped until Ctrl-C, which no script contains.
+/// A script may be pasted in parts, and not every terminal marks pasted text, so any line may be
+/// the rest of an aborted script. Lines are skipped until Ctrl-C, which no script contains.
 fn execute(
     session: &mut Session,
     script: &mut Script,
@@ -154,13 +160,9 @@ fn execute(
             out.flush()?;
         }
         if result.is_err_and(|failure| failure.is_final() || script.is_aborted())
-            && let Some(last) = rest.rfind(|it| !matches!(it.parse(), Ok(None)))
+            && rest.any(|it| !matches!(it.parse(), Ok(None)))
         {
             write_line(&mut errors, "the rest of the pasted text was not executed");
-            // The script ends with the paste, unless a transaction goes on in the next one.
-            if !parser::ends_with_connective(&last.text) {
-                *script = Script::default();
-            }
             break;
         }
     }

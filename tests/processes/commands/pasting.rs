@@ -9,6 +9,7 @@ use proptest::sample::select;
 use super::terminal::Terminal;
 use super::{DONE, fed};
 use crate::common::processes::{Cluster, text};
+use crate::common::{scaled, wait_for};
 
 const SHELL: &str = "exec \"$KVCLI\"";
 
@@ -48,7 +49,7 @@ fn generated_scripts_leave_the_same_keys_when_piped_typed_and_pasted() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     let ends = select(&["\n", "\r", "\r\n"][..]);
-    proptest!(ProptestConfig::with_cases(24), |(script in script(), end in ends)| {
+    proptest!(ProptestConfig::with_cases(scaled(16, 64)), |(script in script(), end in ends)| {
         let stores = ["piped", "typed", "pasted"].map(|way| {
             let script = format!("txn put @a 1 and put @b 2 and delete @c\n{script}");
             let script = script.replace('@', &format!("{way}/")).replace('\n', end);
@@ -83,21 +84,17 @@ fn each_pasted_line_is_a_command_and_an_entry_of_the_history() {
 
 #[test]
 #[ignore = "needs script"]
-fn an_aborted_script_lasts_until_its_paste_ends_or_until_ctrl_c() {
+fn an_aborted_script_lasts_until_ctrl_c() {
     let cluster = Cluster::start(1);
     let mut terminal = Terminal::run(&cluster, SHELL);
     terminal.answer("raftkv> ", &pasted("txn if mising a then\rappend k A"));
     terminal.answer("was not executed", "");
-    terminal.answer("raftkv> ", "append k 1\r");
-    terminal.answer("1 byte", "");
-    terminal.answer(
-        "raftkv> ",
-        &pasted("txn if mising a then\rappend k B and\r\r# note"),
-    );
+    terminal.answer("(aborted) raftkv> ", &pasted("append k B\r\r# note"));
+    terminal.answer("Ctrl-C", "");
     terminal.answer("(aborted) raftkv> ", "append k C\r");
     terminal.answer("Ctrl-C", "");
     terminal.answer("(aborted) raftkv> ", "\x03");
-    terminal.answer("raftkv> ", "append k 2\r");
+    terminal.answer("raftkv> ", "append k 12\r");
     terminal.answer("2 bytes", "");
     // Ctrl-C cancels the whole paste, not only the running command.
     terminal.answer("raftkv> ", &pasted("delete --prefix ''\rappend k D"));
@@ -105,4 +102,23 @@ fn an_aborted_script_lasts_until_its_paste_ends_or_until_ctrl_c() {
     terminal.answer("raftkv> ", "exit\r");
     assert_eq!(terminal.exit_code(), DONE);
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "12");
+}
+
+#[test]
+#[ignore = "needs script"]
+fn ctrl_c_ends_an_aborted_script_without_line_editing() {
+    let cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    let mut terminal = Terminal::run(&cluster, &format!("TERM=dumb {SHELL}"));
+    terminal.answer("raftkv> ", "select 16\r");
+    terminal.answer("(aborted) ", "");
+    terminal.answer("raftkv> ", "\x03");
+    terminal.answer("^C", "");
+    // Nothing shows when the shell has handled the signal.
+    wait_for(|| {
+        terminal.answer("", "put k 1\r");
+        terminal.answer("raftkv> ", "\x03");
+        terminal.answer("^C", "");
+        clerk.get("k").unwrap().ok_or("commands are still skipped")
+    });
 }
