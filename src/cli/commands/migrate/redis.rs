@@ -135,21 +135,20 @@ pub(super) fn info(redis: &mut Client, section: &str, field: &str) -> io::Result
 /// What a server tells about its writes so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writes {
-    /// Redis's count of changes, which starts anew with each save.
+    /// Redis's count of changes, which starts anew with each save. Before 0.6.0, raftkv counts
+    /// every log entry, which errs on the safe side.
     Counted { saved_at: u64, since: u64 },
     /// The revision of raftkv's last write.
     Last(u64),
-    /// The log index of raftkv before 0.6.0, which also advances while nobody writes.
-    Applied(u64),
 }
 
 impl Writes {
     fn of(redis: &mut Client) -> io::Result<Option<Self>> {
-        if let Some(applied) = info(redis, "raft", "raft_applied")? {
+        if info(redis, "raft", "raft_last_write")?.is_some() {
             // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
             redis.call(&[b"DBSIZE"])?;
             let last = info(redis, "raft", "raft_last_write")?;
-            return Ok(Some(last.map_or(Self::Applied(applied), Self::Last)));
+            return Ok(last.map(Self::Last));
         }
         let since = info(redis, "persistence", "rdb_changes_since_last_save")?;
         let saved_at = info(redis, "persistence", "rdb_last_save_time")?;

@@ -253,7 +253,7 @@ fn a_copy_is_inconsistent_only_if_its_keys_were_certainly_written() {
         (redis(1, 5) + "db1:keys=1", redis(1, 6), "", false),
         (raftkv(5, 4), raftkv(6, 4), "", false),
         (raftkv(5, 5), raftkv(6, 6), "", true),
-        (released(5), released(6), "", false),
+        (released(5), released(6), "", true),
     ] {
         let case = format!("from {before:?} to {after:?}");
         let mut source = Redis::with("SET a 1");
