@@ -157,6 +157,8 @@ take_back() {
     elif [[ -n $PLANTED ]]; then
         git -C "$ROOT" apply --reverse "$PLANTED"
         PLANTED=
+        # These may contain the mutant. The next build links them again.
+        rm -f -- "${WORK%/*}"/{debug,verify,release}/kv{cli,node,node_unsynced,sim,soak}
     fi
 }
 
