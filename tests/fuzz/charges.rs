@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use raftkv::kv::Limits;
-use raftkv::testkit::{RedisNode, usage_outside_database_0};
+use raftkv::testkit::{RedisNode, scaled, usage_outside_database_0};
 
 /// For each command that can add data, the commands that add one more part to the key `{k}`. `{n}`
 /// counts the parts, and `{v}` is text. Of several commands, the last is the one that is covered.
@@ -160,6 +160,7 @@ fn data_takes_about_the_memory_that_the_quota_counts() {
     for (recipe, (keys, parts, len)) in RECIPES
         .iter()
         .flat_map(|it| SHAPES.map(|shape| (it, shape)))
+        .step_by(scaled(7, 1))
     {
         let (mut node, recipe) = (Node::new(), recipe.replace("{v}", &"v".repeat(len)));
         for part in 1..=parts {

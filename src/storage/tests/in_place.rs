@@ -63,6 +63,10 @@ fn mounted(disk: &SimDisk, is_bind: bool) -> Arc<dyn Parent> {
     Arc::new(Mounted { disk, is_bind })
 }
 
+fn damage(disk: &SimDisk) {
+    of(disk, NAME).flip_bit("log-00000000000000000001", 4096 + 20, 3);
+}
+
 fn heal(disk: &SimDisk, is_bind: bool) -> Result<(), StorageError> {
     let found = DamagedFolder::find_in(mounted(disk, is_bind), NAME, &identity(), small())?;
     found.map(DamagedFolder::set_aside).transpose().map(drop)
@@ -85,10 +89,23 @@ fn assert_kept(disk: &SimDisk, aside: &str, before: &BTreeMap<String, Vec<u8>>) 
 }
 
 #[test]
+fn a_mount_point_repairs_itself_and_keeps_its_damaged_files() {
+    for is_bind in [false, true] {
+        let disk = lived();
+        let former = number(&of(&disk, NAME)).unwrap();
+        damage(&disk);
+        let before = contents(&of(&disk, NAME));
+        heal(&disk, is_bind).unwrap();
+        assert_kept(&disk, "damaged-1", &before);
+        assert_begins_anew(&disk, former, Some(id(2, 5)));
+    }
+}
+
+#[test]
 fn self_repair_of_a_mount_point_survives_a_crash_at_any_step() {
     let disk = lived();
     let former = number(&of(&disk, NAME)).unwrap();
-    of(&disk, NAME).flip_bit("log-00000000000000000001", 4096 + 20, 3);
+    damage(&disk);
     let before = contents(&of(&disk, NAME));
     for is_bind in [false, true] {
         let check = |disk: &SimDisk| {

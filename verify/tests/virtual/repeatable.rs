@@ -1,5 +1,6 @@
 //! Checks that runs are deterministic.
 
+use raftkv::testkit::scaled;
 use raftkv_verify::course::faults;
 use raftkv_verify::sim::Trace;
 
@@ -7,12 +8,13 @@ use super::seeds::Test;
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let churn = Test {
+    let test = Test {
         servers: 5,
         clients: 0,
-        body: faults::unreliable_churn,
+        body: scaled::<fn(&mut _)>(faults::unreliable_agree, faults::unreliable_churn),
     };
-    let hash = |seed| churn.from(seed, Trace::Hash);
-    assert_eq!(hash(1), hash(1));
-    assert_ne!(hash(1), hash(2));
+    let hash = |seed| test.from(seed, Trace::Hash);
+    let first = hash(1);
+    assert_eq!(first, hash(1));
+    assert_ne!(first, hash(2));
 }

@@ -132,6 +132,14 @@ fn small_edits_of_a_large_value_take_little_history() {
 }
 
 #[test]
+fn native_writes_get_more_history_than_its_guaranteed_size() {
+    let mut client = Client::with_memory(512 * MIB);
+    (0..20).for_each(|_| drop(client.run(put("k", vec![0; 1 << 20]))));
+    assert_eq!(client.history("changes"), 20);
+    assert!(client.history("change_bytes") > 16 * MIB);
+}
+
+#[test]
 fn the_history_borrows_unused_quota_for_etcd_clients_only() {
     let (mut client, value) = (Client::with_memory(512 * MIB), "v".repeat(1 << 20));
     (0..40).for_each(|_| drop(client.redis(&format!("SET k {value}"))));
