@@ -36,9 +36,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// after 250 ms without a CPU, or after a sync of one second.
 pub const STEADY: Duration = Duration::from_secs(2);
 
-/// Whether the build is optimised. The short suite is not, although it has no debug assertions.
+/// Whether the build is optimised. The scripts also turn off the debug assertions of other builds.
 pub fn is_optimised() -> bool {
-    scaled(false, !cfg!(debug_assertions))
+    !cfg!(debug_assertions) && !env!("CARGO_BIN_EXE_kvnode").ends_with("/debug/kvnode")
 }
 
 /// Gives a node the [`STEADY`] election timeout.
