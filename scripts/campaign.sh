@@ -28,11 +28,12 @@ export RAFTKV_PROFILE=release
 last_release() { basename -a tests/api/*/ | sort -V | tail -n 1; }
 
 simulate() {
-    local scenario
-    scripts/sim.sh --start "$SEED" --seeds $((MINUTES * 20 * SEEDS_A_SECOND)) || return
+    local scenario code=0
+    scripts/sim.sh --start "$SEED" --seeds $((MINUTES * 20 * SEEDS_A_SECOND)) || code=1
     for scenario in --members --forks --overload --etcd; do
-        scripts/sim.sh "$scenario" --start "$SEED" --seeds $((MINUTES * 5)) || return
+        scripts/sim.sh "$scenario" --start "$SEED" --seeds $((MINUTES * 5)) || code=1
     done
+    return "$code"
 }
 
 soak_repeatedly() {
@@ -45,7 +46,7 @@ soak_repeatedly() {
 
 explore_schedules() {
     RAFTKV_SCHEDULES=$((MINUTES * SCHEDULES_A_MINUTE / 6)) \
-        cargo test --profile verify "${SCHEDULES[@]}"
+        cargo test --locked "${SCHEDULES_PROFILE[@]}" "${SCHEDULES[@]}"
 }
 
 main() {

@@ -198,8 +198,10 @@ fn run(scheduler: impl Scheduler + 'static, test: fn()) {
 
 fn explore(test: fn()) {
     let half = schedules() / 2;
-    run(RandomScheduler::new_from_seed(1, half), test);
-    run(PctScheduler::new_from_seed(1, 3, half), test);
+    let seed = std::env::var("RAFTKV_SEED");
+    let seed = seed.map_or(1, |seed| seed.parse().expect("RAFTKV_SEED is a number"));
+    run(RandomScheduler::new_from_seed(seed, half), test);
+    run(PctScheduler::new_from_seed(seed, 3, half), test);
 }
 
 fn two_threads_start_commands() {
