@@ -77,11 +77,16 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
         // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on.
         let reading = session.interrupt.begin();
         let read = editor.readline(&prompt(database, &script));
-        if session.interrupt.is_set() {
+        let is_interrupted = session.interrupt.is_set();
+        drop(reading);
+        if is_interrupted {
             script = Script::default();
         }
-        drop(reading);
         match read {
+            // It is unknown which of the lines came before Ctrl-C.
+            Ok(text) if is_interrupted && text.contains('\n') => {
+                write_line(&mut io::stderr(), "cancelled; nothing was executed");
+            }
             Ok(text) => {
                 // The editor returns pasted lines as one text.
                 let statements = reader::statements(&text);

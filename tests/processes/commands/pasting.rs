@@ -9,7 +9,7 @@ use proptest::sample::select;
 use super::terminal::Terminal;
 use super::{DONE, fed};
 use crate::common::processes::{Cluster, text};
-use crate::common::{scaled, wait_for};
+use crate::common::{scaled, wait_until};
 
 const SHELL: &str = "exec \"$KVCLI\"";
 
@@ -106,19 +106,28 @@ fn an_aborted_script_lasts_until_ctrl_c() {
 
 #[test]
 #[ignore = "needs script"]
-fn ctrl_c_ends_an_aborted_script_without_line_editing() {
+fn without_line_editing_ctrl_c_ends_an_aborted_script_and_cancels_a_transaction() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     let mut terminal = Terminal::run(&cluster, &format!("TERM=dumb {SHELL}"));
     terminal.answer("raftkv> ", "select 16\r");
     terminal.answer("(aborted) ", "");
-    terminal.answer("raftkv> ", "\x03");
-    terminal.answer("^C", "");
-    // Nothing shows when the shell has handled the signal.
-    wait_for(|| {
-        terminal.answer("", "put k 1\r");
-        terminal.answer("raftkv> ", "\x03");
-        terminal.answer("^C", "");
-        clerk.get("k").unwrap().ok_or("commands are still skipped")
+    terminal.answer("raftkv> ", "");
+    // Nothing shows when the shell has handled the signal, so a line may overtake it.
+    let mut interrupt_then_type = |lines: &str| {
+        terminal.answer("", "\x03");
+        terminal.answer("^C", lines);
+        terminal.answer("raftkv> ", "")
+    };
+    wait_until("commands are still skipped", || {
+        interrupt_then_type("put k 1\r");
+        clerk.get("k").unwrap().is_some()
     });
+    let mut key = 0;
+    wait_until("transactions are still executed", || {
+        key += 1;
+        let shown = interrupt_then_type(&format!("txn\rput {key} 1\r"));
+        shown.contains("cancelled; nothing was executed")
+    });
+    assert_eq!(clerk.get(key.to_string()).unwrap(), None);
 }

@@ -41,8 +41,8 @@ impl Terminal {
         Self { script, output }
     }
 
-    /// Waits until the terminal shows `shown`, then types `typed`.
-    pub fn answer(&mut self, shown: &str, typed: &str) {
+    /// Waits until the terminal shows `shown`, then types `typed`. Returns what it showed.
+    pub fn answer(&mut self, shown: &str, typed: &str) -> String {
         let mut seen = Vec::new();
         while !seen.ends_with(shown.as_bytes()) {
             match self.output.recv_timeout(PATIENCE) {
@@ -55,6 +55,7 @@ impl Terminal {
         }
         let stdin = self.script.stdin.as_mut().unwrap();
         stdin.write_all(typed.as_bytes()).unwrap();
+        String::from_utf8_lossy(&seen).into()
     }
 
     pub fn exit_code(mut self) -> Option<i32> {
