@@ -115,6 +115,26 @@ fn a_valid_script_that_only_resembles_a_longer_transaction_runs_with_a_warning()
 }
 
 #[test]
+fn neither_line_ends_nor_comments_nor_a_margin_change_what_is_taken_for_a_step() {
+    for (rest, aborts) in [
+        ("put c 1\ndelete d and\n", true),
+        ("put c 1\ndelete and\n", false),
+        ("put c and\n  ", true),
+        ("put c and\nput d 1\n  ", false),
+        ("\nput c and\n", true),
+        ("\n  put c and\n", false),
+    ] {
+        for end in ["\n", "\r", "\r\n", "\n\n", "\n# note\n"] {
+            for margin in ["", "  "] {
+                let script = format!("\ntxn if missing a then {rest}delete guarded");
+                let script = script.replace('\n', &format!("{end}{margin}"));
+                assert_eq!(run(&script).0, aborts, "{script:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn an_overlong_line_aborts_the_script_only_in_a_transaction() {
     let value = "v".repeat(4 * MAX_PAYLOAD);
     for (start, aborts) in [("txn if missing a then\n", true), ("", false)] {
