@@ -25,8 +25,11 @@ pub(crate) const BUDGET: u32 = 6;
 /// automatic quota.
 pub(crate) const DATABASES: u32 = 7;
 
+/// Also keeps applications apart: in their quotas, their channels and their use of the history.
+pub(crate) const ISOLATION: u32 = 8;
+
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = DATABASES;
+pub(in crate::kv) const NEWEST: u32 = ISOLATION;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

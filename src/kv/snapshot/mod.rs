@@ -6,7 +6,7 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 at cluster version 7 |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 at cluster version 7, 9 at cluster version 8 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
@@ -116,6 +116,8 @@ const WITH_REDIS: usize = 6;
 const WITH_BUDGET: usize = 7;
 /// The version of the format at cluster version 7.
 const WITH_DATABASES: usize = 8;
+/// The version of the format at cluster version 8.
+const WITH_ISOLATION: usize = 9;
 
 /// Added to the length of a [paged](Value::is_paged) value.
 const PAGED: usize = 1 << 31;
@@ -179,7 +181,7 @@ impl Snapshot {
             _ => {
                 return Err(invalid(format!(
                     "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_DATABASES}"
+                     {WITH_ISOLATION}"
                 )));
             }
         };
@@ -237,7 +239,8 @@ impl Writer<'_> {
                 cluster_version::QUOTA => WITH_QUOTA,
                 cluster_version::REDIS => WITH_REDIS,
                 cluster_version::BUDGET => WITH_BUDGET,
-                cluster_version::DATABASES.. => WITH_DATABASES,
+                cluster_version::DATABASES => WITH_DATABASES,
+                cluster_version::ISOLATION.. => WITH_ISOLATION,
             })?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
@@ -400,6 +403,7 @@ impl<'a> Reader<'a> {
             WITH_REDIS => cluster_version::REDIS,
             WITH_BUDGET => cluster_version::BUDGET,
             WITH_DATABASES => cluster_version::DATABASES,
+            WITH_ISOLATION => cluster_version::ISOLATION,
             _ => cluster_version::PLAIN,
         };
         if self.cluster_version < cluster_version::MAINTENANCE {

@@ -69,15 +69,15 @@ fn metric(cluster: &Cluster, name: &str) -> u64 {
     value.expect(name).trim().parse().unwrap()
 }
 
-fn await_version_7(cluster: &Cluster) {
-    let is_raised = || log(cluster, 1).contains("the cluster version is now 7");
-    cluster.await_that("cluster version 7", is_raised);
+fn await_newest_version(cluster: &Cluster) {
+    let is_raised = || log(cluster, 1).contains("the cluster version is now 8");
+    cluster.await_that("cluster version 8", is_raised);
 }
 
 #[test]
 fn the_audit_log_has_each_change_once_with_its_user_address_and_outcome() {
     let cluster = start(3);
-    await_version_7(&cluster);
+    await_newest_version(&cluster);
     for words in [
         "user grant ann read b/",
         "quota 64MiB",
@@ -112,7 +112,7 @@ fn the_audit_log_has_each_change_once_with_its_user_address_and_outcome() {
 #[test]
 fn the_audit_log_has_flushes_in_transactions_and_scripts_unless_they_are_undone() {
     let cluster = start(3);
-    await_version_7(&cluster);
+    await_newest_version(&cluster);
     let leads = |id: &NodeId| log(&cluster, *id).contains("event=user");
     let follower = (1..=3).find(|id| !leads(id)).unwrap_or(1);
     let mut root = redis(&cluster, follower, "root");
@@ -146,7 +146,7 @@ fn the_audit_log_has_flushes_in_transactions_and_scripts_unless_they_are_undone(
 #[test]
 fn the_audit_log_has_every_quota_change_of_a_long_transaction_and_a_denied_one() {
     let cluster = start(1);
-    await_version_7(&cluster);
+    await_newest_version(&cluster);
     let mut root = redis(&cluster, 1, "root");
     let mut lines = vec!["MULTI", "SWAPDB 1 2", "SWAPDB 1 2"];
     lines.extend(["FLUSHDB"; 100]);
@@ -269,7 +269,7 @@ fn a_refused_client_certificate_is_a_failed_login_in_the_audit_log() {
 #[test]
 fn the_backup_permission_allows_backups_and_nothing_else() {
     let mut cluster = start(1);
-    await_version_7(&cluster);
+    await_newest_version(&cluster);
     assert_done(&add(&cluster, "cron", &["--backup"]));
     let listed = run(&cluster, "cron", "user list");
     assert_eq!(text(&listed.stdout), "name=cron login=password backup\n");
@@ -352,7 +352,7 @@ fn a_lost_password_is_reset_from_the_nodes_settings() {
 #[test]
 fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded() {
     let cluster = start(3);
-    await_version_7(&cluster);
+    await_newest_version(&cluster);
     let mut client = redis(&cluster, 1, "root");
     let pairs: String = (0..25_000).map(|it| format!(" k{it} v")).collect();
     let line = format!("MSET a/1 v a/2 v{pairs}");

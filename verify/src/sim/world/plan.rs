@@ -380,8 +380,8 @@ impl Plan {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = *random.pick(&[2, 3, 4, 5, 6, 7]);
-            self.has_front_ends = self.newest_level == 7;
+            self.newest_level = *random.pick(&[2, 3, 4, 5, 6, 7, 8]);
+            self.has_front_ends = self.newest_level >= 7;
             self.max_blocked = 4;
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
         }
