@@ -210,7 +210,7 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
     front.put("k", 300_000).unwrap();
     let (events, asked) = bounded(4);
     // This node stops without applying anything.
-    front.server.headers.node.get_or_init(|| LocalNode {
+    front.server.frontend.forwarder.attach(LocalNode {
         events: Arc::new(move |index, _| events.try_send(index).unwrap()),
         copy: Arc::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
         confirm: Arc::new(drop),
@@ -231,7 +231,7 @@ impl FrontEnd {
     /// Gives the front end a node whose state is the store's, once `gate` is free.
     fn serve_large_reads(&self, gate: &Arc<Mutex<()>>) {
         let (node, gate) = (self.node.clone(), gate.clone());
-        self.server.headers.node.get_or_init(|| LocalNode {
+        self.server.frontend.forwarder.attach(LocalNode {
             events: Arc::new(|index, then| then(index, Box::new(()))),
             copy: Arc::new(move || {
                 drop(gate.lock());

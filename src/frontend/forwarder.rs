@@ -164,6 +164,11 @@ impl Forwarder {
         self.node.get()
     }
 
+    /// Sets the [node](Self::node), unless it is set.
+    pub fn attach(&self, node: LocalNode) {
+        self.node.get_or_init(|| node);
+    }
+
     /// A new pool in the node's memory plan.
     pub fn pool(&self, purpose: Purpose) -> Pool {
         let (pool, mut waiting) = (Pool::of(purpose), self.pools.lock());
@@ -197,7 +202,7 @@ impl Forwarder {
         {
             let mut pools = self.pools.lock();
             pools.drain(..).for_each(|pool| local.memory.adopt(&pool));
-            self.node.get_or_init(|| local);
+            self.attach(local);
         }
         let mut replies = Replies::new();
         self.drain(&mut replies);

@@ -12,10 +12,6 @@ use crate::net::LocalNode;
 /// How often a read that waits for the node checks whether it is still wanted.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Reads run in parallel if each needs only one of this many parts of the budget. One that needs
-/// more must [take the whole](super::workers::Workers::whole_budget).
-pub const BUDGET_PARTS: u64 = 8;
-
 /// What the node must have applied.
 #[derive(Clone, Copy)]
 pub enum Position {
@@ -26,28 +22,28 @@ pub enum Position {
 
 /// Why a read gets no copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoState<E> {
-    /// The node stops.
+pub enum NoState {
+    /// The node stops, or the client has left.
     Stopped,
     /// The node's log does not advance.
     Stalled,
-    /// The error of the caller's check.
-    Unwanted(E),
+    /// The read has waited too long for a thread, for its client or for the log.
+    TimedOut,
 }
 
 /// Waits until the node has applied `position`, for as long as `check` succeeds.
-pub fn copy_at<E>(
+pub fn copy_at(
     node: Option<&LocalNode>,
     position: Position,
-    check: impl Fn() -> Result<(), E>,
-) -> Result<Box<Kv>, NoState<E>> {
+    check: impl Fn() -> Result<(), NoState>,
+) -> Result<Box<Kv>, NoState> {
     let node = node.ok_or(NoState::Stopped)?;
     let copy = || {
         let copy = (node.copy)().and_then(|it| it.downcast::<Kv>().ok());
         copy.ok_or(NoState::Stopped)
     };
     loop {
-        check().map_err(NoState::Unwanted)?;
+        check()?;
         let state = copy()?;
         let applied = state.last().index;
         let next = match position {
@@ -64,7 +60,7 @@ pub fn copy_at<E>(
             if error == RecvTimeoutError::Disconnected {
                 return Err(NoState::Stopped);
             }
-            check().map_err(NoState::Unwanted)?;
+            check()?;
             if (node.is_stalled)() {
                 return Err(NoState::Stalled);
             }
@@ -130,7 +126,7 @@ mod tests {
                     #[cfg(feature = "cli")]
                     Position::Index(wanted),
                 ] {
-                    let copy = copy_at::<()>(Some(&node_at(applied)), position, || Ok(()));
+                    let copy = copy_at(Some(&node_at(applied)), position, || Ok(()));
                     assert_eq!(
                         copy.map(|it| it.last().index),
                         Ok(applied.max(wanted)),
@@ -149,7 +145,7 @@ mod tests {
             is_stalled: Arc::new(|| true),
             ..node_at(1)
         };
-        let copy = copy_at::<()>(Some(&node), Position::Revision(2), || Ok(()));
+        let copy = copy_at(Some(&node), Position::Revision(2), || Ok(()));
         assert_eq!(copy.err(), Some(NoState::Stalled));
     }
 }

@@ -7,12 +7,14 @@
 //! | --- | --- |
 //! | [`access`] | whether a login is still valid |
 //! | [`forwarder`] | how a request reaches the leader, and when it is [given up](forwarder::policy) |
+//! | [`local_read`] | when an expensive read runs, and with what budget |
 //! | [`local_state`] | on which state an expensive read runs |
 //! | [`metrics`] | how a request is counted |
 //! | [`workers`] | which long work runs off the event loop |
 
 pub(crate) mod access;
 pub(crate) mod forwarder;
+pub(crate) mod local_read;
 pub(crate) mod local_state;
 pub(crate) mod metrics;
 pub(crate) mod workers;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Router, Sink, Task, empty_write, has_left, new_request, revision_of};
+use super::{Router, Sink, Task, empty_write, has_left, local, new_request, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::workers::{Kind, Owner};
@@ -227,12 +227,11 @@ impl Router {
 
     fn stream(self: &Arc<Self>, mut task: Task) {
         let replies = &mut Replies::new();
-        let revision = self.log_empty_write(&task).map_err(Some);
-        let state = match revision.and_then(|it| self.state_for(&task, it, self.forwarder.now())) {
-            Ok(state) => state,
-            Err(Some(error)) => return task.fail(error, replies),
-            // Dropping the task closes the connection.
-            Err(None) => return,
+        let revision = self.log_empty_write(&task);
+        let state = match revision.map(|it| self.driver(&task, it).state()) {
+            Ok(Ok(state)) => state,
+            Ok(Err(why)) => return local::refuse(task, why, replies),
+            Err(error) => return task.fail(error, replies),
         };
         let later = task.job.steps.split_off(task.streamed_steps());
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
