@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -57,27 +58,8 @@ pub(crate) fn shortened(value: &[u8]) -> String {
 pub(crate) fn text(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
-        Err(_) => json!({"base64": base64(bytes)}),
+        Err(_) => json!({"base64": BASE64_STANDARD.encode(bytes)}),
     }
-}
-
-/// Encodes bytes as base64 with padding (RFC 4648, section 4).
-pub(super) fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for place in 0..4 {
-            if place <= chunk.len() {
-                let digit = (group >> (18 - 6 * place)) & 63;
-                out.push(char::from(DIGITS[digit as usize]));
-            } else {
-                out.push('=')
-            }
-        }
-    }
-    out
 }
 
 /// What percentage of `whole` is `part`, rounded down, so that 100 means all of it.

@@ -3,7 +3,7 @@ use std::io;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::format::{base64, shortened};
+use super::format::shortened;
 use super::*;
 use crate::cli::parse::request::Format;
 use crate::kv::Item;
@@ -214,18 +214,4 @@ fn a_failed_command_prints_one_line_in_a_pipe() {
     let json = "{\"error\":{\"kind\":\"no\",\"message\":\"too large\"}}\n";
     assert_eq!(failing(Style::Piped, Format::Json), json);
     assert_eq!(failing(TO_FILE, Format::Raw), "");
-}
-
-#[test]
-fn base64_matches_the_rfc() {
-    let table = [
-        ("", ""),
-        ("f", "Zg=="),
-        ("fo", "Zm8="),
-        ("foo", "Zm9v"),
-        ("foob", "Zm9vYg=="),
-    ];
-    for (plain, encoded) in table {
-        assert_eq!(base64(plain.as_bytes()), encoded);
-    }
 }

@@ -1,6 +1,7 @@
 //! Leader discovery (`CLUSTER`, `ROLE`, `SENTINEL`), `WAIT` and `RAFT`.
 
 use bytes::Bytes;
+use crc::{CRC_16_XMODEM, Crc};
 
 use crate::raft::{NodeId, RoleName};
 use crate::redis::client::state::ClientState;
@@ -20,24 +21,10 @@ pub fn slot(key: &[u8]) -> u16 {
         let close = rest.iter().position(|byte| *byte == b'}')?;
         (close > 0).then(|| &rest[..close])
     });
-    let add = |crc: u16, byte: &u8| crc << 8 ^ CRC[usize::from((crc >> 8) as u8 ^ byte)];
-    tag.unwrap_or(key).iter().fold(0, add) % SLOTS
+    CRC.checksum(tag.unwrap_or(key)) % SLOTS
 }
 
-/// The CRC-16/XMODEM of each byte.
-static CRC: [u16; 256] = {
-    let (mut table, mut byte) = ([0; 256], 0);
-    while byte < 256 {
-        let (mut crc, mut bit) = ((byte as u16) << 8, 0);
-        while bit < 8 {
-            crc = (crc << 1) ^ ((crc >> 15) * 0x1021);
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-};
+static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The Redis Cluster node id: 40 hex digits.
 fn node_name(id: NodeId) -> String {
