@@ -1,7 +1,7 @@
 //! Grants that hold in one of the 16 databases. They need cluster version 7.
 //!
 //! [`User`] is released and cannot grow, so the table keeps these grants beside the users. A
-//! [`Grant`] in a user's own list holds in every database, and for pub/sub channels.
+//! [`Grant`] in a user's own list holds in every database.
 
 use std::sync::Arc;
 

@@ -13,6 +13,7 @@
 //! Error texts of logged commands are kept in sessions, so they are replicated state, too.
 
 mod change;
+pub(crate) mod channels;
 mod databases;
 mod password;
 mod principal;
@@ -195,7 +196,7 @@ impl Users {
     }
 
     /// As [`allow`](Self::allow), in any database. `None` stands for what all databases share,
-    /// such as channels, which only a grant for all of them covers.
+    /// such as functions, which only a grant for all of them covers.
     pub(crate) fn allow_in(
         &self,
         database: Option<u8>,

@@ -1,5 +1,6 @@
 //! `kvcli` on a cluster of processes.
 
+mod channels;
 mod database_settings;
 mod databases;
 mod deleting;

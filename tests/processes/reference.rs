@@ -165,7 +165,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         resp/glob/mod MAX_WILD match at most # bytes
         redis/handlers/client MAX_NAME library version | @
         redis/pubsub/subscriptions MAX_NAMES channel names | @
-        redis/pubsub/subscriptions MAX_UNSELECTIVE that have none | #
+        redis/pubsub/subscriptions MAX_UNSELECTIVE other patterns | #
         redis/pubsub/tracking MAX_PREFIXES tracked prefixes | #
         redis/pubsub/tracked_keys MAX_KEYS `tracking-table-max-keys` (#
         redis/pubsub/tracking MAX_REQUEST_READS reads over # keys

@@ -15,6 +15,7 @@ use imbl::Vector;
 use crate::kv::collection::Kind;
 use crate::kv::data::stamp::Revision;
 use crate::resp::binary::{Reader, put_number, put_string};
+use crate::users::channels::Origin;
 
 /// A block is closed when it has this many bytes.
 const BLOCK: usize = 16 << 10;
@@ -43,8 +44,36 @@ pub(crate) enum Effect<'a> {
     StreamEvent,
     /// The database has been exchanged with another, so any key may have changed. Has no name.
     Swapped,
-    Message(&'a [u8]),
-    ShardMessage(&'a [u8]),
+    Message(Published<'a>),
+}
+
+/// A message on a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Published<'a> {
+    pub text: &'a [u8],
+    pub is_sharded: bool,
+    pub origin: Origin,
+}
+
+impl<'a> Published<'a> {
+    /// A notice's size is charged to the budget, so it must not change between releases. Everything
+    /// but the text therefore fits into the tag, with the database in the low four bits.
+    fn tag(&self) -> u8 {
+        let flags = u8::from(self.is_sharded) << 5 | u8::from(self.origin.is_cluster_wide) << 4;
+        0x80 | flags | self.origin.database
+    }
+
+    fn from_tag(tag: u8, text: &'a [u8]) -> Self {
+        let origin = Origin {
+            database: tag & 0x0f,
+            is_cluster_wide: tag & 0x10 != 0,
+        };
+        Self {
+            text,
+            is_sharded: tag & 0x20 != 0,
+            origin,
+        }
+    }
 }
 
 /// The [event](Cause::event) of a key that is deleted with its whole database.
@@ -109,8 +138,7 @@ impl Notice<'_> {
             Effect::StreamEvent => (b'v', None),
             Effect::Swapped => (b'w', None),
             Effect::Changed(kind, _, event) => (kind as u8, Some(event)),
-            Effect::Message(text) => (b'm', Some(text)),
-            Effect::ShardMessage(text) => (b'h', Some(text)),
+            Effect::Message(message) => (message.tag(), Some(message.text)),
         };
         out.push(tag);
         if let Effect::Changed(_, len, _) = self.effect {
@@ -141,8 +169,7 @@ impl<'a> Iterator for Notices<'a> {
                 b't' => Effect::Ttl,
                 b'v' => Effect::StreamEvent,
                 b'w' => Effect::Swapped,
-                b'm' => Effect::Message(input.string()?),
-                b'h' => Effect::ShardMessage(input.string()?),
+                tag @ 0x80.. => Effect::Message(Published::from_tag(tag, input.string()?)),
                 kind => Effect::Changed(Kind::from_number(kind)?, input.number()?, input.string()?),
             },
             cause: Cause::decode(input)?,

@@ -211,7 +211,7 @@ impl Keyspace {
             let mut has_lost_last_field = false;
             for notice in Notices(Reader(&store.notices)) {
                 match notice.effect {
-                    Effect::Expired | Effect::Message(_) | Effect::ShardMessage(_) => {}
+                    Effect::Expired | Effect::Message(_) => {}
                     Effect::Changed(_, len, b"hexpired") => has_lost_last_field = len == 0,
                     Effect::Deleted if has_lost_last_field => has_lost_last_field = false,
                     _ => self.last_write = notice.revision,

@@ -277,7 +277,7 @@ impl Context<'_> {
         self.allow_in([Some(self.database)], right, range)
     }
 
-    /// Requires a permission on what all databases share, such as channels.
+    /// Requires a permission on what all databases share, such as functions.
     pub fn allow_shared(&self, right: Right, range: Range<'_>) -> Outcome<()> {
         self.allow_in([None], right, range)
     }

@@ -147,7 +147,7 @@ impl Client {
 /// What a notice means to waiters. `None` if it can satisfy none of them.
 fn change_of(effect: Effect) -> Option<Change> {
     match effect {
-        Effect::Ttl | Effect::StreamEvent | Effect::Message(_) | Effect::ShardMessage(_) => None,
+        Effect::Ttl | Effect::StreamEvent | Effect::Message(_) => None,
         Effect::Changed(Kind::List, len, _) => Some(Change::List(len)),
         Effect::Changed(Kind::SortedSet, len, _) => Some(Change::SortedSet(len)),
         Effect::Changed(Kind::Stream, _, b"xadd") => Some(Change::Entry),

@@ -13,6 +13,7 @@ use crate::kv::redis::state::subscribers::Topic;
 use crate::net::ConnectionHandle;
 use crate::redis::pubsub::tracking::Tracking;
 use crate::resp::Version;
+use crate::users::channels::Subscriber;
 use crate::users::{ConnectionIdentity, Principal, Users};
 
 /// The user of `AUTH password`, and the name shown for anonymous clients.
@@ -104,6 +105,14 @@ impl ClientInfo {
         match self.user.load(Ordering::SeqCst) {
             0 => Principal::Nobody,
             id => Principal::NodeFor(id),
+        }
+    }
+
+    /// The client as the owner of a subscription that it makes now.
+    pub fn subscriber(&self) -> Subscriber {
+        Subscriber {
+            principal: self.principal(),
+            databases: 1 << self.database(),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::net::{LoginCallback, LoginError, Service};
 use crate::redis::client::state::{AuthResult, ClientState};
 use crate::redis::command::Command;
 use crate::redis::handlers::guards;
+use crate::redis::pubsub::access;
 use crate::redis::router::Task;
 use crate::resp::Value;
 use crate::users::{MAX_NAME, MAX_PASSWORD};
@@ -111,8 +112,14 @@ impl Authenticator {
     ) -> Clearance {
         // A node that turns stale disconnects its subscribers, so they need only one confirmation.
         self.may_subscribe &= client.info.has_subscribed() || client.info.unconfirmed.weight() > 0;
-        let is_covered = self.may_subscribe && command.changes_subscriptions();
-        if is_covered || !guards::needs_confirmation(client, command, args) {
+        // A denial needs another one, because the node may not have applied a new grant yet.
+        let is_covered = || {
+            self.may_subscribe && command.changes_subscriptions() && {
+                let users = (client.server.context.users)();
+                access::allow_command(&users, client.info.subscriber(), args).is_ok()
+            }
+        };
+        if !guards::needs_confirmation(client, command, args) || is_covered() {
             return Clearance::Granted;
         }
         match confirmation {

@@ -10,9 +10,11 @@ use crate::kv::redis::table::READ;
 use crate::redis::client::info::DEFAULT_USER;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
+use crate::redis::pubsub::access;
 use crate::resp::glob::Pattern;
 use crate::resp::number::{integer, integer_arg};
 use crate::resp::{Value, shown, wrong_arity};
+use crate::users::channels::Subscriber;
 use crate::users::{DATABASES, DatabaseGrant, Grant, Principal, Range, Right, User, Users};
 
 /// `ACL subcommand ...`
@@ -129,12 +131,6 @@ impl<'a> Account<'a> {
         patterns.collect::<Vec<_>>().join(" ")
     }
 
-    /// The key pattern and the database of each grant in a single database.
-    fn selectors(self) -> impl Iterator<Item = (String, u8)> {
-        let grants = self.database_grants.iter();
-        grants.map(|it| (pattern(&it.grant, "%R~", "~"), it.database))
-    }
-
     /// A line of `ACL LIST`.
     fn line(self) -> Value {
         let (keys, channels) = (self.patterns("%R~", "~"), self.patterns("&", "&"));
@@ -147,8 +143,12 @@ impl<'a> Account<'a> {
             self.commands(),
         ];
         let commands = self.commands();
-        let selector = |(keys, database)| format!("({keys} db={database} {commands})");
-        let selectors: Vec<_> = self.selectors().map(selector).collect();
+        let selector = |DatabaseGrant { database, grant }: &DatabaseGrant| {
+            let keys = pattern(grant, "%R~", "~");
+            let channels = pattern(grant, "&", "&");
+            format!("({keys} {channels} db={database} {commands})")
+        };
+        let selectors: Vec<_> = self.database_grants.iter().map(selector).collect();
         parts.extend(selectors.iter().map(String::as_str));
         parts.retain(|part| !part.is_empty());
         Value::text(parts.join(" "))
@@ -156,11 +156,11 @@ impl<'a> Account<'a> {
 
     /// `ACL GETUSER`. Password hashes are never shown.
     fn described(self) -> Value {
-        let selector = |(keys, database): (String, u8)| {
+        let selector = |DatabaseGrant { database, grant }: &DatabaseGrant| {
             Value::map([
                 ("commands", Value::text(self.commands())),
-                ("keys", Value::text(keys)),
-                ("channels", Value::text("")),
+                ("keys", Value::text(pattern(grant, "%R~", "~"))),
+                ("channels", Value::text(pattern(grant, "&", "&"))),
                 ("databases", Value::text(format!("db={database}"))),
             ])
         };
@@ -175,7 +175,7 @@ impl<'a> Account<'a> {
             ("channels", Value::text(self.patterns("&", "&"))),
             (
                 "selectors",
-                Value::Array(self.selectors().map(selector).collect()),
+                Value::Array(self.database_grants.iter().map(selector).collect()),
             ),
         ])
     }
@@ -231,13 +231,18 @@ fn check(
     entry: Entry,
     call: &[Bytes],
 ) -> Result<(), String> {
-    let is_shared = entry.spec.group == "pubsub" || entry.name().starts_with("function|");
+    let is_shared = entry.name().starts_with("function|");
     let place = (!is_shared).then_some(database);
     let allow = |right, range: Range<'_>| users.allow_in(place, principal, right, range);
     let write_in = |number, range| users.allow_in(Some(number), principal, Right::Write, range);
     let number = |word: &Bytes| integer(word).and_then(|it| u8::try_from(it).ok());
-    let each =
-        |right, names: &[Bytes]| names.iter().try_for_each(|it| allow(right, Range::one(it)));
+    let each = |right, names: &[Bytes]| {
+        names.iter().try_for_each(|it| {
+            users
+                .allow_channel(database, principal, right, it)
+                .map(drop)
+        })
+    };
     let matching = |pattern: &[u8]| {
         let pattern = Pattern::new(pattern).or(Err("the pattern is too complex"))?;
         let (start, end) = pattern.range();
@@ -265,7 +270,7 @@ fn check(
             allow(Right::Read, Range::ALL)
         }
         "function|dump" | "randomkey" => allow(Right::Read, Range::ALL),
-        "keys" | "psubscribe" => call[1..].iter().try_for_each(|it| matching(it)),
+        "keys" => matching(&call[1]),
         "scan" => {
             let (options, _) = call[2..].as_chunks::<2>();
             let found = options
@@ -274,7 +279,17 @@ fn check(
             matching(found.map_or(&b"*"[..], |[_, pattern]| pattern))
         }
         "publish" | "spublish" => each(Right::Write, &call[1..2]),
-        "subscribe" | "ssubscribe" => each(Right::Read, &call[1..]),
+        "subscribe" | "psubscribe" | "ssubscribe" => {
+            let databases = 1 << database;
+            access::allow_command(
+                users,
+                Subscriber {
+                    principal,
+                    databases,
+                },
+                call,
+            )
+        }
         "pubsub|numsub" | "pubsub|shardnumsub" => each(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {
             Some(inner) if inner.name() != "once" && inner.accepts(call.len() - 3) => {

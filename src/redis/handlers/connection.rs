@@ -98,6 +98,7 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
     match result {
         Some(Ok(who)) => {
             client.info.set_user(who);
+            super::pubsub::logged_in(client);
             Continue(())
         }
         Some(Err(LoginError::Wrong(_))) => Break(Value::error(wrong).into()),

@@ -6,19 +6,15 @@
 
 use bytes::Bytes;
 
-use crate::kv::redis::state::subscribers::Topic;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
+use crate::redis::pubsub::access::{self, topic};
 use crate::redis::pubsub::subscriptions::{MAX_NAMES, Name, Subscriptions, too_many_names};
 
 use crate::resp::Value;
 
-fn topic(command: &[u8]) -> Topic {
-    match &command.to_ascii_lowercase()[..] {
-        b"psubscribe" | b"punsubscribe" => Topic::Pattern,
-        b"ssubscribe" | b"sunsubscribe" => Topic::Shard,
-        _ => Topic::Channel,
-    }
+fn denied(why: &str) -> Value {
+    Value::error(format!("NOPERM {why}"))
 }
 
 /// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...`, `SSUBSCRIBE channel...`
@@ -32,6 +28,11 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
         return too_many_names().into();
     }
+    let users = (client.server.context.users)();
+    let subscriber = client.info.subscriber();
+    if let Err(why) = access::allow_command(&users, subscriber, args) {
+        return denied(&why).into();
+    }
     client.has_subscribed = true;
     let (server, info) = (client.server.clone(), client.info.clone());
     // No message may be older than a reply that this node has sent. Before a client's first
@@ -42,9 +43,28 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
         if !server.is_connected(info.id) {
             return Vec::new();
         }
-
+        // So may the review of subscriptions, if the users have changed.
+        let current = (server.context.users)();
+        let allow = |name: &Name| access::allow(&current, subscriber, name.0, &name.1);
+        if !current.is_same(&users)
+            && let Err(why) = names.iter().try_for_each(allow)
+        {
+            return vec![denied(&why)];
+        }
         listeners.subscriptions.subscribe(&info, names, after)
     }))
+}
+
+/// Passes the client's subscriptions on to the user as whom it has just logged in.
+pub fn logged_in(client: &ClientState) {
+    if client.info.has_subscribed() {
+        let users = client.server.context.users.clone();
+        let id = client.info.id;
+        let principal = client.info.principal();
+        client.server.notifier.submit(move |listeners, _| {
+            listeners.subscriptions.change_user(id, principal, &users());
+        });
+    }
 }
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]`, `SUNSUBSCRIBE [channel...]`

@@ -14,7 +14,7 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
     let is_muted = client.reply_mode != ReplyMode::All;
     info.unconfirmed.add(weight);
     client.server.notifier.submit(move |listeners, replies| {
-        let before = listeners.subscriptions.count(info.id);
+        let before = listeners.subscriptions.edits();
         let mut part = Vec::new();
         // A confirmation is a message, which `CLIENT REPLY OFF` does not mute.
         let is_sent = |value: &Value| !is_muted || matches!(value, Value::Push(_));
@@ -22,8 +22,8 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
             .into_iter()
             .filter(is_sent)
             .for_each(|value| value.write(version, &mut part));
-        let after = listeners.subscriptions.count(info.id);
-        info.set_subscribed(after);
+        let after = listeners.subscriptions.edits();
+        info.set_subscribed(listeners.subscriptions.count(info.id));
         let is_ready = info.unconfirmed.hold(part) && before == after;
         match is_ready {
             true => info.confirm(weight, replies),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::notifier::Listeners;
-use super::subscriptions::Name;
+use super::subscriptions::Counter;
 use crate::kv::redis::request::Job;
 use crate::kv::redis::response::JobResult;
 use crate::kv::redis::state::subscribers::LEASE_MS;
@@ -19,7 +19,7 @@ use crate::redis::time::random_number;
 use crate::resp::Value;
 
 const RENEWAL: Duration = Duration::from_millis(LEASE_MS / 3);
-/// The limit on the [weight](Name::weight) of the names in one report.
+/// The limit on the [weight](super::subscriptions::Name::weight) of the names in one report.
 const MAX_REPORT: usize = 512 << 10;
 
 type Callback = Box<dyn FnOnce(&mut Replies) + Send>;
@@ -27,7 +27,7 @@ type Callback = Box<dyn FnOnce(&mut Replies) + Send>;
 pub struct Counts {
     node: u64,
     reports: u64,
-    changed: BTreeSet<Name>,
+    changed: BTreeSet<Counter>,
     callbacks: Vec<Callback>,
     is_reporting: bool,
     /// Whether the cluster has this node's earlier reports.
@@ -76,7 +76,7 @@ impl Listeners {
         }
         let is_first = !counts.is_known;
         if is_first {
-            counts.changed = subscriptions.names().cloned().collect();
+            counts.changed = subscriptions.counters().collect();
         }
         counts.reports += 1;
         counts.is_reporting = true;
@@ -86,14 +86,13 @@ impl Listeners {
         words.extend(numbers.map(|number| Bytes::from(number.to_string())));
         let mut weight = 0;
         while weight < MAX_REPORT
-            && let Some(name) = counts.changed.pop_first()
+            && let Some(counter) = counts.changed.pop_first()
         {
-            let count = subscriptions.counted(&name);
-            words.extend([
-                [&[name.0 as u8], &name.1[..]].concat().into(),
-                count.to_string().into(),
-            ]);
-            weight += name.weight();
+            if let Some(key) = counter.key() {
+                let count = subscriptions.counted(&counter);
+                words.extend([Bytes::from(key), count.to_string().into()]);
+            }
+            weight += counter.name.weight();
         }
         let covered = if counts.changed.is_empty() {
             counts.callbacks.len()

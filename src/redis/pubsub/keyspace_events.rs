@@ -126,11 +126,7 @@ fn effect_name(effect: Effect<'_>) -> Option<&[u8]> {
         Effect::Expired => Some(b"expired"),
         Effect::Evicted => Some(b"evicted"),
         Effect::Changed(_, _, event) => Some(event),
-        Effect::Ttl
-        | Effect::StreamEvent
-        | Effect::Swapped
-        | Effect::Message(_)
-        | Effect::ShardMessage(_) => None,
+        Effect::Ttl | Effect::StreamEvent | Effect::Swapped | Effect::Message(_) => None,
     }
 }
 

@@ -3,6 +3,7 @@
 //! [blocked clients](super::blocking). The node's [pools](crate::memory::pool) limit their memory.
 //! [`counts`] tells the cluster how many subscribers this node has.
 
+pub(crate) mod access;
 pub(crate) mod confirmations;
 pub(crate) mod counts;
 pub(crate) mod invalidations;

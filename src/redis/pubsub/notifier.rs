@@ -6,7 +6,8 @@
 //! on it as jobs between changes: they need no lock, and no message overtakes their reply.
 //!
 //! A connected subscriber has missed nothing. It is disconnected if it does not read, if notices
-//! were lost, or if the node [stops following the log](super::liveness).
+//! were lost, if it loses its permission, or if the node
+//! [stops following the log](super::liveness).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,6 +38,7 @@ use crate::redis::client::push::Message;
 use crate::redis::failover::{self, KnownLeader};
 use crate::redis::router::Router;
 use crate::resp::Value;
+use crate::users::channels::Subscriber;
 use crate::users::{Range, Right, Users};
 
 /// How often the node's liveness is checked, the leader for Sentinel clients, and blocked clients
@@ -244,7 +246,7 @@ fn announce(
             Value::Bulk(name.1.clone()),
             Value::text(text),
         ]);
-        for client in subscriptions.listeners(&name, Revision::MAX) {
+        for (client, _) in subscriptions.listeners(&name, Revision::MAX) {
             client.push_message(&mut message, replies);
         }
     }
@@ -357,10 +359,10 @@ impl Listeners {
 
     /// Delivers the next page of the feed.
     fn deliver(&mut self, context: &NodeContext, replies: &mut Replies) {
-        let mut users = None;
+        // The node publishes the users before it hands out the changes that follow them.
+        let users = &(context.users)();
+        self.subscriptions.review(users);
         self.reader.deliver(|notice| {
-            // The node publishes the users before it hands out the changes that follow them.
-            let users = users.get_or_insert_with(|| (context.users)());
             self.blocked.notice(notice);
             deliver(notice, users, &self.subscriptions, replies);
         });
@@ -378,31 +380,39 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
     if notice.effect == Effect::Swapped {
         return invalidate_caches(subscriptions, replies);
     }
-    let is_message = matches!(notice.effect, Effect::Message(_) | Effect::ShardMessage(_));
-    let database = (!is_message).then_some(notice.database);
+    let is_message = matches!(notice.effect, Effect::Message(_));
     // Read permission is checked at delivery time, once for each user.
     let mut allowed = BTreeMap::new();
-    let mut may_read = |client: &ClientInfo| {
+    let mut may_read = |client: &ClientInfo, subscriber: Subscriber| {
         if client.who().is_provisional() {
             client
                 .conn
                 .cut("it subscribed, and its later login is unconfirmed");
         }
-        let (principal, name) = (client.principal(), Range::one(notice.name));
-        let allow = || {
-            users
-                .allow_in(database, principal, Right::Read, name)
-                .is_ok()
+        let allow = || match notice.effect {
+            Effect::Message(message) => users.hears(subscriber, notice.name, message.origin),
+            _ => {
+                let key = Range::one(notice.name);
+                users
+                    .allow_in(
+                        Some(notice.database),
+                        subscriber.principal,
+                        Right::Read,
+                        key,
+                    )
+                    .is_ok()
+            }
         };
-        *allowed.entry(principal).or_insert_with(allow)
+        *allowed.entry(subscriber).or_insert_with(allow)
     };
-    subscriptions.publish(notice, |client, message| {
-        if may_read(client) {
+    subscriptions.publish(notice, |client, subscriber, message| {
+        if may_read(client, subscriber) {
             client.push_message(message, replies);
         }
     });
     if is_message || notice.effect == Effect::StreamEvent || subscriptions.trackers.is_empty() {
         return;
     }
-    subscriptions.trackers.changed(notice, may_read, replies);
+    let may_track = |client: &ClientInfo| may_read(client, client.subscriber());
+    subscriptions.trackers.changed(notice, may_track, replies);
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::access;
 use super::keyspace_events::{Channel, KeyspaceEvents};
 use super::trackers::Trackers;
 use crate::kv::Revision;
@@ -21,7 +22,8 @@ use crate::redis::errors::no_memory;
 use crate::resp::Value;
 use crate::resp::glob::Pattern;
 use crate::resp::glob::index::{Anchor, PatternIndex};
-use crate::users::Principal;
+use crate::users::channels::Subscriber;
+use crate::users::{Principal, Users};
 
 /// Limit on the [weight](Name::weight) of one client's channel names and patterns.
 pub const MAX_NAMES: usize = 1 << 20;
@@ -46,6 +48,31 @@ const KEYSPACE: &[u8] = b"__key";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(pub Topic, pub Bytes);
 
+/// A number that the node reports: the subscriptions to a name, in total or of one subscriber.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Counter {
+    pub name: Name,
+    subscriber: Option<Subscriber>,
+}
+
+impl Counter {
+    fn total(name: Name) -> Self {
+        Self {
+            name,
+            subscriber: None,
+        }
+    }
+
+    /// Its key in a report; `None` if it is not reported.
+    pub fn key(&self) -> Option<Vec<u8>> {
+        let Name(topic, text) = &self.name;
+        match self.subscriber {
+            Some(subscriber) => topic.subscriber_key(text, subscriber),
+            None => Some(topic.total_key(text)),
+        }
+    }
+}
+
 /// All subscriptions on a node.
 pub struct Subscriptions {
     clients: BTreeMap<u64, Client>,
@@ -55,8 +82,13 @@ pub struct Subscriptions {
     keyspace_channels: usize,
     events: KeyspaceEvents,
     pub trackers: Trackers,
-    /// The names whose number of subscribers has changed since the last report.
-    changed: BTreeSet<Name>,
+    /// The counters of single subscribers, each with its room in the replicated counts.
+    by_subscriber: BTreeMap<Counter, (usize, Claim)>,
+    /// The counters that have changed since the last report.
+    changed: BTreeSet<Counter>,
+    edits: u64,
+    /// The users who allow all present subscriptions.
+    reviewed: Users,
     memory: Pool,
     /// The room for this node's names in the replicated counts.
     countable: Pool,
@@ -65,8 +97,8 @@ pub struct Subscriptions {
 
 /// A name with subscribers. Its claims are those of its first subscriber's user.
 struct Subscribed {
-    /// By client id, each with the revision after which its notifications start.
-    subscribers: BTreeMap<u64, Revision>,
+    /// By client id.
+    subscribers: BTreeMap<u64, Subscription>,
     pattern: Option<(Arc<Pattern>, Anchor)>,
     memory: Claim,
     /// `None` if the subscribers get messages, but the cluster does not count them.
@@ -74,8 +106,20 @@ struct Subscribed {
     unselective: Option<Claim>,
 }
 
+#[derive(Default)]
+struct Subscription {
+    /// The revision after which its notifications start.
+    after: Revision,
+    /// See [`Subscriber::databases`].
+    databases: u16,
+    /// Whether its subscriber's counter includes it.
+    is_counted: bool,
+}
+
 struct Client {
     info: Arc<ClientInfo>,
+    /// The principal for whom its subscriptions are counted.
+    principal: Principal,
     names: BTreeSet<Name>,
     /// How many of them are shard channels, which are counted apart.
     shards: usize,
@@ -112,7 +156,10 @@ impl Subscriptions {
             keyspace_channels: 0,
             events,
             trackers: Trackers::default(),
+            by_subscriber: BTreeMap::new(),
             changed: BTreeSet::new(),
+            edits: 0,
+            reviewed: Users::default(),
             memory,
             countable: Pool::fixed(subscribers::MAX_BYTES),
             unselective: Pool::fixed(MAX_UNSELECTIVE),
@@ -122,7 +169,7 @@ impl Subscriptions {
     /// The oldest revision after which a client needs changes; `None` without subscribers.
     pub fn after(&self) -> Option<Revision> {
         let names = self.names.values().flat_map(|it| it.subscribers.values());
-        names.copied().chain(self.trackers.after()).min()
+        names.map(|it| it.after).chain(self.trackers.after()).min()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -142,13 +189,29 @@ impl Subscriptions {
         self.names.contains_key(name)
     }
 
-    /// The number of subscribers to report to the cluster.
-    pub fn counted(&self, name: &Name) -> usize {
-        let counted = self.names.get(name).filter(|it| it.counted.is_some());
+    pub fn counters(&self) -> impl Iterator<Item = Counter> {
+        let totals = self.names().cloned().map(Counter::total);
+        totals.chain(self.by_subscriber.keys().cloned())
+    }
+
+    /// The number to report to the cluster.
+    pub fn counted(&self, counter: &Counter) -> usize {
+        if counter.subscriber.is_some() {
+            return self.by_subscriber.get(counter).map_or(0, |it| it.0);
+        }
+        let counted = self
+            .names
+            .get(&counter.name)
+            .filter(|it| it.counted.is_some());
         counted.map_or(0, |it| it.subscribers.len())
     }
 
-    pub fn take_changed(&mut self) -> BTreeSet<Name> {
+    /// How often a subscription has begun, changed or ended.
+    pub fn edits(&self) -> u64 {
+        self.edits
+    }
+
+    pub fn take_changed(&mut self) -> BTreeSet<Counter> {
         std::mem::take(&mut self.changed)
     }
 
@@ -183,18 +246,124 @@ impl Subscriptions {
             return vec![too_many_names()];
         }
         let (mut added, mut confirmations) = (Vec::new(), Vec::new());
-        for name in names {
-            match self.add(info, &name, after) {
+        for name in &names {
+            match self.add(info, name, after) {
                 Ok(new) => added.extend(new),
                 Err(error) => {
                     added.iter().for_each(|name| _ = self.remove(info.id, name));
                     return vec![error];
                 }
             }
-            confirmations.push(self.confirm(info.id, (name.0, "subscribe"), Value::Bulk(name.1)));
+            confirmations.push(self.confirm(
+                info.id,
+                (name.0, "subscribe"),
+                Value::Bulk(name.1.clone()),
+            ));
         }
-        self.changed.extend(added);
+        self.changed.extend(added.into_iter().map(Counter::total));
+        // The connection runs no `SELECT` before it has the confirmations.
+        let selected = info.subscriber().databases;
+        for name in &names {
+            self.set_databases(info.id, name, |databases| databases | selected);
+        }
         confirmations
+    }
+
+    /// Changes the databases of a subscription, and moves it to the counter for them. Without
+    /// databases it is in no counter. Returns the old ones, if the subscription exists.
+    fn set_databases(
+        &mut self,
+        id: u64,
+        name: &Name,
+        change: impl FnOnce(u16) -> u16,
+    ) -> Option<u16> {
+        let client = self.clients.get(&id)?;
+        let name = client.names.get(name)?;
+        let principal = client.principal;
+        let subscription = self.names.get_mut(name)?.subscribers.get_mut(&id)?;
+        let old = subscription.databases;
+        let new = change(old);
+        if new == old {
+            return Some(old);
+        }
+        self.edits += 1;
+        subscription.databases = new;
+        let counter = |databases| Counter {
+            name: name.clone(),
+            subscriber: Some(Subscriber {
+                principal,
+                databases,
+            }),
+        };
+        if std::mem::take(&mut subscription.is_counted)
+            && let Entry::Occupied(mut entry) = self.by_subscriber.entry(counter(old))
+        {
+            entry.get_mut().0 -= 1;
+            if entry.get().0 == 0 {
+                entry.remove();
+            }
+            self.changed.insert(counter(old));
+        }
+        let count = match self.by_subscriber.entry(counter(new)) {
+            Entry::Occupied(entry) => Some(entry.into_mut()),
+            Entry::Vacant(place) => {
+                let key = place.key().key().filter(|_| new != 0);
+                let weight = key.map(|key| Topic::Channel.weight(key.len()));
+                let room = weight.and_then(|it| self.countable.claim_for(principal.user(), it));
+                room.map(|room| place.insert((0, room)))
+            }
+        };
+        if let Some((count, _)) = count {
+            *count += 1;
+            subscription.is_counted = true;
+            self.changed.insert(counter(new));
+        }
+        Some(old)
+    }
+
+    /// Counts and authorizes a client's subscriptions for another principal.
+    pub fn change_user(&mut self, id: u64, principal: Principal, users: &Users) {
+        let Some(client) = self.clients.get(&id).filter(|it| it.principal != principal) else {
+            return;
+        };
+        let names = client.names.clone();
+        let taken = Vec::from_iter(names.iter().map(|it| self.set_databases(id, it, |_| 0)));
+        self.clients
+            .entry(id)
+            .and_modify(|it| it.principal = principal);
+        for (name, databases) in names.iter().zip(taken) {
+            self.set_databases(id, name, |_| databases.unwrap_or(0));
+        }
+        self.close_if_forbidden(id, users);
+    }
+
+    /// Disconnects the clients that have lost the permission for a subscription, as Redis does.
+    /// They get the error when they subscribe again.
+    pub fn review(&mut self, users: &Users) {
+        if !self.reviewed.is_same(users) {
+            self.reviewed = users.clone();
+            for id in Vec::from_iter(self.clients.keys().copied()) {
+                self.close_if_forbidden(id, users);
+            }
+        }
+    }
+
+    fn close_if_forbidden(&mut self, id: u64, users: &Users) {
+        let client = &self.clients[&id];
+        let allowed = client.names.iter().try_for_each(|name| {
+            let subscriber = Subscriber {
+                principal: client.principal,
+                databases: self.names[name].subscribers[&id].databases,
+            };
+            access::allow(users, subscriber, name.0, &name.1)
+        });
+        if let Err(why) = allowed {
+            client
+                .info
+                .conn
+                .cut(&format!("its subscription is no longer allowed: {why}"));
+            self.leave(id);
+        }
     }
 
     /// Adds one subscription. Returns its name if it is new.
@@ -223,7 +392,13 @@ impl Subscriptions {
             client.weight += name.weight();
             client.name_bytes += name_bytes;
             client.shards += usize::from(name.0 == Topic::Shard);
-            subscribed.subscribers.insert(info.id, after);
+            subscribed.subscribers.insert(
+                info.id,
+                Subscription {
+                    after,
+                    ..Subscription::default()
+                },
+            );
             Some(name.clone())
         });
         if result.is_ok() && subscribed.counted.is_none() {
@@ -249,6 +424,7 @@ impl Subscriptions {
                         .memory
                         .claim_for(info.principal().user(), SUBSCRIPTION_BYTES)?,
                     info: info.clone(),
+                    principal: info.principal(),
                     names: BTreeSet::new(),
                     shards: 0,
                     weight: 0,
@@ -320,7 +496,7 @@ impl Subscriptions {
         }
         let end = |name: Name| {
             let removed = self.remove(id, &name);
-            self.changed.extend(removed);
+            self.changed.extend(removed.map(Counter::total));
             self.confirm(id, (topic, "unsubscribe"), Value::Bulk(name.1))
         };
         names.into_iter().map(end).collect()
@@ -328,6 +504,7 @@ impl Subscriptions {
 
     /// Ends one subscription. Returns its name if it existed.
     fn remove(&mut self, id: u64, name: &Name) -> Option<Name> {
+        self.set_databases(id, name, |_| 0)?;
         let client = self.clients.get_mut(&id)?;
         client.names.take(name)?;
         let (name, mut subscribed) = self.names.remove_entry(name)?;
@@ -349,7 +526,7 @@ impl Subscriptions {
         let names = self.clients.get(&id).map(|client| client.names.clone());
         for name in names.into_iter().flatten() {
             let removed = self.remove(id, &name);
-            self.changed.extend(removed);
+            self.changed.extend(removed.map(Counter::total));
         }
         self.trackers.remove(id);
     }
@@ -357,7 +534,7 @@ impl Subscriptions {
     /// Disconnects the clients that have a subscription from before this revision.
     pub fn close_subscribers(&mut self, revision: Revision, why: &str) {
         let all = self.names.values().flat_map(|it| &it.subscribers);
-        let older = all.filter(|(_, after)| **after < revision);
+        let older = all.filter(|(_, it)| it.after < revision);
         for id in older.map(|(id, _)| *id).collect::<BTreeSet<_>>() {
             self.clients[&id].info.conn.cut(why);
             self.leave(id);
@@ -376,18 +553,29 @@ impl Subscriptions {
         &self,
         name: &Name,
         revision: Revision,
-    ) -> impl Iterator<Item = &ClientInfo> + use<'_> {
+    ) -> impl Iterator<Item = (&ClientInfo, Subscriber)> + use<'_> {
         let all = self
             .names
             .get(name)
             .into_iter()
             .flat_map(|it| &it.subscribers);
-        let notified = all.filter(move |(_, after)| **after < revision);
-        notified.filter_map(|(id, _)| Some(&*self.clients.get(id)?.info))
+        let notified = all.filter(move |(_, it)| it.after < revision);
+        notified.filter_map(|(id, subscription)| {
+            let info = &*self.clients.get(id)?.info;
+            let subscriber = Subscriber {
+                principal: info.principal(),
+                databases: subscription.databases,
+            };
+            Some((info, subscriber))
+        })
     }
 
     /// Calls `deliver` with each subscriber whom a notice concerns, and its message.
-    pub fn publish(&self, notice: &Notice, mut deliver: impl FnMut(&ClientInfo, &mut Message)) {
+    pub fn publish(
+        &self,
+        notice: &Notice,
+        mut deliver: impl FnMut(&ClientInfo, Subscriber, &mut Message),
+    ) {
         let mut send = |topic, channel: Vec<u8>, text: &[u8]| {
             self.send(
                 Name(topic, channel.into()),
@@ -398,8 +586,10 @@ impl Subscriptions {
         };
         match notice.effect {
             _ if self.names.is_empty() => return,
-            Effect::Message(text) => return send(Topic::Channel, notice.name.into(), text),
-            Effect::ShardMessage(text) => return send(Topic::Shard, notice.name.into(), text),
+            Effect::Message(it) if it.is_sharded => {
+                return send(Topic::Shard, notice.name.into(), it.text);
+            }
+            Effect::Message(it) => return send(Topic::Channel, notice.name.into(), it.text),
             _ if self.keyspace_channels == 0 && self.patterns.is_empty() => return,
             _ => {}
         }
@@ -421,7 +611,7 @@ impl Subscriptions {
         channel: Name,
         text: &[u8],
         revision: Revision,
-        deliver: &mut impl FnMut(&ClientInfo, &mut Message),
+        deliver: &mut impl FnMut(&ClientInfo, Subscriber, &mut Message),
     ) {
         let mut names = Vec::from_iter(self.has(&channel).then_some(&channel));
         if channel.0 == Topic::Channel {
@@ -441,7 +631,7 @@ impl Subscriptions {
             let end = vec![Value::Bulk(channel.1.clone()), text.clone()];
             let mut message = Message::new([start, end].concat());
             self.listeners(name, revision)
-                .for_each(|client| deliver(client, &mut message));
+                .for_each(|(client, subscriber)| deliver(client, subscriber, &mut message));
         }
     }
 }

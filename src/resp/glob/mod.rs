@@ -54,6 +54,20 @@ enum Segment {
     Wild(Range<usize>),
 }
 
+/// The [prefix](Pattern::prefix) of a pattern and the rest of its text, without compiling it.
+pub(crate) fn literal_prefix(mut text: &[u8]) -> (Vec<u8>, &[u8]) {
+    let mut prefix = Vec::new();
+    loop {
+        match text {
+            [] | [b'*' | b'?' | b'[', ..] => return (prefix, text),
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                prefix.push(*byte);
+                text = rest;
+            }
+        }
+    }
+}
+
 impl Pattern {
     /// Compiles a pattern, or returns the error reply if it exceeds a limit.
     pub fn new(mut text: &[u8]) -> Result<Self, Value> {

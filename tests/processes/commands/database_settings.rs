@@ -141,7 +141,7 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
         assert_eq!(client.ask(&format!("AUTH {user} secret")), "+OK\r\n");
         client
     });
-    assert!(root.ask("ACL LIST").contains("(~* db=1 +@all -@admin)"));
+    assert!(root.ask("ACL LIST").contains("(~* &* db=1 +@all -@admin)"));
     assert!(
         root.ask("ACL DRYRUN cache SET k v")
             .contains("in database 0")
@@ -153,6 +153,20 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
     let script = "redis.call('SELECT', 0) return redis.call('SET', 'k', 'v')";
     assert!(cache.eval(script, "0").contains("in database 0"));
 
+    for foreign in [
+        "SUBSCRIBE __keyevent@2__:set",
+        "PSUBSCRIBE __keyspace@2__:*",
+    ] {
+        assert!(cache.ask(foreign).starts_with("-NOPERM"), "{foreign}");
+    }
+    for channel in ["+switch-master", "__redis__:invalidate"] {
+        assert!(
+            listener
+                .ask(&format!("SUBSCRIBE {channel}"))
+                .starts_with('*'),
+            "{channel}"
+        );
+    }
     root.ask("CONFIG SET notify-keyspace-events EA");
     listener.ask("PSUBSCRIBE *");
     root.ask("SET hidden v");

@@ -21,8 +21,8 @@ pub const SPEC: Spec = Spec {
     details: "Until the first user exists, anonymous clients have full access. The first user must \
               be an administrator; after that, all clients must log in (kvcli --user NAME). read \
               PREFIX allows reading and watching keys with that prefix, write PREFIX also allows \
-              writing, and \"\" matches all keys. These grants hold in all databases and for \
-              channels, or with --db N only in that database. admin allows everything, including \
+              writing, and \"\" matches all keys. Grants cover keys and channels in all \
+              databases, or with --db N only in that one. admin allows everything, including \
               users, membership and backups. backup allows only taking backups, which hold every \
               key and all password hashes. Changes apply immediately, even to open connections. \
               list and passwd cover only your own user unless you are an administrator. A new \

@@ -1,13 +1,16 @@
 //! Publishing, and counting subscribers. A message is a write that changes no key: each node finds
-//! it in its [feed](crate::kv::history::feed), in order with the changes. Permissions treat a
-//! channel like a key of the same name, but only grants for all databases count.
+//! it in its [feed](crate::kv::history::feed), in order with the changes. The
+//! [permissions](crate::users::channels) decide who gets it.
 
 use std::collections::BTreeSet;
 
 use super::prelude::*;
-use crate::kv::history::feed::Effect;
+use crate::kv::history::feed::{Effect, Published};
+use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::redis::context::{denied, permission_work};
 use crate::kv::redis::state::subscribers::Topic;
 use crate::resp::number::integer;
+use crate::users::channels::Origin;
 use crate::users::{Range, Right};
 
 #[rustfmt::skip]
@@ -23,19 +26,59 @@ pub const ROWS: Rows = &[
 /// `PUBLISH` is applied on the event loop, so it gets a twentieth of the budget.
 const MAX_MATCHING_WORK: usize = 200_000_000;
 
+/// Requires a right on a channel. Below cluster version 8, only grants for all databases count.
+fn allow(cx: &Context, right: Right, channel: &[u8]) -> Outcome<Origin> {
+    if cx.version < ISOLATION || cx.has_full_access {
+        cx.allow_shared(right, Range::one(channel))?;
+        return Ok(Origin {
+            database: cx.database,
+            is_cluster_wide: true,
+        });
+    }
+    budget::work(2 * cx.permission_work);
+    cx.users
+        .allow_channel(cx.database, cx.principal, right, channel)
+        .map_err(denied)
+}
+
+/// How many subscriptions get a message. Below cluster version 8, all of them count.
+fn receivers(
+    cx: &Context,
+    topic: Topic,
+    channel: &[u8],
+    has_patterns: bool,
+    origin: Origin,
+) -> Value {
+    let subscribers = &cx.state.subscribers;
+    let now_ms = cx.at.time_ms;
+    let mut sum = 0;
+    if cx.version < ISOLATION || cx.users.is_empty() {
+        sum += subscribers.count(topic, channel, now_ms);
+        if has_patterns {
+            sum += subscribers.count_matching(channel, now_ms);
+        }
+    } else {
+        for (subscriber, count) in subscribers.audience(topic, channel, has_patterns, now_ms) {
+            budget::work(200 + permission_work(cx.users, subscriber.principal));
+            if cx.users.hears(subscriber, channel, origin) {
+                sum += count;
+            }
+        }
+    }
+    Value::Int(sum as i64)
+}
+
 fn publish(cx: &mut Context, words: Words) -> Outcome {
     let (channel, message, at) = (words[1], words[2], cx.at);
-    cx.allow_shared(Right::Write, Range::one(channel))?;
+    let origin = allow(cx, Right::Write, channel)?;
     let refusal = |why| Stop::Refused(format!("ERR {why}"));
     cx.limits
         .check_value("the message", channel.len() + message.len())
         .map_err(refusal)?;
     let subscribers = &cx.state.subscribers;
-    let (count, effect) = if is(words[0], "spublish") {
-        (
-            subscribers.count(Topic::Shard, channel, at.time_ms),
-            Effect::ShardMessage(message),
-        )
+    let is_sharded = is(words[0], "spublish");
+    let count = if is_sharded {
+        receivers(cx, Topic::Shard, channel, false, origin)
     } else {
         let patterns = subscribers.name_count(Topic::Pattern, at.time_ms);
         cx.charge_v5(patterns * (1 + channel.len() / 64))?;
@@ -45,14 +88,17 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
             return Err(Stop::Limit(error));
         }
         budget::work(work);
-        let direct = subscribers.count(Topic::Channel, channel, at.time_ms);
-        (
-            direct + subscribers.count_matching(channel, at.time_ms),
-            Effect::Message(message),
-        )
+        receivers(cx, Topic::Channel, channel, true, origin)
     };
-    cx.keyspace.first.notify(at, channel, effect);
-    Ok(Value::Int(count as i64))
+    let published = Published {
+        text: message,
+        is_sharded,
+        origin,
+    };
+    cx.keyspace
+        .first
+        .notify(at, channel, Effect::Message(published));
+    Ok(count)
 }
 
 fn names<'a>(cx: &'a Context, topic: Topic) -> Outcome<BTreeSet<&'a [u8]>> {
@@ -83,14 +129,14 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
         }
         ("numpat", []) if unsharded.is_none() => Ok(Value::count(names(cx, Topic::Pattern)?.len())),
         ("numsub", channels) => {
-            channels
-                .iter()
-                .try_for_each(|name| cx.allow_shared(Right::Read, Range::one(name)))?;
-            let count =
-                |name| Value::Int(cx.state.subscribers.count(topic, name, cx.at.time_ms) as i64);
-            let pairs = channels
-                .iter()
-                .flat_map(|name| [Value::copied(name), count(name)]);
+            let origins = channels.iter().map(|name| allow(cx, Right::Read, name));
+            let origins = origins.collect::<Outcome<Vec<_>>>()?;
+            let pairs = channels.iter().zip(origins).flat_map(|(name, origin)| {
+                [
+                    Value::copied(name),
+                    receivers(cx, topic, name, false, origin),
+                ]
+            });
             cx.room.collect(pairs).map(Value::Array)
         }
         _ => unknown_subcommand(cx, words),

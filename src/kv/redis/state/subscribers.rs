@@ -2,7 +2,12 @@
 //!
 //! `PUBLISH` and `PUBSUB` count over the cluster. Nodes report their counts under a lease, so those
 //! of a node that has died stop counting.
+//!
+//! Besides the total of a name, a node reports how many of them belong to each [`Subscriber`] that
+//! has logged in. From cluster version 8, these counts tell how many clients may hear a message.
+//! Earlier releases store them like the names of an unknown topic, so all replicas agree.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::kv::data::key::Key;
@@ -11,6 +16,8 @@ use crate::kv::policy::budget;
 use crate::resp::binary::{Reader, put_number, put_string};
 use crate::resp::glob::Pattern;
 use crate::resp::glob::index::{Anchor, PatternIndex};
+use crate::users::Principal;
+use crate::users::channels::Subscriber;
 
 /// How long a node's report stays valid, in milliseconds of cluster time.
 pub(crate) const LEASE_MS: u64 = 6000;
@@ -41,7 +48,30 @@ impl Topic {
         };
         OVERHEAD + (1 + len) * factor
     }
+
+    /// The key of a name's total in a report.
+    pub fn total_key(self, name: &[u8]) -> Vec<u8> {
+        [&[self as u8], name].concat()
+    }
+
+    /// The key of a subscriber's count in a report; `None` for an anonymous one.
+    pub fn subscriber_key(self, name: &[u8], subscriber: Subscriber) -> Option<Vec<u8>> {
+        let user = subscriber.principal.user()?;
+        let mut key = self.subscriber_prefix(name);
+        put_number(&mut key, user);
+        put_number(&mut key, subscriber.databases.into());
+        Some(key)
+    }
+
+    fn subscriber_prefix(self, name: &[u8]) -> Vec<u8> {
+        let mut prefix = vec![Self::Shard as u8 + 1 + self as u8];
+        put_string(&mut prefix, name);
+        prefix
+    }
 }
+
+/// The number of subscriptions of each subscriber.
+pub(in crate::kv) type Audience = BTreeMap<Subscriber, u64>;
 
 /// A pattern and its place in [`Node::patterns`]; `None` for a channel or an invalid pattern.
 type Indexed = Option<(Arc<Pattern>, Anchor)>;
@@ -51,10 +81,10 @@ struct Node {
     /// The number of its last report. A delayed earlier one is ignored.
     report: u64,
     ends_ms: u64,
-    /// Subscriber counts, keyed by the topic's number followed by the name.
+    /// Subscriber counts, by [total](Topic::total_key) and by [subscriber](Topic::subscriber_key).
     counts: Tree<Key, (u64, Indexed)>,
-    /// The counts of the patterns again, to find those that match a channel.
-    patterns: PatternIndex<u64>,
+    /// The keys and totals of the patterns again, to find those that match a channel.
+    patterns: PatternIndex<(Key, u64)>,
     bytes: usize,
 }
 
@@ -78,9 +108,29 @@ impl Node {
             let count = count.min(u32::MAX.into());
             let compile = || Pattern::new(text?).ok().map(Arc::new);
             let pattern = old.map(|(pattern, _)| pattern).or_else(compile);
-            let indexed = pattern.map(|it| (it.clone(), self.patterns.insert(it, count)));
-            self.counts.insert(Key::new(key), (count, indexed));
+            let key = Key::new(key);
+            let indexed =
+                pattern.map(|it| (it.clone(), self.patterns.insert(it, (key.clone(), count))));
+            self.counts.insert(key, (count, indexed));
             self.bytes += weight;
+        }
+    }
+
+    fn add_audience(&self, topic: Topic, name: &[u8], audience: &mut Audience) {
+        let prefix = topic.subscriber_prefix(name);
+        budget::search(self.counts.len(), prefix.len());
+        for (key, (count, _)) in self.counts.iter_from(self.counts.rank(&prefix[..])) {
+            let Some(mut rest) = key.strip_prefix(&prefix[..]).map(Reader) else {
+                break;
+            };
+            budget::work(200 + prefix.len() / 16);
+            if let (Some(user), Some(databases)) = (rest.number(), rest.number()) {
+                let subscriber = Subscriber {
+                    principal: Principal::NodeFor(user),
+                    databases: databases as u16,
+                };
+                *audience.entry(subscriber).or_default() += *count;
+            }
         }
     }
 
@@ -96,8 +146,8 @@ impl Node {
 }
 
 impl Subscribers {
-    /// Applies a report: changed counts, each with its topic's number before its name. Returns
-    /// false if the node's earlier reports are gone, so that it must start afresh.
+    /// Applies a report: changed counts, each with its key. Returns false if the node's earlier
+    /// reports are gone, so that it must start afresh.
     pub fn report<'a>(
         &mut self,
         (id, report): (u64, u64),
@@ -133,7 +183,7 @@ impl Subscribers {
     }
 
     pub fn count(&self, topic: Topic, name: &[u8], now_ms: u64) -> u64 {
-        let key = [&[topic as u8], name].concat();
+        let key = topic.total_key(name);
         self.live(now_ms)
             .filter_map(|node| Some(node.counts.get(&key[..])?.0))
             .sum()
@@ -141,8 +191,29 @@ impl Subscribers {
 
     /// The subscriptions to patterns that match a channel.
     pub fn count_matching(&self, channel: &[u8], now_ms: u64) -> u64 {
-        let counts = |node: &Node| node.patterns.matching(channel).sum::<u64>();
+        let counts = |node: &Node| node.patterns.matching(channel).map(|it| it.1).sum::<u64>();
         self.live(now_ms).map(counts).sum()
+    }
+
+    /// Who has the subscriptions of [`count`](Self::count), and with `has_patterns` also those of
+    /// [`count_matching`](Self::count_matching).
+    pub fn audience(
+        &self,
+        topic: Topic,
+        channel: &[u8],
+        has_patterns: bool,
+        now_ms: u64,
+    ) -> Audience {
+        let mut audience = Audience::new();
+        for node in self.live(now_ms) {
+            node.add_audience(topic, channel, &mut audience);
+            if has_patterns {
+                for (key, _) in node.patterns.matching(channel) {
+                    node.add_audience(Topic::Pattern, &key[1..], &mut audience);
+                }
+            }
+        }
+        audience
     }
 
     /// What [`count_matching`](Self::count_matching) charges to the budget. The patterns that it

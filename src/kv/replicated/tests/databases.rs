@@ -9,6 +9,7 @@ use crate::kv::redis::native;
 use crate::kv::redis::request::{Call, Job, Mode, Watched};
 use crate::kv::{Command, Maintenance, Query, Quota, Reply};
 use crate::machine::StateMachine;
+use crate::users::channels::Subscriber;
 use crate::users::{Change, Grant, Principal, Right};
 
 const KIB: u64 = 1 << 10;
@@ -85,6 +86,8 @@ fn a_grant_for_one_database_reaches_no_other_by_any_command() {
         (1, "SET k w"),
         (1, "FLUSHDB"),
         (1, "DBSIZE"),
+        (1, "PUBLISH k message"),
+        (2, "PUBSUB NUMSUB k"),
         (2, "KEYS *"),
         (2, "COPY k new DB 1"),
     ];
@@ -107,14 +110,39 @@ fn a_grant_for_one_database_reaches_no_other_by_any_command() {
         (1, "MOVE k 4"),
         (1, "SET moved v; MOVE moved 2"),
         (2, "MOVE k 1"),
-        (1, "PUBLISH k message"),
-        (1, "PUBSUB NUMSUB k"),
+        (2, "PUBLISH k message"),
+        (1, "PUBLISH +switch-master forged"),
+        (1, "PUBLISH __keyspace@0__:k forged"),
+        (3, "PUBSUB NUMSUB k"),
     ];
     for (database, line) in denied {
         let mut copy = client.clone();
         let reply = copy.within(database, line);
         assert!(reply.starts_with("-NOPERM"), "{line} is allowed: {reply}");
         assert_eq!(copy.contents(), client.contents(), "{line}");
+    }
+}
+
+#[test]
+fn a_grant_for_one_database_exchanges_no_messages_with_another() {
+    let client = limited_user();
+    let users = &client.replica.kv.users;
+    for [sender, principal] in [
+        [client.principal, Principal::Node],
+        [Principal::Node, client.principal],
+    ] {
+        let origin = users.allow_channel(1, sender, Right::Write, b"k").unwrap();
+        let hears = |databases| {
+            users.hears(
+                Subscriber {
+                    principal,
+                    databases,
+                },
+                b"k",
+                origin,
+            )
+        };
+        assert_eq!([1 << 1, 1 << 2].map(hears), [true, false]);
     }
 }
 
