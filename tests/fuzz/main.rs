@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 mod charges;
 mod long_strings;
 mod mutate;
+mod sharing;
 mod targets;
 
 use mutate::Mutator;

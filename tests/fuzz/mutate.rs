@@ -17,7 +17,7 @@ impl Mutator {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    fn below(&mut self, limit: usize) -> usize {
+    pub fn below(&mut self, limit: usize) -> usize {
         (self.0.next_u64() % limit as u64) as usize
     }
 

@@ -32,6 +32,7 @@ mod isolation;
 mod joining;
 mod load;
 mod members;
+mod memory_check;
 mod migration;
 mod network;
 mod overload;
