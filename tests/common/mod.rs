@@ -14,6 +14,7 @@ pub mod native;
 mod nodes;
 pub mod processes;
 pub mod resp;
+pub mod tls;
 mod users;
 
 use std::fmt::Display;
@@ -70,7 +71,7 @@ pub fn wait_until(failure: &str, mut holds: impl FnMut() -> bool) {
 /// Opens a socket whose reads and writes fail after [`PATIENCE`].
 #[track_caller]
 pub fn connect(address: SocketAddr) -> TcpStream {
-    let socket = TcpStream::connect(address).unwrap();
+    let socket = tls::connect(address).unwrap();
     socket.set_nodelay(true).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.set_write_timeout(Some(PATIENCE)).unwrap();

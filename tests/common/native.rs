@@ -13,8 +13,10 @@ use serde::de::DeserializeOwned;
 
 /// A client of the nodes at these addresses.
 pub fn clerk_at(addresses: Vec<String>, deadline: Duration) -> Clerk {
+    let first = addresses.first().and_then(|it| it.parse().ok());
     let options = Options {
         deadline,
+        tls: first.and_then(super::tls::credentials),
         ..Options::default()
     };
     Clerk::with_options(addresses, options).unwrap()

@@ -44,6 +44,7 @@ pub fn add_users(node: SocketAddr) -> Clerk {
     });
     let options = Options {
         login,
+        tls: super::tls::credentials(node),
         deadline: PATIENCE,
         ..Options::default()
     };

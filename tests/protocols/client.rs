@@ -9,7 +9,7 @@ use raftkv::client::{Clerk, Error, Login, Options};
 use serde_json::json;
 
 use crate::common::grpc::field;
-use crate::common::{PATIENCE, gateway, grpc, http, resp};
+use crate::common::{PATIENCE, gateway, grpc, http, resp, tls};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -42,14 +42,20 @@ pub enum Outcome {
 /// What a client presents. The default is anonymous.
 #[derive(Clone, Default)]
 pub struct Credential {
-    login: Option<Login>,
-    token: String,
+    pub login: Option<Login>,
+    pub token: String,
 }
 
 impl Credential {
     /// The password of a user of `add_users`, and an etcd token that this node has verified.
     pub fn of(user: &str, node: SocketAddr) -> Self {
-        let (user, password) = (user.to_string(), format!("{user}'s"));
+        let password = format!("{user}'s");
+        let user = user.to_string();
+        Self::with(Login { user, password }, node)
+    }
+
+    /// As [`of`](Self::of), for any user.
+    pub fn with(Login { user, password }: Login, node: SocketAddr) -> Self {
         let token = crate::common::wait_for(|| {
             let login = json!({"name": user, "password": password});
             let (_, reply) = gateway::Client::connect(node, "").call("auth/authenticate", login);
@@ -93,21 +99,23 @@ impl Writer {
         }
     }
 
+    pub fn clerk(&self) -> Clerk {
+        let options = Options {
+            login: self.credential.login.clone(),
+            deadline: self.deadline,
+            tls: tls::credentials(self.node),
+            ..Options::default()
+        };
+        Clerk::with_options([self.node.to_string()], options).unwrap()
+    }
+
     /// Writes the key `prefix` + the protocol's name.
     pub fn begin(&self, protocol: Protocol, prefix: &str, value: &str) -> Put {
         let (key, Credential { login, token }) =
             (format!("{prefix}{protocol:?}"), &self.credential);
         let base64 = |text: &str| BASE64_STANDARD.encode(text);
         match protocol {
-            Protocol::Native => {
-                let options = Options {
-                    login: login.clone(),
-                    deadline: self.deadline,
-                    ..Options::default()
-                };
-                let clerk = Clerk::with_options([self.node.to_string()], options).unwrap();
-                Put::Native(clerk.put(&key, value))
-            }
+            Protocol::Native => Put::Native(self.clerk().put(&key, value)),
             Protocol::Redis => {
                 let mut client = resp::Client::connect(self.node);
                 if let Some(Login { user, password }) = login {
@@ -116,16 +124,7 @@ impl Writer {
                 client.send(&format!("SET {key} {value}"));
                 Put::Redis(client, login.is_some())
             }
-            Protocol::Http => {
-                let proof = login
-                    .as_ref()
-                    .map(|it| format!("{}:{}", it.user, it.password));
-                let header = proof.map(|it| format!("authorization: Basic {}", base64(&it)));
-                let mut client = http::Client::connect(self.node);
-                let what = format!("PUT /keys/{key}");
-                client.ask(self.node, &what, header.as_deref().as_slice(), value);
-                Put::Http(client)
-            }
+            Protocol::Http => Put::Http(self.http(&format!("PUT /keys/{key}"), value)),
             Protocol::Grpc => {
                 let mut client = grpc::Client::connect(self.node, token);
                 let request = [field(1, key.as_bytes()), field(2, value.as_bytes())];

@@ -1,8 +1,11 @@
 //! Tests that span the protocols.
 
 mod client;
+mod manual;
 mod neighbours;
+mod node_states;
 mod promises;
+mod reads;
 
 use serde_json::json;
 

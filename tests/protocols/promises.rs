@@ -1,4 +1,5 @@
-//! The promises that hold on every protocol alike.
+//! The promises that hold on every protocol alike, over TLS. [`super::node_states`] has those of
+//! nodes that start, leave or are cut off.
 
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -18,6 +19,7 @@ use raftkv::wire::members::ChangeRequest;
 use serde_json::json;
 
 use super::client::{Credential, Outcome, PROTOCOLS, Writer};
+use super::manual::Manual;
 use crate::common::native::clerk_at;
 use crate::common::{Nodes, PATIENCE, add_users, gateway, http, steady, wait_for, wait_until};
 
@@ -25,12 +27,20 @@ const DONE: [Outcome; 5] = [const { Outcome::Done }; 5];
 const DENIED: [Outcome; 5] = [const { Outcome::Denied }; 5];
 
 /// A cluster, and for each node a lock that holds up the syncs of its disk.
-fn with_disks(size: usize) -> (Nodes, Vec<Arc<Mutex<()>>>) {
-    with_disks_and(size, steady)
+fn with_disks(manual: &Manual, size: usize) -> (Nodes, Vec<Arc<Mutex<()>>>) {
+    with_disks_and(manual, size, steady)
 }
 
-fn with_disks_and(size: usize, adjust: fn(&mut Config)) -> (Nodes, Vec<Arc<Mutex<()>>>) {
+fn with_disks_and(
+    manual: &Manual,
+    size: usize,
+    adjust: fn(&mut Config),
+) -> (Nodes, Vec<Arc<Mutex<()>>>) {
     let syncs: Vec<Arc<Mutex<()>>> = (0..size).map(|_| Arc::default()).collect();
+    let adjust = |config: &mut Config| {
+        adjust(config);
+        manual.secure(config);
+    };
     let nodes = Nodes::start_as(size, adjust, |config: Config| {
         let syncs = syncs[config.id as usize - 1].clone();
         let disk = HookedDisk::new(SimDisk::new(config.id), move |_, access| {
@@ -76,7 +86,8 @@ fn counted(nodes: &Nodes, place: usize, outcome: &str) -> [u64; 4] {
 
 #[test]
 fn a_denied_key_and_a_full_quota_refuse_every_protocol_and_are_counted() {
-    let nodes = Nodes::steady(3);
+    let manual = Manual::new();
+    let (nodes, _) = with_disks(&manual, 3);
     let leader = nodes.leader();
     let (admin, follower) = (add_users(nodes.address(leader)), (leader + 1) % 3);
     let writer = as_ann(&nodes, follower);
@@ -101,7 +112,8 @@ fn a_denied_key_and_a_full_quota_refuse_every_protocol_and_are_counted() {
 
 #[test]
 fn an_old_password_writes_nothing_through_a_removed_node() {
-    let nodes = Nodes::steady(3);
+    let manual = Manual::new();
+    let (nodes, _) = with_disks(&manual, 3);
     let leader = nodes.leader();
     let (admin, removed) = (add_users(nodes.address(leader)), (leader + 1) % 3);
     let (writer, at_leader) = (as_ann(&nodes, removed), as_ann(&nodes, leader));
@@ -124,7 +136,8 @@ fn an_old_password_writes_nothing_through_a_removed_node() {
 
 #[test]
 fn an_old_password_writes_nothing_through_a_lagging_node() {
-    let (nodes, syncs) = with_disks(3);
+    let manual = Manual::new();
+    let (nodes, syncs) = with_disks(&manual, 3);
     let leader = nodes.leader();
     let (admin, lagging) = (add_users(nodes.address(leader)), (leader + 1) % 3);
     let writer = as_ann(&nodes, lagging);
@@ -148,7 +161,8 @@ fn an_old_password_writes_nothing_through_a_lagging_node() {
 
 #[test]
 fn every_protocol_waits_for_a_slow_commit() {
-    let (nodes, syncs) = with_disks(1);
+    let manual = Manual::new();
+    let (nodes, syncs) = with_disks(&manual, 1);
     let _admin = add_users(nodes.address(0));
     let writer = as_ann(&nodes, 0);
     // The timeouts adapt to the latency of these.
@@ -169,7 +183,8 @@ fn every_protocol_waits_for_a_slow_commit() {
 
 #[test]
 fn an_overloaded_leader_refuses_every_protocol_without_executing_anything() {
-    let (nodes, syncs) = with_disks_and(1, |config| config.max_waiting = 1);
+    let manual = Manual::new();
+    let (nodes, syncs) = with_disks_and(&manual, 1, |config| config.max_waiting = 1);
     let (writer, node) = (
         Writer::new(nodes.address(0), Credential::default()),
         &nodes.nodes[0],
@@ -197,7 +212,8 @@ fn an_overloaded_leader_refuses_every_protocol_without_executing_anything() {
 
 #[test]
 fn every_protocol_outlasts_the_loss_of_the_leader() {
-    let nodes = Nodes::steady(3);
+    let manual = Manual::new();
+    let (nodes, _) = with_disks(&manual, 3);
     let leader = nodes.leader();
     let _admin = add_users(nodes.address(leader));
     let writer = as_ann(&nodes, (leader + 1) % 3);
@@ -208,7 +224,8 @@ fn every_protocol_outlasts_the_loss_of_the_leader() {
 
 #[test]
 fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
-    let mut nodes = Nodes::start(2);
+    let manual = Manual::new();
+    let mut nodes = Nodes::start_with(2, |config| manual.secure(config));
     let writer = Writer::new(nodes.address(0), Credential::default());
     assert_eq!(writer.put_all("before/", "v"), DONE);
     nodes.nodes[1].shutdown();
@@ -253,7 +270,8 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
 
 #[test]
 fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
-    let (nodes, syncs) = with_disks(3);
+    let manual = Manual::new();
+    let (nodes, syncs) = with_disks(&manual, 3);
     let leader = nodes.leader();
     let (follower, base64) = ((leader + 1) % 3, |text| BASE64_STANDARD.encode(text));
     let (at, clerk) = (nodes.address(follower), nodes.address(leader).to_string());
