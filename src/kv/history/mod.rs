@@ -19,6 +19,7 @@ use crate::machine::At;
 use block::{Block, Head};
 use coalesced::Coalesced;
 use compacted::Compacted;
+use earned::Earned;
 pub(super) use event::{
     Edit, Event, Meta, Now, Unshared, unshared_by_append, unshared_by_overwrite,
 };
@@ -31,6 +32,7 @@ mod block;
 mod coalesced;
 mod compacted;
 pub(super) mod deletions;
+pub(super) mod earned;
 mod event;
 pub(crate) mod feed;
 mod index;
@@ -65,6 +67,10 @@ pub(super) struct History {
     retained: Retained,
     /// `None` below cluster version 7, and outside database 0.
     pub retention: Option<Retention>,
+    /// `None` below cluster version 8, and outside database 0.
+    pub earned: Option<Earned>,
+    /// Whether the current writes [earn room](earned). False between commands.
+    pub is_earning: bool,
     /// The cluster time of the current command, from cluster version 7.
     now_ms: u64,
     batch: Batch,
@@ -94,6 +100,8 @@ impl History {
         Self {
             retained,
             retention: None,
+            earned: None,
+            is_earning: false,
             now_ms: 0,
             blocks: Vector::new(),
             start: 0,
@@ -112,6 +120,7 @@ impl History {
         if old.retention.is_some() {
             self.raise(at.time_ms, at.index);
         }
+        self.earned = old.earned.map(|_| Earned::default());
     }
 
     /// The last compacted revision.
@@ -186,6 +195,7 @@ impl History {
         if self.retention.is_some() {
             event.weigh(unshared);
             (event.meta.time_ms, event.meta.begins_write) = (self.now_ms, is_first);
+            self.earn(&event);
         }
         self.push(event);
         event.weight()
@@ -251,6 +261,7 @@ impl History {
         for event in tail.iter().flat_map(|it| it.events(mem::take(&mut kept))) {
             self.len -= 1;
             self.bytes -= event.weight();
+            self.revoke_earning(&event);
             let value = match event.now {
                 Now::Value(value) => Some(value.to_owned()),
                 Now::Deleted | Now::Expired => None,
@@ -422,6 +433,9 @@ impl History {
         }
         if let Some(retention) = &self.retention {
             retention.digest(digest);
+        }
+        if let Some(earned) = &self.earned {
+            earned.numbers().for_each(|number| digest.number(number));
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! While native or etcd clients write, the history borrows memory that the quota does not use, and
 //! gives it back as the store grows. So the memory plan holds without a part for a large history,
-//! and a cluster with only Redis clients borrows nothing.
+//! and a cluster with only Redis clients borrows nothing. From cluster version 8, the history also
+//! borrows no more than it has [earned](super::earned).
 
 use super::History;
 use super::deletions::Deletions;
@@ -11,10 +12,10 @@ use crate::kv::data::stamp::Revision;
 
 /// How long changes stay in borrowed memory. Kubernetes compacts every five minutes, up to the
 /// revision of five minutes before.
-const KEEP_MS: u64 = 600_000;
+pub(super) const KEEP_MS: u64 = 600_000;
 /// The most changes for which memory is borrowed. Every snapshot writes them again, so millions of
 /// small ones would slow a busy cluster.
-const MAX_CHANGES: usize = if cfg!(test) { 40_000 } else { 200_000 };
+pub(super) const MAX_CHANGES: usize = if cfg!(test) { 40_000 } else { 200_000 };
 /// How long the last revision stays although it exceeds the limit.
 const KEEP_LAST_MS: u64 = 10_000;
 /// How many borrowed bytes one command gives back, besides its own size. Dropping hundreds of MiB
@@ -94,6 +95,9 @@ impl History {
             true => least.max(spare.replicated),
             false => least,
         });
+        if let Some(earned) = &mut self.earned {
+            earned.tick(now_ms, used as u64, (STEP + command_bytes) as u64);
+        }
         let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
         self.retained.tick(now_ms, room, self.forgotten);
         let floor = size.max(self.bytes.saturating_sub(STEP));
@@ -119,6 +123,12 @@ impl History {
 
     /// The bytes that the history may have, if its size is `size`.
     pub fn limit(&self, size: usize) -> usize {
+        let earned = self.earned.as_ref().map_or(u64::MAX, |it| it.bytes());
+        (self.max_limit(size) as u64).min(earned.saturating_add(size as u64)) as usize
+    }
+
+    /// The [limit](Self::limit) of a history that has earned all the room that it may borrow.
+    pub fn max_limit(&self, size: usize) -> usize {
         size + self.retention.as_ref().map_or(0, |it| it.borrowed)
     }
 

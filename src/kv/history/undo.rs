@@ -4,6 +4,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use super::earned::Period;
 use super::{Batch, History};
 
 #[derive(Clone, Debug)]
@@ -22,6 +23,7 @@ pub(super) struct Mark {
     len: usize,
     bytes: usize,
     batch: Batch,
+    open_period: Option<Period>,
     /// The limit of a [`History::trim`] that waits for the commit.
     trim: Option<usize>,
 }
@@ -35,6 +37,7 @@ impl History {
             len: self.len,
             bytes: self.bytes,
             batch: self.batch.clone(),
+            open_period: self.earned.as_ref().map(|earned| earned.open),
             trim: None,
         });
     }
@@ -59,6 +62,9 @@ impl History {
                     && let Some(last) = self.blocks.back_mut()
                 {
                     Arc::make_mut(last).truncate(mark.in_last);
+                }
+                if let Some((earned, open)) = self.earned.as_mut().zip(mark.open_period) {
+                    earned.open = open;
                 }
                 (self.len, self.bytes, self.batch) = (mark.len, mark.bytes, mark.batch);
             }

@@ -67,6 +67,14 @@ impl Kv {
         }
     }
 
+    /// Applies a command whose changes [earn the history room](crate::kv::history::earned).
+    pub(super) fn earning_history(&mut self, apply: impl FnOnce(&mut Self) -> Reply) -> Reply {
+        self.keyspace.first.set_earning(true);
+        let reply = apply(self);
+        self.keyspace.first.set_earning(false);
+        reply
+    }
+
     /// Notes a write of a native or an etcd client.
     pub(super) fn extend_history(&mut self) {
         if self.version >= cluster_version::DATABASES {
@@ -91,7 +99,7 @@ impl Kv {
 
     pub(super) fn add_history_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
         let (size, details) = (self.limits.history_bytes, self.keyspace.first.details());
-        let limit = details.map_or(size, |it| it.history.limit(size));
+        let limit = details.map_or(size, |it| it.history.max_limit(size));
         gauges.push(("history_limit_bytes", limit as u64));
         if let Some(retention) = details.and_then(|it| it.history.retention.as_ref()) {
             let age_ms = self.last.time_ms - retention.forgotten_ms;

@@ -382,11 +382,13 @@ impl StateMachine for Kv {
         let logged = Logged::open(command);
         self.settle_time(&logged, command);
         let reply = match logged {
-            Logged::Native => self.apply_native(at, command),
-            Logged::Etcd(envelope) => self.apply_etcd(at, &envelope),
+            Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
+            Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
             Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
             Logged::Maintenance(principal, command) => return self.maintain(principal, command),
-            Logged::Administration(principal, command) => self.administer(at, principal, command),
+            Logged::Administration(principal, command) => {
+                self.earning_history(|kv| kv.administer(at, principal, command))
+            }
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
         if self.version >= cluster_version::REDIS {

@@ -216,13 +216,13 @@ impl Store {
     /// Deletes the `count` expired keys and leases that have the earliest deadlines, and as many
     /// expired hash fields.
     pub fn expire_earliest(&mut self, at: At, count: usize, limits: &Limits) {
-        self.expire_fields(at, count);
+        self.without_earning(|store| store.expire_fields(at, count));
         self.expire(at, count, Deadlines::due, limits);
     }
 
     /// As [`expire_earliest`](Self::expire_earliest), but leaves the leases.
     pub fn expire_keys(&mut self, at: At, count: usize, limits: &Limits) {
-        self.expire_fields(at, count);
+        self.without_earning(|store| store.expire_fields(at, count));
         self.expire(at, count, Deadlines::due_key, limits);
     }
 
@@ -245,6 +245,19 @@ impl Store {
             left = left.saturating_sub(removed.max(1));
         }
         self.trim(limits);
+    }
+
+    /// Sets [`History::is_earning`], and returns its previous value.
+    pub fn set_earning(&mut self, is_earning: bool) -> bool {
+        let details = self.details.as_mut();
+        details.is_some_and(|it| std::mem::replace(&mut it.history.is_earning, is_earning))
+    }
+
+    /// Makes changes that the client of the current command has not asked for.
+    fn without_earning(&mut self, change: impl FnOnce(&mut Self)) {
+        let was_earning = self.set_earning(false);
+        change(self);
+        self.set_earning(was_earning);
     }
 
     /// Drops the oldest changes if the history exceeds its limit.
@@ -438,7 +451,7 @@ impl Store {
 
     /// Deletes a key to make room. Native watchers see a deletion.
     pub fn evict(&mut self, at: At, key: &[u8]) {
-        self.remove_with(at, key, Now::Deleted, Effect::Evicted);
+        self.without_earning(|store| _ = store.remove_with(at, key, Now::Deleted, Effect::Evicted));
     }
 
     fn remove_with(&mut self, at: At, key: &[u8], now: Now, effect: Effect) -> bool {

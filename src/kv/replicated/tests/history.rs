@@ -55,6 +55,13 @@ impl Client {
         }
     }
 
+    /// Whether a node cancels an etcd watch at this position.
+    pub(super) fn is_canceled(&self, keys: &Keys, from: Revision) -> bool {
+        let events = self.replica.kv.complete_events();
+        let lacks = events.lacks(keys, from);
+        lacks.unwrap_or_else(|| !events.resumption(keys).contains(&from))
+    }
+
     fn version_at(&mut self, key: &'static str, revision: Revision) -> Option<u64> {
         let range = Range {
             keys_only: true,

@@ -22,7 +22,7 @@ impl Replica {
         self.kv.apply(self.at, command)
     }
 
-    fn encoded(&self) -> Vec<u8> {
+    pub(super) fn encoded(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         Kv::write_snapshot(&self.kv.snapshot(), &mut bytes).unwrap();
         bytes

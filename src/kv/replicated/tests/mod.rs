@@ -13,6 +13,7 @@ mod eviction;
 mod expired;
 mod field_expiry;
 mod history;
+mod history_room;
 mod imports;
 mod maintenance;
 mod model;

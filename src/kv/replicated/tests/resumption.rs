@@ -97,8 +97,7 @@ fn check_watches(client: &Client, log: &[Written], from: Revision) {
             key: start.into(),
             end: end.into(),
         };
-        let lacks = events.lacks(&keys, from);
-        let lacks = lacks.unwrap_or_else(|| !events.resumption(&keys).contains(&from));
+        let lacks = client.is_canceled(&keys, from);
         assert_eq!(lacks, is_dropped, "etcd's view of {watch:?}");
     }
 
