@@ -74,6 +74,7 @@ pub mod storage;
 pub mod testkit;
 pub mod tls;
 pub mod users;
+mod watch_index;
 pub mod wire;
 
 /// The programs in Rust of docs/clients/recipes.md, as tests.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use super::Id;
 use super::engine::{Engine, Watch};
-use super::index::Index;
 use super::page::Page;
 use crate::kv::{Events, Revision};
 use crate::net::Replies;
+use crate::watch_index::WatchIndex;
 
 /// The most watches that catch up together, in one pass over the history.
 const COHORT: usize = 4096;
@@ -152,9 +152,9 @@ impl Engine {
             stream.last_served = leader;
         }
         cohort.retain(|id| self.watches[id].next >= from && self.can_continue(*id, 0, &events));
-        let mut index = Index::default();
+        let mut index = WatchIndex::default();
         for id in &cohort {
-            index.insert(&self.watches[id].keys, *id);
+            index.insert(self.watches[id].keys.names(), *id);
         }
         let sent = self.send_page(&events, from..=self.next - 1, &index, Some(leader));
         self.end_watches(&sent);
@@ -186,7 +186,7 @@ impl Engine {
         &self,
         events: &Events,
         revisions: RangeInclusive<Revision>,
-        index: &Index,
+        index: &WatchIndex<Id>,
         first: Option<Id>,
     ) -> Sent {
         let start = *revisions.start();

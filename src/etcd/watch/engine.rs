@@ -16,7 +16,6 @@ use std::time::Duration;
 use prost::Message;
 
 use super::inbox::Charge;
-use super::index::Index;
 use super::request::{Format, Request, key_bytes};
 use super::source::{Ask, Purpose, Source, Ticket};
 use super::{Callback, HasLeader, Header, Id};
@@ -26,6 +25,7 @@ use crate::grpc::Status;
 use crate::kv::etcd::request::Keys;
 use crate::kv::{Events, Revision};
 use crate::users::Principal;
+use crate::watch_index::WatchIndex;
 
 /// Nothing is sent on a stream while its client has more than this many bytes to read.
 const MAX_QUEUED: usize = 1 << 20;
@@ -105,7 +105,7 @@ pub(super) struct Engine {
     pub next: Revision,
     pub streams: BTreeMap<Id, Stream>,
     pub watches: BTreeMap<Id, Watch>,
-    pub current: Index,
+    pub current: WatchIndex<Id>,
     pub key_bytes: usize,
     /// The streams with unanswered requests.
     pub asking: BTreeSet<Id>,
@@ -162,7 +162,7 @@ impl Engine {
             next: 1,
             streams: BTreeMap::from([(WAITS, Stream::default())]),
             watches: BTreeMap::new(),
-            current: Index::default(),
+            current: WatchIndex::default(),
             key_bytes: 0,
             asking: BTreeSet::new(),
             lagging: BTreeSet::new(),
@@ -360,13 +360,13 @@ impl Engine {
             self.events.is_some() && watch.next >= self.next && !self.unverified.contains(&id);
         let was_current = mem::replace(&mut watch.is_current, is_current);
         if is_current {
-            self.current.insert(&watch.keys, id);
+            self.current.insert(watch.keys.names(), id);
             if stream.behind.remove(&id) && stream.behind.is_empty() {
                 self.lagging.remove(&watch.stream);
             }
         } else {
             if was_current {
-                self.current.remove(&watch.keys, id);
+                self.current.remove(watch.keys.names(), &id);
             }
             stream.behind.insert(id);
             self.lagging.insert(watch.stream);
@@ -378,7 +378,7 @@ impl Engine {
         self.unverified.remove(&id);
         self.key_bytes -= key_bytes(&watch.keys);
         if watch.is_current {
-            self.current.remove(&watch.keys, id);
+            self.current.remove(watch.keys.names(), &id);
         }
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             stream.watches.remove(&watch.watch_id);

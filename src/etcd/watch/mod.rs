@@ -7,7 +7,6 @@
 mod delivery;
 mod engine;
 mod inbox;
-mod index;
 mod page;
 mod request;
 mod serve;

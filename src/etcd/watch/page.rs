@@ -1,19 +1,19 @@
 //! A bounded stretch of whole revisions, matched against watches and encoded once for all.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::index::{Group, Index};
 use super::request::Format;
 use super::{Header, Id};
 use crate::etcd::pb;
 use crate::kv::etcd::changes::Change;
 use crate::kv::etcd::response::KeyValue;
 use crate::kv::{Events, Revision};
+use crate::watch_index::WatchIndex;
 
 /// A page ends with the revision in which it reaches this many comparisons or [`MAX_BYTES`].
 const MAX_WORK: usize = 16 << 10;
@@ -28,6 +28,9 @@ const MAX_UNMERGED_BYTES: usize = MAX_REVISION_BYTES / 2;
 const LARGE_CHANGE: usize = 8 << 10;
 /// Bounds the memory for one huge revision that many different ranges match.
 const MAX_MATCHES: usize = 1 << 20;
+
+/// The watches on the same keys.
+type Group = BTreeSet<Id>;
 
 pub(super) struct Page<'a> {
     /// The page has all matching changes up to this revision.
@@ -60,7 +63,7 @@ impl<'a> Page<'a> {
     pub fn read<'i>(
         events: &'a Events,
         revisions: RangeInclusive<Revision>,
-        index: &'i Index,
+        index: &'i WatchIndex<Id>,
         first: Option<Id>,
     ) -> (Self, Vec<Matches<'i>>) {
         let (mut last, mut entries) = (*revisions.end(), Vec::<Entry>::new());

@@ -11,6 +11,7 @@ use crate::kv::Events;
 use crate::kv::api::watch::{Position, Watch};
 use crate::kv::data::stamp::Revision;
 use crate::kv::history::{Event, Now};
+use crate::machine::Names;
 use crate::users::{Principal, Users};
 
 /// A change of one key. Its values are copied only on demand.
@@ -152,10 +153,21 @@ impl Events {
     }
 }
 
-fn watch_of(keys: &Keys) -> Watch {
-    if keys.is_one() {
-        return Watch::key(keys.key.clone(), 0);
+impl Keys {
+    /// The keys as the index of watches takes them.
+    pub(crate) fn names(&self) -> Names {
+        let start = self.key.clone();
+        if self.is_one() {
+            return Names::One(start);
+        }
+        let end = self.upper_bound().map(|_| self.end.clone());
+        Names::Range { start, end }
     }
-    let end = keys.upper_bound().map(|_| keys.end.clone());
-    Watch::range(keys.key.clone(), end, 0)
+}
+
+fn watch_of(keys: &Keys) -> Watch {
+    match keys.names() {
+        Names::One(key) => Watch::key(key, 0),
+        Names::Range { start, end } => Watch::range(start, end, 0),
+    }
 }

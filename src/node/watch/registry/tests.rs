@@ -77,22 +77,5 @@ fn a_watch_ends_at_its_timeout_or_when_its_client_disconnects() {
     assert_eq!(waiting.earliest(), Some(Duration::from_secs(4)));
     assert_eq!(end(&mut waiting, 9, 0), [4, 5]);
     assert!(waiting.is_empty() && waiting.earliest().is_none());
-    assert!(waiting.by_name.is_empty() && waiting.ranges.is_empty());
-}
-
-#[test]
-fn watches_on_prefixes_are_not_scanned() {
-    let mut waiting = Waiting::new();
-    for (prefix, end) in [("", None), ("a", Some("b")), ("ab", Some("ac"))] {
-        let question = (prefix, range(prefix, end));
-        waiting.add(prefix.into(), question, vec![(Duration::ZERO, 1)]);
-    }
-    assert!(waiting.ranges.is_empty());
-    assert_eq!(about(&waiting, &["ab", "abc", "ac"]), ["", "a", "ab"]);
-    assert_eq!(about(&waiting, &["ac"]), ["", "a"]);
-    assert_eq!(about(&waiting, &["b"]), [""]);
-    for asked in waiting.all() {
-        waiting.take(&asked);
-    }
-    assert!(waiting.by_prefix.is_empty());
+    assert!(waiting.all().is_empty());
 }
