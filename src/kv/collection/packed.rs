@@ -274,6 +274,11 @@ impl Packed {
         {
             *self = children.first().cloned().unwrap_or_default();
         }
+        // The quota charges a sequence that fits into one leaf for no branch.
+        if matches!(self.node, Some(Node::Branch(_))) && fits(self.bytes, self.len) {
+            let bytes = Vec::from_iter(self.pieces()).concat();
+            *self = Self::leaf(&bytes, self.len);
+        }
     }
 
     /// Returns the nodes that follow this one if it has to split. May leave it empty.
@@ -306,8 +311,9 @@ impl Packed {
         merge_next(children, place.wrapping_sub(1));
         let half = children.len() / 2;
         let sibling = (children.len() > WIDTH).then(|| Self::branch(children.split_off(half)));
-        if sibling.is_some() {
-            children.shrink_to_fit();
+        // The quota does not count spare capacity.
+        if children.capacity() > children.len() + children.len() / 4 {
+            *children = moved(children);
         }
         self.recount();
         sibling.into_iter().collect()
@@ -366,9 +372,8 @@ impl Packed {
                 let place = child_at(children, &mut inner);
                 let next = rank - inner + children[place].reallocate(inner);
                 if rank == 0 {
-                    let mut moved = Vec::with_capacity(children.len());
-                    moved.append(children);
-                    *shared = Arc::new(moved);
+                    let children = moved(children);
+                    *shared = Arc::new(children);
                 }
                 return next;
             }
@@ -389,6 +394,14 @@ impl Packed {
         }
         level.pop().unwrap_or_default()
     }
+}
+
+/// Moves the children to new memory of their exact size. After `shrink_to_fit`, the allocator may
+/// keep a block of twice that.
+fn moved(children: &mut Vec<Packed>) -> Vec<Packed> {
+    let mut moved = Vec::with_capacity(children.len());
+    moved.append(children);
+    moved
 }
 
 fn fits(bytes: usize, len: usize) -> bool {
