@@ -70,13 +70,17 @@ pub(crate) use data::digest::Digest;
 pub use history::query::Events;
 pub(crate) use policy::cluster_version::BUDGET as EVICTION_VERSION;
 #[cfg(feature = "cli")]
-pub(crate) use policy::cluster_version::DATABASES as DATABASES_VERSION;
+pub(crate) use policy::cluster_version::{
+    DATABASES as DATABASES_VERSION, ISOLATION as ISOLATION_VERSION,
+};
 #[cfg(feature = "cli")]
 pub(crate) use policy::limits::MAX_STRING;
 pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use policy::quota::Quota;
 #[cfg(feature = "cli")]
-pub(crate) use policy::quota::{DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE};
+pub(crate) use policy::quota::{
+    DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, string_overhead,
+};
 pub(crate) use policy::quota::{MIN_QUOTA, OVER_QUOTA};
 pub use replicated::Kv;
 pub(crate) use replicated::redis_requests::{NOT_UPGRADED, RESPONSE_LOST};

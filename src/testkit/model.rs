@@ -58,9 +58,17 @@ pub struct Model {
     raised: Revision,
     /// From cluster version 7, a short value counts less against the quota.
     pub is_v7: bool,
+    is_v8: bool,
 }
 
 impl Model {
+    /// Follows the quota's rules of this cluster version.
+    #[cfg(feature = "unstable")]
+    pub fn set_cluster_version(&mut self, version: u32) {
+        self.is_v7 = version >= 7;
+        self.is_v8 = version >= 8;
+    }
+
     /// Activates cluster version 2. Existing keys count as created at this revision.
     pub fn raise(&mut self, at: At) {
         if self.raised > 0 {
@@ -181,7 +189,11 @@ impl Model {
     /// What keys, values and leases count against the quota, in bytes.
     fn contents(&self) -> u64 {
         let keys = self.keys.iter();
-        let overhead = |len| if self.is_v7 && len <= 6 { 48 } else { 96 };
+        let overhead = |len: usize| match len {
+            ..=6 if self.is_v7 => 48,
+            4096.. if self.is_v8 => 96 + 256,
+            _ => 96_usize,
+        };
         let keys = keys.map(|(key, it)| overhead(it.value.len()) + key.len() + it.value.len());
         (keys.sum::<usize>() + 256 * self.leases.len()) as u64
     }
@@ -194,6 +206,7 @@ impl Model {
             changes: Vec::new(),
             raised: self.raised,
             is_v7: self.is_v7,
+            is_v8: self.is_v8,
         };
         copy.transact(at, transaction)
     }

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use raftkv::kv::Limits;
+use proptest::prelude::*;
+use proptest::sample::select;
+use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
 use raftkv::testkit::{RedisNode, scaled, usage_outside_database_0};
 
 /// For each command that can add data, the commands that add one more part to the key `{k}`. `{n}`
@@ -85,16 +88,24 @@ const INDIRECT: &[&str] = &["eval", "evalsha", "fcall", "function", "once", "scr
 /// shape would miss the overhead of the others.
 const SHAPES: [(usize, usize, usize); 3] = [(50, 2, 8), (25, 4, 1100), (1, 150, 100)];
 
+/// What the allocator adds to a small block, on average. It rounds a larger one up by as much as a
+/// quarter, for which the automatic quota leaves room.
+const PADDING: i64 = 8;
+
 struct Node(RedisNode, usize);
 
 impl Node {
     fn new() -> Self {
+        Self::at(Kv::new(Limits::default()).newest_level())
+    }
+
+    fn at(version: u32) -> Self {
         // The history and the feed of changes have their own limit, beside the quota.
         let limits = Limits {
             history_bytes: 1,
             ..Limits::default()
         };
-        let mut node = RedisNode::new(limits).unwrap();
+        let mut node = RedisNode::at_cluster_version(limits, version).unwrap();
         let client = node.connect().unwrap();
         let mut node = Self(node, client);
         node.ask("SELECT 1");
@@ -123,10 +134,8 @@ impl Node {
         let store = self.0.store().clone();
         drop(self);
         let usage = usage_outside_database_0(&store) as i64;
-        (
-            usage,
-            -allocation_counter::measure(|| drop(store)).bytes_current,
-        )
+        let freed = allocation_counter::measure(|| drop(store));
+        (usage, -freed.bytes_current - freed.count_current * PADDING)
     }
 }
 
@@ -178,4 +187,107 @@ fn data_takes_about_the_memory_that_the_quota_counts() {
         }
     }
     assert!(wrong.is_empty(), "the quota counts too little: {wrong:#?}");
+}
+
+/// For each layout of a value, the commands that add the part `{n}` and those that remove or
+/// overwrite it.
+const LAYOUTS: &[[&str; 2]] = &[
+    ["XADD {k} {n} f {v}", "XDEL {k} {n}"],
+    [
+        "XGROUP CREATE {k} {n} 0 MKSTREAM;XGROUP CREATECONSUMER {k} {n} c",
+        "XGROUP DESTROY {k} {n}",
+    ],
+    [
+        "XADD {k} {n} f {v};XGROUP CREATE {k} g 0;XREADGROUP GROUP g c{n} STREAMS {k} >",
+        "XGROUP DELCONSUMER {k} g c{n};XDEL {k} {n}",
+    ],
+    ["LPUSH {k} {v}", "RPOP {k}"],
+    ["RPUSH {k} {n}{v}", "LREM {k} 1 {n}{v}"],
+    ["HSET {k} {n} {v}", "HDEL {k} {n}"],
+    ["HSETEX {k} EX 1000 FIELDS 1 {n} {v}", "HDEL {k} {n}"],
+    [
+        "HSETEX {k} EX 1000 FIELDS 1 {n} {v}",
+        "HPERSIST {k} FIELDS 1 {n}",
+    ],
+    ["SADD {k} {n}{v}", "SREM {k} {n}{v}"],
+    ["SADD {k} {n}000000000000000", "SREM {k} {n}000000000000000"],
+    ["ZADD {k} {n} {n}{v}", "ZREM {k} {n}{v}"],
+    ["SET {k}:{n} {v}", "SET {k}:{n} 1"],
+    ["SET {k}:{n}{v} 1 EX 1000", "SET {k}:{n}{v} 1"],
+    ["APPEND {k} {v}", "SETRANGE {k} 0 w"],
+];
+
+/// A value that grows to `parts` parts of `len` bytes, and then keeps one part in `keeps_one_in`.
+#[derive(Clone, Copy, Debug)]
+struct Shape {
+    layout: [&'static str; 2],
+    parts: usize,
+    len: usize,
+    keeps_one_in: usize,
+}
+
+impl Shape {
+    fn measure(self, version: u32, keys: usize) -> (i64, i64) {
+        let mut node = Node::at(version);
+        let [add, remove] = self
+            .layout
+            .map(|it| it.replace("{v}", &"v".repeat(self.len)));
+        let added = (1..=self.parts).map(|part| (&add, part));
+        let removed = (1..self.parts).filter(|part| part % self.keeps_one_in != 0);
+        let steps = added.chain(removed.map(|part| (&remove, part)));
+        let lines = Vec::from_iter(steps.map(|(it, part)| it.replace("{n}", &part.to_string())));
+        for key in 0..keys {
+            for batch in lines.chunks(16) {
+                let replies = node.ask(&batch.join(";").replace("{k}", &format!("key:{key}")));
+                assert!(!replies.contains("-ERR"), "{self:?}: {replies:.200}");
+            }
+        }
+        node.measure()
+    }
+
+    /// The memory of further keys, in percent of their charge. Comparing two stores cancels what a
+    /// store takes without any key.
+    fn percent_of_charge(self, version: u32) -> i64 {
+        let keys = (120 / self.parts).max(2);
+        let (base_usage, base_memory) = self.measure(version, 1);
+        let (usage, memory) = self.measure(version, 1 + keys);
+        100 * (memory - base_memory) / (usage - base_usage)
+    }
+}
+
+/// The most memory that a value may take, in percent of its charge.
+const MAX_PERCENT: i64 = 115;
+
+proptest! {
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_value_of_any_shape_takes_about_its_charge(
+        layout in select(LAYOUTS),
+        parts in prop_oneof![1..4_usize, 4..40_usize, 120..200_usize],
+        len in prop_oneof![1..9_usize, 9..600_usize, 1000..1100_usize, 4000..4200_usize],
+        keeps_one_in in select(&[1_usize, 1, 2, 10, 1000][..]),
+    ) {
+        let shape = Shape { layout, parts, len, keeps_one_in };
+        let percent = shape.percent_of_charge(Kv::new(Limits::default()).newest_level());
+        prop_assert!(percent <= MAX_PERCENT, "{:?} takes {}% of its charge", shape, percent);
+    }
+}
+
+#[test]
+fn fixed_costs_count_from_cluster_version_8() {
+    // A new stream, and a hash that has kept its index.
+    for (layout, parts) in [(LAYOUTS[0], 1), (LAYOUTS[5], 130)] {
+        let shape = Shape {
+            layout,
+            parts,
+            len: 1,
+            keeps_one_in: 1000,
+        };
+        let [old, new] = [7, 8].map(|version| shape.percent_of_charge(version));
+        assert!(
+            old > 200 && (70..=MAX_PERCENT).contains(&new),
+            "{shape:?}: {old}%, then {new}%"
+        );
+    }
 }

@@ -11,8 +11,8 @@ use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::{
-    DATABASES_VERSION, DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, Limits, OVER_QUOTA,
-    SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction,
+    DATABASES_VERSION, DEADLINE_OVERHEAD, ISOLATION_VERSION, KEY_OVERHEAD, Life, Limits,
+    OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction, string_overhead,
 };
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -216,7 +216,10 @@ impl Change {
 /// What a key counts against the quota, as [`Forecast::add`] takes it.
 #[derive(Clone, Copy)]
 pub struct Footprint {
+    /// The highest charge at any cluster version.
     pub bytes: u64,
+    /// The part of `bytes` that counts only from cluster version 8.
+    overhead: u64,
     has_ttl: bool,
     /// Whether the value may be built under a staging key, beside the old one.
     is_staged: bool,
@@ -225,9 +228,15 @@ pub struct Footprint {
 
 impl Footprint {
     pub fn of_string(key: &Key, value_bytes: usize, life: Life) -> Self {
+        Self::new(key, value_bytes, string_overhead(value_bytes), life)
+    }
+
+    fn new(key: &Key, value_bytes: usize, overhead: u64, life: Life) -> Self {
+        let size = (key.name.len() + value_bytes) as u64;
         let has_ttl = matches!(life, Life::For(_));
         Self {
-            bytes: (key.name.len() + value_bytes) as u64 + KEY_OVERHEAD + ttl_bytes(key, has_ttl),
+            bytes: size + KEY_OVERHEAD + overhead + ttl_bytes(key, has_ttl),
+            overhead,
             has_ttl,
             is_staged: value_bytes > Limits::default().max_value_bytes,
             is_short_string: value_bytes <= SHORT_VALUE,
@@ -238,7 +247,7 @@ impl Footprint {
         Self {
             is_staged: collection.size() > BATCH_BYTES,
             is_short_string: false,
-            ..Self::of_string(key, collection.size(), life)
+            ..Self::new(key, collection.size(), collection.overhead(), life)
         }
     }
 }
@@ -286,6 +295,12 @@ impl<'a> Forecast<'a> {
     pub fn add(&mut self, key: Key, mut footprint: Footprint) -> Result<(), Failure> {
         if footprint.is_short_string && self.cluster_version >= Some(DATABASES_VERSION) {
             footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
+        }
+        if self
+            .cluster_version
+            .is_some_and(|it| it < ISOLATION_VERSION)
+        {
+            footprint.bytes -= footprint.overhead;
         }
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
         if !self.is_known || self.seen.contains(&hash) {
@@ -447,11 +462,11 @@ mod tests {
     #[test]
     fn a_key_is_predicted_to_take_what_the_store_charges_for_it() {
         let clerk = store("");
-        for len in [SHORT_VALUE, SHORT_VALUE + 1] {
+        for len in [SHORT_VALUE, SHORT_VALUE + 1, 4095, 4096] {
             run(&clerk, &format!("SET k {} PX 9", "v".repeat(len)));
             let new = Footprint::of_string(&key("k"), len, Life::For(9));
             for keeps_existing in [false, true] {
-                let mut forecast = Forecast::new(&clerk, Some(DATABASES_VERSION));
+                let mut forecast = Forecast::new(&clerk, Some(ISOLATION_VERSION));
                 forecast.keeps_existing = keeps_existing;
                 for database in [0, 0, 1] {
                     forecast

@@ -27,12 +27,20 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use crate::kv::data::digest::Digest;
+use crate::kv::policy::quota::VALUE_OVERHEAD;
 use field_ttls::FieldTtls;
 use integers::Integers;
 use packed::Packed;
 
 /// A hash, set or sorted set gets its index when it exceeds this length, and keeps it.
 const MAX_UNINDEXED: usize = 128;
+
+/// Items within both limits fit into one leaf. Charges depend on the limits, so they must not
+/// follow a change of the leaves' size.
+const MAX_INLINE_LEN: usize = 128;
+const MAX_INLINE_BYTES: usize = 1024;
+/// The overhead of a hash with field TTLs, whose size includes most of its fixed cost.
+const EXPIRING_OVERHEAD: u64 = 64;
 
 /// The type of a collection. The numbers are stored in snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,6 +132,21 @@ impl Collection {
     pub fn size(&self) -> usize {
         let ttls = self.ttls.as_deref().map_or(0, FieldTtls::size);
         Self::size_of(self.items.bytes() + self.index.bytes()) + ttls
+    }
+
+    /// What cluster version 8 charges besides the [`size`](Self::size): the fixed cost of a
+    /// collection that is more than one leaf.
+    pub fn overhead(&self) -> u64 {
+        let is_inline = self.index.is_empty()
+            && self.items.len() <= MAX_INLINE_LEN
+            && self.items.bytes() <= MAX_INLINE_BYTES;
+        match self.kind {
+            _ if self.ttls.is_some() => EXPIRING_OVERHEAD,
+            _ if is_inline => 0,
+            // Only a list can have elements so short that an eighth does not cover their leaves.
+            Kind::List => VALUE_OVERHEAD + self.items.len() as u64,
+            _ => VALUE_OVERHEAD,
+        }
     }
 
     pub(super) fn size_of(encoded: usize) -> usize {

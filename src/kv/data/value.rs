@@ -27,7 +27,7 @@ use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::Stamp;
 use crate::kv::policy::budget;
-use crate::kv::policy::quota::SHORT_VALUE;
+use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
 
 /// A shorter value is copied when a part of it is overwritten. That is as fast as copying a page,
 /// and saves the memory of a rope.
@@ -476,6 +476,18 @@ impl Value {
             Self::Large(large) => large.collection().map(Collection::size),
         };
         collection.unwrap_or_else(|| self.len())
+    }
+
+    /// What cluster version 8 charges besides the [`size`](Self::size).
+    #[inline]
+    pub fn overhead(&self) -> u64 {
+        match self {
+            Self::Small(_) => 0,
+            Self::Large(large) => match large.collection() {
+                Some(collection) => collection.overhead(),
+                None => string_overhead(self.len()),
+            },
+        }
     }
 
     /// Whether this is a string of at most [`SHORT_VALUE`] bytes.

@@ -22,7 +22,7 @@ use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Effect, Notices};
 use crate::kv::policy::budget;
-use crate::kv::policy::quota::margin;
+use crate::kv::policy::quota::{least_overhead, margin};
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::Reader;
@@ -158,7 +158,7 @@ pub(in crate::kv) fn make_room(
     if !keyspace.may_evict_in(share) || growth > quota {
         return false;
     }
-    let least = keyspace.first.least_overhead();
+    let least = least_overhead(keyspace.first.version);
     let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
     for group in Group::all_in(keyspace, share) {
         let mut chooser = Chooser {

@@ -74,15 +74,15 @@ impl Keyspace {
         self.others.entry(number).or_insert_with(|| {
             let since = self.first.details().map_or(1, |details| details.since);
             let mut store = Store::default();
-            store.charges_short_values = self.first.charges_short_values;
+            store.version = self.first.version;
             store.with_details(Details::new(since)).numbered(number)
         })
     }
 
-    /// Enables cluster version 7. Idempotent.
-    pub fn raise_to_v7(&mut self) {
+    /// Enables cluster version 7 or a later one. Idempotent.
+    pub fn raise(&mut self, version: u32) {
         self.unstamped.get_or_insert_default();
-        self.all_mut().for_each(|it| it.charges_short_values = true);
+        self.all_mut().for_each(|it| it.version = version);
     }
 
     /// Exchanges two databases other than 0, without visiting their keys.

@@ -22,6 +22,27 @@ pub(crate) const SHORT_VALUE: usize = 6;
 pub(crate) const DEADLINE_OVERHEAD: u64 = 48;
 /// What a lease takes besides its keys.
 pub(in crate::kv) const LEASE_OVERHEAD: u64 = 256;
+/// From cluster version 8, what a value takes besides its bytes unless it is a single allocation.
+pub(in crate::kv) const VALUE_OVERHEAD: u64 = 256;
+/// From this length on, a string has the [`VALUE_OVERHEAD`].
+const LARGE_STRING: usize = 4096;
+
+/// What a key with a short value adds to the usage, besides its name and value.
+pub(in crate::kv) fn least_overhead(version: u32) -> u64 {
+    match version {
+        ..cluster_version::DATABASES => KEY_OVERHEAD,
+        _ => SHORT_KEY_OVERHEAD,
+    }
+}
+
+/// What cluster version 8 charges for a string besides its length.
+pub(crate) fn string_overhead(len: usize) -> u64 {
+    if len < LARGE_STRING {
+        0
+    } else {
+        VALUE_OVERHEAD
+    }
+}
 
 /// The smallest quota that people can set. A smaller number has probably lost its unit.
 pub(crate) const MIN_QUOTA: u64 = 1 << 16;

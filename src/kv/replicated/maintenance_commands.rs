@@ -32,7 +32,7 @@ impl Kv {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
         }
         if level >= cluster_version::DATABASES {
-            self.keyspace.raise_to_v7();
+            self.keyspace.raise(self.version);
             let (is_forked, etcd) = (self.index_offset() > 0, self.etcd.map_or(0, |it| it.since));
             let details = self.keyspace.first.details_mut();
             let known = details.history.forgotten().max(etcd);

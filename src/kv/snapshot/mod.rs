@@ -74,7 +74,7 @@ use super::policy::cluster_version;
 use super::redis::execute::MAX_RESPONSE;
 use super::redis::state::RedisState;
 use super::sessions::Sessions;
-use super::store::Store;
+use super::store::{Store, Totals};
 use crate::kv::api::command::Reply;
 use crate::kv::api::maintenance::MaintenanceState;
 use crate::kv::api::transaction::{MAX_STEPS, OUTCOME_OVERHEAD};
@@ -500,8 +500,9 @@ impl<'a> Reader<'a> {
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
         mut noted: impl FnMut(&MapKey, Option<Stamp>) -> Result<(), String>,
     ) -> io::Result<Store> {
-        let (mut map, mut bytes, mut collections) = (Builder::new(), 0, 0);
-        let (mut last, mut short_values) = (MapKey::new(b""), 0);
+        let mut map = Builder::new();
+        let mut totals = Totals::default();
+        let mut last = MapKey::new(b"");
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
@@ -527,13 +528,11 @@ impl<'a> Reader<'a> {
             if value.is_paged() != is_paged {
                 return Err(in_item("it is too short for pages".into()));
             }
-            bytes += (key_len + value.size()) as u64;
-            collections += usize::from(value.is_redis_only());
-            short_values += usize::from(value.is_short());
+            totals.insert(&key, &value);
             map.push(key, value);
         }
-        let mut store = Store::restored(map.finish(), bytes, collections, short_values);
-        store.charges_short_values = self.cluster_version >= cluster_version::DATABASES;
+        let mut store = Store::restored(map.finish(), totals);
+        store.version = self.cluster_version;
         Ok(store)
     }
 

@@ -45,18 +45,19 @@ impl Store {
             return None;
         }
         // Taken out of the map, its nodes are unshared and are changed in place.
-        let (before, first_end) = (value.size(), value.first_field_end());
+        let first_end = value.first_field_end();
+        self.totals.remove(key, value);
         let mut collection = value.take_collection()?;
         let result = change(&mut collection);
         if collection.is_changed {
-            self.bytes -= (before - value.size()) as u64;
+            self.totals.insert(key, value);
             if let Some(details) = &mut self.details {
                 details.deadlines.fields_moved(&stored, first_end, None);
             }
             self.replace(at, key, collection, event);
         } else {
             value.restore_collection(collection);
-            self.bytes = self.bytes + value.size() as u64 - before as u64;
+            self.totals.insert(key, value);
         }
         Some(result)
     }
@@ -92,7 +93,7 @@ impl Store {
         &self,
         transaction: &TransactionOf<B>,
     ) -> Option<Reply> {
-        if self.collections == 0 {
+        if self.totals.redis_only == 0 {
             return None;
         }
         let compared = transaction.conditions.iter();
@@ -114,7 +115,7 @@ impl Store {
     }
 
     pub fn refuse_key(&self, key: &[u8]) -> Option<Reply> {
-        let value = (self.collections > 0).then(|| self.value(key))??;
+        let value = (self.totals.redis_only > 0).then(|| self.value(key))??;
         let Some(kind) = value.kind() else {
             return value.is_redis_only().then(|| {
                 Reply::Refused(format!(

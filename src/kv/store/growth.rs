@@ -7,7 +7,7 @@ use super::{EXPIRED_AT_ONCE, Store};
 use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::{KEY_OVERHEAD, LEASE_OVERHEAD, SHORT_KEY_OVERHEAD};
+use crate::kv::policy::quota::LEASE_OVERHEAD;
 use crate::machine::At;
 
 /// A transaction of more steps is held to the budget.
@@ -26,17 +26,7 @@ impl Store {
     /// does not count as growth.
     pub fn contents(&self) -> u64 {
         let leases = self.details().map_or(0, |it| it.deadlines.leases());
-        let (short, others) = (self.short_values, self.len() - self.short_values);
-        let keys = short as u64 * self.least_overhead() + others as u64 * KEY_OVERHEAD;
-        self.bytes + keys + leases as u64 * LEASE_OVERHEAD
-    }
-
-    /// What a key with a short value adds to the usage, besides its name and value.
-    pub fn least_overhead(&self) -> u64 {
-        match self.charges_short_values {
-            true => SHORT_KEY_OVERHEAD,
-            false => KEY_OVERHEAD,
-        }
+        self.totals.charge(self.version) + leases as u64 * LEASE_OVERHEAD
     }
 
     /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can

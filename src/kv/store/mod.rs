@@ -31,9 +31,11 @@ mod growth;
 mod reading;
 pub(super) mod savepoint;
 mod steps;
+mod totals;
 
 pub(crate) use collections::WRONG_TYPE;
 pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
+pub(super) use totals::Totals;
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
 /// lease always go together. Changing this needs a new cluster version.
@@ -52,17 +54,12 @@ pub(super) type Map = Tree<MapKey, Value>;
 #[derive(Clone, Default)]
 pub(super) struct Store {
     map: Journaled<MapKey, Value>,
-    /// How many bytes all keys and values have together.
-    bytes: u64,
+    totals: Totals,
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
     /// has only keys and values, as 0.1.0.
     details: Option<Details>,
-    /// How many keys hold a value that [only Redis clients read](Value::is_redis_only).
-    collections: usize,
-    /// How many keys hold a [short](Value::is_short) string.
-    short_values: usize,
-    /// Whether short strings have their lower charge, as from cluster version 7.
-    pub charges_short_values: bool,
+    /// The cluster version, from 7 on. It selects the charges against the quota.
+    pub version: u32,
     /// The Redis database. Only 0 is visible to native clients, so only 0 keeps a history.
     database: u8,
     /// The encoded [`Notice`]s of the current command, until its caller takes them.
@@ -147,7 +144,7 @@ impl Store {
 
     /// How many bytes all keys and values have together.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.totals.bytes
     }
 
     /// `None` at cluster version 1.
@@ -323,13 +320,11 @@ impl Store {
         }
         let (value, unshared) = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
         let previous = place.as_deref();
-        self.bytes += value.size() as u64;
-        self.bytes -= previous.map_or(0, Value::size) as u64;
-        self.short_values += usize::from(value.is_short());
-        self.short_values -= usize::from(previous.is_some_and(Value::is_short));
+        self.totals.insert(name, &value);
+        if let Some(previous) = previous {
+            self.totals.remove(name, previous);
+        }
         let (new, old) = (value.placeholder(), previous.and_then(Value::placeholder));
-        self.collections =
-            self.collections + usize::from(new.is_some()) - usize::from(old.is_some());
         if let (Some(details), Some((stamp, stayed))) = (&mut self.details, stamps) {
             details.deadlines.moved(&key, stayed, stamp.until);
             let (from, to) = (
@@ -357,7 +352,6 @@ impl Store {
         match place {
             Some(place) => *place = value,
             None => {
-                self.bytes += name.len() as u64;
                 self.map.insert(key, value);
             }
         }
@@ -459,10 +453,8 @@ impl Store {
         let Some((key, previous)) = self.map.remove(key) else {
             return false;
         };
-        self.bytes -= (key.len() + previous.size()) as u64;
-        self.short_values -= usize::from(previous.is_short());
+        self.totals.remove(&key, &previous);
         let placeholder = previous.placeholder();
-        self.collections -= usize::from(placeholder.is_some());
         self.notify(at, &key, effect);
         if let Some(details) = &mut self.details {
             let stayed = details.stamp(&previous).until;
@@ -586,13 +578,11 @@ impl Store {
         &self.map
     }
 
-    /// A store of cluster version 1 with these keys and values, which have `bytes` bytes together.
-    pub fn restored(map: Map, bytes: u64, collections: usize, short_values: usize) -> Self {
+    /// A store of cluster version 1 with these keys and values.
+    pub fn restored(map: Map, totals: Totals) -> Self {
         Self {
             map: map.into(),
-            bytes,
-            collections,
-            short_values,
+            totals,
             ..Self::default()
         }
     }

@@ -1,12 +1,10 @@
 //! Rolls back the changes of one database. See [`Keyspace::save`](crate::kv::keyspace::Keyspace).
 
-use super::{Details, Store, expiry};
+use super::{Details, Store, Totals, expiry};
 
 /// What [`Store::roll_back`] needs besides the journals.
 pub(in crate::kv) struct Savepoint {
-    bytes: u64,
-    collections: usize,
-    short_values: usize,
+    totals: Totals,
     notices: Vec<u8>,
     deadlines: Option<expiry::Savepoint>,
 }
@@ -17,11 +15,9 @@ impl Store {
         // Without `..`, so that a new field cannot be forgotten.
         let Self {
             map,
-            bytes,
+            totals,
             details,
-            collections,
-            short_values,
-            charges_short_values: _,
+            version: _,
             database: _,
             notices,
             event: _,
@@ -38,9 +34,7 @@ impl Store {
             deadlines.save()
         });
         Savepoint {
-            bytes: *bytes,
-            collections: *collections,
-            short_values: *short_values,
+            totals: *totals,
             notices: notices.clone(),
             deadlines,
         }
@@ -56,8 +50,7 @@ impl Store {
 
     pub fn roll_back(&mut self, saved: Savepoint) {
         self.map.roll_back();
-        (self.bytes, self.collections) = (saved.bytes, saved.collections);
-        self.short_values = saved.short_values;
+        self.totals = saved.totals;
         self.notices = saved.notices;
         if let Some((details, deadlines)) = self.details.as_mut().zip(saved.deadlines) {
             details.deadlines.roll_back(deadlines);

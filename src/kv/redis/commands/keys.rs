@@ -4,8 +4,8 @@ use super::prelude::*;
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::kv::policy::authorize::Authorizer;
-use crate::kv::policy::quota::KEY_OVERHEAD;
 use crate::kv::redis::context::denied;
+use crate::kv::store::Totals;
 use crate::resp::number::integer;
 use crate::users::{Range, Right};
 
@@ -191,14 +191,8 @@ fn memory(cx: &mut Context, words: Words) -> Outcome {
     let Some(key) = words.get(2).filter(|_| is(words[1], "usage")) else {
         return unknown_subcommand(cx, words);
     };
-    let least = cx.keyspace.first.least_overhead();
-    let usage = |value: &value::Value| {
-        let overhead = if value.is_short() {
-            least
-        } else {
-            KEY_OVERHEAD
-        };
-        Value::count(key.len() + value.size() + overhead as usize)
-    };
+    let version = cx.version;
+    let usage =
+        |value: &value::Value| Value::count(Totals::of(key, value).charge(version) as usize);
     Ok(cx.value(key)?.map_or(Value::Null, usage))
 }

@@ -113,7 +113,7 @@ impl<'a> ModelChecker<'a> {
             Command::Raise { level } => {
                 self.version = self.version.max(level);
                 self.model.raise(at);
-                self.model.is_v7 = self.version >= 7;
+                self.model.set_cluster_version(self.version);
             }
             Command::Expire => self.model.expire(at),
             Command::Execute {
