@@ -59,6 +59,8 @@ pub struct Model {
     /// From cluster version 7, a short value counts less against the quota.
     pub is_v7: bool,
     is_v8: bool,
+    /// What the other databases count against the quota.
+    elsewhere: u64,
 }
 
 impl Model {
@@ -67,6 +69,12 @@ impl Model {
     pub fn set_cluster_version(&mut self, version: u32) {
         self.is_v7 = version >= 7;
         self.is_v8 = version >= 8;
+    }
+
+    /// Sets what the other databases count against the quota.
+    #[cfg(feature = "unstable")]
+    pub fn set_usage_elsewhere(&mut self, bytes: u64) {
+        self.elsewhere = bytes;
     }
 
     /// Activates cluster version 2. Existing keys count as created at this revision.
@@ -173,17 +181,24 @@ impl Model {
     pub fn execute_within(&mut self, quota: u64, at: At, op: &Op) -> Option<Reply> {
         let before = (self.keys.clone(), self.leases.clone(), self.changes.len());
         let contents = self.contents();
+        let usage = self.usage();
         let reply = self.execute(at, op);
-        let keys = self.keys.iter();
-        let expiring = keys.filter(|(_, record)| record.until != Until::Deleted);
-        let index: u64 = expiring.map(|(key, _)| 48 + key.len() as u64).sum();
-        if self.contents() <= contents || self.contents() + index <= quota {
+        let is_bounded = !self.is_v8 || self.usage() <= usage.max(quota.saturating_add(quota / 8));
+        if self.contents() <= contents && is_bounded || self.usage() <= quota {
             return Some(reply);
         }
         let told;
         (self.keys, self.leases, told) = before;
         self.changes.truncate(told);
         None
+    }
+
+    fn usage(&self) -> u64 {
+        let keys = self.keys.iter();
+        let expiring = keys.filter(|(_, record)| record.until != Until::Deleted);
+        self.elsewhere
+            + self.contents()
+            + expiring.map(|(key, _)| 48 + key.len() as u64).sum::<u64>()
     }
 
     /// What keys, values and leases count against the quota, in bytes.
@@ -207,6 +222,7 @@ impl Model {
             raised: self.raised,
             is_v7: self.is_v7,
             is_v8: self.is_v8,
+            elsewhere: self.elsewhere,
         };
         copy.transact(at, transaction)
     }

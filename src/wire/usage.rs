@@ -9,6 +9,9 @@ const POLICY: &str = "eviction_policy";
 /// while some database has one.
 pub(crate) const SHARED_USED_BYTES: &str = "shared_used_bytes";
 pub(crate) const SHARED_QUOTA_BYTES: &str = "shared_quota_bytes";
+/// A database's quota as it was set. A node reports it only while a lower one is in force.
+#[cfg(feature = "cli")]
+pub(crate) const CONFIGURED_QUOTA_BYTES: &str = "configured_quota_bytes";
 
 /// A database that has keys or settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +35,7 @@ pub(crate) fn is_database_gauge(name: &str) -> bool {
     let names = [
         USED_BYTES,
         QUOTA_BYTES,
+        CONFIGURED_QUOTA_BYTES,
         POLICY,
         EVICTED_KEYS,
         EVICTABLE_PERCENT,

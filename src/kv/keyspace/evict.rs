@@ -22,7 +22,7 @@ use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Effect, Notices};
 use crate::kv::policy::budget;
-use crate::kv::policy::quota::{least_overhead, margin};
+use crate::kv::policy::quota::{ceiling, least_overhead};
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::Reader;
@@ -141,6 +141,17 @@ pub(in crate::kv) fn evictable_percent<'a>(
     weighted.div_ceil(bytes.max(1))
 }
 
+/// The usage of a share that eviction cannot free. The sizes of the evictable keys are unknown, so
+/// each counts with the mean of its database.
+pub(super) fn unevictable_bytes(keyspace: &Keyspace, share: Share) -> u64 {
+    let evictable = keyspace.stores_in(share).map(|store| {
+        let keys = evictable_by_policy(keyspace, store) as u128;
+        let usage = u128::from(keyspace.usage_of(store.database()));
+        (usage * keys / store.len().max(1) as u128) as u64
+    });
+    keyspace.usage_in(share) - evictable.sum::<u64>()
+}
+
 fn evictable_by_policy(keyspace: &Keyspace, store: &Store) -> usize {
     let rule = keyspace.eviction_of(store.database()).policy().rule();
     rule.map_or(0, |(scope, _)| evictable(store, scope))
@@ -182,8 +193,7 @@ pub(in crate::kv) fn make_room(
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
     let excess = keyspace.usage_in(share).saturating_sub(quota);
-    let can_wait =
-        excess <= left as u64 * least && write.usage_before <= quota.saturating_add(margin(quota));
+    let can_wait = excess <= left as u64 * least && write.usage_before <= ceiling(quota);
     can_wait || keyspace.usage_in(share) <= quota.max(write.usage_before)
 }
 

@@ -215,10 +215,24 @@ impl Eviction {
         }
     }
 
-    /// Records uses of a key, which must exist.
-    pub fn add_uses(&mut self, (database, key): (u8, &[u8]), revision: Revision, count: u32) {
+    /// Records uses of a key, which must exist. Its first record takes its bytes from `room`, or
+    /// is left out.
+    pub fn add_uses(
+        &mut self,
+        (database, key): (u8, &[u8]),
+        revision: Revision,
+        count: u32,
+        room: &mut u64,
+    ) {
         let (hash, period) = (hash_of(database, key), self.period);
-        let before = self.uses.get(&hash).map_or(0, |it| it.count_in(period));
+        let before = match self.uses.get(&hash) {
+            Some(found) => found.count_in(period),
+            None if *room < USE_BYTES => return,
+            None => {
+                *room -= USE_BYTES;
+                0
+            }
+        };
         let count = before.saturating_add(count);
         let now = Use {
             revision,
@@ -239,14 +253,14 @@ impl Eviction {
     /// Follows a change of a key. Only LFU records writes: the stamp has the last, but no count
     /// that decays.
     #[inline]
-    pub fn follow(&mut self, notice: &Notice) {
+    pub fn follow(&mut self, notice: &Notice, room: &mut u64) {
         match notice.effect {
             _ if !self.policy.needs_reads() => {}
             Effect::Deleted | Effect::Expired | Effect::Evicted => {
                 self.forget(notice.database, notice.name);
             }
             Effect::Set | Effect::Changed(..) if self.policy.is_lfu() => {
-                self.add_uses((notice.database, notice.name), notice.revision, 1);
+                self.add_uses((notice.database, notice.name), notice.revision, 1, room);
             }
             _ => {}
         }

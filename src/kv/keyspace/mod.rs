@@ -3,6 +3,7 @@
 //! Native and etcd requests reach database 0. The others exist from cluster version 5.
 
 pub(in crate::kv) mod clock;
+pub(in crate::kv) mod division;
 pub(in crate::kv) mod evict;
 pub(crate) mod eviction;
 pub(in crate::kv) mod guard;
@@ -24,6 +25,7 @@ use super::store::{Details, Store};
 use crate::machine::At;
 use crate::resp::binary::Reader;
 use clock::Clock;
+use division::Division;
 use eviction::Eviction;
 use removals::Removals;
 use unstamped::{Kind, Unstamped};
@@ -45,6 +47,8 @@ pub(in crate::kv) struct Keyspace {
     pub eviction: Eviction,
     /// The databases that have their own quota or policy.
     pub settings: BTreeMap<u8, Eviction>,
+    /// `None` below cluster version 8.
+    pub division: Option<Division>,
     /// The cluster time by which overdue keys have certainly expired. It lags behind that of the
     /// last command if a script may yet take effect at an earlier time. Stored from version 7.
     pub settled_ms: u64,
@@ -172,13 +176,17 @@ impl Keyspace {
             || self.unstamped.as_ref().is_some_and(is_recorded)
     }
 
-    /// What cluster version 7 adds to snapshots and digests.
+    /// What cluster versions 7 and 8 add to snapshots and digests.
     pub fn numbers_since_v7(&self) -> impl Iterator<Item = u64> {
         let settings = self.settings.iter();
         let settings = settings.flat_map(|(number, it)| once((*number).into()).chain(it.numbers()));
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
-        head.into_iter().chain(settings).chain(unstamped)
+        let division = self.division.iter().flat_map(Division::numbers);
+        head.into_iter()
+            .chain(settings)
+            .chain(unstamped)
+            .chain(division)
     }
 
     /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's
@@ -204,6 +212,12 @@ impl Keyspace {
 
     /// Moves the databases' notices to `out`, and remembers the removals among them.
     pub fn take_notices(&mut self, out: &mut Vec<u8>) {
+        let changed = self
+            .all()
+            .filter(|it| !it.notices.is_empty())
+            .map(Store::database);
+        let counted = changed.filter(|it| self.eviction_of(*it).policy().is_lfu());
+        let mut room = counted.map(|it| self.room_for_uses(it)).min().unwrap_or(0);
         for store in [&mut self.first]
             .into_iter()
             .chain(self.others.values_mut())
@@ -231,13 +245,13 @@ impl Keyspace {
                 }
                 match self.settings.get_mut(&database) {
                     Some(own) => {
-                        own.follow(&notice);
+                        own.follow(&notice, &mut room);
                         // The cluster's policy may have recorded uses before this one was set.
                         if kind == Some(Kind::Deletion) {
-                            self.eviction.follow(&notice);
+                            self.eviction.follow(&notice, &mut room);
                         }
                     }
-                    None => self.eviction.follow(&notice),
+                    None => self.eviction.follow(&notice, &mut room),
                 }
             }
             store.move_notices(out);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::clock::Clock;
+use super::division::Division;
 use super::removals::Removals;
 use super::{Keyspace, eviction};
 use crate::kv::redis::state::libraries::Libraries;
@@ -22,6 +23,7 @@ pub(in crate::kv) struct Savepoint {
     clock: Clock,
     eviction: eviction::Savepoint,
     settings: Vec<eviction::Savepoint>,
+    division: Option<Division>,
     settled_ms: u64,
     expired_keys: u64,
     last_write: u64,
@@ -41,6 +43,7 @@ impl Keyspace {
             clock,
             eviction,
             settings,
+            division,
             settled_ms,
             expired_keys,
             last_write,
@@ -59,6 +62,7 @@ impl Keyspace {
             clock: *clock,
             eviction: eviction.save(),
             settings: settings.values_mut().map(|it| it.save()).collect(),
+            division: *division,
             settled_ms: *settled_ms,
             expired_keys: *expired_keys,
             last_write: *last_write,
@@ -93,6 +97,7 @@ impl Keyspace {
         }
         (self.libraries, self.removals) = (saved.libraries, saved.removals);
         (self.clock, self.settled_ms) = (saved.clock, saved.settled_ms);
+        self.division = saved.division;
         self.expired_keys = saved.expired_keys;
         self.last_write = saved.last_write;
     }

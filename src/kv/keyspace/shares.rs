@@ -4,10 +4,12 @@
 //! do the function libraries. A write is checked against each share that it makes larger.
 //!
 //! A database with its own quota or policy is outside the cluster's eviction policy.
+//!
+//! From cluster version 8, the [division](super::division) sets each share's limit.
 
 use super::Keyspace;
 use super::eviction::{Eviction, Policy, Scope};
-use crate::kv::policy::quota::{self, OVER_QUOTA, Quota};
+use crate::kv::policy::quota::{self, OVER_QUOTA, Quota, ceiling};
 use crate::kv::store::Store;
 
 /// The databases that one limit covers.
@@ -39,7 +41,7 @@ impl Keyspace {
     }
 
     /// Each database that has a quota, with that quota.
-    fn own_quotas(&self) -> impl Iterator<Item = (u8, u64)> {
+    pub(super) fn own_quotas(&self) -> impl Iterator<Item = (u8, u64)> {
         let settings = self.settings.iter();
         settings.filter_map(|(database, it)| Some((*database, it.maxmemory?)))
     }
@@ -99,6 +101,41 @@ impl Keyspace {
 
     /// How many bytes a share may take, if the cluster has this quota.
     pub fn quota_of(&self, share: Share, cluster: Option<u64>) -> Option<u64> {
+        let Some(division) = &self.division else {
+            return self.quota_before_v8(share, cluster);
+        };
+        if let Share::Own(database) = share {
+            return Some(division.limit(database, self.eviction_of(database).maxmemory?));
+        }
+        let taken = self.own_quotas().map(|(database, quota)| {
+            let limit = division.limit(database, quota);
+            if self.usage_of(database) <= ceiling(limit) {
+                return limit;
+            }
+            // The limit was lowered below the usage, and that memory is not free yet.
+            limit.max(self.needed_by(Share::Own(database)))
+        });
+        Some(taken.fold(cluster?, u64::saturating_sub))
+    }
+
+    /// Whether a write that is exempt from the quota has raised a share's usage too far.
+    pub fn exceeds_ceiling(&self, share: Share, quota: u64, usage_before: u64) -> bool {
+        self.division.is_some() && self.usage_in(share) > ceiling(quota).max(usage_before)
+    }
+
+    /// How many bytes the recorded uses of a database's keys may add.
+    pub fn room_for_uses(&self, database: u8) -> u64 {
+        let share = self.share_of(database);
+        match self.quota_of(share, self.divided_quota()) {
+            Some(quota) if self.division.is_some() => {
+                ceiling(quota).saturating_sub(self.usage_in(share))
+            }
+            _ => u64::MAX,
+        }
+    }
+
+    /// Below cluster version 8, a share's limit depends on the usage of the others.
+    fn quota_before_v8(&self, share: Share, cluster: Option<u64>) -> Option<u64> {
         let Share::Own(database) = share else {
             let cluster = cluster?;
             // A smaller member can lower the automatic quota below the sum. Reserving all of it
@@ -126,6 +163,16 @@ impl Keyspace {
     /// The refusal of a write after which a share would take `needed` bytes.
     pub fn refusal(&self, share: Share, needed: u64, quota: u64) -> String {
         match share {
+            Share::Own(database)
+                if self.division.is_some()
+                    && Some(quota) < self.eviction_of(database).maxmemory =>
+            {
+                format!(
+                    "{OVER_QUOTA}: database {database} would take {needed} bytes, and the \
+                     cluster's quota leaves it only {quota}. Delete keys, lower the quotas of \
+                     other databases, or add memory (kvcli doctor)"
+                )
+            }
             Share::Own(database) => format!(
                 "{OVER_QUOTA}: database {database} would take {needed} bytes, and may take \
                  {quota}. Delete keys, or raise its quota (kvcli --db {database} quota)"
@@ -171,6 +218,16 @@ impl Keyspace {
         policy: Option<Policy>,
         cluster: Option<u64>,
     ) -> Result<(), String> {
+        self.change_settings(|changed| changed.set_database(database, quota, policy, cluster))
+    }
+
+    fn set_database(
+        &mut self,
+        database: u8,
+        quota: Option<Quota>,
+        policy: Option<Policy>,
+        cluster: Option<u64>,
+    ) -> Result<(), String> {
         if quota == Some(Quota::Automatic) && policy.is_none() {
             self.settings.remove(&database);
             return Ok(());
@@ -182,8 +239,9 @@ impl Keyspace {
         if policy.is_none() && (quota.is_none() || has_no_quota_to_remove) {
             return Ok(());
         }
-        let mut changed = self.clone();
-        let settings = changed.settings.entry(database).or_default();
+        let reserved_before = self.reserved();
+        let needed_before = self.needed_quota();
+        let settings = self.settings.entry(database).or_default();
         match quota {
             Some(Quota::Bytes(bytes)) => settings.maxmemory = Some(bytes),
             Some(Quota::Automatic | Quota::Unlimited) => settings.maxmemory = None,
@@ -192,9 +250,9 @@ impl Keyspace {
         if let Some(policy) = policy {
             settings.set_policy(policy);
         }
-        let needed = changed.needed_quota();
-        if let Some(cluster) = cluster.filter(|_| changed.reserved() > self.reserved())
-            && needed > cluster.max(self.needed_quota())
+        let needed = self.needed_quota();
+        if let Some(cluster) = cluster.filter(|_| self.reserved() > reserved_before)
+            && needed > cluster.max(needed_before)
         {
             return Err(format!(
                 "the quotas of single databases and the keys of the others would take {needed} \
@@ -202,7 +260,6 @@ impl Keyspace {
                  cache a quota first, or raise the cluster's (kvcli quota)"
             ));
         }
-        *self = changed;
         Ok(())
     }
 }

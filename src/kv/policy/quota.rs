@@ -103,7 +103,18 @@ pub(in crate::kv) fn refusal(needed: u64, quota: u64) -> String {
 }
 
 /// How far the usage may exceed the quota: for the pending entries of consumers that drain a full
-/// store, and halfway through a transaction or a script that frees memory afterwards.
+/// store, and halfway through a transaction or a script that frees memory afterwards. From cluster
+/// version 8, it also bounds TTLs and the recorded uses of keys.
 pub(in crate::kv) fn margin(quota: u64) -> u64 {
     quota / 8
+}
+
+/// A quota with its [`margin`].
+pub(in crate::kv) fn ceiling(quota: u64) -> u64 {
+    quota.saturating_add(margin(quota))
+}
+
+/// The least quota whose [`ceiling`] covers this usage.
+pub(in crate::kv) fn quota_for(usage: u64) -> u64 {
+    usage - usage / 9
 }

@@ -21,7 +21,7 @@ use crate::kv::keyspace::shares::Share;
 use crate::kv::policy::budget::{self, Exceeded};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::margin;
+use crate::kv::policy::quota::ceiling;
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::{Packer, Shape};
@@ -402,17 +402,16 @@ impl Context<'_> {
         Some((self.keyspace.usage_in(share), quota))
     }
 
-    /// How many bytes can be added to the selected database before its quota is exceeded by more
-    /// than its [`margin`].
+    /// How many bytes can be added to the selected database before it reaches the [`ceiling`] of
+    /// its quota.
     pub fn growth_left(&self) -> usize {
         self.growth_left_in(self.keyspace.share_of(self.database))
     }
 
     pub fn growth_left_in(&self, share: Share) -> usize {
-        let left = self.usage_and_quota(share).map(|(usage, quota)| {
-            let most = quota.saturating_add(margin(quota));
-            most.saturating_sub(usage)
-        });
+        let left = self
+            .usage_and_quota(share)
+            .map(|(usage, quota)| ceiling(quota).saturating_sub(usage));
         (left.and_then(|left| left.try_into().ok())).unwrap_or(usize::MAX)
     }
 
@@ -429,7 +428,7 @@ impl Context<'_> {
         })
     }
 
-    /// Whether `maxmemory` was lowered so far that the usage is beyond its [`margin`], and nothing
+    /// Whether `maxmemory` was lowered so far that the usage is beyond its [`ceiling`], and nothing
     /// is being evicted.
     pub fn is_beyond_maxmemory(&self) -> bool {
         let eviction = self.keyspace.eviction_of(self.database);

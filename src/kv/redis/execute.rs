@@ -118,6 +118,9 @@ pub(in crate::kv) struct Executor<'a> {
     pub(super) cx: Context<'a>,
     /// The store's contents before the current unit, in bytes; `u64::MAX` if it is not checked.
     contents_before: u64,
+    /// Whether the current unit is checked against the quota's ceiling. That includes every unit
+    /// whose contents are checked.
+    checks_ceiling: bool,
     /// Whether the first change of the contents in the current unit has freed memory.
     began_by_freeing: Option<bool>,
     /// Empty unless the current unit is checked against the quota, or may evict keys.
@@ -192,6 +195,7 @@ impl<'a> Executor<'a> {
         Self {
             cx,
             contents_before: u64::MAX,
+            checks_ceiling: false,
             began_by_freeing: None,
             shares_before: Vec::new(),
             notices_before: 0,
@@ -420,16 +424,18 @@ impl<'a> Executor<'a> {
     fn begin_step(&mut self, step: &Step<&[u8]>, is_script: bool) -> (Option<Saved>, Running) {
         if is_script {
             self.contents_before = self.contents();
+            self.checks_ceiling = true;
             return (None, self.begin_unit(true));
         }
-        let estimate = Estimate::of(step);
+        let estimate = Estimate::of(step, self.cx.version);
         let may_exceed_quota = self.may_exceed_quota(&estimate);
         self.contents_before = match may_exceed_quota {
             true => self.contents(),
             false => u64::MAX,
         };
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
-        let saved = (may_exceed_quota || may_exceed_budget).then(|| self.save());
+        self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
+        let saved = (self.checks_ceiling || may_exceed_budget).then(|| self.save());
         (
             saved,
             self.begin_unit(may_exceed_budget || !estimate.is_write),
@@ -444,6 +450,11 @@ impl<'a> Executor<'a> {
             || job.calls().count() < job.steps.len()
             || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
         self.contents_before = if may_grow { self.contents() } else { u64::MAX };
+        self.checks_ceiling = may_grow
+            || job
+                .steps
+                .iter()
+                .any(|it| Estimate::of(it, self.cx.version).exempt_growth > 0);
         let unit = self.begin_unit(true);
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {

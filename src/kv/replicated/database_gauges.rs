@@ -17,6 +17,7 @@ struct Names {
     used_bytes: String,
     evictable_percent: String,
     quota_bytes: String,
+    configured_quota_bytes: String,
     policy: String,
     evicted_keys: String,
 }
@@ -32,6 +33,7 @@ fn names(database: u8) -> &'static Names {
                 used_bytes: name("used_bytes"),
                 evictable_percent: name("evictable_percent"),
                 quota_bytes: name("quota_bytes"),
+                configured_quota_bytes: name("configured_quota_bytes"),
                 policy: name(Policy::GAUGE),
                 evicted_keys: name("evicted_keys"),
             }
@@ -85,7 +87,10 @@ impl Kv {
             gauges.push((&names.used_bytes, keyspace.usage_of(number)));
             gauges.push((&names.evictable_percent, evictable));
             if let Some(settings) = settings {
-                gauges.extend(settings.maxmemory.map(|bytes| (&*names.quota_bytes, bytes)));
+                let limit = keyspace.quota_of(Share::Own(number), None);
+                gauges.extend(limit.map(|bytes| (&*names.quota_bytes, bytes.max(1))));
+                let lowered = settings.maxmemory.filter(|bytes| Some(*bytes) > limit);
+                gauges.extend(lowered.map(|bytes| (&*names.configured_quota_bytes, bytes)));
                 gauges.push((&names.policy, settings.policy().number()));
                 gauges.push((&names.evicted_keys, settings.evicted));
             }

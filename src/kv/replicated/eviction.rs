@@ -60,10 +60,11 @@ impl Kv {
         for read in reads {
             let keys = keyspace.database(read.database);
             let exists = keys.is_some_and(|keys| keys.value(read.key).is_some());
+            let mut room = keyspace.room_for_uses(read.database);
             let eviction = keyspace.eviction_of_mut(read.database);
             // The policy may have changed since the leader took the sample.
             if exists && eviction.sample.is_some() {
-                eviction.add_uses((read.database, read.key), at.index, read.count);
+                eviction.add_uses((read.database, read.key), at.index, read.count, &mut room);
             }
         }
         Reply::Done

@@ -37,6 +37,7 @@ impl Kv {
 
     pub(super) fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
         let memory = self.quota().and_then(|quota| quota.memory);
+        let quota = self.base_quota(&self.limits_with(bytes));
         let Some(etcd) = &mut self.etcd else {
             return Reply::NotYet;
         };
@@ -50,6 +51,14 @@ impl Kv {
                 "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {most}. It \
                  may take an eighth of the smallest node's memory, and at most 4 GiB"
             ));
+        }
+        // A larger history lowers the automatic quota.
+        let result = self.keyspace.change_settings(|keyspace| {
+            keyspace.set_base_quota(quota);
+            Ok(())
+        });
+        if let Err(why) = result {
+            return Reply::Refused(why);
         }
         etcd.history_bytes = bytes;
         self.limits = self.limits_with(bytes);

@@ -7,6 +7,7 @@ use crate::kv::api::transaction::Transacted;
 use crate::kv::etcd;
 use crate::kv::history::feed::Feed;
 use crate::kv::policy::cluster_version;
+use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::{Quota, QuotaState};
 use crate::kv::replicated::audit;
 use crate::kv::sessions::Sessions;
@@ -43,10 +44,30 @@ impl Kv {
                 (details.history).require_earning(self.last.time_ms, self.limits.history_bytes);
             }
         }
+        self.follow_quota();
         Reply::Done
     }
 
     pub(super) fn maintain(&mut self, principal: Principal, command: Maintenance) -> Reply {
+        let reply = self.execute_maintenance(principal, command);
+        self.follow_quota();
+        reply
+    }
+
+    /// The cluster's quota under these limits, unless `maxmemory` overrides it.
+    pub(super) fn base_quota(&self, limits: &Limits) -> Option<u64> {
+        self.maintenance?.quota?.bytes(limits, self.version)
+    }
+
+    /// Divides the cluster's quota again if it has changed.
+    fn follow_quota(&mut self) {
+        if self.version >= cluster_version::ISOLATION {
+            let bytes = self.base_quota(&self.limits);
+            self.keyspace.follow_base_quota(bytes);
+        }
+    }
+
+    fn execute_maintenance(&mut self, principal: Principal, command: Maintenance) -> Reply {
         let Some(state) = &mut self.maintenance else {
             return Reply::NotYet;
         };
@@ -148,13 +169,16 @@ impl Kv {
             return Reply::Denied(why);
         }
         let changed = QuotaState { setting, ..*quota };
-        if let Err(why) =
-            (self.keyspace).check_cluster_quota(changed.bytes(&self.limits, self.version))
-        {
+        let bytes = changed.bytes(&self.limits, self.version);
+        let result = self.keyspace.change_settings(|keyspace| {
+            keyspace.set_base_quota(bytes);
+            keyspace.eviction.maxmemory = None;
+            keyspace.check_cluster_quota(bytes)
+        });
+        if let Err(why) = result {
             return Reply::Refused(why);
         }
         *quota = changed;
-        self.keyspace.eviction.maxmemory = None;
         self.empty_transaction()
     }
 

@@ -228,7 +228,10 @@ fn execute(
             if quota.is_some() && !only_renews {
                 keyspace.first.keep_pace(at, &op, limits);
             }
-            let growth = || op.may_grow().then(|| most_growth(command, &op, limits));
+            let may_add = || {
+                op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
+            };
+            let growth = || may_add().then(|| most_growth(command, &op, limits));
             let mut guard = Guard::new(
                 keyspace,
                 quota.and_then(|it| it.bytes(limits, bounds.version)),

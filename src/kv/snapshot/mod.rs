@@ -49,6 +49,8 @@
 //! | 8 | *from version 8 on:* number of lists of recent deletions and TTL changes |
 //! | 8, 8, 8 | for each, ascending: three times the database, plus 1 for TTL changes or 2 for swaps; the last revision dropped; number of keys |
 //! | 8, 8 | for each key, by age in runs of 32,768, ascending within a run: hash, revision |
+//! | 8, 8 | *from version 9 on:* the cluster's quota without `maxmemory`; the room that the settings leave to the databases without a quota. All ones: unlimited |
+//! | 16 × 8 | *from version 9 on:* the limit of each database whose reservation is lowered, or all ones |
 //! | 8 | number of repeated operations that sessions answered, ever |
 //! | 8 | number of sessions that have not expired; only these are written |
 //! | | for each session, by ascending id: |

@@ -23,7 +23,7 @@ impl Store {
     }
 
     /// The usage without the index of deadlines. Giving a key a TTL is a way to free memory, so it
-    /// does not count as growth.
+    /// may use the quota's [margin](crate::kv::policy::quota::margin).
     pub fn contents(&self) -> u64 {
         let leases = self.details().map_or(0, |it| it.deadlines.leases());
         self.totals.charge(self.version) + leases as u64 * LEASE_OVERHEAD
@@ -75,6 +75,12 @@ impl<B> OpOf<B> {
     /// despite its [limits](super::allowance).
     pub(in crate::kv) fn may_exceed_budget(&self) -> bool {
         self.steps() > FEW_STEPS
+    }
+
+    /// Whether the operation may give an existing key a TTL or a lease.
+    pub(in crate::kv) fn sets_expiry(&self) -> bool {
+        let sets = |step: &StepOf<B>| matches!(step, StepOf::Expire { .. });
+        matches!(self, Self::Transact(it) if it.then.iter().chain(&it.otherwise).any(sets))
     }
 
     /// Whether there is a state in which the operation adds to the store's contents.

@@ -13,7 +13,7 @@ use crate::kv::policy::cluster_version;
 use crate::users::{Grant, Right};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
-use crate::wire::usage::{DatabaseUsage, SHARED_USED_BYTES};
+use crate::wire::usage::{CONFIGURED_QUOTA_BYTES, DatabaseUsage, SHARED_USED_BYTES};
 
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     let all = near_quota(report).into_iter().chain(full_databases(report));
@@ -70,6 +70,9 @@ fn full_databases(report: &Report) -> Vec<Finding> {
         return Vec::new();
     };
     let check = |DatabaseUsage { number, quota, .. }| {
+        if let Some(lowered) = lowered_quota(status, number) {
+            return Some(lowered);
+        }
         let (used, quota) = quota.and(health::near_its_quota(&status.for_database(number)))?;
         let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
         Some(finding(
@@ -80,6 +83,19 @@ fn full_databases(report: &Report) -> Vec<Finding> {
         ))
     };
     status.databases().into_iter().filter_map(check).collect()
+}
+
+/// Raising such a database's quota would not help, so this finding replaces that of a full one.
+fn lowered_quota(status: &Status, number: u8) -> Option<Finding> {
+    let configured = size(status.gauge(&format!("db{number}_{CONFIGURED_QUOTA_BYTES}"))?);
+    let left = size(status.database(number)?.quota?);
+    let full = health::near_its_quota(&status.for_database(number));
+    Some(finding(
+        full.map_or(Severity::Warning, |(used, quota)| severity(used, quota)),
+        format!("database {number} may take only {left} of its memory quota of {configured}"),
+        "the cluster's quota is too small for all databases, so this one evicts or refuses early",
+        "give every node more memory, or delete keys and set quotas that fit: kvcli --db N quota",
+    ))
 }
 
 const SEPARATE: &str = "give the cache a database with its own policy: kvcli --db N quota SIZE \

@@ -56,9 +56,12 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
         return Err("ERR with an eviction policy, maxmemory must be 0 or at least 64kb".into());
     }
     let changed = maxmemory.filter(|_| maxmemory != cx.keyspace.eviction.maxmemory);
-    let checked = cx.keyspace.check_cluster_quota(changed);
-    checked.map_err(|why| format!("ERR {why}"))?;
-    cx.keyspace.eviction.maxmemory = maxmemory;
-    cx.keyspace.eviction.set_policy(policy);
+    let result = cx.keyspace.change_settings(|keyspace| {
+        keyspace.check_cluster_quota(changed)?;
+        keyspace.eviction.maxmemory = maxmemory;
+        keyspace.eviction.set_policy(policy);
+        Ok(())
+    });
+    result.map_err(|why| format!("ERR {why}"))?;
     Ok(Value::OK)
 }

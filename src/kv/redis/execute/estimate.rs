@@ -1,20 +1,30 @@
 //! Bounds the cost of a step before it runs, which decides whether the state is saved for it.
 
 use super::FULL_REPLY;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Call, Effects, Step};
-use crate::kv::redis::table::{GROW, SLOW, WRITE};
+use crate::kv::redis::table::{BLOCK, GROW, SLOW, WRITE};
 
 /// A write with more words, or a script with more writes, may exceed the budget.
 const FEW_WORDS: usize = 1024;
 const FEW_CALLS: usize = 16;
 /// An upper bound on the quota usage that an argument adds, besides three times its length.
 const WORD_GROWTH: u64 = 160;
+/// An upper bound on what a command adds by giving a value another form: the index of a sorted set,
+/// the text of a set of integers, or a dense HyperLogLog. It counts from cluster version 8.
+const CONVERSION_GROWTH: u64 = 32 << 10;
+/// An upper bound on what each byte of a write adds if the quota does not refuse it. A native step
+/// of five bytes gives a key a TTL.
+const EXEMPT_GROWTH: u64 = 16;
 
 /// What a step may cost, judging by its arguments alone.
 #[derive(Default)]
 pub(super) struct Estimate {
     /// An upper bound on the bytes that it adds to the quota usage.
     pub growth: u64,
+    /// The same for its writes that only the quota's ceiling limits; 0 below cluster version 8.
+    pub exempt_growth: u64,
+    is_v8: bool,
     /// The databases of its commands, one bit each.
     pub databases: u16,
     /// Whether it may move keys to another database, which adds to that database's usage only.
@@ -25,8 +35,11 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
-    pub fn of(step: &Step<&[u8]>) -> Self {
-        let mut estimate = Self::default();
+    pub fn of(step: &Step<&[u8]>, version: u32) -> Self {
+        let mut estimate = Self {
+            is_v8: version >= cluster_version::ISOLATION,
+            ..Self::default()
+        };
         match step {
             Step::Call(call) => estimate.add(call),
             Step::Effects(effects) => {
@@ -54,6 +67,12 @@ impl Estimate {
             _ if flags & SLOW == SLOW => u64::MAX,
             _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
         });
+        if self.is_v8 && flags & GROW == GROW {
+            self.growth = self.growth.saturating_add(CONVERSION_GROWTH);
+        } else if self.is_v8 && flags & (WRITE | BLOCK) == WRITE {
+            // Blocking commands only remove data, except `XREADGROUP`, which limits itself.
+            self.exempt_growth += WORD_GROWTH + EXEMPT_GROWTH * call.size() as u64;
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use super::estimate::Estimate;
 use crate::kv::keyspace::evict;
 use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::shares::Share;
-use crate::kv::policy::quota::margin;
+use crate::kv::policy::quota::{ceiling, margin};
 use crate::kv::redis::context::Outcome;
 use crate::users::DATABASES;
 
@@ -35,12 +35,22 @@ impl Executor<'_> {
             || estimate.growth > 0 && named.any(|number| is_above(keyspace.share_of(number)))
     }
 
+    pub(super) fn may_exceed_ceiling(&self, estimate: &Estimate) -> bool {
+        let growth = estimate.growth.saturating_add(estimate.exempt_growth);
+        let is_above = |number| {
+            let limit = self.cx.usage_and_quota(self.cx.keyspace.share_of(number));
+            limit.is_some_and(|(usage, quota)| usage.saturating_add(growth) > ceiling(quota))
+        };
+        let mut named = (0..DATABASES).filter(|number| estimate.databases >> number & 1 == 1);
+        estimate.exempt_growth > 0 && named.any(is_above)
+    }
+
     /// Call before a unit, once it is decided whether the unit is checked.
     pub(super) fn measure_shares(&mut self) {
         let keyspace = &*self.cx.keyspace;
         self.shares_before.clear();
         self.notices_before = self.notices.len();
-        if self.contents_before < u64::MAX || keyspace.evictions().any(Eviction::is_on) {
+        if self.checks_ceiling || keyspace.evictions().any(Eviction::is_on) {
             self.shares_before
                 .extend(keyspace.shares().map(|share| Before {
                     share,
@@ -58,6 +68,7 @@ impl Executor<'_> {
             let before = self.shares_before[place];
             if !self.make_room(before) {
                 self.check_quota(before, |_| 0)?;
+                self.check_ceiling(before)?;
             }
         }
         Ok(())
@@ -99,6 +110,18 @@ impl Executor<'_> {
         }
         let most = before.contents.saturating_add(allows(quota));
         if usage > quota && self.cx.keyspace.contents_in(share) > most {
+            return Err(self.cx.over_quota(share, usage, quota));
+        }
+        Ok(())
+    }
+
+    /// Bounds whatever [`check_quota`](Self::check_quota) exempts, such as TTLs.
+    fn check_ceiling(&self, before: Before) -> Outcome<()> {
+        let share = before.share;
+        if self.checks_ceiling
+            && let Some((usage, quota)) = self.cx.usage_and_quota(share)
+            && self.cx.keyspace.exceeds_ceiling(share, quota, before.usage)
+        {
             return Err(self.cx.over_quota(share, usage, quota));
         }
         Ok(())

@@ -29,24 +29,24 @@ impl Client {
         self.replica.apply_encoded(&command)
     }
 
-    fn configure(&mut self, database: u8, quota: Quota, policy: Option<&str>) -> Reply {
+    pub(super) fn configure(&mut self, database: u8, quota: Quota, policy: Option<&str>) -> Reply {
         let policy = policy.map(|name| Policy::named(name.as_bytes()).unwrap().number());
         let quota = Some(quota);
         self.administer(database, DatabaseOp::SetQuota { quota, policy })
     }
 
-    fn within(&mut self, database: u8, line: &str) -> String {
+    pub(super) fn within(&mut self, database: u8, line: &str) -> String {
         self.execute(job(database, line))
     }
 
     /// Sets keys of 1000 bytes, and returns how many were not refused.
-    fn fill(&mut self, database: u8, count: usize) -> usize {
+    pub(super) fn fill(&mut self, database: u8, count: usize) -> usize {
         let value = "v".repeat(1000);
         let set = |key: &usize| self.within(database, &format!("SET k{key} {value}")) == "+OK";
         (0..count).filter(set).count()
     }
 
-    fn usage_of(&self, database: u8) -> u64 {
+    pub(super) fn usage_of(&self, database: u8) -> u64 {
         self.replica.kv.keyspace.usage_of(database)
     }
 }
@@ -517,8 +517,9 @@ fn a_write_evicts_a_neighbours_keys_only_from_a_cache_in_the_same_share() {
 
 /// A smaller member can lower the cluster's quota below the reservations.
 #[test]
-fn shares_shrink_with_the_clusters_quota_and_with_an_overfull_neighbour() {
-    let mut client = Client::newest();
+fn at_version_7_shares_shrink_with_the_clusters_quota_and_with_an_overfull_neighbour() {
+    let mut client = Client::new();
+    client.replica.apply(&Command::Raise { level: 7 });
     client.redis("SETRANGE k 10000 v");
     client.within(1, "SETRANGE k 70000 v");
     let shared = client.usage_of(0);

@@ -21,6 +21,8 @@ mod packing;
 mod quota;
 mod redis_permissions;
 mod renewals;
+#[cfg(feature = "lua")]
+mod reservations;
 mod resumption;
 mod snapshots;
 mod transactions;

@@ -107,7 +107,8 @@ impl<'a> ModelChecker<'a> {
             }
             return Ok(());
         }
-        let quota = self.quota.bytes().map(|it| it.saturating_sub(elsewhere));
+        let quota = self.quota.bytes();
+        self.model.set_usage_elsewhere(elsewhere);
         let command: Command = codec::decode(command).expect("the store has executed it");
         match command {
             Command::Raise { level } => {
