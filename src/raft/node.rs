@@ -108,6 +108,16 @@ impl Raft {
         }
     }
 
+    /// Makes the only voter campaign at the next tick. It has no other leader to wait for.
+    pub(crate) fn campaign_if_alone(&mut self) {
+        if let Role::Follower(follower) = &mut self.role
+            && self.common.may_campaign()
+            && self.common.other_voters().is_empty()
+        {
+            follower.expire_timeout();
+        }
+    }
+
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.role.tick(&mut self.common);
