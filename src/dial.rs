@@ -5,7 +5,10 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
+
+use rustix::net::sockopt;
 
 /// How many of a name's addresses are tried.
 const MAX_ADDRESSES: usize = 8;
@@ -42,6 +45,14 @@ pub(crate) fn connect(text: &str, until: Instant, patience: Duration) -> io::Res
         result = TcpStream::connect_timeout(&address, left.min(patience));
     }
     result
+}
+
+/// Makes the kernel discard unsent bytes when the socket closes, also if the process is killed.
+///
+/// After a normal close, it would retransmit them for minutes. A write that was given up during a
+/// partition could then arrive long after the partition, and replace a newer value.
+pub(crate) fn reset_on_close(socket: impl AsFd) -> io::Result<()> {
+    Ok(sockopt::set_socket_linger(socket, Some(Duration::ZERO))?)
 }
 
 /// A server that an event loop dials again and again.

@@ -22,6 +22,8 @@ pub(crate) const HANDSHAKE_TIMED_OUT: &str = "connected, but the handshake timed
 pub(crate) const CANCELLED: &str = "cancelled";
 /// The reason for an attempt that was given up for another leader.
 pub(crate) const SUPERSEDED: &str = "gave up, because another node leads";
+/// The reason for the other attempts on a connection that may still hold a write that was given up.
+pub(crate) const WRITE_DISCARDED: &str = "gave up, because an earlier write got no answer";
 /// The reason for refusing a request that is not sent to another leader.
 pub(crate) const LEADER_DIED: &str = "the leader died while it had this request. The request may \
     be the cause, so it was not sent to the next leader";

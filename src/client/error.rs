@@ -72,7 +72,7 @@ pub enum Error {
     /// have been, or may still be, at most once.
     #[error(
         "outcome unknown: the write may or may not be executed, it was not confirmed within \
-         {} s{}. Read the key before you repeat the write. {}",
+         {} s{}. It may still take effect, so repeat it only with a condition. {}",
         seconds(waited),
         Asked(asked),
         Advice(asked)
@@ -99,7 +99,7 @@ pub enum Error {
     },
     /// The call was cancelled, by a [`Canceller`](super::Canceller).
     #[error("cancelled; {}", if *maybe_executed {
-        "the write may or may not be executed: read the key before you repeat it"
+        "the write may or may not be executed: repeat it only with a condition"
     } else {
         "not executed"
     })]

@@ -247,6 +247,20 @@ impl ClerkInner {
         &self,
         call: &mut Call,
         ask: &Ask,
+        issued: Option<&mut PoolTicket>,
+        stop: &Stop,
+    ) -> Result<AttemptOutcome, Error> {
+        let result = self.make_attempts(call, ask, issued, stop);
+        if result.is_err() && call.in_doubt() {
+            self.transport.discard_lost_writes();
+        }
+        result
+    }
+
+    fn make_attempts(
+        &self,
+        call: &mut Call,
+        ask: &Ask,
         mut issued: Option<&mut PoolTicket>,
         stop: &Stop,
     ) -> Result<AttemptOutcome, Error> {

@@ -18,8 +18,8 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use crate::client::{
-    Attempt, Dispatcher, Error, Fence, LARGE_REQUEST, Multiplexer, OVERDUE, Options, RequestKind,
-    Routes, Step,
+    Attempt, Dispatcher, Error, Fence, Kind, LARGE_REQUEST, Multiplexer, OVERDUE, Options,
+    RequestKind, Routes, Step,
 };
 use crate::kv::Reply;
 use crate::memory::{Plan, Pool, Purpose};
@@ -61,6 +61,8 @@ pub struct Forwarder {
     waker: Waker,
     /// Set from a wake-up until the thread next drains the outbox.
     is_woken: AtomicBool,
+    /// Set from a write's unknown outcome until the thread has discarded the write's copies.
+    has_given_up: AtomicBool,
     is_stopping: AtomicBool,
 }
 
@@ -117,6 +119,7 @@ impl Forwarder {
             outbox: Mutex::default(),
             waker,
             is_woken: AtomicBool::new(false),
+            has_given_up: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             context,
         }))
@@ -220,7 +223,13 @@ impl Forwarder {
         loop {
             match self.next_step() {
                 None => break,
-                Some(Step::Done(pending, result)) => (pending.then)(result, replies),
+                Some(Step::Done(pending, result)) => {
+                    if result.as_ref().is_err_and(|it| it.kind() == Kind::Unknown) {
+                        self.has_given_up.store(true, Ordering::SeqCst);
+                        self.wake();
+                    }
+                    (pending.then)(result, replies);
+                }
                 Some(Step::Ask(attempt)) if self.context.is_at(&attempt.address) => {
                     self.inbox.lock().push(attempt);
                     has_local = true;
@@ -325,6 +334,9 @@ impl Forwarder {
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
+            if self.has_given_up.swap(false, Ordering::SeqCst) {
+                multiplexer.discard_lost_writes();
+            }
             let attempts = std::mem::take(&mut *self.outbox.lock());
             if !attempts.is_empty() && !fence.has_lineage() {
                 fence.learn(&(self.context.look)().members);

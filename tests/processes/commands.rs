@@ -218,7 +218,7 @@ fn a_write_that_nobody_confirmed_is_reported_as_unknown() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), UNKNOWN, "{output:?}");
     let error = text(&output.stderr);
-    assert!(error.contains("outcome unknown") && error.contains("Read the key before"));
+    assert!(error.contains("outcome unknown") && error.contains("only with a condition"));
     followers
         .iter()
         .for_each(|id| cluster.node(*id).signal("CONT").unwrap());

@@ -13,7 +13,7 @@
 //! A thread waits for at most [`SLICE`] at a time, so that it soon notices that its call is
 //! cancelled.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::Shutdown;
 use std::thread::{self, Thread};
@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
-use super::{Answered, CallError, Deadline, Stop, is_large};
-use crate::client::cause::{CANCELLED, TIMED_OUT};
+use super::{Answered, CallError, Deadline, Stop, is_large, is_write};
+use crate::client::cause::{CANCELLED, TIMED_OUT, WRITE_DISCARDED};
 use crate::latency::RoundTrip;
 use crate::raft::Index;
 use crate::tls::Stream;
@@ -68,6 +68,8 @@ struct Inbox {
     last_id: u64,
     /// The requests whose threads have not taken their answers yet, by id.
     waiting: BTreeMap<u64, Slot>,
+    /// The ids of the unanswered writes whose threads have stopped waiting.
+    lost_writes: BTreeSet<u64>,
     /// When bytes last arrived. Before any have arrived: when the connection was opened.
     heard: Instant,
     round_trip: RoundTrip,
@@ -106,6 +108,7 @@ impl Connection {
             inbox: Mutex::new(Inbox {
                 last_id: 0,
                 waiting: BTreeMap::new(),
+                lost_writes: BTreeSet::new(),
                 heard: Instant::now(),
                 round_trip: RoundTrip::default(),
                 is_receiving: false,
@@ -144,9 +147,7 @@ impl Connection {
         let allowance = self.inbox.lock().round_trip.allowance();
         let until = deadline.extended(allowance).at;
         match bytes.and_then(|bytes| self.send(&bytes, until, stop)) {
-            Ok(()) => self
-                .wait(id, matches!(ask, Ask::Watch(_)), until, stop)
-                .map_err(CallError::Lost),
+            Ok(()) => self.wait(id, ask, until, stop).map_err(CallError::Lost),
             // The server does not have the whole frame, so it cannot execute the request. It never
             // gets the rest, because `send` has closed the connection.
             Err(why) => {
@@ -169,6 +170,16 @@ impl Connection {
             }
         }
         self.inbox.lock().broken.is_none()
+    }
+
+    /// Closes the connection if its socket may still hold a write for which no thread waits.
+    /// Returns whether the connection is closed.
+    pub(super) fn close_if_write_is_lost(&self) -> bool {
+        let mut inbox = self.inbox.lock();
+        if !inbox.lost_writes.is_empty() {
+            self.close(&mut inbox, WRITE_DISCARDED);
+        }
+        inbox.broken.is_some()
     }
 
     /// Reads without blocking, to detect a closed stream. This briefly makes the socket
@@ -245,7 +256,7 @@ impl Connection {
     fn wait(
         &self,
         id: u64,
-        is_watch: bool,
+        ask: &Ask,
         mut until: Instant,
         stop: &Stop,
     ) -> Result<Answered, String> {
@@ -263,12 +274,15 @@ impl Connection {
                 return Ok(answer);
             }
             // Another poll would transfer the same response again, and no faster.
-            if is_watch && inbox.is_receiving {
+            if matches!(ask, Ask::Watch(_)) && inbox.is_receiving {
                 until = until.max(inbox.heard + TRANSFER_PAUSE);
             }
             let why = inbox.broken.clone().or_else(|| give_up(until, stop).err());
             if let Some(why) = why {
                 inbox.leave(id);
+                if is_write(ask) {
+                    inbox.note_lost_write(id);
+                }
                 // An earlier large request explains the silence, and closing would abort it.
                 let is_busy = inbox
                     .waiting
@@ -360,6 +374,7 @@ impl Inbox {
                     "the server answers request {id}, which was never sent"
                 ));
             }
+            self.lost_writes.remove(&id);
             let members = members.or(self.unseen_members.take());
             let slot = self.waiting.get_mut(&id);
             if slot.as_ref().is_none_or(|slot| slot.is_probe) {
@@ -371,6 +386,14 @@ impl Inbox {
             }
         }
         Ok(())
+    }
+
+    fn note_lost_write(&mut self, id: u64) {
+        self.lost_writes.insert(id);
+        // The oldest write has arrived once the later ones are answered.
+        if self.lost_writes.len() > MAX_WAITING {
+            self.lost_writes.pop_first();
+        }
     }
 
     /// Removes the slot of a request, because its thread stops waiting. That thread may have been

@@ -23,6 +23,11 @@ fn is_large(ask: &Ask) -> bool {
     matches!(ask, Ask::Submit(command) if command.len() > LARGE_REQUEST)
 }
 
+/// Whether the request could do harm if it arrived after its call has ended.
+fn is_write(ask: &Ask) -> bool {
+    matches!(ask, Ask::Submit(_) | Ask::Change { .. } | Ask::Transfer(_))
+}
+
 /// Carries a request to a server, and the answer back. Many threads use it at once.
 pub trait Transport: Send + Sync {
     /// Asks the server at `server` (host:port), and waits for the answer until `timeout` has passed
@@ -53,6 +58,10 @@ pub trait Transport: Send + Sync {
     fn allows_leader_probe(&self) -> bool {
         false
     }
+
+    /// Stops sending the writes that were reported as [lost](CallError::Lost). A Clerk calls this
+    /// when it gives up on a write, which could otherwise arrive much later and replace a newer one.
+    fn discard_lost_writes(&self) {}
 }
 
 /// The answer of a server, with the member list if the server has a newer one than the client.

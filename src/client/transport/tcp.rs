@@ -407,6 +407,15 @@ impl Transport for Tcp {
     fn allows_leader_probe(&self) -> bool {
         true
     }
+
+    fn discard_lost_writes(&self) {
+        let links = Vec::from_iter(self.links.lock().all.values().cloned());
+        for (_, link) in links {
+            // Only dropping the socket resets it. The calls that share it end at once.
+            let mut state = link.state.lock();
+            state.connection.take_if(|it| it.close_if_write_is_lost());
+        }
+    }
 }
 
 impl ServerLinkState {
@@ -421,6 +430,7 @@ impl ServerLinkState {
 fn open(server: &str, gateway: Option<&str>, until: Instant) -> io::Result<TcpStream> {
     let mut socket = dial::connect(gateway.unwrap_or(server), until, CONNECT_TIMEOUT)?;
     socket.set_nodelay(true)?;
+    dial::reset_on_close(&socket)?;
     socket.set_write_timeout(Some(SLICE))?;
     if gateway.is_some() {
         socket.write_all(&tunnel_request(server))?;

@@ -85,6 +85,7 @@ impl EventLoop {
         // Writes wait until the socket is connected, and reads report a failure.
         let socket = TcpStream::connect(address)?;
         socket_options::set_accepted(&socket)?;
+        crate::dial::reset_on_close(&socket)?;
         let (far_token, socket) = self.register(socket)?;
         let writer = Writer::new(client_bounds(&self.local.limits));
         let writer = Arc::new(writer.with_charge(self.buffers.charge()));

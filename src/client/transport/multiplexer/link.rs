@@ -16,7 +16,8 @@ use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
 use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, SUPERSEDED, TIMED_OUT};
-use crate::client::transport::{Answered, CallError, Completion, is_large};
+use crate::client::transport::{Answered, CallError, Completion, is_large, is_write};
+use crate::dial;
 use crate::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{self, Session};
@@ -66,6 +67,10 @@ pub(super) struct Link {
     last_id: u64,
     /// The requests that have no answer yet, by their ids.
     waiting: HashMap<u64, Waiting>,
+    /// The id of the last write that ended without an answer; 0 if there was none.
+    last_lost_write: u64,
+    /// The highest id that the server has answered. All earlier requests have arrived there.
+    last_answered: u64,
     /// When bytes last arrived. Before any have arrived: when the link began to connect.
     heard: Duration,
 }
@@ -75,6 +80,7 @@ struct Waiting {
     sent: Duration,
     until: Duration,
     is_large: bool,
+    is_write: bool,
 }
 
 impl Link {
@@ -90,6 +96,7 @@ impl Link {
         let connect = || {
             let mut stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
+            dial::reset_on_close(&stream)?;
             let interest = Interest::READABLE | Interest::WRITABLE;
             registry.register(&mut stream, token, interest)?;
             Ok(stream)
@@ -113,6 +120,8 @@ impl Link {
             rest: Vec::new(),
             last_id: 0,
             waiting: HashMap::new(),
+            last_lost_write: 0,
+            last_answered: 0,
             heard: now,
         };
         link.queue().append(&mut greeting);
@@ -170,6 +179,7 @@ impl Link {
         }
         self.last_id += 1;
         let (id, is_large) = (self.last_id, is_large(&ask));
+        let is_write = is_write(&ask);
         let request = Request::new(id, ask, known, timeout);
         let needs_flush = self.established && self.queue().is_empty();
         if self.held.is_empty() && self.may_encode() {
@@ -185,6 +195,7 @@ impl Link {
                 sent,
                 until,
                 is_large,
+                is_write,
             },
         );
         Ok(needs_flush)
@@ -193,6 +204,11 @@ impl Link {
     /// Whether a request or the handshake is in flight.
     pub(super) fn is_busy(&self) -> bool {
         !self.established || !self.waiting.is_empty()
+    }
+
+    /// Whether the socket may still hold a write that was reported as lost.
+    pub(super) fn has_lost_write(&self) -> bool {
+        self.last_lost_write > self.last_answered
     }
 
     /// Writes until the socket would block. The next writable event resumes it.
@@ -313,6 +329,7 @@ impl Link {
                     "the server answers request {id}, which was never sent"
                 ));
             }
+            self.last_answered = self.last_answered.max(id);
             let members = members.or(self.unseen_members.take());
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
@@ -385,7 +402,9 @@ impl Link {
             if now < waiting.until + allowance {
                 return true;
             }
-            self.held.remove(id);
+            if self.held.remove(id).is_none() && waiting.is_write {
+                self.last_lost_write = self.last_lost_write.max(*id);
+            }
             timed_out_sent = timed_out_sent.min(waiting.sent);
             silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
             completions.push(Completion {
@@ -412,14 +431,17 @@ impl Link {
         if !self.established {
             return self.waiting.values().all(|it| it.sent > before);
         }
-        let abandoned = self.waiting.extract_if(|_, it| it.sent <= before);
-        completions.extend(abandoned.map(|(_, waiting)| Completion {
-            tag: waiting.tag,
-            server: self.server,
-            at: now,
-            result: Err(CallError::Lost(SUPERSEDED.into())),
-        }));
-        self.held.retain(|id, _| self.waiting.contains_key(id));
+        for (id, waiting) in self.waiting.extract_if(|_, it| it.sent <= before) {
+            if self.held.remove(&id).is_none() && waiting.is_write {
+                self.last_lost_write = self.last_lost_write.max(id);
+            }
+            completions.push(Completion {
+                tag: waiting.tag,
+                server: self.server,
+                at: now,
+                result: Err(CallError::Lost(SUPERSEDED.into())),
+            });
+        }
         true
     }
 

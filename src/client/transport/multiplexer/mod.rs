@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll, Token, Waker};
 
 use super::{CallError, Completion};
-use crate::client::cause::SUPERSEDED;
+use crate::client::cause::{SUPERSEDED, WRITE_DISCARDED};
 use crate::dial::Target;
 use crate::raft::Index;
 use crate::tls::Credentials;
@@ -215,6 +215,18 @@ impl Multiplexer {
                 && !link.abandon(now.saturating_sub(age), now, &mut self.completions)
             {
                 self.close(place, SUPERSEDED);
+            }
+        }
+    }
+
+    /// As [`Transport::discard_lost_writes`](super::Transport::discard_lost_writes).
+    pub(crate) fn discard_lost_writes(&mut self) {
+        for place in 0..self.links.len() {
+            if self.links[place]
+                .as_deref()
+                .is_some_and(Link::has_lost_write)
+            {
+                self.close(place, WRITE_DISCARDED);
             }
         }
     }

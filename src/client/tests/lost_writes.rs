@@ -1,0 +1,79 @@
+//! A write that was given up must leave the kernel's send buffer. A server that does not read stands
+//! for a partition: what its receive buffer does not take stays at the client.
+
+use std::thread;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, bounded};
+
+use super::server::{Peer, Server};
+use crate::client::{Clerk, Error, Multiplexer, Options};
+use crate::kv::Reply;
+use crate::wire::client::{Answer, Ask, Request};
+use crate::wire::codec;
+
+/// A timeout that only a failing test reaches.
+const LONG: Duration = Duration::from_secs(60);
+
+/// More than a receive buffer takes, and less than a send buffer.
+const WRITE_BYTES: usize = 300_000;
+
+/// A server that opens a session if asked to, and hands over its connection at the next request.
+fn server(opens_session: bool) -> (Server, Receiver<Peer>) {
+    let (sender, peers) = bounded(1);
+    let server = Server::greeting(move |_, mut peer| {
+        if opens_session && let Some(request) = peer.try_receive::<Request>() {
+            let reply = codec::to_bytes(&Reply::Opened(1));
+            peer.answer(request.id, Answer::Reply(reply));
+        }
+        if peer.stream.peek(&mut [0]).is_ok() {
+            let _ = sender.try_send(peer);
+        }
+    });
+    (server, peers)
+}
+
+#[track_caller]
+fn assert_discarded(mut peer: Peer) {
+    let request = peer.try_receive::<Request>();
+    assert!(request.is_none(), "a write arrives after it was given up");
+}
+
+#[test]
+fn a_clerk_discards_a_write_that_it_gives_up() {
+    let (server, peers) = server(true);
+    let options = Options {
+        deadline: LONG,
+        attempt_timeout: LONG,
+        ..Options::default()
+    };
+    let clerk = Clerk::with_options([server.address], options).unwrap();
+    thread::scope(|scope| {
+        let put = scope.spawn(|| clerk.put("k", vec![7; WRITE_BYTES]));
+        let peer = peers.recv_timeout(LONG).unwrap();
+        clerk.canceller().cancel();
+        assert!(matches!(put.join().unwrap(), Err(Error::Cancelled { .. })));
+        assert_discarded(peer);
+    });
+}
+
+#[test]
+fn a_multiplexer_discards_a_write_that_is_given_up_or_whose_process_ends() {
+    for is_dropped in [false, true] {
+        let (server, peers) = server(false);
+        let mut multiplexer = Multiplexer::new(1, "").unwrap();
+        let write = Ask::Submit(vec![7; WRITE_BYTES].into());
+        multiplexer.ask(0, (0, &server.address), 0, (write, 0), LONG);
+        while peers.is_empty() {
+            assert!(multiplexer.now() < LONG, "the write is not sent");
+            multiplexer.wait(LONG, &mut Vec::new()).unwrap();
+        }
+        if is_dropped {
+            drop(multiplexer);
+        } else {
+            multiplexer.abandon(0, Duration::ZERO);
+            multiplexer.discard_lost_writes();
+        }
+        assert_discarded(peers.recv().unwrap());
+    }
+}
