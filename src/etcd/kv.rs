@@ -31,9 +31,17 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         && caller.server.has_local_reads
         && caller.principal == Principal::Nobody;
     let op = requests::range(request)?;
-    if !is_local {
+    let Some(node) = caller.server.headers.node.get().filter(|_| is_local) else {
         return answer!(caller, op, Range);
-    }
+    };
+    let Some(floor) = node.lifecycle.read_floor() else {
+        if node.lifecycle.is_removed() {
+            return Err(status::REMOVED);
+        }
+        // A confirmation lets later reads be local.
+        (node.confirm)(Box::new(drop));
+        return answer!(caller, op, Range);
+    };
     let then = |caller: Caller, result: Result<Response, Status>, replies: &mut Replies| {
         let message = result.and_then(|it| {
             match response(Some(caller.server.headers.at(it.revision)), it.outcome)? {
@@ -46,7 +54,7 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
     large_reads::start(
         caller,
         Request::Op(op).encode(),
-        Position::Index(0),
+        Position::Index(floor),
         Box::new(then),
     );
     Ok(None)

@@ -84,6 +84,7 @@ impl Read for EtcdRead {
         drop(self.permits);
         let result = result.map_err(|why| match why {
             NoState::Stopped => status::STOPPED,
+            NoState::Stalled if self.caller.server.frontend.is_removed() => status::REMOVED,
             NoState::Stalled => status::STALLED,
             NoState::TimedOut if self.caller.is_behind() => status::TOO_MANY_REQUESTS,
             NoState::TimedOut => status::TIMED_OUT,

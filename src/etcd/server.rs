@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::counted::Counts;
 use super::headers::Headers;
@@ -51,6 +52,10 @@ impl Server {
             Arc::new(move || led.has_leader()),
             Arc::new(move |revision| named.at(revision)),
         )?;
+        if has_local_reads {
+            // Local reads need one confirmation, and the quorum may be gone by the first read.
+            frontend.after_catching_up(Duration::MAX, || {});
+        }
         Ok(Self(Arc::new(Shared {
             loads: Loads::of_node(|purpose| frontend.forwarder.pool(purpose)),
             context,

@@ -59,6 +59,11 @@ pub(super) const STALLED: Status = Status {
     message: Cow::Borrowed("raftkv: this node lags behind the leader: try another node"),
 };
 
+pub(super) const REMOVED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("raftkv: this node was removed from the cluster: use another node"),
+};
+
 /// A status with a text that etcd lacks.
 pub(super) fn other(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
     let message = message.into();

@@ -110,6 +110,22 @@ impl Frontend {
         self.on_event_loop(move |node| node.confirm(who, timeout, Box::new(answered)));
     }
 
+    /// Calls `then` on the event loop once the node has confirmed that its state is current, or has
+    /// failed to within `limit`.
+    #[cfg(feature = "cli")]
+    pub fn after_catching_up(
+        self: &Arc<Self>,
+        limit: Duration,
+        then: impl FnOnce() + Send + 'static,
+    ) {
+        let frontend = self.clone();
+        let ended = move |_: Verdict| frontend.on_event_loop(move |_| then());
+        let timeout = ConfirmTimeout::AcrossElections(limit);
+        self.on_event_loop(move |node| {
+            node.confirm(ConnectionIdentity::Nobody, timeout, Box::new(ended));
+        });
+    }
+
     /// [Logs in](Self::log_in), and [confirms](Self::confirm) a provisional identity.
     #[cfg(feature = "cli")]
     pub fn authenticate(

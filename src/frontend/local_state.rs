@@ -109,6 +109,7 @@ mod tests {
             time_ms: Arc::new(|| 0),
             has_leader: Arc::new(|| true),
             is_stalled: Arc::new(|| false),
+            lifecycle: Arc::new(()),
             round_trips: Arc::new(Vec::new),
             log_index: Arc::new(Some),
             identity: Arc::new(|| None),

@@ -95,6 +95,12 @@ impl Frontend {
         (self.forwarder.node()).is_some_and(|node| (node.is_stalled)())
     }
 
+    /// Whether the node knows that it is no longer a member.
+    #[cfg(feature = "cli")]
+    pub fn is_removed(&self) -> bool {
+        (self.forwarder.node()).is_some_and(|node| node.lifecycle.is_removed())
+    }
+
     /// Queues a task for the next [`flush`](Self::flush), from any thread.
     pub fn on_event_loop(&self, task: impl FnOnce(&mut dyn Service) + Send + 'static) {
         if !self.workers.is_stopping() {

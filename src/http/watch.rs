@@ -211,7 +211,7 @@ impl Streams {
             self.deliver(&ids, changes);
             return self.idle.extend(ids.into_iter().map(|id| (at, id)));
         }
-        let is_cut_off = self.is_cut_off(at);
+        let is_cut_off = self.is_cut_off(at) || self.frontend.is_removed();
         let is_stalled = !is_cut_off && self.frontend.is_stalled();
         for id in ids {
             let stream = self.open.get_mut(&id).expect("a polling stream is open");

@@ -190,6 +190,9 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     if let Some(backups) = backups {
         backups.stop();
     }
+    if options.has_local_reads && ended.is_ok() {
+        node.record_clean_stop();
+    }
     match (ended, node.quarantined()) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
         (Err((_, message)), Some(_)) => Err((Exit::Folder, message)),

@@ -48,6 +48,7 @@ pub use client::handler::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReadOutcome,
     ReadPause, ServerFactory,
 };
+pub(crate) use client::local::Lifecycle;
 pub use client::local::LocalNode;
 pub(crate) use client::local::OnEvents;
 pub use client::login::LoginClient;

@@ -38,6 +38,7 @@ mod error;
 mod evaluator;
 mod handle;
 mod history;
+mod lifecycle;
 mod membership;
 mod metrics;
 mod nudge;

@@ -22,6 +22,7 @@ use super::config::Config;
 use super::disk::files::Files;
 use super::history::History;
 use super::history::digests::Verification;
+use super::lifecycle::LifecycleState;
 use super::membership::state::{Membership, replaced};
 use super::metrics::counters::Counters;
 use super::metrics::slow_log::SlowLog;
@@ -80,6 +81,7 @@ pub struct Shared<S: StateMachine> {
     sending: Mutex<()>,
     pub(super) memory: Arc<Memory>,
     pub(super) membership: Membership,
+    pub(super) lifecycle: LifecycleState,
     pub(super) history: History,
     /// The identity of the state machine.
     pub(super) identity: String,
@@ -126,6 +128,7 @@ impl<S: StateMachine> Shared<S> {
             identity,
             slow_log: SlowLog::new(config.slow_request),
             stall: Mutex::default(),
+            lifecycle: LifecycleState::default(),
             has_front_ends: AtomicBool::new(!config.hosts.is_empty()),
             config,
             replica: Mutex::new(replica),
@@ -523,6 +526,12 @@ impl<S: StateMachine> Shared<S> {
         }
         raft.leader()
             .filter(|_| raft.hears_leader() && !raft.is_unknown_to_leader())
-            .ok_or(Stale::NoLeader)
+            .ok_or_else(|| {
+                if self.lifecycle.knows_of_removal(raft) {
+                    Stale::Removed
+                } else {
+                    Stale::NoLeader
+                }
+            })
     }
 }

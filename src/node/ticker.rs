@@ -95,6 +95,7 @@ impl Ticker {
             }
             marker::leader_time(replica.raft())
         });
+        shared.check_starting();
         marker::tick(shared, time);
         early::answer(shared);
         if shared.watches.is_due(shared.uptime()) {

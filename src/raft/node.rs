@@ -108,6 +108,11 @@ impl Raft {
         }
     }
 
+    /// Restores the commit index that an earlier run had with this log. Call before other inputs.
+    pub(crate) fn restore_commit(&mut self, index: Index) {
+        self.common.log.commit_to(index);
+    }
+
     /// Makes the only voter campaign at the next tick. It has no other leader to wait for.
     pub(crate) fn campaign_if_alone(&mut self) {
         if let Role::Follower(follower) = &mut self.role

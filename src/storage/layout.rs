@@ -10,7 +10,7 @@ use super::disk::{Folder, is_unfinished};
 use super::error::StorageError;
 use super::log::segment;
 use super::voter::{identity, members, origin, peers, quarantine, vote};
-use super::{apply_marker, snapshot, wall_clock};
+use super::{apply_marker, clean_stop, snapshot, wall_clock};
 
 /// The lock file. It holds the process id, for the error that a second node reports.
 pub(super) const LOCK: &str = "lock";
@@ -30,6 +30,7 @@ pub(super) fn is_node_file(name: &str) -> bool {
     let small = [
         ARCHIVE,
         apply_marker::NAME,
+        clean_stop::NAME,
         identity::NAME,
         members::NAME,
         origin::NAME,

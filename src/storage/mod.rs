@@ -16,6 +16,7 @@
 //! | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
 //! | `log_reader.rs` | lists the log, and finds the state before an entry | |
 //! | `apply_marker.rs` | records the entry on which a node dies | `applying` |
+//! | `clean_stop.rs` | records the commit index for the next start | `stopped` |
 //! | `wall_clock.rs` | maps cluster time to the wall clock | `clock` |
 //! | `layout.rs` | which names are the node's; refuses nested data directories | |
 //! | `repair/` | replaces a directory after damage or quorum loss | |
@@ -78,6 +79,7 @@ mod apply_marker;
 pub(crate) mod archive;
 mod backup;
 mod block;
+mod clean_stop;
 mod disk;
 mod error;
 mod format;
@@ -102,6 +104,7 @@ pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 pub(crate) use backup::write_backup;
 #[cfg(feature = "cli")]
 pub(crate) use backup::{check_restorable, cluster_of_backup, foreign_snapshot, restore_state};
+pub(crate) use clean_stop::CleanStop;
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub(crate) use layout::HeldIdentity;

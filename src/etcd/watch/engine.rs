@@ -270,9 +270,9 @@ impl Engine {
 
     /// Ends the streams, so that their clients resume at another node. Also ends the waits of locks
     /// and elections, whose calls then ask the leader.
-    pub fn give_up_on_node(&mut self) {
+    pub fn give_up_on_node(&mut self, why: &Status) {
         for id in Vec::from_iter(self.streams.keys().copied().filter(|id| *id != WAITS)) {
-            self.close(id, Some(status::STALLED));
+            self.close(id, Some(why.clone()));
         }
         for id in Vec::from_iter(self.watches.keys().copied()) {
             self.fire(id);

@@ -185,8 +185,10 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
             if !engine.is_idle() {
                 if began + now >= check_at {
                     check_at = began + now + engine::SWEEP;
-                    if (node.is_stalled)() {
-                        engine.give_up_on_node();
+                    if node.lifecycle.is_removed() {
+                        engine.give_up_on_node(&status::REMOVED);
+                    } else if (node.is_stalled)() {
+                        engine.give_up_on_node(&status::STALLED);
                     }
                 }
                 due = Some(due.map_or(check_at, |due| due.min(check_at)));

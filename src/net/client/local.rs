@@ -14,6 +14,34 @@ pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
 pub(crate) type OnConfirmed = Box<dyn FnOnce(bool) + Send>;
 type Identity = (NodeId, Term, u64);
 
+/// What a node that starts or leaves may serve.
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+pub(crate) trait Lifecycle: Send + Sync {
+    /// Whether the node has had no leader since its start.
+    fn is_starting(&self) -> bool;
+    /// Whether the node knows that it is no longer a member.
+    fn is_removed(&self) -> bool;
+    /// The index that the node must have applied for a read that no leader confirms. `None` if the
+    /// node is removed, or cannot tell which states are older than those it served before its start.
+    fn read_floor(&self) -> Option<Index>;
+}
+
+/// A member that has caught up.
+#[cfg(test)]
+impl Lifecycle for () {
+    fn is_starting(&self) -> bool {
+        false
+    }
+
+    fn is_removed(&self) -> bool {
+        false
+    }
+
+    fn read_floor(&self) -> Option<Index> {
+        Some(0)
+    }
+}
+
 /// The node that hosts a [`ProtocolServer`](super::handler::ProtocolServer). Only this crate's
 /// protocols use it.
 #[derive(Clone)]
@@ -28,8 +56,8 @@ pub struct LocalNode {
     pub(crate) time_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Whether the node leads, or hears a leader.
     pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the node has lagged behind its leader for seconds without any progress. Each call
-    /// may start a probe whose result only later calls see, so a caller must poll.
+    /// Whether the node is removed, or has lagged behind its leader for seconds without progress.
+    /// Each call may start a probe whose result only later calls see, so a caller must poll.
     pub(crate) is_stalled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
@@ -40,6 +68,7 @@ pub struct LocalNode {
     /// The round trips of heartbeats to each follower.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) round_trips: Arc<dyn Fn() -> Vec<(NodeId, Times)> + Send + Sync>,
+    pub(crate) lifecycle: Arc<dyn Lifecycle>,
     /// Where the front ends count their requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) memory: Arc<Memory>,

@@ -97,6 +97,11 @@ impl Files {
         is_newer
     }
 
+    /// See [`AddressBook::removed_at`].
+    pub fn removed_at(&self) -> Option<Index> {
+        self.address_book.lock().removed_at()
+    }
+
     pub fn next_members(&self) -> Option<LoggedConfiguration> {
         self.advance_members(MembersWrite::Queued, MembersWrite::Taken)
     }

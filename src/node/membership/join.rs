@@ -233,7 +233,7 @@ impl Joiner {
 }
 
 /// Whether a committed configuration has this node with this directory.
-fn is_member(raft: &Raft) -> bool {
+pub(crate) fn is_member(raft: &Raft) -> bool {
     let committed = raft.committed_configuration();
     let configuration = &committed.configuration;
     let mut members = configuration.members().iter();
@@ -263,6 +263,9 @@ pub(crate) fn on_excluded<S: StateMachine>(
 
 /// Implements [`Shared::estranged`].
 pub fn estranged<S: StateMachine>(shared: &Shared<S>, estranged: &Exclusion) {
+    if estranged.was_member {
+        shared.lifecycle.note_removal(estranged.configuration);
+    }
     let Some((folder, address)) = &estranged.known else {
         return;
     };

@@ -180,6 +180,11 @@ impl<W> Replica<W> {
         self.raft.admit();
     }
 
+    /// See [`Raft::restore_commit`].
+    pub(crate) fn restore_commit(&mut self, index: Index) {
+        self.raft.restore_commit(index);
+    }
+
     /// See [`Raft::founder_met`].
     pub(crate) fn founder_met(&mut self, founder: MemberId) {
         self.raft.founder_met(founder);

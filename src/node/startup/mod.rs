@@ -392,6 +392,9 @@ pub(super) fn launch<S: StateMachine>(
     let opened = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, opened, env, sync::now())?;
     (parts.hub.has_front_ends).store(has_front_ends, Ordering::Relaxed);
+    if let Some(disk) = &real_disk {
+        parts.hub.resume_after_stop(disk.clone())?;
+    }
     let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(marker) = marker {

@@ -90,6 +90,9 @@ pub fn assemble<S: StateMachine>(
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);
     let shared = Shared::new(config, identity, replica, machine, files, history, env);
+    if let Some(configuration) = shared.files.removed_at() {
+        shared.lifecycle.note_removal(configuration);
+    }
     if let Some((last, users)) = logged {
         shared.known_users.set_logged(last, users);
     }

@@ -90,3 +90,17 @@ fn a_diverged_replica_confirms_nothing_and_lends_no_snapshot() {
         "a diverged replica lends"
     );
 }
+
+#[test]
+fn a_node_serves_local_reads_only_between_a_confirmation_and_its_removal() {
+    let node = store();
+    let told = confirm(&node);
+    let floor = node.shared.read_floor();
+    assert_eq!(floor, None, "a node serves a state from before its restart");
+    let read = node.shared.begin_confirmation().unwrap();
+    node.shared.finish_confirmation(&read, &leader_at(1));
+    assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
+    assert_eq!(node.shared.read_floor(), Some(0));
+    node.shared.lifecycle.note_removal(1000);
+    assert_eq!(node.shared.read_floor(), None, "a removed node serves");
+}

@@ -44,7 +44,11 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             (timed.upgrade()).map_or(0, |shared| shared.with_raft(Raft::read_time_ms))
         }),
         has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
-        is_stalled: Arc::new(move || probed.upgrade().is_some_and(|it| is_stalled(&it))),
+        is_stalled: Arc::new(move || {
+            probed
+                .upgrade()
+                .is_some_and(|it| it.is_removed() || is_stalled(&it))
+        }),
         identity: Arc::new(move || {
             let shared = named.upgrade()?;
             let (id, history) = (shared.config.id, &shared.history);
@@ -54,6 +58,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         round_trips: Arc::new(move || {
             (measured.upgrade()).map_or_else(Vec::new, |it| it.stages.round_trips())
         }),
+        lifecycle: Arc::new(Arc::downgrade(shared)),
         requests: shared.counters.requests.clone(),
         memory: shared.memory.clone(),
     }

@@ -351,7 +351,8 @@ impl Listeners {
             Some(Action::CloseAll) => {
                 self.subscriptions.close_trackers(why);
                 self.subscriptions.close_subscribers(Revision::MAX, why);
-                let is_for_all = self.liveness.has_waited_too_long(self.now);
+                let is_for_all =
+                    self.liveness.has_waited_too_long(self.now) || node.lifecycle.is_removed();
                 self.blocked.disconnect(is_for_all);
             }
         }

@@ -97,6 +97,13 @@ impl AddressBook {
         members.map_or(0, |members| members.index)
     }
 
+    /// The index of the configuration in the book, if that lacks this node and no join is pending.
+    pub(crate) fn removed_at(&self) -> Option<Index> {
+        let members = self.members().filter(|_| !self.begins_anew())?;
+        let own = members.configuration.contact(self.owner.node);
+        own.is_none().then_some(members.index)
+    }
+
     /// Durably records a committed configuration. Skips the initial configuration, and those that
     /// are not newer than the recorded one, which a restarted node sees again.
     ///

@@ -31,6 +31,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
         time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
+        lifecycle: Arc::new(()),
         round_trips: Arc::new(Vec::new),
         log_index: Arc::new(Some),
         identity: Arc::new(|| None),

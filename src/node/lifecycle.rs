@@ -1,0 +1,117 @@
+//! Decides whether a node is starting or removed, and which of its states it may serve unconfirmed.
+//!
+//! A node restarts from its snapshot, and does not know how much it had applied. The end of its log
+//! is no bound either: entries are applied before the node's own disk has them, and a repair drops
+//! the log. So the node serves its own state only after one [confirmation](super::auth::confirmation),
+//! or from the commit index that a [clean stop](CleanStop) has recorded.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use super::auth::confirmation::Stale;
+use super::membership::join::is_member;
+use super::shared::Shared;
+use crate::machine::StateMachine;
+use crate::net::Lifecycle;
+use crate::raft::{Index, Raft};
+use crate::storage::{CleanStop, Disk, StorageError};
+
+#[derive(Default)]
+pub(crate) struct LifecycleState {
+    has_had_leader: AtomicBool,
+    /// The index of a committed configuration without this node, by a peer or by the file
+    /// `members`; 0 if none is known. The node's own log may never get that far.
+    removed_at: AtomicU64,
+    /// The commit index at the end of the last run, if that run has recorded it.
+    stopped_at: OnceLock<Index>,
+    /// Where to record the end of this run.
+    disk: OnceLock<Arc<dyn Disk>>,
+}
+
+impl LifecycleState {
+    pub fn note_removal(&self, configuration: Index) {
+        self.removed_at.fetch_max(configuration, Ordering::SeqCst);
+    }
+
+    /// Whether a removal was noted, and the node has not been added again.
+    pub fn knows_of_removal(&self, raft: &Raft) -> bool {
+        let at = self.removed_at.load(Ordering::SeqCst);
+        at > 0 && !(raft.committed_configuration().index > at && is_member(raft))
+    }
+}
+
+impl<S: StateMachine> Shared<S> {
+    /// Whether the node has yet to follow its first leader. The ticker calls this too, so that a
+    /// leader counts even if no client has asked meanwhile.
+    pub(super) fn check_starting(&self) -> bool {
+        let has_had_leader = &self.lifecycle.has_had_leader;
+        if has_had_leader.load(Ordering::Relaxed) {
+            return false;
+        }
+        let leader = self.followed_leader();
+        has_had_leader.fetch_or(leader.is_ok(), Ordering::Relaxed);
+        leader == Err(Stale::NoLeader)
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.followed_leader() == Err(Stale::Removed)
+    }
+
+    /// See [`Lifecycle::read_floor`].
+    pub(super) fn read_floor(&self) -> Option<Index> {
+        if self.with_raft(|raft| raft.is_removed() || self.lifecycle.knows_of_removal(raft)) {
+            return None;
+        }
+        let confirmed = self.confirmations.current_at().map(|_| 0);
+        confirmed.or(self.lifecycle.stopped_at.get().copied())
+    }
+
+    /// Takes the record of the last run's clean stop, and commits the log as far as it says.
+    pub(super) fn resume_after_stop(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
+        let disk = self.lifecycle.disk.get_or_init(|| disk);
+        if let Some(CleanStop { commit, last }) = CleanStop::take(disk.clone())?
+            && last == self.with_raft(Raft::last)
+        {
+            self.update(|replica| replica.restore_commit(commit));
+            self.lifecycle.stopped_at.get_or_init(|| commit);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(feature = "cli")]
+impl<S: StateMachine> super::Handle<S> {
+    /// Lets the next run serve local reads without a quorum. Call after the threads have ended.
+    pub(crate) fn record_clean_stop(&self) {
+        let stop = self.with_raft(|raft| CleanStop {
+            commit: raft.commit(),
+            last: raft.last(),
+        });
+        if self.shared.read_floor().is_some()
+            && let Some(disk) = self.shared.lifecycle.disk.get()
+            && let Err(error) = stop.write(disk.clone())
+        {
+            log::warn!(
+                "cannot record the clean stop: {error}. After its next start, this node needs a \
+                 quorum before it serves local reads"
+            );
+        }
+    }
+}
+
+impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
+    fn is_starting(&self) -> bool {
+        self.upgrade().is_some_and(|it| it.check_starting())
+    }
+
+    fn is_removed(&self) -> bool {
+        self.upgrade().is_some_and(|it| it.is_removed())
+    }
+
+    fn read_floor(&self) -> Option<Index> {
+        let shared = self.upgrade()?;
+        // A replica that has diverged is abandoned before the node stops.
+        let is_abandoned = shared.replica().is_abandoned();
+        shared.read_floor().filter(|_| !is_abandoned)
+    }
+}
