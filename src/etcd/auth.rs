@@ -190,7 +190,7 @@ fn resume(
                 Err(LoginError::NotNow(why)) if outlasts_outages || caller.server.has_leader() => {
                     Err(status::other(Code::Unavailable, format!("raftkv: {why}")))
                 }
-                Err(LoginError::NotNow(_)) => Err(status::NO_LEADER),
+                Err(LoginError::NotNow(_)) => Err(caller.server.no_leader()),
             };
             then(caller, user);
         });

@@ -136,6 +136,9 @@ impl KeepAlive {
                     stream.state.lock().is_renewing = false;
                     stream.advance();
                 }
+                Err(why) if why == status::NO_LEADER => {
+                    caller.sink.finish(caller.server.no_leader())
+                }
                 Err(status) => caller.sink.finish(status),
             }
         });

@@ -24,10 +24,12 @@ pub(super) enum Method {
     KeepAlive,
 }
 
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+
 /// The most frequent come first.
 #[rustfmt::skip]
 pub(super) const METHODS: &[(&str, Method)] = &[
-    ("/etcdserverpb.KV/Range", Private(kv::range)),
+    (RANGE, Private(kv::range)),
     ("/etcdserverpb.KV/Put", Private(kv::put)),
     ("/etcdserverpb.KV/Txn", Private(kv::txn)),
     ("/etcdserverpb.KV/DeleteRange", Private(kv::delete_range)),

@@ -34,6 +34,7 @@ mod requests;
 mod roles;
 mod server;
 mod snapshot;
+mod starting;
 mod status;
 mod token;
 pub(crate) mod watch;

@@ -12,7 +12,7 @@ use super::caller::{Caller, Permits, decode};
 use super::leases::KeepAlive;
 use super::methods::{self, Handler, Method};
 use super::server::Server;
-use super::{status, watch};
+use super::{starting, status, watch};
 use crate::grpc::{Code, Status};
 use crate::users::Principal;
 
@@ -30,7 +30,7 @@ enum State {
     Authenticate(Caller, Option<SocketAddr>),
     Watch(watch::Stream),
     KeepAlive(Arc<KeepAlive>),
-    LoggingIn(Caller, Arc<Mutex<Backlog>>),
+    Waiting(Caller, Arc<Mutex<Backlog>>),
     /// Takes no more input.
     Started {
         _cancel: Option<Box<dyn Send>>,
@@ -39,7 +39,8 @@ enum State {
 
 const DONE: State = State::Started { _cancel: None };
 
-/// The input of a call whose token is being verified, and later the call itself.
+/// The input of a call that waits for its token check or for the first leader, and later
+/// the call itself.
 #[derive(Default)]
 struct Backlog {
     messages: Vec<(Bytes, Permits)>,
@@ -53,7 +54,17 @@ impl Server {
         let (mut call, place) = (OpenCall { sink, state: DONE }, methods::find(path));
         let begun = place.and_then(|place| {
             call.sink = self.counts.start(place, call.sink.clone());
-            call.begin(self, methods::METHODS[place].1, credentials)
+            let method = methods::METHODS[place].1;
+            let needs_leader = matches!(
+                method,
+                Method::Private(_) | Method::Watch | Method::KeepAlive
+            );
+            // Clients repeat a read at another node, and a local read needs no leader.
+            if needs_leader && path != methods::RANGE && self.holds_calls() {
+                call.hold(self, method, credentials)
+            } else {
+                call.begin(self, method, credentials)
+            }
         });
         if let Err(status) = begun {
             call.fail(status);
@@ -79,6 +90,42 @@ impl State {
 }
 
 impl OpenCall {
+    /// Begins the call after the node's [start](starting).
+    fn hold(
+        &mut self,
+        server: &Server,
+        method: Method,
+        credentials: Credentials,
+    ) -> Result<(), Status> {
+        // The node's users are those of its snapshot, so a refusal must not be final.
+        let identity = auth::identify(server, &credentials, true).or(Err(status::STARTING))?;
+        if !matches!(identity, Identity::Known(Principal::Nobody)) {
+            self.sink.connection().inspect(|it| it.trust());
+        }
+        let caller = Caller {
+            server: server.clone(),
+            principal: Principal::Nobody,
+            sink: self.sink.clone(),
+        };
+        let backlog = Arc::new(Mutex::new(Backlog::default()));
+        let wanted = Arc::downgrade(&backlog);
+        self.state = State::Waiting(caller.clone(), backlog);
+        let token_bytes = credentials.token.as_ref().map_or(0, String::len);
+        starting::hold(
+            caller,
+            token_bytes,
+            move |Caller { server, sink, .. }| {
+                if let Some(backlog) = wanted.upgrade() {
+                    let mut call = Self { sink, state: DONE };
+                    if let Err(status) = call.begin(&server, method, credentials) {
+                        call.fail(status);
+                    }
+                    backlog.lock().resume(call);
+                }
+            },
+        )
+    }
+
     fn begin(
         &mut self,
         server: &Server,
@@ -86,7 +133,11 @@ impl OpenCall {
         credentials: Credentials,
     ) -> Result<(), Status> {
         if credentials.requires_leader && !server.has_leader() {
-            return Err(status::NO_LEADER);
+            let refusal = server.no_leader();
+            // The first leader may have appeared just now, and ended the node's start.
+            if !server.has_leader() {
+                return Err(refusal);
+            }
         }
         let mut caller = Caller {
             server: server.clone(),
@@ -129,7 +180,7 @@ impl OpenCall {
                         }
                     },
                 )?;
-                State::LoggingIn(caller, backlog)
+                State::Waiting(caller, backlog)
             }
         };
         Ok(())
@@ -160,7 +211,7 @@ impl OpenCall {
             State::Watch(_) if message.len() > MAX_WATCH_REQUEST => return Err(status::TOO_LARGE),
             State::Watch(stream) => stream.request(decode(message)?),
             State::KeepAlive(stream) => stream.message(message)?,
-            State::LoggingIn(caller, backlog) => {
+            State::Waiting(caller, backlog) => {
                 let backlog = &mut *backlog.lock();
                 match &mut backlog.call {
                     Some(call) => call.message(message),
@@ -185,7 +236,7 @@ impl OpenCall {
                 ));
             }
             State::KeepAlive(stream) => stream.half_close(),
-            State::LoggingIn(_, backlog) => {
+            State::Waiting(_, backlog) => {
                 let backlog = &mut *backlog.lock();
                 match &mut backlog.call {
                     Some(call) => call.half_close(),

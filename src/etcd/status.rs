@@ -59,6 +59,13 @@ pub(super) const STALLED: Status = Status {
     message: Cow::Borrowed("raftkv: this node lags behind the leader: try another node"),
 };
 
+pub(super) const STARTING: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed(
+        "raftkv: this node is starting and waits for a quorum: try again, or use another node",
+    ),
+};
+
 pub(super) const REMOVED: Status = Status {
     code: Code::Unavailable,
     message: Cow::Borrowed("raftkv: this node was removed from the cluster: use another node"),
