@@ -179,6 +179,19 @@ impl<S: StateMachine> Shared<S> {
         apply_loop::begin_apply(self)
     }
 
+    /// Treats the first entry of the taken batch as a slow command that is running, so that ticks
+    /// send [early replies](StateMachine::early_replies). Returns false if there can be none.
+    #[cfg(feature = "unstable")]
+    pub fn begin_slow_command(&self) -> bool {
+        apply_loop::early::begin_for_batch(self)
+    }
+
+    /// Stops the early replies. Call before [`finish_apply`](Self::finish_apply).
+    #[cfg(feature = "unstable")]
+    pub fn end_slow_command(&self) {
+        apply_loop::early::end_for_batch(self);
+    }
+
     /// Applies the batch that [`begin_apply`](Self::begin_apply) took, and answers its requests.
     ///
     /// # Errors

@@ -33,6 +33,11 @@ pub fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
     Envelope::open(command).map(|it| (it.numbers.session, it.numbers.seq))
 }
 
+/// The request in a command; `None` unless it is an etcd request.
+pub fn request_of(command: &[u8]) -> Option<Request> {
+    Request::decode(Envelope::open(command)?.body)
+}
+
 /// A path of the JSON gateway, and a function that turns its encoded request back into JSON.
 pub type JsonPath = (&'static str, fn(Bytes) -> Option<String>);
 

@@ -112,6 +112,7 @@ fn safety_and_liveness_hold_under_random_faults() {
     assert!(per_hundred(|report| report.stats.transactions) > 1000);
     assert!(per_hundred(|report| report.stats.redis) > 1000);
     assert!(per_hundred(|report| report.stats.scripts) > 200);
+    assert!(per_hundred(|report| report.stats.early_renewals) > 20);
     assert!(per_hundred(|report| report.stats.woken) > 15);
     assert!(per_hundred(|report| report.stats.watched) > 1000);
     assert!(per_hundred(|report| report.stats.crashes) > 600);
@@ -216,6 +217,7 @@ fn etcd_reads_watches_and_leases_hold_under_random_faults() {
         ("past read", 500),
         ("read compacted", 100),
         ("lease expired", 30),
+        ("early renewal", 100),
         ("key expired", 20),
         ("key revoked", 10),
         ("watch created", 1000),

@@ -32,33 +32,60 @@ impl<R> Default for Early<R> {
 
 type Entries<R> = [(Entry, Option<Waiter<R>>)];
 
-/// Calls `apply`, which applies the slow command at `index`. `rest` follows it in the batch.
-pub(super) fn beside<S: StateMachine, T>(
+/// Call before the slow command at `index` is applied to `state`. `rest` follows the command in its
+/// batch. Returns false if the machine has no early replies; otherwise [`end`] must follow.
+pub(super) fn begin<S: StateMachine>(
     shared: &Shared<S>,
-    (state, index): (&mut S, Index),
+    state: &S,
+    index: Index,
     rest: &mut Entries<S::Reply>,
-    apply: impl FnOnce(&mut S) -> T,
-) -> T {
+) -> bool {
     // Followers prepare early replies too, because one may become leader during the command.
     let Some(replies) = state.early_replies() else {
-        return apply(state);
+        return false;
     };
-    let early = &shared.execution.early.0;
     let waiters = rest.iter_mut().filter_map(|(entry, waiter)| {
         let is_candidate = matches!(&entry.payload, Payload::Command(it) if !S::is_slow(it));
         Some((entry.id.index, waiter.take_if(|_| is_candidate)?))
     });
-    *early.lock() = Some(Running {
+    *shared.execution.early.0.lock() = Some(Running {
         replies,
         next: index,
         waiters: waiters.collect(),
     });
-    let result = apply(state);
-    let running = early.lock().take();
-    for (later, waiter) in running.into_iter().flat_map(|it| it.waiters) {
-        rest[(later - index - 1) as usize].1 = Some(waiter);
+    true
+}
+
+/// Stops the early replies, and returns the unanswered waiters to the `rest` of the batch.
+pub(super) fn end<S: StateMachine>(shared: &Shared<S>, rest: &mut Entries<S::Reply>) {
+    let running = shared.execution.early.0.lock().take();
+    for (index, waiter) in running.into_iter().flat_map(|it| it.waiters) {
+        let place = index - rest[0].0.id.index;
+        rest[place as usize].1 = Some(waiter);
     }
-    result
+}
+
+/// Implements [`Shared::begin_slow_command`].
+#[cfg(feature = "unstable")]
+pub(crate) fn begin_for_batch<S: StateMachine>(shared: &Shared<S>) -> bool {
+    let mut machine = shared.execution.machine.lock();
+    let machine = &mut *machine;
+    if let Some((batch, _)) = &mut machine.taken
+        && batch.install.is_none()
+        && let Some(((first, _), rest)) = batch.entries.split_first_mut()
+    {
+        return begin(shared, &machine.state, first.id.index, rest);
+    }
+    false
+}
+
+/// Implements [`Shared::end_slow_command`].
+#[cfg(feature = "unstable")]
+pub(crate) fn end_for_batch<S: StateMachine>(shared: &Shared<S>) {
+    let mut machine = shared.execution.machine.lock();
+    if let Some((batch, _)) = &mut machine.taken {
+        end(shared, &mut batch.entries);
+    }
 }
 
 /// Sends the early replies to entries that have committed since the last tick.

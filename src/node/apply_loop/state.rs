@@ -179,13 +179,12 @@ impl<S: StateMachine> Machine<S> {
             let Some((entry, waiter)) = entries.next() else {
                 break;
             };
-            let mut apply = |state: &mut S| self.applier.execute(state, &entry);
-            let result = if is_slow {
-                let at = (&mut self.state, entry.id.index);
-                early::beside(shared, at, entries.as_mut_slice(), apply)
-            } else {
-                apply(&mut self.state)
-            };
+            let has_early_replies = is_slow
+                && early::begin(shared, &self.state, entry.id.index, entries.as_mut_slice());
+            let result = self.applier.execute(&mut self.state, &entry);
+            if has_early_replies {
+                early::end(shared, entries.as_mut_slice());
+            }
             if let Some(result) = result {
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {

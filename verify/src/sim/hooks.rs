@@ -31,6 +31,12 @@ pub trait Hooks: Sized + Send + 'static {
         None
     }
 
+    /// The replies during a slow command. By default there are none, because they would reach
+    /// clients before [`apply`](Self::apply) has recorded their commands.
+    fn early_replies(&self, _kv: &Kv) -> Option<EarlyReplies<Reply>> {
+        None
+    }
+
     /// The highest cluster version that the node claims to support.
     fn newest_level(&self, kv: &Kv) -> u32 {
         kv.newest_level()
@@ -70,9 +76,8 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.discard();
     }
 
-    // No tick occurs while the simulator applies a command.
     fn early_replies(&self) -> Option<EarlyReplies<Self::Reply>> {
-        None
+        self.hooks.early_replies(&self.kv)
     }
 
     fn copy(&self) -> Option<Self> {

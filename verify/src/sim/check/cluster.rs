@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 
 use super::decisions::NodeView;
 use super::members::Members;
+use crate::sim::client::history::number_of;
 use crate::sim::{Failure, Time};
-use raftkv::kv::Kv;
+use raftkv::kv::{Kv, Reply, SessionId};
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::{Entry, EntryId, Index, Payload, Raft, RoleName, Term};
+
+/// The cluster version from which a renewal takes effect even if its session refuses it.
+const RENEWS_EARLY: u32 = 7;
 
 /// An entry that some node knew to be committed. All nodes must agree on it.
 pub struct Committed {
@@ -40,6 +44,9 @@ pub struct Checks {
     /// The expected state at each index, starting with the empty one. The clones share memory.
     states: Vec<Kv>,
     digests: BTreeMap<Index, u64>,
+    /// The early replies to renewals that took effect without their session, by their numbers. No
+    /// session keeps these replies, so the log does not show them.
+    pub unkept_replies: BTreeMap<(SessionId, u64), Vec<Reply>>,
     /// States are compared at each index that is a multiple of this.
     compare_every: u64,
 }
@@ -53,6 +60,7 @@ impl Checks {
             leaders: BTreeMap::new(),
             states: vec![machine],
             digests: BTreeMap::new(),
+            unkept_replies: BTreeMap::new(),
             compare_every,
         }
     }
@@ -161,6 +169,49 @@ impl Checks {
                 Ok(())
             }
         }
+    }
+
+    /// The committed command at this index, and the reply that it gets when it is applied.
+    fn applied(&self, index: Index) -> Option<(&[u8], Reply)> {
+        let entry = &self.canonical.get(index as usize - 1)?.entry;
+        let Payload::Command(command) = &entry.payload else {
+            return None;
+        };
+        let time_ms = entry.time_ms;
+        let mut state = self.states[index as usize - 1].clone();
+        Some((&command[..], state.apply(At { index, time_ms }, command)))
+    }
+
+    /// Whether the renewal at this index takes effect although its session refuses it.
+    pub fn renews_without_session(&self, index: Index) -> bool {
+        index > self.raised_to(RENEWS_EARLY)
+            && matches!(
+                self.applied(index),
+                Some((_, Reply::NoSession(_) | Reply::TooManyInFlight))
+            )
+    }
+
+    /// An early reply must equal the applied one, unless the session turns out to be full or gone.
+    pub fn early_reply(&mut self, n: usize, index: Index, early: &Reply) -> Result<(), Failure> {
+        let (command, applied) = self.applied(index).unzip();
+        if applied.as_ref() == Some(early) {
+            return Ok(());
+        }
+        if let Some(number) = command.and_then(number_of) {
+            let is_unkept = self.renews_without_session(index);
+            let unkept = self.unkept_replies.entry(number).or_default();
+            unkept.extend(is_unkept.then(|| early.clone()));
+            // A retry of such a renewal gets the same early reply.
+            if unkept.contains(early) {
+                return Ok(());
+            }
+        }
+        let node = n + 1;
+        let detail = format!("node {node} answers entry {index} with {early:?}, not {applied:?}");
+        Err(Failure::new(
+            "an early reply equals the applied one",
+            detail,
+        ))
     }
 
     /// Compares the state after an entry with the one that the committed log implies.

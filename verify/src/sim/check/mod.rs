@@ -40,7 +40,7 @@ pub(super) fn replies(world: &World) -> Result<Replay, Failure> {
     let (checks, records) = (&world.checks, &world.history);
     let replay = Replay::of(checks, records, &world.plan.limits)?;
     expiry::check(checks, records, &replay, world.plan.fastest_clock())?;
-    replay.answers(records)?;
+    replay.answers(checks, records)?;
     Ok(replay)
 }
 

@@ -80,10 +80,12 @@ impl Replay {
 
     /// Compares the clients' replies with the log. Each operation must be committed between its
     /// call and its reply, so the log preserves real-time order across all keys.
-    pub fn answers(&self, records: &[Record]) -> Result<(), Failure> {
+    pub fn answers(&self, checks: &Checks, records: &[Record]) -> Result<(), Failure> {
         for record in records {
             let op = &record.action;
-            if op.query().is_some() {
+            let unkept = record.number.and_then(|it| checks.unkept_replies.get(&it));
+            let is_unkept = (unkept.zip(record.reply())).is_some_and(|(all, it)| all.contains(it));
+            if op.query().is_some() || is_unkept {
                 continue;
             }
             let execution = self.execution(record);

@@ -45,6 +45,8 @@ impl World {
         checker.final_state(machine, now_ms)?;
         let installs = self.stats.installs as usize;
         self.etcd.count("snapshot installed", installs);
+        let renewals = self.stats.early_renewals as usize;
+        self.etcd.count("early renewal", renewals);
         Ok(())
     }
 }
@@ -67,6 +69,11 @@ impl Checker<'_> {
             let mut state = self.model.states[index as usize - 1].next();
             if let Some((request, reply)) = executed.get(&index) {
                 state = self.write(state, at, request, reply)?;
+            } else if let Payload::Command(command) = &entry.payload
+                && let Some(renewal @ Request::Renew(_)) = etcd::request_of(command)
+                && self.checks.renews_without_session(index)
+            {
+                state.write(at, &renewal).expect("a renewal never fails");
             } else if let Payload::Command(command) = &entry.payload
                 && let Ok(Command::Expire) = codec::decode(command)
             {

@@ -67,6 +67,12 @@ impl World {
         if self.checks.latest().level() < LEVEL {
             return Action::Get(KEYS[0].into());
         }
+        if self.draws_early_renewal() {
+            let count = self.random.between(1, 2);
+            // The last lease is left out, so that it can expire.
+            let ids = (0..count).map(|_| *self.random.pick(&LEASES[..2]));
+            return Action::Etcd(Request::Renew(ids.collect()));
+        }
         let (random, clients) = (&mut self.random, &self.etcd);
         let lease = *random.pick(&LEASES);
         let value = Bytes::from(format!("<{}>", self.history.len()));

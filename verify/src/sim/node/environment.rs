@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftkv::kv::{Kv, Reply};
-use raftkv::machine::{At, StateMachine};
+use raftkv::machine::{At, EarlyReplies, StateMachine};
 use raftkv::net::Advertised;
 use raftkv::node::steps::{Clock, Environment, Exclusion, Task, Waiter as ToAnswer};
 use raftkv::node::{ApplyBudgets, Outcome, ProbeCallback, Transport};
@@ -157,6 +157,7 @@ pub(crate) type Recorded = Hooked<StateRecorder>;
 /// Records the states that the checks compare.
 pub(crate) struct StateRecorder {
     states: Arc<Mutex<Vec<State>>>,
+    early_replies: Arc<Mutex<Vec<(Index, Reply)>>>,
     /// A state is recorded at each index that is a multiple of this.
     every: u64,
     /// The highest cluster version that this node supports.
@@ -167,10 +168,16 @@ impl Recorded {
     pub fn new(kv: Kv, every: u64, newest_level: u32) -> Self {
         let hooks = StateRecorder {
             states: Arc::default(),
+            early_replies: Arc::default(),
             every,
             newest_level,
         };
         Self { kv, hooks }
+    }
+
+    /// The early replies since the last call, each with the index of its command.
+    pub fn take_early_replies(&self) -> Vec<(Index, Reply)> {
+        std::mem::take(&mut self.hooks.early_replies.lock())
     }
 
     /// The states recorded since the last call.
@@ -192,6 +199,7 @@ impl Hooks for StateRecorder {
         self.states.lock().push(State::Restored(kv.clone()));
         Self {
             states: self.states.clone(),
+            early_replies: self.early_replies.clone(),
             ..*self
         }
     }
@@ -200,8 +208,19 @@ impl Hooks for StateRecorder {
     fn for_copy(&self) -> Option<Self> {
         Some(Self {
             states: Arc::default(),
+            early_replies: Arc::default(),
             ..*self
         })
+    }
+
+    fn early_replies(&self, kv: &Kv) -> Option<EarlyReplies<Reply>> {
+        let mut replies = kv.early_replies()?;
+        let recorded = self.early_replies.clone();
+        Some(Box::new(move |at, command| {
+            let reply = replies(at, command)?;
+            recorded.lock().push((at.index, reply.clone()));
+            Some(reply)
+        }))
     }
 
     fn newest_level(&self, _kv: &Kv) -> u32 {

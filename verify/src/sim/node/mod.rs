@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod environment;
 mod evaluator;
+mod slow_commands;
 pub(crate) mod snapshots;
 pub(crate) mod verifier;
 
@@ -155,6 +156,8 @@ pub(super) struct Running {
     awake: Vec<Task>,
     /// Whether the apply thread has taken work and not executed it yet.
     pub applying: bool,
+    /// Whether that work begins with a slow command.
+    runs_slow_command: bool,
     /// The evaluation round in progress.
     evaluated: Option<Evaluated>,
     /// While the process is paused: the steps that are deferred.
@@ -210,6 +213,7 @@ impl Running {
             rpc_woken: false,
             awake: Vec::new(),
             applying: false,
+            runs_slow_command: false,
             evaluated: None,
             paused: None,
             held_by_disk: None,
@@ -284,6 +288,7 @@ impl World {
             }
             Step::Run(Task::Tick) => {
                 self.tick(n);
+                self.check_early_replies(n)?;
                 self.compare_replicas(n)?;
                 Ok(())
             }
@@ -375,6 +380,7 @@ impl World {
 
     /// One step of the event loop: processes every packet that has arrived.
     fn rpc(&mut self, n: usize) {
+        let is_machine_locked = self.has_slow_commands() && self.random.chance(0.2);
         let running = self.running(n);
         running.rpc_woken = false;
         let mut transfers = Vec::new();
@@ -415,7 +421,12 @@ impl World {
                 }
             }
         }
-        running.intake.flush();
+        if is_machine_locked {
+            // This leaves the committed entries to the apply thread, where they may be slow.
+            running.shared.with_machine(|_| running.intake.flush());
+        } else {
+            running.intake.flush();
+        }
         for to in transfers {
             steps::transfer(&running.shared, to);
         }

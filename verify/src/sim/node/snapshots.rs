@@ -47,6 +47,7 @@ impl World {
 
     /// Steps the apply thread: it applies its current batch and takes the next.
     pub(crate) fn apply(&mut self, n: usize) -> Result<Result<(), NodeError>, Failure> {
+        self.end_slow_command(n);
         let running = self.running(n);
         if std::mem::take(&mut running.applying) {
             let (before, installing) = (running.shared.executed(), running.shared.installing());
@@ -61,7 +62,7 @@ impl World {
         running.applying = running.shared.begin_apply();
         if running.applying {
             let installs = running.shared.installing().is_some();
-            let mut took = 5 + self.random.exponential(100);
+            let mut took = 5 + self.random.exponential(100) + self.begin_slow_command(n);
             if installs {
                 // Reading a snapshot takes disk time.
                 took += self.disk_time(n);

@@ -100,6 +100,8 @@ pub struct Stats {
     pub scripts: u64,
     /// Elements that blocked Redis clients have received.
     pub woken: u64,
+    /// Renewals for which a node had the reply before it applied them.
+    pub early_renewals: u64,
     /// Replies to watch requests.
     pub watched: u64,
     /// Duplicate requests that were injected.

@@ -8,7 +8,8 @@ use super::capacity::Capacity;
 use super::random::Random;
 use crate::sim::network::Quality;
 use crate::sim::{Time, etcd};
-use raftkv::kv::Limits;
+use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
 
 const MS: Time = 1000;
 const SECOND: Time = 1000 * MS;
@@ -126,6 +127,8 @@ pub(crate) struct Plan {
     pub newest_level: u32,
     /// Whether half of the clients forward as the front ends of a node do.
     pub has_front_ends: bool,
+    /// Whether some commands take long to apply while leases exist.
+    pub has_slow_commands: bool,
     /// Whether clients send etcd requests in place of all others.
     pub is_etcd: bool,
     /// How many blocked Redis clients each client keeps at most.
@@ -231,6 +234,7 @@ impl Plan {
             mixed_keys: random.between(1, 4),
             newest_level: 1,
             has_front_ends: false,
+            has_slow_commands: false,
             is_etcd: false,
             max_blocked: 0,
             verify_interval: None,
@@ -297,6 +301,7 @@ impl Plan {
             newest_level: if clients > 0 { 5 } else { 1 },
             is_etcd: false,
             has_front_ends: false,
+            has_slow_commands: false,
             max_blocked: 0,
             verify_interval: None,
             watchers: 0,
@@ -374,13 +379,17 @@ impl Plan {
         self.faults = vec![(Fault::Wipe, 10 * SECOND)];
     }
 
-    /// In most runs, enables a higher cluster version and the workloads that need it.
+    /// In most runs, enables a higher cluster version, usually the newest, and its workloads.
     pub fn draw_transactions(&mut self, random: &mut Random) {
         if random.chance(0.9) {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = *random.pick(&[2, 3, 4, 5, 6, 7, 8]);
+            self.newest_level = newest_level();
+            if random.chance(0.25) {
+                self.newest_level = random.between(2, u64::from(newest_level()) - 1) as u32;
+            }
+            self.has_slow_commands = random.chance(0.6);
             self.has_front_ends = self.newest_level >= 7;
             self.max_blocked = 4;
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
@@ -395,7 +404,9 @@ impl Plan {
     /// Replaces the workload by etcd's, and keeps the faults.
     pub fn focus_on_etcd(&mut self) {
         self.is_etcd = true;
-        self.newest_level = etcd::LEVEL;
+        if self.newest_level < etcd::LEVEL {
+            self.newest_level = newest_level();
+        }
         self.watchers = 0;
     }
 
@@ -473,6 +484,11 @@ impl Plan {
     pub fn quorum(&self) -> usize {
         self.nodes / 2 + 1
     }
+}
+
+/// The highest cluster version that the store supports.
+fn newest_level() -> u32 {
+    Kv::new(Limits::default()).newest_level()
 }
 
 fn network(random: &mut Random) -> Quality {

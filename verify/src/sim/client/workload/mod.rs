@@ -20,6 +20,16 @@ impl World {
         if self.plan.is_etcd {
             return self.draw_etcd_action();
         }
+        if let Some(lease) = self.clients.iter().filter_map(|it| it.seen.lease).max()
+            && self.draws_early_renewal()
+        {
+            return transactions::renewal(lease);
+        }
+        // Commands are slow only while a lease exists, and the other transactions grant few.
+        if self.has_slow_commands() && self.checks.latest().level() > 1 && self.random.chance(0.04)
+        {
+            return transactions::grant();
+        }
         let number = self.history.len();
         let filler = "x".repeat(self.random.below(self.plan.value_bytes) as usize);
         let value = Bytes::from(format!("<{number}{filler}>"));

@@ -26,6 +26,14 @@ pub(super) fn draw_read(random: &mut Random) -> Action {
     Action::Read(all(keys.map(|key| get(key))))
 }
 
+pub(super) fn grant() -> Action {
+    Action::Execute(Op::Transact(all([Step::Grant { ttl_ms: MAX_TTL_MS }])))
+}
+
+pub(super) fn renewal(lease: u64) -> Action {
+    Action::Execute(Op::Transact(all([Step::Renew { lease }])))
+}
+
 /// Draws a transaction, using the versions and the lease that the client has seen.
 pub(super) fn draw_transaction(random: &mut Random, seen: &Seen, value: Bytes) -> Action {
     let key = *random.pick(&TIMED);
