@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::audit::Record;
 use crate::raft::Index;
 use crate::users::Users;
+use crate::users::pending::Decoder;
 
 pub use events::{Events, Names};
 
@@ -410,6 +411,9 @@ pub struct Resources {
     /// A command that frees state which is only kept while there is room. The leader proposes it
     /// when a quorum lacks disk space or memory.
     pub(crate) release: Option<&'static [u8]>,
+    /// Finds the commands that change users, so that a login need not wait for the others. `None`
+    /// while some member may be too old to give a follower a read index.
+    pub(crate) user_commands: Option<Decoder>,
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

@@ -12,7 +12,7 @@ use super::token::{self, Signer, Verified, sealed};
 use super::{cluster, pb, status};
 use crate::audit::ETCD;
 use crate::client::RequestKind;
-use crate::frontend::access::{Client, Verdict};
+use crate::frontend::access::{Client, Scope, Verdict};
 use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};
 use crate::kv::Administration;
@@ -156,7 +156,13 @@ impl Token {
         let then = resume(caller, outlasts_outages, checked);
         match login {
             Some(login) => frontend.authenticate(client, login, then),
-            None => frontend.confirm(client, ConnectionIdentity::User(user), None, then),
+            None => frontend.confirm(
+                Scope::Login,
+                client,
+                ConnectionIdentity::User(user),
+                None,
+                then,
+            ),
         }
         Ok(())
     }

@@ -214,6 +214,7 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
         events: Arc::new(move |index, _| events.try_send(index).unwrap()),
         copy: Arc::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
         confirm: Arc::new(drop),
+        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
         time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
@@ -239,6 +240,7 @@ impl FrontEnd {
                 Some(Box::new(node.store()))
             }),
             confirm: Arc::new(drop),
+            confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
             time_ms: Arc::new(|| 0),
             has_leader: Arc::new(|| true),
             is_stalled: Arc::new(|| false),

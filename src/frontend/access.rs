@@ -26,6 +26,15 @@ pub(crate) enum Client {
     Call(crate::net::LoginClient),
 }
 
+/// What a confirmation finds to be current.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The client's own user. This does not wait for a slow command.
+    Login,
+    /// All users, and the rest of the node's state.
+    State,
+}
+
 impl Client {
     fn has_hung_up(&self) -> bool {
         match self {
@@ -52,12 +61,13 @@ impl Frontend {
         });
     }
 
-    /// Waits until the node's users are current, and passes on an identity that is not provisional.
+    /// Waits until the `scope` is current, and passes on an identity that is not provisional.
     ///
     /// `login` is the credential of a provisional `who`. If the confirmation rejects `who`, the
     /// node verifies `login` again: the same password may have been set again, with another salt.
     pub fn confirm(
         self: &Arc<Self>,
+        scope: Scope,
         client: Client,
         who: ConnectionIdentity,
         login: Option<Login>,
@@ -78,13 +88,14 @@ impl Frontend {
             }
             (verdict, _) => then(unless_provisional(verdict)),
         };
-        self.await_current_users(who, began + LONGEST_CALL, Box::new(confirmed));
+        self.await_current_users(scope, who, began + LONGEST_CALL, Box::new(confirmed));
     }
 
     /// Repeats a confirmation that has timed out while the leader is busy, because forwarded
     /// requests wait for such a leader too.
     fn await_current_users(
         self: &Arc<Self>,
+        scope: Scope,
         who: ConnectionIdentity,
         deadline: Duration,
         then: LoginCallback,
@@ -100,14 +111,20 @@ impl Frontend {
             // The node may call back under a lock that these checks need.
             frontend.clone().on_event_loop(move |_| {
                 if frontend.forwarder.has_leader() && !frontend.is_stalled() {
-                    frontend.await_current_users(who, deadline, then);
+                    frontend.await_current_users(scope, who, deadline, then);
                 } else {
                     then(verdict);
                 }
             });
         };
         let timeout = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);
-        self.on_event_loop(move |node| node.confirm(who, timeout, Box::new(answered)));
+        let forwarder = self.forwarder.clone();
+        self.on_event_loop(move |node| match forwarder.node() {
+            Some(local) if scope == Scope::Login => {
+                (local.confirm_login)(who, timeout, Box::new(answered));
+            }
+            _ => node.confirm(who, timeout, Box::new(answered)),
+        });
     }
 
     /// Calls `then` on the event loop once the node has confirmed that its state is current, or has
@@ -139,7 +156,9 @@ impl Frontend {
             client.clone(),
             login.clone(),
             move |verdict| match verdict {
-                Ok(who) if who.is_provisional() => frontend.confirm(client, who, Some(login), then),
+                Ok(who) if who.is_provisional() => {
+                    frontend.confirm(Scope::Login, client, who, Some(login), then)
+                }
                 verdict => then(verdict),
             },
         );

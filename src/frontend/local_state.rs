@@ -106,6 +106,7 @@ mod tests {
             }),
             copy: Arc::new(move || Some(Box::new(copied.lock().clone()))),
             confirm: Arc::new(drop),
+            confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
             time_ms: Arc::new(|| 0),
             has_leader: Arc::new(|| true),
             is_stalled: Arc::new(|| false),

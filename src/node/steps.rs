@@ -133,6 +133,19 @@ impl<S: StateMachine> Shared<S> {
         confirmer::confirm(self, patience, then);
     }
 
+    /// As [`confirm`](Self::confirm), but only for the user of this login, so that a slow command
+    /// does not delay it.
+    #[cfg(feature = "unstable")]
+    pub fn confirm_login(
+        &self,
+        user: &str,
+        patience: ConfirmTimeout,
+        then: impl FnOnce(Result<(), Stale>) + Send + 'static,
+    ) {
+        let subject = super::auth::confirmation::Subject::Name(user.into());
+        confirmer::confirm_for(self, Some(subject), patience, then);
+    }
+
     /// The read that waiting requests need; `None` if none does, or no leader is heard.
     pub fn begin_confirmation(&self) -> Option<LeaderRead> {
         confirmer::begin_confirmation(self)

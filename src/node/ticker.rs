@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::NodeError;
 use super::apply_loop::{early, marker};
 use super::auth::confirmer;
+use super::auth::lookahead::Lookahead;
 use super::config::Timing;
 use super::nudge::Task;
 use super::replica::resources::Space;
@@ -28,6 +29,7 @@ pub struct Ticker {
     retry_in: u64,
     retries: u64,
     starvation: Starvation,
+    lookahead: Lookahead,
 }
 
 /// How often a full disk is checked for space.
@@ -51,6 +53,7 @@ impl Ticker {
             retry_in: retry_every,
             retries: 0,
             starvation: Starvation::default(),
+            lookahead: Lookahead::default(),
         }
     }
 
@@ -105,6 +108,7 @@ impl Ticker {
             let (uptime, leader) = (shared.uptime(), shared.followed_leader());
             shared.confirmations.expire(uptime, leader);
             confirmer::release_confirmed(shared);
+            self.lookahead.tick(shared);
         }
         self.next
     }

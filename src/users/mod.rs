@@ -16,6 +16,7 @@ mod change;
 pub(crate) mod channels;
 mod databases;
 mod password;
+pub(crate) mod pending;
 mod principal;
 mod range;
 pub(crate) mod roles;

@@ -158,7 +158,7 @@ impl RoleChange {
 }
 
 impl Roles {
-    fn holds(&self, name: &str, role: &str) -> bool {
+    pub(super) fn holds(&self, name: &str, role: &str) -> bool {
         self.held.get(name).is_some_and(|it| it.contains(role))
     }
 

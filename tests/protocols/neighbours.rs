@@ -1,15 +1,20 @@
 //! One client's expensive requests beside the requests of others.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use raftkv::kv::{Kv, Limits};
+use raftkv::client::{Clerk, Options};
+use raftkv::kv::{Kv, Limits, Op, Reply};
+use raftkv::raft::{Payload, Raft};
 use raftkv::testkit::store::with_redis_hook;
+use raftkv::users::Change;
+use raftkv::wire::handshake::Login;
 use serde_json::json;
 
 use crate::common::native::clerk_at;
 use crate::common::resp::{Client, strings};
-use crate::common::{Nodes, PATIENCE, gateway, wait_until};
+use crate::common::{Nodes, PATIENCE, add_users, gateway, grpc, wait_until};
 
 /// Keeps a Redis request that contains the word `paused` running until the test resumes it.
 struct Pause {
@@ -145,4 +150,102 @@ fn a_node_that_is_elected_during_a_transaction_renews_leases() {
         renew();
     });
     assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
+}
+
+fn clerk_of_ann(at: SocketAddr) -> Clerk {
+    let login = Login {
+        user: "ann".into(),
+        password: "ann's".into(),
+    };
+    let options = Options {
+        login: Some(login),
+        deadline: PATIENCE,
+        ..Options::default()
+    };
+    Clerk::with_options([at.to_string()], options).unwrap()
+}
+
+fn token_of(name: &str, at: SocketAddr) -> String {
+    let login = json!({"name": name, "password": format!("{name}'s")});
+    let (status, reply) = gateway::Client::connect(at, "").call("auth/authenticate", login);
+    assert_eq!(status, 200, "{reply}");
+    reply["token"].as_str().unwrap().into()
+}
+
+/// Logs in at each of three nodes, and renews ann's lease on new connections of each protocol.
+fn renew_everywhere(nodes: &Nodes, lease: u64) {
+    assert!(lease < 128, "the id must fit into one byte of protobuf");
+    for place in 0..3 {
+        let at = nodes.address(place);
+        clerk_of_ann(at).renew(lease).unwrap();
+        // The issuing node may have to log its key first.
+        let token = token_of("ann", nodes.address((place + 1) % 3));
+        let mut stream = gateway::Client::connect(at, &token);
+        let request = json!({"ID": lease.to_string()}).to_string();
+        assert_eq!(stream.stream("lease/keepalive", &request), 200);
+        assert_eq!(stream.chunk().unwrap()["result"]["TTL"], "120");
+        let mut client = grpc::Client::connect(at, &token);
+        let reply = client.call("Lease/LeaseKeepAlive", &[8, lease as u8]);
+        assert_eq!(reply.unwrap().last(), Some(&120));
+    }
+}
+
+#[test]
+#[cfg(feature = "lua")]
+fn a_user_logs_in_and_renews_at_any_node_while_a_script_runs() {
+    static PAUSE: Pause = Pause::new();
+    let store = || with_redis_hook(Kv::new(Limits::default()), |request| PAUSE.hook(request));
+    let nodes = Nodes::steady_of_store(3, store);
+    add_users(nodes.address(0));
+    let lease = clerk_of_ann(nodes.address(0)).grant(Duration::from_secs(120));
+    let mut slow = nodes.client(0);
+    slow.call(&["AUTH", "admin", "admin's"]);
+    slow.send("EVAL return(redis.call(ARGV[1],KEYS[1])) 1 paused INCR");
+    PAUSE.during(|| renew_everywhere(&nodes, lease.unwrap()));
+    assert_eq!(slow.answer(), ":1\r\n");
+}
+
+#[test]
+fn during_a_transaction_a_user_logs_in_and_renews_at_any_node_but_a_replaced_password_fails() {
+    static PAUSE: Pause = Pause::new();
+    let store = || with_redis_hook(Kv::new(Limits::default()), |request| PAUSE.hook(request));
+    let nodes = Nodes::steady_of_store(3, store);
+    let admin = add_users(nodes.address(0));
+    let lease = clerk_of_ann(nodes.address(0)).grant(Duration::from_secs(120));
+    let token = token_of("eve", nodes.address(0));
+    let mut outdated = Vec::new();
+    let mut slow = nodes.client(0);
+    slow.call(&["AUTH", "admin", "admin's"]);
+    slow.write(b"MULTI\r\nINCR paused\r\nZINTERCARD 2 a b\r\n");
+    (0..3).for_each(|_| drop(slow.answer()));
+    slow.send("EXEC");
+    let change = Op::ChangeUsers(Change::Password {
+        name: "eve".into(),
+        password: "replaced".into(),
+    });
+    let has_committed_change = |raft: &Raft| {
+        let mut entries = (raft.applied_index()..=raft.commit()).filter_map(|it| raft.entry(it));
+        entries.any(|it| matches!(&it.payload, Payload::Command(it) if it.ends_with(b"replaced")))
+    };
+    std::thread::scope(|scope| {
+        PAUSE.during_all(3, || {
+            scope.spawn(move || assert_eq!(admin.execute(change), Ok(Reply::Done)));
+            wait_until("the change is not committed", || {
+                nodes.nodes[0].with_raft(has_committed_change)
+            });
+            for place in 0..3 {
+                let mut client = gateway::Client::connect(nodes.address(place), &token);
+                client.post("lease/leases", "{}");
+                outdated.push(client);
+            }
+            renew_everywhere(&nodes, lease.unwrap());
+        });
+    });
+    for mut client in outdated {
+        assert_eq!(
+            client.http.answer(true).status,
+            401,
+            "an outdated token is accepted"
+        );
+    }
 }

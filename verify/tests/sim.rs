@@ -53,6 +53,7 @@ const FORK_EVENTS: &[&str] = &[
     "access granted",
     "access denied",
     "login",
+    "login during a slow command",
     "login refused",
     "provisional login",
     "revoked password at a stale node",

@@ -1,12 +1,14 @@
 //! The kinds of commands in the log, which their first byte tells apart.
 
 use super::administration::{self, Administration};
+use super::command::{CommandOf, OpOf};
 use super::maintenance::{self, Maintenance};
 use crate::kv::keyspace::read_sample::{self, Read};
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::Numbers;
 use crate::kv::{etcd, redis};
 use crate::users::Principal;
+use crate::users::pending::UserCommand;
 use crate::wire::codec;
 
 /// A command, decoded as far as is cheap.
@@ -60,4 +62,30 @@ impl<'a> Logged<'a> {
             lowest_unanswered,
         })
     }
+}
+
+/// The sender of a command and its change of the user table; `None` if it cannot make one.
+pub(in crate::kv) fn user_command(command: &[u8]) -> Option<(Principal, UserCommand)> {
+    let (sender, body) = Principal::read(command).ok()?;
+    let found = match Logged::open(command) {
+        Logged::Native => match CommandOf::decode(body).ok()? {
+            CommandOf::Begin { .. } => UserCommand::Begin,
+            CommandOf::Execute {
+                op: OpOf::ChangeUsers(change),
+                ..
+            } => UserCommand::Change(change),
+            _ => return None,
+        },
+        Logged::Administration(Principal::Node, Administration::AddTokenKey(key)) => {
+            UserCommand::AddTokenKey(key)
+        }
+        Logged::Administration(_, Administration::ChangeRoles(_, change)) => {
+            UserCommand::Roles(change)
+        }
+        Logged::Administration(_, other) => UserCommand::Change(other.user_change()?.1.clone()),
+        Logged::Redis(_) | Logged::Etcd(_) | Logged::Maintenance(..) | Logged::Reads(_) => {
+            return None;
+        }
+    };
+    Some((sender, found))
 }

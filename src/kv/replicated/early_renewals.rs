@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{Kv, renewals};
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
-use crate::kv::api::logged::Logged;
+use crate::kv::api::logged::{Logged, user_command};
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, LeaseId, Revision};
@@ -22,7 +22,8 @@ use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::cluster_version;
 use crate::kv::store::expiry::{Deadlines, Lease};
 use crate::machine::{At, StateMachine};
-use crate::users::{Change, Principal, Right, UserId};
+use crate::users::pending::{PendingChanges, UserCommand};
+use crate::users::{Principal, UserId};
 
 /// A longer etcd request is not decoded, which would copy it.
 const MAX_DECODED: usize = 64 << 10;
@@ -37,10 +38,7 @@ pub(super) struct EarlyRenewals {
     checked: BTreeSet<(Option<UserId>, LeaseId)>,
     /// The etcd ids that clients have chosen for new leases.
     chosen: BTreeSet<i64>,
-    /// The names of the users who may have become administrators.
-    promoted: BTreeSet<String>,
-    /// The users who may have lost rights. Their renewals wait for the slow command.
-    restricted: BTreeSet<UserId>,
+    users: PendingChanges,
 }
 
 /// What a command does to leases.
@@ -51,9 +49,8 @@ enum Effect {
     RenewsForEtcd(Vec<i64>),
     Chooses(i64),
     Revokes(Vec<LeaseId>),
-    ChangesUser(Change),
-    /// Changes revisions, leases or rights, if its sender is an administrator.
-    Administers,
+    /// Changes revisions or leases, if its sender is an administrator.
+    Imports,
     Unknown,
 }
 
@@ -67,8 +64,7 @@ impl EarlyRenewals {
             revoked: BTreeSet::new(),
             checked: BTreeSet::new(),
             chosen: BTreeSet::new(),
-            promoted: BTreeSet::new(),
-            restricted: BTreeSet::new(),
+            users: PendingChanges::after(kv.users.clone()),
         })
     }
 
@@ -87,6 +83,11 @@ impl EarlyRenewals {
             let session = (sender, numbers.session);
             (copy.sessions).keep_alive(revision, session, numbers.lowest_unanswered, &copy.limits);
         }
+        if let Some((_, change)) = user_command(command) {
+            self.users.note(sender, &change);
+            // A node issues no token before its key is committed.
+            return matches!(change, UserCommand::AddTokenKey(_)).then_some(Reply::Done);
+        }
         // For etcd, the number of leases that are certainly gone.
         let ended = match effect(copy, command) {
             Effect::Renews(ids) => ids.iter().all(|id| self.will_exist(*id, at)).then_some(0),
@@ -97,8 +98,7 @@ impl EarlyRenewals {
             }
         };
         let (copy, ended) = self.copy.as_mut().zip(ended)?;
-        let keeps_rights = |id| !self.restricted.contains(&id) && copy.users.get(id).is_some();
-        let reply = (sender.user().is_none_or(keeps_rights)).then(|| copy.apply(at, command))?;
+        let reply = (self.users.keeps_rights(sender)).then(|| copy.apply(at, command))?;
         // Only a success is sent early. The copy may refuse a renewal that the real state accepts,
         // because the user may have gained a permission since the copy was made.
         let is_success = match response::decode(&reply) {
@@ -114,13 +114,7 @@ impl EarlyRenewals {
     /// Counts only the changes that the sender may make. Otherwise any user could make another
     /// user's leases expire, with a request that is refused in the end.
     fn note(&mut self, sender: Principal, effect: Effect) {
-        let Some(users) = self.copy.as_ref().map(|copy| &copy.users) else {
-            return;
-        };
-        let may_be_admin = match sender.user().and_then(|id| users.get(id)) {
-            Some(user) => user.is_admin() || self.promoted.contains(&user.name),
-            None => users.allow_all(sender).is_ok() || !self.promoted.is_empty(),
-        };
+        let may_be_admin = self.users.may_administer(sender);
         match effect {
             Effect::Nothing | Effect::Renews(_) | Effect::RenewsForEtcd(_) => {}
             Effect::Chooses(id) => _ = self.chosen.insert(id),
@@ -132,26 +126,8 @@ impl EarlyRenewals {
                 leases.retain(|id| may_be_admin || !self.is_refused(*id, sender));
                 self.revoked.extend(leases);
             }
-            // The first user locks out anonymous clients.
-            Effect::ChangesUser(_) if users.is_empty() => self.copy = None,
-            Effect::ChangesUser(_) if !may_be_admin => {}
-            Effect::ChangesUser(Change::Revoke { name, .. } | Change::Remove { name }) => {
-                self.restricted.extend(users.named(&name).map(|it| it.id));
-            }
-            Effect::ChangesUser(change) => {
-                // A first grant that is for one database keeps its user out of the others.
-                if let Change::Grant { name, .. } = &change
-                    && let Some(user) = users.named(name)
-                    && users.lacks_grants(Principal::User(user.id))
-                {
-                    self.restricted.insert(user.id);
-                }
-                if change.grants().iter().any(|it| it.right == Right::Admin) {
-                    self.promoted.insert(change.name().into());
-                }
-            }
-            Effect::Administers if may_be_admin => self.copy = None,
-            Effect::Administers => {}
+            Effect::Imports if may_be_admin => self.copy = None,
+            Effect::Imports => {}
             Effect::Unknown => self.copy = None,
         }
     }
@@ -211,14 +187,8 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             Principal::Node,
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. },
         ) => Effect::Unknown,
-        Logged::Maintenance(..) => Effect::Nothing,
-        Logged::Administration(_, Administration::Import(..) | Administration::ChangeRoles(..)) => {
-            Effect::Administers
-        }
-        Logged::Administration(_, command) => match command.user_change() {
-            Some((_, change)) => Effect::ChangesUser(change.clone()),
-            None => Effect::Nothing,
-        },
+        Logged::Administration(_, Administration::Import(..)) => Effect::Imports,
+        Logged::Maintenance(..) | Logged::Administration(..) => Effect::Nothing,
         // A revocation is short.
         Logged::Etcd(envelope) if envelope.body.len() > MAX_DECODED => Effect::Nothing,
         Logged::Etcd(envelope) => match Request::decode(envelope.body) {
@@ -232,9 +202,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
                 Effect::Renews(Vec::new())
             }
             Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
-            // `Begin` and `Raise` stop the early replies only in these two cases. Any user can send
-            // both commands, and could otherwise delay other users' renewals until leases expire.
-            Ok(Ok(CommandOf::Begin { .. })) if kv.users.is_empty() => Effect::Unknown,
+            // Any user can send a `Raise` that changes nothing, which must not delay renewals.
             Ok(Ok(CommandOf::Raise { level })) if level > kv.version => Effect::Unknown,
             _ => Effect::Nothing,
         },
@@ -242,10 +210,8 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
 }
 
 fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
-    let transaction = match op {
-        OpOf::Transact(transaction) => transaction,
-        OpOf::ChangeUsers(change) => return Effect::ChangesUser(change.clone()),
-        _ => return Effect::Nothing,
+    let OpOf::Transact(transaction) = op else {
+        return Effect::Nothing;
     };
     let (mut renewed, mut revoked) = (Vec::new(), Vec::new());
     for step in transaction.then.iter().chain(&transaction.otherwise) {

@@ -21,7 +21,7 @@ use crate::kv::api::administration::{
     Administration, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
 };
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
-use crate::kv::api::logged::Logged;
+use crate::kv::api::logged::{Logged, user_command};
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
@@ -39,6 +39,7 @@ use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
 use crate::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
+use crate::users::pending::Decoder;
 use crate::users::{Principal, Users};
 use crate::wire::codec;
 
@@ -437,7 +438,7 @@ impl StateMachine for Kv {
     }
 
     fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
-        level >= cluster_version::DATABASES && renewals::only_renews(command)
+        level >= cluster_version::DATABASES && renewals::only_renews(command, level)
     }
 
     fn early_replies(&self) -> Option<EarlyReplies<Reply>> {
@@ -482,6 +483,8 @@ impl StateMachine for Kv {
             is_shared: self.quota().is_some(),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
+            user_commands: (self.version >= cluster_version::BUDGET)
+                .then_some(Decoder(user_command)),
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
                 && self.keyspace.evictions().all(|it| it.sample.is_none()),

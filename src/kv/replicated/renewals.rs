@@ -8,10 +8,11 @@
 //! - No read counts a key as expired at a time that only renewals have reached.
 
 use super::Kv;
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::transaction::StepOf;
-use crate::kv::policy::cluster_version::DATABASES;
+use crate::kv::policy::cluster_version::{DATABASES, ISOLATION};
 use crate::kv::redis::upload::Upload;
 use crate::machine::At;
 use crate::users::Principal;
@@ -19,10 +20,11 @@ use crate::users::Principal;
 /// A longer native command is not decoded to find out whether it only renews.
 const MAX_NATIVE: usize = 4096;
 
-/// Whether the command only renews leases, or maintains the session that a renewal needs.
-pub(super) fn only_renews(command: &[u8]) -> bool {
+/// Whether the command only renews leases, or provides the session or token that a renewal needs.
+pub(super) fn only_renews(command: &[u8], version: u32) -> bool {
     match Logged::open(command) {
         Logged::Etcd(envelope) => envelope.renews(),
+        Logged::Administration(_, Administration::AddTokenKey(_)) => version >= ISOLATION,
         Logged::Native if command.len() <= MAX_NATIVE => {
             match Principal::read(command).map(|(_, it)| CommandOf::decode(it)) {
                 Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => true,
@@ -73,7 +75,7 @@ impl Kv {
             Logged::Redis(it) => now_ms.min(it.evaluated_ms.unwrap_or(now_ms)),
             // Without an overdue key the time makes no difference, which spares the decoding.
             _ if self.keyspace.first_deadline().is_none_or(|it| it > now_ms) => now_ms,
-            _ if only_renews(command) => 0,
+            _ if only_renews(command, self.version) => 0,
             _ => now_ms,
         };
         self.keyspace.settled_ms = self.keyspace.settled_ms.max(time_ms);

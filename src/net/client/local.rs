@@ -6,7 +6,9 @@ use std::sync::Arc;
 use crate::memory::Memory;
 use crate::net::requests::Requests;
 use crate::net::stats::Times;
+use crate::net::{ConfirmTimeout, LoginCallback};
 use crate::raft::{Index, NodeId, Term};
+use crate::users::ConnectionIdentity;
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
 pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
@@ -50,6 +52,9 @@ pub struct LocalNode {
     pub(crate) events: Arc<dyn Fn(Index, OnEvents) + Send + Sync>,
     /// Checks with a read on the leader that the node follows the log.
     pub(crate) confirm: Arc<dyn Fn(OnConfirmed) + Send + Sync>,
+    /// As [`Service::confirm`](crate::net::Service::confirm), but only for this client's user.
+    pub(crate) confirm_login:
+        Arc<dyn Fn(ConnectionIdentity, ConfirmTimeout, LoginCallback) + Send + Sync>,
     /// Returns a copy of the state machine. Blocks while a command is applied.
     pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
     /// The cluster time for a read, in milliseconds.

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::confirmation::Stale;
+use super::confirmation::{Stale, Subject};
 use super::confirmer;
 use crate::machine::StateMachine;
 use crate::net::{ConfirmTimeout, LoginError};
@@ -155,7 +155,9 @@ pub fn authorize<S: StateMachine>(
         _ => ConfirmTimeout::WhileLed(limit),
     };
     let weak = Arc::downgrade(shared);
-    confirmer::confirm(shared, patience, move |confirmed| {
+    // The state machine authorizes commands and queries, so only their login needs confirming.
+    let subject = matches!(ask, Ask::Submit(_) | Ask::Query(_)).then_some(Subject::Identity(who));
+    confirmer::confirm_for(shared, subject, patience, move |confirmed| {
         if let Some(shared) = weak.upgrade() {
             then(authorize_after(&shared, ask, who, confirmed));
         }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::net::ConfirmTimeout;
 use crate::node::runtime::sync::{AtomicBool, Mutex, Nudger};
 use crate::raft::NodeId;
+use crate::users::ConnectionIdentity;
 
 /// How many requests may wait: as many as there may be watches, and a login for each client.
 const MAX_WAITING: usize = 65_536 + 4096;
@@ -67,6 +68,12 @@ pub struct LeaderRead {
     pub(super) ticket: u64,
 }
 
+/// The user of a login or a token, for a request that needs nothing else to be current.
+pub(crate) enum Subject {
+    Name(String),
+    Identity(ConnectionIdentity),
+}
+
 #[derive(Default)]
 pub(crate) struct Confirmations {
     queue: Mutex<Queue>,
@@ -90,6 +97,8 @@ struct Waiting {
     ticket: u64,
     arrived: Duration,
     patience: ConfirmTimeout,
+    /// Set while the [lookahead](super::lookahead) may confirm the request.
+    subject: Option<Subject>,
     /// The revision to apply; `None` until the leader has answered.
     revision: Option<u64>,
     then: Box<dyn FnOnce(Result<(), Stale>) + Send>,
@@ -138,6 +147,7 @@ impl Confirmations {
     /// Queues a request, or fails it at once.
     pub fn add(
         &self,
+        subject: Option<Subject>,
         patience: ConfirmTimeout,
         arrived: Duration,
         leader: Result<NodeId, Stale>,
@@ -148,6 +158,7 @@ impl Confirmations {
             ticket: 0,
             arrived,
             patience,
+            subject,
             revision: None,
             then,
         };
@@ -203,6 +214,31 @@ impl Confirmations {
             let confirmed: Vec<_> = queue.waiting.drain(..count).collect();
             queue.current_at = queue.current_at.max(confirmed.last().map(|it| it.arrived));
             confirmed
+        });
+        for request in confirmed {
+            (request.then)(Ok(()));
+        }
+    }
+
+    /// The newest ticket, if a request with a subject has waited since before this uptime.
+    pub fn ticket_for_logins_before(&self, uptime: Duration) -> Option<u64> {
+        let queue = self.queue.lock();
+        let oldest = queue.waiting.iter().find(|it| it.subject.is_some())?;
+        (oldest.arrived < uptime).then_some(queue.last_ticket)
+    }
+
+    /// Confirms the requests up to `ticket` whose subject is unaffected by unapplied entries. The
+    /// others among them wait for the leader's revision.
+    pub fn release_logins(&self, ticket: u64, is_unaffected: impl Fn(&Subject) -> bool) {
+        let mut confirmed = Vec::new();
+        self.change(|queue| {
+            for mut request in std::mem::take(&mut queue.waiting) {
+                let is_covered = request.ticket <= ticket;
+                match request.subject.take_if(|_| is_covered) {
+                    Some(subject) if is_unaffected(&subject) => confirmed.push(request),
+                    _ => queue.waiting.push_back(request),
+                }
+            }
         });
         for request in confirmed {
             (request.then)(Ok(()));

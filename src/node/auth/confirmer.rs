@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::confirmation::{LeaderRead, Stale};
+use super::confirmation::{LeaderRead, Stale, Subject};
 use crate::latency::{Latency, MAX_ALLOWANCE};
 use crate::machine::StateMachine;
 use crate::net::ConfirmTimeout;
@@ -88,11 +88,22 @@ pub fn confirm<S: StateMachine>(
     patience: ConfirmTimeout,
     then: impl FnOnce(Result<(), Stale>) + Send + 'static,
 ) {
+    confirm_for(shared, None, patience, then);
+}
+
+/// As [`confirm`]. With a `subject`, only that user is certain to be current afterwards.
+pub(crate) fn confirm_for<S: StateMachine>(
+    shared: &Shared<S>,
+    subject: Option<Subject>,
+    patience: ConfirmTimeout,
+    then: impl FnOnce(Result<(), Stale>) + Send + 'static,
+) {
     if S::revision_query().is_none() {
         return then(shared.followed_leader().map(drop));
     }
     let (now, leader) = (shared.uptime(), shared.followed_leader());
     shared.confirmations.add(
+        subject,
         patience,
         now,
         leader,

@@ -4,12 +4,13 @@
 //! that was verified. The node can thus check later whether that credential is current, and keeps
 //! neither the password nor a table of such logins.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
 
 use crate::node::runtime::sync::{AtomicBool, Mutex};
-use crate::raft::EntryId;
-use crate::users::{ConnectionIdentity, User, Users};
+use crate::raft::{EntryId, Index};
+use crate::users::{ConnectionIdentity, TokenKey, User, Users};
 
 pub(crate) struct KnownUsers {
     state: Mutex<State>,
@@ -20,8 +21,12 @@ pub(crate) struct KnownUsers {
 
 #[derive(Default)]
 struct State {
-    /// The users after the last batch of commands.
+    /// The users after the last batch of commands, with the `committed_keys`.
     applied: Users,
+    /// The last index of that batch; `None` before the first.
+    applied_index: Option<Index>,
+    /// The keys for tokens in committed entries after that batch, each with its entry's index.
+    committed_keys: BTreeMap<TokenKey, Index>,
     /// The last entry of the log at the start, and the users that the log leads to. A restarted
     /// node applies nothing without a leader, but has to recognize its operators.
     logged: Option<(EntryId, Users)>,
@@ -63,8 +68,13 @@ impl KnownUsers {
     }
 
     /// The state machine has these users after the entry `at`.
-    pub fn set_applied(&self, at: EntryId, users: Users) {
+    pub fn set_applied(&self, at: EntryId, mut users: Users) {
         let mut state = self.state.lock();
+        state.applied_index = Some(at.index);
+        state.committed_keys.retain(|_, index| *index > at.index);
+        for key in state.committed_keys.keys() {
+            users.add_token_key(*key);
+        }
         // An entry of a later term means that the rest of that log was truncated.
         let passed = state
             .logged
@@ -74,6 +84,19 @@ impl KnownUsers {
             self.are_any
                 .store(!state.all().is_empty(), Ordering::SeqCst);
         }
+    }
+
+    /// Accepts the tokens of a key before the committed entry that adds the key is applied.
+    pub fn add_committed_key(&self, index: Index, key: TokenKey) {
+        let mut state = self.state.lock();
+        state.committed_keys.insert(key, index);
+        state.applied.add_token_key(key);
+    }
+
+    /// The applied index and its users; `None` before the first batch.
+    pub fn applied_at(&self) -> Option<(Index, Users)> {
+        let state = self.state.lock();
+        Some((state.applied_index?, state.applied.clone()))
     }
 
     pub fn are_any(&self) -> bool {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 
-use super::confirmation::{BRIEF, Stale};
+use super::confirmation::{BRIEF, Stale, Subject};
 use super::login_queue::{LoginQueue, Queued};
 use super::{access, confirmer};
 use crate::audit::{NATIVE, Record};
@@ -126,7 +126,8 @@ impl Logins {
         } else {
             ConfirmTimeout::WhileLed(BRIEF)
         };
-        confirmer::confirm(shared, timeout, move |confirmed| {
+        let subject = Subject::Name(login.user.clone());
+        confirmer::confirm_for(shared, Some(subject), timeout, move |confirmed| {
             let mut attempt = Attempt {
                 login,
                 client,

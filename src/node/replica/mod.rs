@@ -15,6 +15,7 @@
 //! | `leader_waiters` | when clients are told of a new leader |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
+//! | `read_index` | up to which entry the node looks for changes of users |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `slow_commands` | when a user's expensive command must wait, so that others are not delayed |
 //! | `snapshot_policy` | when to take a snapshot |
@@ -32,6 +33,7 @@ pub(crate) mod members_report;
 pub(crate) mod memory_pressure;
 pub(crate) mod output;
 mod pacing;
+pub(crate) mod read_index;
 pub(crate) mod resources;
 mod retries;
 mod slow_commands;
@@ -54,6 +56,7 @@ use crate::raft::{
     MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta,
     StoredSnapshot, Term, WriteId,
 };
+use crate::users::pending::Decoder;
 use crate::wire::client::Doubt;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
@@ -64,6 +67,7 @@ use held::Held;
 use leader_waiters::LeaderWaiters;
 use memory_pressure::Resident;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
+use read_index::IndexRequest;
 use resources::MemberResources;
 use retries::Retries;
 use slow_commands::SlowCommands;
@@ -83,6 +87,7 @@ pub struct Replica<W> {
     writes: Writes<W>,
     reads: Reads<W>,
     lag: Lag,
+    index_request: IndexRequest,
     leader_waiters: LeaderWaiters<W>,
     ended: Vec<(W, End)>,
     max_waiting: usize,
@@ -125,6 +130,7 @@ impl<W> Replica<W> {
             writes: Writes::new(),
             reads: Reads::new(),
             lag: Lag::default(),
+            index_request: IndexRequest::Idle,
             leader_waiters: LeaderWaiters::default(),
             ended: Vec::new(),
             max_waiting,
@@ -373,6 +379,11 @@ impl<W> Replica<W> {
     /// Whether the node refuses all requests: it stops, or its state has diverged.
     pub(super) fn is_abandoned(&self) -> bool {
         self.stopped
+    }
+
+    /// Finds the commands that change users, if the state machine can tell them apart.
+    pub(crate) fn user_commands(&self) -> Option<Decoder> {
+        self.resources.user_commands()
     }
 
     /// The numbers of pending writes and reads.
@@ -717,6 +728,7 @@ impl<W> Replica<W> {
     }
 
     fn decided(&mut self, reads: DecidedReads) {
+        self.index_request.note(&reads);
         if let Some((_, index)) = reads.ready.last() {
             self.note_read_index(*index);
         }

@@ -141,6 +141,10 @@ impl MemberResources {
         self.own.is_some_and(|own| own.allows_follower_reads)
     }
 
+    pub fn user_commands(&self) -> Option<crate::users::pending::Decoder> {
+        self.own?.user_commands
+    }
+
     /// Whether a leader must refuse this command for lack of disk space or memory.
     pub fn refuses(&self, command: &[u8]) -> bool {
         self.cluster_space != Space::Enough && (self.may_grow)(command)

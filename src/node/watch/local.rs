@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::stall::is_stalled;
 use crate::machine::StateMachine;
 use crate::net::{ConfirmTimeout, LocalNode};
-use crate::node::auth::confirmer;
+use crate::node::auth::confirmation::Subject;
+use crate::node::auth::{access, confirmer};
 use crate::node::nudge::Task;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
@@ -26,6 +27,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         indexed,
         measured,
     ] = [(); 9].map(|()| Arc::downgrade(shared));
+    let logged_in = Arc::downgrade(shared);
     LocalNode {
         events: Arc::new(move |index, then| {
             if let Some(shared) = watched.upgrade() {
@@ -37,6 +39,14 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             if let Some(shared) = confirmed.upgrade() {
                 let timeout = ConfirmTimeout::WhileLed(CONFIRM_TIMEOUT);
                 confirmer::confirm(&shared, timeout, |result| then(result.is_ok()));
+            }
+        }),
+        confirm_login: Arc::new(move |who, timeout, respond| {
+            if let Some(shared) = logged_in.upgrade() {
+                let subject = Some(Subject::Identity(who));
+                confirmer::confirm_for(&shared.clone(), subject, timeout, move |confirmed| {
+                    respond(access::confirmed_as(&shared, who, confirmed));
+                });
             }
         }),
         copy: Arc::new(move || Some(Box::new(copied.upgrade()?.execution.with_machine(S::copy)?))),

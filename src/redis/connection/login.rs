@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::frontend::access::{Client, Verdict};
+use crate::frontend::access::{Client, Scope, Verdict};
 use crate::kv::redis::request::{Job, Mode};
 use crate::net::{LoginCallback, LoginError, Service};
 use crate::redis::client::state::{AuthResult, ClientState};
@@ -69,7 +69,13 @@ impl Authenticator {
         }
         let tell = await_result(client, &self.confirmation);
         let (conn, login) = (client.info.conn.clone(), self.provisional.clone());
-        (client.server.frontend).confirm(Client::Connection(conn), client.info.who(), login, tell);
+        (client.server.frontend).confirm(
+            Scope::State,
+            Client::Connection(conn),
+            client.info.who(),
+            login,
+            tell,
+        );
     }
 
     /// Brings the router's last revision up to date, so that even a lagging node sends a new

@@ -27,6 +27,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
             }
         }),
         confirm: Arc::new(|then| then(true)),
+        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
         copy: Arc::new(|| None),
         time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),

@@ -1,13 +1,18 @@
 //! An early reply equals the one that its command gets when it is applied, whatever precedes it.
 
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::TestRunner;
+
 use super::client::{Client, leased};
 use super::*;
 use crate::kv::api::administration::{Administration, DatabaseOp};
+use crate::kv::api::logged::user_command;
 use crate::kv::etcd::import;
 use crate::kv::etcd::request::Request;
 use crate::kv::{Condition, Step, Transaction};
+use crate::users::pending::PendingChanges;
 use crate::users::roles::RoleChange;
-use crate::users::{Change, Grant, Right};
+use crate::users::{Change, Grant, Range, Right, Users};
 
 const ADMIN: Principal = Principal::NodeFor(1);
 /// May write database 0, and no other.
@@ -226,4 +231,144 @@ fn an_anonymous_renewal_is_early_until_its_lease_runs_out_or_a_user_exists() {
         let count = compare(client.clone(), &[&before, &renewal, &before, &renewal]);
         assert_eq!(count, expected, "{before:?}");
     }
+}
+
+/// Every kind of change to this user, and to the role `team`.
+fn changes_of(user: &str) -> Vec<Action> {
+    let name = || user.to_string();
+    let role = || "team".to_string();
+    let password = || "another hash".to_string();
+    let native = |change| Action::Native(Op::ChangeUsers(change));
+    let revoke = |right| Change::Revoke {
+        name: name(),
+        grant: on_all_keys(right),
+    };
+    let grants = vec![on_all_keys(Right::Admin)];
+    let mut actions = vec![
+        native(Change::Add {
+            name: name(),
+            password: password(),
+            grants,
+        }),
+        native(Change::Password {
+            name: name(),
+            password: password(),
+        }),
+        native(Change::Remove { name: name() }),
+        native(grant(user, Right::Admin)),
+        native(revoke(Right::Admin)),
+        native(revoke(Right::Write)),
+        Action::InDatabase(0, revoke(Right::Write)),
+        Action::InDatabase(1, grant(user, Right::Read)),
+    ];
+    let of_roles = [
+        RoleChange::AddUser {
+            name: name(),
+            password: password(),
+        },
+        RoleChange::Password {
+            name: name(),
+            password: password(),
+        },
+        RoleChange::RemoveUser { name: name() },
+        RoleChange::GrantRole {
+            name: name(),
+            role: "root".into(),
+        },
+        RoleChange::GrantRole {
+            name: name(),
+            role: role(),
+        },
+        RoleChange::RevokeRole {
+            name: name(),
+            role: role(),
+        },
+        RoleChange::Grant {
+            role: role(),
+            grant: on_all_keys(Right::Read),
+        },
+        RoleChange::Revoke {
+            role: role(),
+            prefix: Bytes::new(),
+        },
+        RoleChange::RemoveRole { role: role() },
+    ];
+    actions.extend(of_roles.map(Action::Roles));
+    actions
+}
+
+/// Whether a user has the same credential `after` as `before`, and no fewer rights.
+fn is_login_kept(before: &Users, after: &Users, name: &str) -> bool {
+    let (Some(old), Some(new)) = (before.named(name), after.named(name)) else {
+        return before.named(name) == after.named(name);
+    };
+    let user = Principal::User(old.id);
+    let rights = |users: &Users| {
+        let write = users.allow(user, Right::Write, Range::one(b"k"));
+        [users.allow_all(user), users.allow_database(user, 0), write].map(|it| it.is_ok())
+    };
+    let mut both = rights(before).into_iter().zip(rights(after));
+    old.id == new.id && old.password == new.password && both.all(|(had, has)| has || !had)
+}
+
+#[test]
+fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_it() {
+    const NAMES: [&str; 5] = ["user1", "user2", "user3", "user4", "new"];
+    let mut start = Client::newest();
+    start.grant(OWNERLESS).unwrap();
+    for grants in [&[(Right::Admin, "")][..], &[], &[(Right::Write, "")], &[]] {
+        start.add_user(grants);
+    }
+    let role = || "team".to_string();
+    for change in [
+        RoleChange::AddRole { role: role() },
+        RoleChange::Grant {
+            role: role(),
+            grant: on_all_keys(Right::Write),
+        },
+        RoleChange::GrantRole {
+            name: "user2".into(),
+            role: role(),
+        },
+    ] {
+        let command = encode(&mut start, &(ADMIN, Action::Roles(change)));
+        assert_eq!(start.replica.apply_encoded(&command), Reply::Done);
+    }
+    let added = Principal::NodeFor(start.revision() + 1);
+    let senders = vec![ADMIN, ADMIN, ADMIN, OWNER, OTHER, WITHOUT_GRANTS, added];
+    let renewals = [ADMIN, OWNER, OTHER, WITHOUT_GRANTS]
+        .map(|user| (user, Action::Etcd(Request::Renew(vec![OWNERLESS]))));
+    let changes = NAMES.map(changes_of).concat();
+    let change = (
+        proptest::sample::select(senders),
+        proptest::sample::select(changes),
+    );
+    let logs = proptest::collection::vec((change, proptest::bool::weighted(0.8)), 1..10);
+    let mut runner = TestRunner::deterministic();
+    let mut logins = 0;
+    let mut early = 0;
+    for _ in 0..400 {
+        let log = logs.new_tree(&mut runner).unwrap().current();
+        let mut client = start.clone();
+        let mut pending = PendingChanges::after(client.replica.kv.users());
+        for (change, is_executed) in &log {
+            let command = encode(&mut client, change);
+            let (sender, found) = user_command(&command).unwrap();
+            pending.note(sender, &found);
+            if *is_executed {
+                client.replica.apply_encoded(&command);
+            }
+        }
+        for name in NAMES.into_iter().filter(|name| pending.keeps_login(name)) {
+            let is_kept = is_login_kept(pending.users(), &client.replica.kv.users(), name);
+            assert!(is_kept, "an outdated login of {name} is confirmed: {log:?}");
+            logins += 1;
+        }
+        let actions = Vec::from_iter(log.iter().map(|it| &it.0).chain(&renewals));
+        early += compare(start.clone(), &actions);
+    }
+    assert!(
+        logins > 1000 && early > 1000,
+        "{logins} logins, {early} renewals"
+    );
 }

@@ -322,3 +322,11 @@ fn a_native_transaction_of_many_steps_is_slow() {
     let mut is_slow = |steps| Kv::is_slow(&native(vec![Step::Revoke { lease: 1 }; steps], client));
     assert_eq!([is_slow(256), is_slow(257)], [false, true]);
 }
+
+#[test]
+fn a_key_for_tokens_commutes_with_an_evaluation_only_from_version_8() {
+    let command = crate::kv::api::administration::Administration::AddTokenKey([1; 32]);
+    let command = Principal::Node.with_header(&command.to_bytes());
+    let commutes = [7, 8].map(|version| Kv::commutes_with_evaluation(&command, version));
+    assert_eq!(commutes, [false, true]);
+}

@@ -68,7 +68,7 @@ impl Site {
             self.count("revoked password at a stale node");
         }
         let decided = self.process(n).logins.decided.clone();
-        shared.confirm(ConfirmTimeout::Brief, move |result| {
+        shared.confirm_login(USER, ConfirmTimeout::Brief, move |result| {
             decided
                 .lock()
                 .push((connection, Decision::Confirmed(result)))
@@ -152,7 +152,10 @@ impl Site {
                     );
                 }
                 Some(_) if self.was_allowed(position(&shared), connection.opened, is_valid) => {
-                    self.count("login")
+                    self.count("login");
+                    if self.process(n).runs_slow_command {
+                        self.count("login during a slow command");
+                    }
                 }
                 Some(who) => {
                     return Err(Failure::new(

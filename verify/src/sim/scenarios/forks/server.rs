@@ -68,6 +68,8 @@ pub(super) struct Process {
     pub outbox: Arc<Outbox>,
     pub verifier: Verifier,
     pub logins: Logins,
+    /// Whether the apply thread has taken a batch that it will finish much later.
+    pub runs_slow_command: bool,
     /// The jobs that have a step scheduled.
     awake: Vec<Job>,
 }
@@ -194,6 +196,7 @@ impl Site {
             outbox,
             verifier: Verifier::default(),
             logins: Logins::default(),
+            runs_slow_command: false,
             awake: Vec::new(),
         })
     }
@@ -219,7 +222,21 @@ impl Site {
         self.after(delay, Event::Job(n, self.servers[n].incarnation, job));
     }
 
+    /// Sometimes takes a batch and delays it, during which logins are confirmed from the log.
+    fn begins_slow_command(&mut self, n: usize) -> bool {
+        let is_drawn = self.random.chance(0.02);
+        let process = self.process(n);
+        process.runs_slow_command =
+            is_drawn && !process.runs_slow_command && process.parts.hub.begin_apply();
+        process.runs_slow_command
+    }
+
     pub(super) fn work(&mut self, n: usize, job: Job) -> Result<(), Failure> {
+        if job == Job::Task(Task::Apply) && self.begins_slow_command(n) {
+            let took = self.random.below(400 * MS);
+            self.after(took, Event::Job(n, self.servers[n].incarnation, job));
+            return self.process_output(n);
+        }
         self.process(n).awake.retain(|awake| *awake != job);
         match self.step(n, job) {
             Ok(true) => self.wake(n, job),
