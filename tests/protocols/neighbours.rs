@@ -152,6 +152,13 @@ fn a_node_that_is_elected_during_a_transaction_renews_leases() {
     assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
 }
 
+/// Whether a committed command that is not applied yet contains this word.
+fn has_committed(raft: &Raft, word: &[u8]) -> bool {
+    let has_word = |command: &[u8]| command.windows(word.len()).any(|it| it == word);
+    let mut entries = (raft.applied_index() + 1..=raft.commit()).filter_map(|it| raft.entry(it));
+    entries.any(|it| matches!(&it.payload, Payload::Command(command) if has_word(command)))
+}
+
 fn clerk_of_ann(at: SocketAddr) -> Clerk {
     let login = Login {
         user: "ann".into(),
@@ -223,15 +230,11 @@ fn during_a_transaction_a_user_logs_in_and_renews_at_any_node_but_a_replaced_pas
         name: "eve".into(),
         password: "replaced".into(),
     });
-    let has_committed_change = |raft: &Raft| {
-        let mut entries = (raft.applied_index()..=raft.commit()).filter_map(|it| raft.entry(it));
-        entries.any(|it| matches!(&it.payload, Payload::Command(it) if it.ends_with(b"replaced")))
-    };
     std::thread::scope(|scope| {
         PAUSE.during_all(3, || {
             scope.spawn(move || assert_eq!(admin.execute(change), Ok(Reply::Done)));
             wait_until("the change is not committed", || {
-                nodes.nodes[0].with_raft(has_committed_change)
+                nodes.nodes[0].with_raft(|raft| has_committed(raft, b"replaced"))
             });
             for place in 0..3 {
                 let mut client = gateway::Client::connect(nodes.address(place), &token);
@@ -248,4 +251,37 @@ fn during_a_transaction_a_user_logs_in_and_renews_at_any_node_but_a_replaced_pas
             "an outdated token is accepted"
         );
     }
+}
+
+#[test]
+fn while_leases_exist_a_reply_does_not_wait_for_a_later_transaction_of_its_batch() {
+    static FIRST: Pause = Pause::new();
+    static SECOND: Pause = Pause::new();
+    let nodes = node_with(|request| {
+        if request.windows(6).any(|it| it == b"second") {
+            SECOND.hook(request);
+        } else {
+            FIRST.hook(request);
+        }
+    });
+    let admin = add_users(nodes.address(0));
+    admin.grant(Duration::from_secs(600)).unwrap();
+    let [mut first, mut quick, mut second] = ["admin", "admin", "ann"].map(|name| {
+        let mut client = nodes.client(0);
+        client.call(&["AUTH", name, format!("{name}'s").as_str()]);
+        client
+    });
+    let await_commit = |word: &'static [u8]| {
+        let is_committed = |raft: &Raft| has_committed(raft, word);
+        wait_until("not committed", || nodes.nodes[0].with_raft(is_committed));
+    };
+    first.send("ZINTERSTORE a/first 2 a/paused a/b");
+    FIRST.during(|| {
+        quick.send("SET a/quick v");
+        await_commit(b"quick");
+        second.send("ZINTERSTORE a/second 2 a/paused a/b");
+        await_commit(b"second");
+    });
+    SECOND.during(|| assert_eq!(quick.answer(), "+OK\r\n"));
+    assert_eq!(second.answer(), ":0\r\n");
 }

@@ -171,16 +171,17 @@ impl<S: StateMachine> Machine<S> {
                 self.apply_time += spent();
                 return ReadyReads::default();
             }
-            if is_slow && is_overdue() {
-                // The clients of the earlier commands must not wait for another slow one.
-                self.answers.replies.flush();
-            }
             tracked.enter(next.id);
             let Some((entry, waiter)) = entries.next() else {
                 break;
             };
             let has_early_replies = is_slow
                 && early::begin(shared, &self.state, entry.id.index, entries.as_mut_slice());
+            if has_early_replies || is_slow && is_overdue() {
+                // The clients of the earlier commands must not wait for another slow one. A client
+                // that has renewed a lease must not wait for any: it would send no further renewal.
+                self.answers.replies.flush();
+            }
             let result = self.applier.execute(&mut self.state, &entry);
             if has_early_replies {
                 early::end(shared, entries.as_mut_slice());
