@@ -188,6 +188,10 @@ impl ConnectionHandler for Connection {
         !self.is_established || self.service.must_hurry()
     }
 
+    fn is_idle(&self) -> bool {
+        self.link.state.lock().session.is_idle()
+    }
+
     fn next_timer(&self) -> Option<Instant> {
         self.next_deadline
     }

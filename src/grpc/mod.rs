@@ -57,8 +57,8 @@ pub(crate) trait Service: Send + 'static {
     /// Output may have been sent, so work that waits for room can start.
     fn end_of_turn(&mut self) {}
 
-    /// Whether the client has yet to authenticate. The handshake timeout then applies, and the
-    /// connection takes no client slot.
+    /// Whether the client has yet to authenticate. The handshake timeout then applies to its calls,
+    /// and the connection takes no client slot.
     fn must_hurry(&self) -> bool {
         false
     }

@@ -183,8 +183,12 @@ impl ConnectionHandler for Connection {
         self.chunks.body.capacity() + waiting.unwrap_or(0)
     }
 
-    /// Partial requests and unauthenticated connections time out, to free their slots.
+    /// Partial requests time out, and unauthenticated connections get no client slot.
     fn must_hurry(&self) -> bool {
         self.has_begun || self.awaits_login()
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.has_begun
     }
 }

@@ -56,8 +56,8 @@ pub struct Limits {
     pub peer_queue_bytes: usize,
     /// How long a peer may accept no pending output before it is disconnected.
     pub peer_stall: Duration,
-    /// The handshake timeout, from the first byte. A silent connection stays until its slot is
-    /// needed, because some clients connect long before they send.
+    /// The handshake timeout, from the first byte. A connection that is silent or between two
+    /// requests stays until its slot is needed, because pools connect long before they log in.
     pub handshake: Duration,
     /// How long a connection to a peer may take to be established.
     pub connect: Duration,

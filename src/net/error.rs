@@ -62,9 +62,9 @@ pub(crate) enum Close {
     Io(#[from] io::Error),
     #[error("it does not speak this protocol: its first bytes are \"{0}\"")]
     Magic(String),
-    #[error("it did not complete the handshake within {0:?}")]
+    #[error("it did not complete the handshake, its login or a request within {0:?}")]
     HandshakeTimeout(Duration),
-    #[error("too many connections are open, and it had not completed the handshake")]
+    #[error("too many connections are open, and it had not completed the handshake or logged in")]
     Crowded,
     #[error("no connection was established within {0:?}")]
     ConnectTimeout(Duration),

@@ -586,9 +586,13 @@ impl ConnectionHandler for Connection {
         queued + backlog + self.client.watched.0.lock().memory()
     }
 
-    /// Unauthenticated connections time out, so they cannot exhaust the connection limit.
+    /// Unauthenticated connections get no client slot, so they cannot exhaust the limit.
     fn must_hurry(&self) -> bool {
         self.client.needs_auth()
+    }
+
+    fn is_idle(&self) -> bool {
+        matches!(self.state, State::Ready)
     }
 }
 

@@ -76,13 +76,14 @@ fn a_wrong_or_empty_password_is_refused() {
 
 /// Unauthenticated clients could take all client slots, with any password.
 #[test]
-fn a_client_that_never_logs_in_is_disconnected() {
+fn a_client_that_has_not_logged_in_is_disconnected_if_its_request_stalls() {
     let nodes = Nodes::start(1);
     add_users(&nodes);
     let at = nodes.address(0);
     let mut client = crate::common::http::Client::connect(at);
     client.ask(at, "GET /status", &["authorization: Basic YW5uOng="], "");
     assert_eq!(client.answer(true).status, 401);
+    client.write(b"GET /sta");
     assert!(client.has_ended());
 }
 

@@ -180,7 +180,20 @@ fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     );
     let mut idle = nodes.client(0);
     assert_eq!(idle.ask("PING"), STRANGER);
-    assert!(idle.try_answer().is_err(), "the connection ends");
+    let mut stalled = nodes.client(0);
+    stalled.write(b"*1\r\n$4\r\nPI");
+    // This connection has a client slot, and so cannot be evicted.
+    let mut reset = logged_in(&nodes, 0, "ann");
+    assert_eq!(reset.ask("PING"), "+PONG\r\n");
+    assert_eq!(reset.ask("RESET"), "+RESET\r\n");
+    let mut guesser = nodes.client(0);
+    for _ in 0..3 {
+        assert!(guesser.ask("AUTH ann wrong").starts_with("-WRONGPASS"));
+    }
+    for client in [stalled, reset, guesser] {
+        assert_eq!(client.rest(), "");
+    }
+    assert_eq!(idle.ask("PING"), STRANGER);
     let mut ann = logged_in(&nodes, 0, "ann");
     assert_eq!(ann.ask("PING"), "+PONG\r\n");
 }

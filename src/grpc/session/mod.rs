@@ -150,6 +150,11 @@ impl Session {
         self.phase == Phase::Open
     }
 
+    /// Whether the session is established, and no call is open or being opened.
+    pub fn is_idle(&self) -> bool {
+        self.is_established() && self.streams.is_empty() && self.block.is_none()
+    }
+
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }

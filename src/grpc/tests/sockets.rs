@@ -88,8 +88,12 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
+        Self::connect(false)
+    }
+
+    fn connect(needs_login: bool) -> Self {
         let (opened, closed) = (bounded(64), bounded(64));
-        let must_hurry = Arc::<AtomicBool>::default();
+        let must_hurry = Arc::new(AtomicBool::new(needs_login));
         let relay = Relay {
             opened: opened.0,
             closed: closed.0,
@@ -242,6 +246,16 @@ fn only_unauthenticated_clients_time_out() {
     pair.must_hurry.store(true, Ordering::SeqCst);
     pair.write(&ping());
     pair.expect(&["pong", "goaway 0 after 1"]);
+}
+
+#[test]
+fn before_its_login_a_connection_times_out_only_with_an_open_call() {
+    let mut pair = Pair::connect(true);
+    pair.write(&[ping(), unary(1, "/now", b"")].concat());
+    pair.expect(&["pong", "1 headers 200", "1 data 5", "1 end 0"]);
+    assert!(pair.opened.recv_timeout(HANDSHAKE * 3 / 2).is_err());
+    let _call = pair.call(&open(3));
+    pair.expect(&["goaway 0 after 3"]);
 }
 
 #[test]

@@ -167,6 +167,12 @@ pub trait ConnectionHandler: Send {
         false
     }
 
+    /// Whether the handler has no unfinished request. The handshake timeout is then suspended for a
+    /// connection that has no client slot yet: it stays until the node needs the room.
+    fn is_idle(&self) -> bool {
+        false
+    }
+
     /// When the connection needs a turn even without input. Asked after each turn.
     fn next_timer(&self) -> Option<Instant> {
         None

@@ -271,6 +271,14 @@ impl Protocol for PluginProtocol {
         self.client.in_flight.load(Ordering::SeqCst) > 0
     }
 
+    /// A connection with a client slot is never evicted, so it must time out once it needs a login.
+    fn is_idle(&self) -> bool {
+        matches!(self.admitted, Admitted::Candidate { .. })
+            && !self.awaits_node()
+            && !self.handler.is_behind()
+            && self.handler.is_idle()
+    }
+
     fn holds_permit(&self) -> bool {
         self.permit.is_some()
     }

@@ -49,7 +49,7 @@ pub(crate) struct Connection {
     pub(crate) deadline: Option<Instant>,
     /// When the event loop gives it a turn even without input.
     pub(crate) timer: Option<Instant>,
-    /// Whether the connection was accepted, and the other side has sent nothing so far.
+    /// Whether the caller has sent nothing since it connected or was last idle before its login.
     pub(crate) is_silent: bool,
     /// The stage after the last turn. The protocol's own stage may change between turns.
     pub(crate) stage: Stage,
@@ -207,7 +207,7 @@ impl Connection {
     }
 
     /// Whether the connection is still silent. A turn would then waste the handshake budget.
-    pub(crate) fn awaits_first_bytes(&mut self, event: &Event) -> bool {
+    pub(crate) fn stays_silent(&mut self, event: &Event) -> bool {
         self.is_silent &= !event.is_readable() && !self.ended;
         self.is_silent
     }
@@ -311,9 +311,20 @@ impl Connection {
         }
     }
 
-    /// Whether the TLS handshake is complete and nothing else has arrived.
-    pub(crate) fn is_idle_after_tls(&self) -> bool {
-        self.is_encrypted && !self.has_data && !self.writer.is_handshaking()
+    /// Whether an unidentified caller has finished all that it began: the TLS handshake, and any
+    /// requests. Connection pools hold such connections for hours before they log in.
+    pub(crate) fn is_idle_before_login(&self) -> bool {
+        if self.stage != Stage::Handshake {
+            return false;
+        }
+        if self.is_encrypted && !self.has_data {
+            return !self.writer.is_handshaking();
+        }
+        self.logins_left > 0
+            && !self.is_logging_in()
+            && self.input.bytes().is_empty()
+            && self.writer.queued() == 0
+            && self.protocol.is_idle()
     }
 
     /// Why the connection ends, if the other side has closed it.

@@ -52,6 +52,11 @@ pub(crate) trait Protocol: Send {
         false
     }
 
+    /// Whether an unidentified caller is between two requests.
+    fn is_idle(&self) -> bool {
+        false
+    }
+
     /// Whether the request in flight has a share of the budget for large requests.
     fn holds_permit(&self) -> bool {
         false

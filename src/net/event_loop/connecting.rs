@@ -71,15 +71,19 @@ impl EventLoop {
         Some(acceptor)
     }
 
-    /// Clears the deadline after a bare TLS handshake: clients may connect long before they send.
-    pub(super) fn wait_in_silence(&mut self, token: Token) {
+    /// Clears the deadline of a connection that is idle before its login, and returns whether it
+    /// did. The connection can still be evicted, and its next byte starts a new timeout.
+    pub(super) fn wait_in_silence(&mut self, token: Token) -> bool {
         if let Some(connection) = self.connections.get_mut(&token)
+            && connection.is_idle_before_login()
             && let Some(deadline) = connection.deadline.take()
         {
             connection.is_silent = true;
             self.deadlines.remove(&(deadline, token));
             self.silent.insert(token);
+            return true;
         }
+        false
     }
 
     /// The connection that makes room for a new one, which may be a member's.

@@ -83,7 +83,7 @@ pub(super) struct EventLoop {
     deadlines: BTreeSet<(Instant, Token)>,
     /// The same for each connection's `timer`.
     timers: BTreeSet<(Instant, Token)>,
-    /// The accepted connections on which nothing has come yet, the oldest first.
+    /// The unidentified connections that are silent and so have no deadline, the oldest first.
     silent: BTreeSet<Token>,
     /// The connections that are due a turn.
     runnable: Vec<Token>,
@@ -360,10 +360,9 @@ impl EventLoop {
                 let connection = self.connections.get_mut(&token);
                 match result {
                     // A new connection can be written to, and nothing has come yet.
-                    Ok(()) if connection.is_some_and(|c| c.awaits_first_bytes(event)) => {}
+                    Ok(()) if connection.is_some_and(|c| c.stays_silent(event)) => {}
                     Ok(()) => {
                         if was_silent {
-                            self.silent.remove(&token);
                             self.give_deadline(token);
                         }
                         self.make_runnable(token);
@@ -440,6 +439,7 @@ impl EventLoop {
         };
         connection.runnable = false;
         connection.is_waiting = false;
+        let was_unidentified = connection.stage == Stage::Handshake;
         let writer = connection.writer.clone();
         let mut turn = Turn {
             service,
@@ -454,9 +454,13 @@ impl EventLoop {
             delivered: false,
         };
         let turned = connection.turn(&mut self.scratch, &mut turn);
-        let (delivered, is_idle_after_tls) = (turn.delivered, connection.is_idle_after_tls());
+        let delivered = turn.delivered;
+        // A timer or another thread may have given a silent connection something to do.
+        if connection.is_silent {
+            self.give_deadline(token);
+        }
         self.advance(token);
-        self.end_turn(token, turned, is_idle_after_tls);
+        self.end_turn(token, turned, was_unidentified);
         delivered
     }
 
@@ -465,10 +469,10 @@ impl EventLoop {
         &mut self,
         token: Token,
         turned: Result<TurnOutcome, Close>,
-        is_idle_after_tls: bool,
+        was_unidentified: bool,
     ) {
         match turned {
-            Ok(TurnOutcome::Idle) if is_idle_after_tls => self.wait_in_silence(token),
+            Ok(TurnOutcome::Idle) if was_unidentified => _ = self.wait_in_silence(token),
             Ok(TurnOutcome::Idle) => {}
             Ok(TurnOutcome::More) => self.make_runnable(token),
             // The end of the login resumes it.
@@ -551,6 +555,8 @@ impl EventLoop {
     fn give_deadline(&mut self, token: Token) {
         let deadline = Instant::now() + self.local.limits.handshake;
         if let Some(connection) = self.connections.get_mut(&token) {
+            connection.is_silent = false;
+            self.silent.remove(&token);
             if let Some(earlier) = connection.deadline.replace(deadline) {
                 self.deadlines.remove(&(earlier, token));
             }
@@ -568,6 +574,10 @@ impl EventLoop {
             let connection = self.connections.get_mut(&token);
             if connection.is_some_and(Connection::is_delayed_by_node) {
                 self.give_deadline(token);
+                continue;
+            }
+            // Another thread may have sent the last reply, which causes no turn.
+            if self.wait_in_silence(token) {
                 continue;
             }
             let limits = &self.local.limits;

@@ -1,5 +1,6 @@
 //! Clients that speak another protocol, and may lose their place while they are connected.
 
+use super::peers::peer_hello;
 use super::*;
 
 /// A protocol of one letter. Its clients have to hurry while `hurry` is set.
@@ -44,6 +45,10 @@ impl ConnectionHandler for Reader {
 
     fn must_hurry(&self) -> bool {
         self.hurry.load(Ordering::SeqCst)
+    }
+
+    fn is_idle(&self) -> bool {
+        true
     }
 }
 
@@ -108,4 +113,40 @@ fn a_handshake_that_waits_for_its_turn_does_not_time_out() {
             "it timed out in the queue"
         );
     }
+}
+
+#[test]
+fn connections_that_are_idle_before_their_login_stay_until_the_room_is_needed() {
+    let mut config = config(1);
+    config.limits.handshake = Duration::from_millis(500);
+    config.limits.max_clients = 2;
+    config.limits.beside_clients = 2;
+    let mut net = Net::bind(config).unwrap();
+    net.receive_guests(Box::new(Letters {
+        hurry: Arc::new(AtomicBool::new(true)),
+        work: Duration::ZERO,
+    }));
+    let node = Node::run(1, net, 1 << 10, true);
+    let is_served = |mut socket: &TcpStream| {
+        let mut echo = [0];
+        socket.write_all(b"x").is_ok() && socket.read_exact(&mut echo).is_ok() && echo == *b"x"
+    };
+    let connect = || {
+        let socket = TcpStream::connect(node.address).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        assert!(is_served(&socket), "idle connections keep others out");
+        socket
+    };
+    let first = connect();
+    let mut stalled = Remote::connect(node.address);
+    stalled.write(&MAGIC);
+    stalled.expect_closed();
+    assert!(is_served(&first), "an idle connection timed out");
+
+    let _others = [(); 8].map(|()| connect());
+    assert!(!is_served(&first));
+    node.client().round_trip(1);
+    let mut peer = Remote::connect(node.address);
+    peer.write(&opening(&peer_hello(2)));
+    assert!(matches!(peer.read(), Ok(Welcome::Peer(_))));
 }
