@@ -20,6 +20,7 @@ mod offline;
 mod output;
 mod purge;
 mod recover;
+mod resource_limits;
 mod self_repair;
 mod settings;
 mod stderr;
@@ -38,14 +39,13 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
 
 use crate::kv::{Command, Kv};
 use crate::machine::StateMachine;
-use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError, memory_limit};
+use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError};
 use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 
@@ -73,6 +73,10 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     if let Some(code) = crate::kv::isolate_script_compiler() {
         return code;
     }
+    if let Err(message) = resource_limits::ensure_stack() {
+        eprintln!("kvnode: {message}");
+        return Exit::Usage.into();
+    }
     if let Some(command) = offline::Command::from_args() {
         return offline::run(command).into();
     }
@@ -88,6 +92,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
             return Exit::Usage.into();
         }
     };
+    resource_limits::raise();
     // Exceeding `ulimit -f` raises SIGXFSZ, which kills the process silently. With a handler, the
     // write fails instead and the node reports it.
     let too_large = Arc::new(AtomicBool::new(false));
@@ -96,10 +101,9 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
         return Exit::Failed.into();
     }
     if let Err(error) = logging::init(args.log_format, args.id) {
-        eprintln!("kvnode: cannot start a thread for logging: {error}");
+        eprintln!("kvnode: {}", StartError::Thread(error));
         return Exit::Failed.into();
     }
-    raise_file_limit();
     let ended = run(args, open_disk);
     log::logger().flush();
     let exit = ended.unwrap_or_else(|(exit, message)| {
@@ -115,38 +119,8 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     exit.into()
 }
 
-/// Raises the soft limit on open files to the hard limit.
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let most = Rlimit {
-        current: limit.maximum.or(limit.current),
-        ..limit
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, most) {
-        log::warn!(
-            "cannot raise the open file limit from {:?}: {error}",
-            limit.current
-        );
-    }
-}
-
-/// Refuses a `ulimit -v` under which a full store and one large script would abort the process.
-fn check_address_space() -> Result<(), (Exit, String)> {
-    const LEAST_KIB: u64 = 768 << 10;
-    match getrlimit(Resource::As).current.map(|bytes| bytes >> 10) {
-        Some(kib) if kib < LEAST_KIB => Err((
-            Exit::Usage,
-            format!(
-                "ulimit -v is {kib} KiB, and a node needs {LEAST_KIB}. Raise it, and use \
-                 --memory-limit or a cgroup to keep the node small"
-            ),
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
-    check_address_space()?;
+    resource_limits::check().map_err(|message| (Exit::Usage, message))?;
     let (is_dev, max_clients) = (args.dev, args.max_clients as usize);
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
@@ -154,7 +128,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
     let script_time =
         Some(Duration::from_millis(args.script_time_limit)).filter(|it| !it.is_zero());
-    let memory = args.memory_limit.or_else(memory_limit).filter(|it| *it > 0);
+    let memory = resource_limits::memory(args.memory_limit);
     memory.inspect(|bytes| crate::kv::fit_scripts_into(*bytes));
     purge::start(memory);
     let schedule = args.backups.schedule(&args.data);
@@ -309,54 +283,45 @@ fn serve(
     config: &Config,
     admin: Option<(Command, bool)>,
     is_dev: bool,
-    mut signals: Signals,
+    signals: Signals,
     files: Option<tls::Files>,
 ) -> Result<Exit, (Exit, String)> {
     let tls = config.tls.as_deref();
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
     let stopped = &stopped;
-    let ended = thread::scope(|scope| {
-        scope.spawn(move || systemd::report(node, stopped));
-        if let Some(files) = files {
-            scope.spawn(move || files.watch(node, tls, stopped));
+    let initialize = move || {
+        if let Some((begin, resets)) = admin {
+            auth::create_admin(node, &begin);
+            if resets {
+                auth::reset_admin(node, &begin);
+            }
         }
-        scope.spawn(move || {
-            if let Some((begin, resets)) = admin {
-                auth::create_admin(node, &begin);
-                if resets {
-                    auth::reset_admin(node, &begin);
-                }
-            }
-            if is_dev {
-                dev::announce(node, config);
-            }
-        });
-        scope.spawn(move || {
-            let mut others =
-                (signals.forever()).filter(|it| !tls::reload_on_sighup(*it, node, tls));
-            if let Some(signal) = others.next() {
-                log::info!(
-                    "signal {signal}: transferring leadership and stopping; a second signal stops \
-                     at once"
-                );
-                thread::spawn(move || {
-                    if signals.forever().any(|signal| signal != SIGHUP) {
-                        std::process::exit(Exit::Failed as i32);
-                    }
-                });
-                systemd::stopping();
-                // If the transfer fails, the others elect a leader after their election timeout.
-                node.resign(Duration::from_secs(1));
-                node.shutdown();
-            }
-        });
+        if is_dev {
+            dev::announce(node, config);
+        }
+    };
+    let mut tasks: Vec<Box<dyn FnOnce() + Send + '_>> = vec![
+        Box::new(move || systemd::report(node, stopped)),
+        Box::new(move || handle_signals(node, config, signals)),
+    ];
+    if let Some(files) = files {
+        tasks.push(Box::new(move || files.watch(node, tls, stopped)));
+    }
+    tasks.push(Box::new(initialize));
+    let ended = thread::scope(|scope| {
+        let started = tasks
+            .into_iter()
+            .try_for_each(|task| thread::Builder::new().spawn_scoped(scope, task).map(drop));
+        if started.is_err() {
+            node.shutdown();
+        }
         let ended = node.wait();
         drop(running);
         closer.close();
-        ended
+        started.map(|()| ended)
     });
-    match ended {
+    match ended.map_err(|error| explain(StartError::Thread(error)))? {
         Ok(()) => Ok(Exit::Stopped),
         Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
             Err((Exit::Folder, fault.to_string()))
@@ -364,4 +329,26 @@ fn serve(
         Err(error @ NodeError::Replaced { .. }) => Err((Exit::Folder, error.to_string())),
         Err(error) => Err((Exit::Failed, error.to_string())),
     }
+}
+
+/// Reloads the certificates on SIGHUP, and stops the node on any other signal.
+fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
+    let tls = config.tls.as_deref();
+    let signal = (signals.forever()).find(|it| !tls::reload_on_sighup(*it, node, tls));
+    let Some(signal) = signal else {
+        return;
+    };
+    log::info!(
+        "signal {signal}: transferring leadership and stopping; a second signal stops at once"
+    );
+    // At the limit on threads, the node must still stop.
+    let _ = thread::Builder::new().spawn(move || {
+        if signals.forever().any(|signal| signal != SIGHUP) {
+            std::process::exit(Exit::Failed as i32);
+        }
+    });
+    systemd::stopping();
+    // If the transfer fails, the others elect a leader after their election timeout.
+    node.resign(Duration::from_secs(1));
+    node.shutdown();
 }

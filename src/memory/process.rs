@@ -8,11 +8,15 @@ use rustix::process::{Resource, getrlimit};
 /// The smallest of the machine's RAM, the limits of this process's cgroups and three quarters of
 /// its resource limits, in bytes. `None` if none is known.
 pub fn memory_limit() -> Option<u64> {
+    let limits = [memory_within_rlimits(), ram(), of_cgroups(Path::new("/"))];
+    limits.into_iter().flatten().min()
+}
+
+/// The memory that this process can use under its limits on data and address space.
+pub(crate) fn memory_within_rlimits() -> Option<u64> {
     let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     // These count address space that is never touched, such as most of each thread's stack.
-    let rlimits = rlimits.map(|limit| limit.map(|bytes| bytes / 4 * 3));
-    let others = [ram(), of_cgroups(Path::new("/"))];
-    rlimits.into_iter().chain(others).flatten().min()
+    rlimits.into_iter().flatten().min().map(|it| it / 4 * 3)
 }
 
 /// The resident bytes of this process, without mapped files, whose pages the kernel can drop.

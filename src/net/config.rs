@@ -87,6 +87,11 @@ const RESERVED_FILES: usize = 256;
 /// The extra slots grow with the clients, whose handshakes share them, up to this number.
 const MAX_BESIDE_CLIENTS: usize = 256;
 
+pub(super) const ADMIN_PORT_CLIENTS: usize = 64;
+pub(super) const ADMIN_PORT_SPARE: usize = 32;
+pub(super) const METRICS_PORT_CLIENTS: usize = 16;
+pub(super) const METRICS_PORT_SPARE: usize = 16;
+
 impl Limits {
     /// The default limits, but for this many clients.
     pub(crate) fn for_clients(max_clients: usize) -> Self {
@@ -98,20 +103,26 @@ impl Limits {
         }
     }
 
-    /// The file descriptor limit that these limits need.
-    pub(crate) fn open_files(&self) -> usize {
-        (self.max_clients).saturating_add(self.beside_clients + RESERVED_FILES)
+    /// The most connections at the admin and metrics ports, which these limits do not count.
+    pub(crate) fn at_other_ports(has_admin: bool, has_metrics: bool) -> usize {
+        usize::from(has_admin) * (ADMIN_PORT_CLIENTS + ADMIN_PORT_SPARE)
+            + usize::from(has_metrics) * (METRICS_PORT_CLIENTS + METRICS_PORT_SPARE)
+    }
+
+    /// The file descriptor limit that these limits need, if the process needs `own` besides.
+    pub(crate) fn open_files(&self, own: usize) -> usize {
+        (self.max_clients).saturating_add(self.beside_clients + RESERVED_FILES.max(own))
     }
 
     /// Limits that fit a file descriptor limit. A node that cannot open a log segment must stop, so
     /// connections may not take them all.
     pub fn within(open_files: usize) -> Self {
-        Self::default().fitted(open_files)
+        Self::default().fitted(open_files, 0)
     }
 
-    /// Lowers the connection limits to fit a file descriptor limit.
-    pub(crate) fn fitted(self, open_files: usize) -> Self {
-        let accepted = open_files - RESERVED_FILES.min(open_files / 2);
+    /// Lowers the connection limits to fit a file descriptor limit, and to leave at least `own`.
+    pub(crate) fn fitted(self, open_files: usize, own: usize) -> Self {
+        let accepted = open_files.saturating_sub(RESERVED_FILES.min(open_files / 2).max(own));
         // Under a low limit, most descriptors go to clients.
         let least = Self::default().beside_clients.min(accepted / 2);
         let surplus = accepted.saturating_sub(self.max_clients);

@@ -24,7 +24,10 @@ pub enum StartError {
     #[error(transparent)]
     Inadmissible(#[from] InadmissibleInLog),
     /// A thread could not be spawned.
-    #[error("cannot start a thread: {0}")]
+    #[error(
+        "cannot start a thread: {0}. Allow a node 64 threads and processes (ulimit -u, TasksMax of \
+         systemd, or a container's limit on pids)"
+    )]
     Thread(std::io::Error),
 }
 

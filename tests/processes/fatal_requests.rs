@@ -148,7 +148,7 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     let mut cluster = Cluster::start(1);
     let mut redis = cluster.redis(1);
     assert_eq!(redis.ask("SET kept value"), "+OK\r\n");
-    for key in 0..30 {
+    for key in 0..52 {
         assert_eq!(
             redis.ask(&format!("SETRANGE k{key} 8000000 x")),
             ":8000001\r\n"
@@ -160,7 +160,7 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
         &[
             "sh",
             "-c",
-            "ulimit -c 0; ulimit -d 200000; exec \"$@\"",
+            "ulimit -c 0; ulimit -d 409600; exec \"$@\"",
             "sh",
         ],
     );

@@ -12,18 +12,20 @@ use raftkv::raft::NodeId;
 use crate::common::processes::{Cluster, text};
 use crate::common::{PATIENCE, wait_until};
 
-/// In blocks of 1024 bytes: more than the first megabyte that a log is given, less than two.
-const LIMIT: &str = "1500";
+/// More than the first megabyte that a log is given, less than two.
+const LIMIT: &str = "--fsize=1536000:";
 
 /// A limit on the size of files plays the full disk. It comes in the middle of a write of the log,
 /// for a log that has only begun has nothing made ready.
 #[test]
 fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_space() {
-    let mut cluster = Cluster::start(1);
-    assert!(cluster.stop(1).unwrap().status.success());
-    let limited = format!("ulimit -S -f {LIMIT}; exec \"$0\" \"$@\"");
-    cluster.run_under(1, &["bash", "-c", &limited]);
-    cluster.restart([1]).unwrap();
+    let cluster = Cluster::start(1);
+    // A node would raise a limit that it finds at its start.
+    let pid = cluster.node(1).pid().to_string();
+    let limited = Command::new("prlimit")
+        .args(["--pid", &pid, LIMIT])
+        .status();
+    assert!(limited.unwrap().success());
     // Two puts wait for this long. The others must not, even if a sync stalls.
     let clerk = cluster.clerk_for(Duration::from_secs(8));
     let value = vec![b'x'; 200_000];
@@ -50,7 +52,6 @@ fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_spac
         assert_eq!(kept.as_deref(), Some(&value[..]), "{number}");
     }
 
-    let pid = cluster.node(1).pid().to_string();
     let raised = Command::new("prlimit")
         .args(["--pid", &pid, "--fsize=unlimited:unlimited"])
         .status();

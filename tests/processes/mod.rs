@@ -44,6 +44,7 @@ mod recover;
 mod redis_import;
 mod reference;
 mod resident_memory;
+mod resource_limits;
 mod rot;
 mod scans;
 mod scripts;

@@ -134,7 +134,7 @@ fn under_a_limit_on_address_space_a_full_store_still_runs_the_largest_script() {
 #[test]
 fn a_small_node_gives_scripts_less_memory() {
     let mut cluster = Cluster::not_started(1);
-    cluster.run_under(1, &["bash", "-c", "ulimit -d 131072; exec \"$0\" \"$@\""]);
+    cluster.give(1, &["--memory-limit", "96MiB"]);
     cluster.restart([1]).unwrap();
     let mut redis = ready(&cluster);
     let reply = redis.eval("return #('x'):rep(120e6)", "0");

@@ -8,13 +8,10 @@ use std::collections::BTreeSet;
 
 use mio::Token;
 
-use crate::net::config::Limits;
+use crate::net::config::{
+    ADMIN_PORT_CLIENTS, ADMIN_PORT_SPARE, Limits, METRICS_PORT_CLIENTS, METRICS_PORT_SPARE,
+};
 use crate::net::conn::protocol::Slot;
-
-const ADMIN_PORT_CLIENTS: usize = 64;
-const ADMIN_PORT_SPARE: usize = 32;
-const METRICS_PORT_CLIENTS: usize = 16;
-const METRICS_PORT_SPARE: usize = 16;
 
 pub(super) struct Slots {
     pub max_clients: usize,

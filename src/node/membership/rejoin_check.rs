@@ -119,9 +119,12 @@ impl RejoinCheck {
         let answers: Vec<_> = thread::scope(|scope| {
             let asked: Vec<_> = (self.addresses)
                 .iter()
-                .map(|address| scope.spawn(move || ask(address)))
+                .map(|address| thread::Builder::new().spawn_scoped(scope, move || ask(address)))
                 .collect();
-            let answers = asked.into_iter().map(|thread| thread.join());
+            let answers = asked.into_iter().map(|thread| match thread {
+                Ok(thread) => thread.join(),
+                Err(error) => Ok(Err(format!("cannot start a thread: {error}"))),
+            });
             answers
                 .map(|answer| answer.unwrap_or_else(|_| Err("a thread has panicked".into())))
                 .collect()

@@ -2,6 +2,7 @@
 //! its threads.
 
 pub(crate) mod data_dir;
+mod open_files;
 pub(crate) mod parts;
 
 use std::io;
@@ -113,8 +114,10 @@ impl Node {
             check_bootstrap(&config, true)?;
             listen_address(&config, None)?;
         }
+        let has_metrics_port = front_ends.is_some_and(|it| it.metrics_listen.is_some());
+        let limits = open_files::connection_limits(&config, max_clients, has_metrics_port)?;
         let disk = open_disk(&config.data)?;
-        Self::serve_within(config, machine, &disk, limits(max_clients), front_ends)
+        Self::serve_within(config, machine, &disk, limits, front_ends)
     }
 
     /// The checks of a start that need neither the data directory nor a listener. A host name need
@@ -275,24 +278,6 @@ fn transport(
         cluster: config.cluster.clone(),
         reach: config.reach.clone(),
     }
-}
-
-/// Connection limits that fit the process's open file limit.
-fn limits(max_clients: usize) -> net::Limits {
-    let wanted = net::Limits::for_clients(max_clients);
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let files = files.map_or(usize::MAX, |it| it.try_into().unwrap_or(usize::MAX));
-    let limits = wanted.clone().fitted(files);
-    if limits.max_clients < max_clients {
-        log::warn!(
-            "this process may have {files} files open, so the node serves at most {} clients \
-             instead of {max_clients}: raise the limit (ulimit -n, or LimitNOFILE of systemd) to \
-             {}, or lower --max-clients",
-            limits.max_clients,
-            wanted.open_files()
-        );
-    }
-    limits
 }
 
 fn given(
