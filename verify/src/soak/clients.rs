@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 
+use super::accounts::Account;
 use super::history::{Line, Outcome, Request, Writer};
 use super::workload::{Keys, Workload};
 use raftkv::client::{Clerk, Error, Kind, Options};
@@ -212,6 +213,7 @@ fn outcome_of_error(request: &Request, error: &Error) -> Outcome {
 pub struct CliCaller<'a> {
     program: PathBuf,
     servers: String,
+    account: Account,
     /// The process ID, or 0 if it is not running. Locked while the process is signalled or killed,
     /// so that no signal goes to a stale ID.
     pid: &'a Mutex<u32>,
@@ -225,10 +227,11 @@ struct Cli {
 }
 
 impl<'a> CliCaller<'a> {
-    pub fn new(program: PathBuf, servers: String, pid: &'a Mutex<u32>) -> Self {
+    pub fn new(program: PathBuf, servers: String, account: Account, pid: &'a Mutex<u32>) -> Self {
         Self {
             program,
             servers,
+            account,
             pid,
             process: None,
         }
@@ -237,6 +240,7 @@ impl<'a> CliCaller<'a> {
     fn start(&self) -> io::Result<Cli> {
         let mut command = Command::new(&self.program);
         command.args(["--cluster", &self.servers, "-o", "json", "--timeout", "4s"]);
+        self.account.configure(&mut command);
         let streams = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = streams.stderr(Stdio::null()).spawn()?;
         let missing = || io::Error::other("a pipe to kvcli is missing");

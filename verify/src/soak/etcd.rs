@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
+use super::accounts::{Account, Stream};
 use super::clients::Caller;
 use super::history::{Line, Outcome, Request};
 use crate::sim::Random;
@@ -34,10 +35,15 @@ const REFUSALS: [&str; 3] = [
 const UNKNOWN: u64 = 2;
 const UNAVAILABLE: u64 = 14;
 
+type Connection = BufReader<Box<dyn Stream>>;
+
 pub struct EtcdCaller {
     servers: Vec<SocketAddr>,
+    account: Account,
+    /// Requested once, because every node must accept it after any fault.
+    token: Option<String>,
     random: Random,
-    connection: Option<BufReader<TcpStream>>,
+    connection: Option<Connection>,
     /// The highest revision in any reply so far.
     revision: u64,
 }
@@ -54,9 +60,11 @@ impl Caller for EtcdCaller {
 }
 
 impl EtcdCaller {
-    pub fn new(servers: Vec<SocketAddr>, seed: u64) -> Self {
+    pub fn new(servers: Vec<SocketAddr>, account: Account, seed: u64) -> Self {
         Self {
             servers,
+            account,
+            token: None,
             random: Random::new(seed),
             connection: None,
             revision: 0,
@@ -130,7 +138,8 @@ impl EtcdCaller {
     fn post(&mut self, method: &str, body: &Value) -> Result<Value, Outcome> {
         let connection = self.connection.take().map_or_else(|| self.connect(), Ok);
         let mut connection = connection.map_err(|error| Outcome::NotExecuted(error.to_string()))?;
-        let reply = exchange(&mut connection, method, body);
+        let path = format!("kv/{method}");
+        let reply = exchange(&mut connection, &path, self.token.as_deref(), body);
         let reply = reply.map_err(|error| Outcome::Unknown(error.to_string()))?;
         let reply = self.judge(&reply, method != "range")?;
         // Reconnect occasionally to spread the clients over the nodes.
@@ -138,11 +147,20 @@ impl EtcdCaller {
         Ok(reply)
     }
 
-    fn connect(&mut self) -> io::Result<BufReader<TcpStream>> {
-        let stream = TcpStream::connect_timeout(self.random.pick(&self.servers), TIMEOUT)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(BufReader::new(stream))
+    fn connect(&mut self) -> io::Result<Connection> {
+        let server = *self.random.pick(&self.servers);
+        if let Some(login) = self.account.login()
+            && self.token.is_none()
+        {
+            // A node closes the connection after a request without a token.
+            let mut connection = BufReader::new(self.account.connect(&server, TIMEOUT)?);
+            let body = json!({"name": login.user, "password": login.password});
+            let text = exchange(&mut connection, "auth/authenticate", None, &body)?;
+            let reply: Value = serde_json::from_str(&text)?;
+            let token = reply["token"].as_str().ok_or(io::Error::other(text))?;
+            self.token = Some(token.to_string());
+        }
+        Ok(BufReader::new(self.account.connect(&server, TIMEOUT)?))
     }
 
     /// Classifies an error. Otherwise checks that revisions never fall, and rise with each write.
@@ -205,14 +223,16 @@ pub fn each_kind_was_answered(answers: &Answers) -> Result<(), String> {
 
 /// Returns the body of the response.
 fn exchange(
-    connection: &mut BufReader<TcpStream>,
+    connection: &mut Connection,
     method: &str,
+    token: Option<&str>,
     body: &Value,
 ) -> io::Result<String> {
-    let host = connection.get_ref().peer_addr()?;
+    let host = connection.get_ref().socket().peer_addr()?;
+    let login = token.map_or(String::new(), |it| format!("authorization: {it}\r\n"));
     let body = body.to_string();
     let request = format!(
-        "POST /v3/kv/{method} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {}\r\n\r\n{body}",
+        "POST /v3/{method} HTTP/1.1\r\nhost: {host}\r\n{login}content-length: {}\r\n\r\n{body}",
         body.len()
     );
     connection.get_mut().write_all(request.as_bytes())?;
@@ -261,7 +281,7 @@ mod tests {
 
     #[test]
     fn etcd_replies_are_judged_by_their_error_and_revision() {
-        let mut caller = EtcdCaller::new(Vec::new(), 0);
+        let mut caller = EtcdCaller::new(Vec::new(), Account::default(), 0);
         let at = |revision: &str| json!({"header": {"revision": revision}});
         let error = |code: u64, message: &str| json!({"code": code, "message": message});
         for (reply, is_write, expected) in [

@@ -145,7 +145,7 @@ mod tests {
             called_us: u64::from(number) * 10,
             returned_us: u64::from(number) * 10 + 5,
             request: Request::Append {
-                key: "a-1".into(),
+                key: "shop/a-1".into(),
                 value: format!("<{number}>"),
             },
             outcome,
@@ -157,7 +157,9 @@ mod tests {
             client: 1,
             called_us: 1000,
             returned_us: 1001,
-            request: Request::Get { key: "a-1".into() },
+            request: Request::Get {
+                key: "shop/a-1".into(),
+            },
             outcome: Outcome::Value(Some(value.into())),
         }
     }

@@ -6,6 +6,7 @@
 //! hold the same state. The history is saved so that it can be checked again. See
 //! `docs/internals/soak.md` for how to run the test and read its report.
 
+mod accounts;
 mod clients;
 mod convergence;
 mod disk;
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use raftkv::client::Clerk;
 use raftkv::raft::Index;
 
+use accounts::Accounts;
 use clients::{Caller, ClerkCaller, CliCaller, History};
 use disk::SmallDisk;
 use etcd::EtcdCaller;
@@ -176,10 +178,16 @@ struct Run<'a> {
 impl Run<'_> {
     /// Runs the clients and the faults, then compares the nodes. Does not check the history.
     fn execute(&mut self, interrupted: &AtomicBool) -> Result<(), String> {
+        let accounts = self.testbed.accounts.clone();
         let mut callers = callers(self.options, &self.plan, &self.testbed, &self.cli)?;
         if let Some(older) = &self.options.older {
             let servers = self.testbed.nodes.addresses().join(",");
-            let older = CliCaller::new(older.kvcli.clone(), servers, &self.older_cli);
+            let older = CliCaller::new(
+                older.kvcli.clone(),
+                servers,
+                accounts.shop.clone(),
+                &self.older_cli,
+            );
             callers.push(Box::new(older));
         }
         if self
@@ -192,7 +200,8 @@ impl Run<'_> {
         }
         for client in self.etcd_clients.clone() {
             let seed = self.options.seed.wrapping_add(client as u64);
-            callers.push(Box::new(EtcdCaller::new(self.testbed.sockets(), seed)));
+            let caller = EtcdCaller::new(self.testbed.sockets(), accounts.shop.clone(), seed);
+            callers.push(Box::new(caller));
         }
         let last_reader = callers.len();
         let (history, keys, plan) = (&self.history, &self.keys, &self.plan);
@@ -201,6 +210,7 @@ impl Run<'_> {
         let (servers, sockets) = (self.testbed.routes(), self.testbed.sockets());
         let redis = redis::Clients::new(
             sockets,
+            accounts.queue,
             seed,
             self.options.older.is_some(),
             history,
@@ -220,9 +230,13 @@ impl Run<'_> {
             stalled_us: 0,
         };
         nemesis.heal()?;
+        if self.options.older.is_none() {
+            let added = Accounts::add(&self.options.programs.kvcli, &nemesis.testbed.nodes);
+            added.map_err(|error| error.to_string())?;
+        }
         // The cluster refuses transactions while it has 0.1.0 nodes.
-        let txn_clients =
-            has_transactions.then(|| Clients::connect(servers, seed, history, &self.notes));
+        let txn_clients = has_transactions
+            .then(|| Clients::connect(servers, accounts.kubernetes, seed, history, &self.notes));
         let txn_clients = txn_clients.transpose()?;
         let result = thread::scope(|scope| {
             txn_clients
@@ -251,7 +265,7 @@ impl Run<'_> {
     fn last_clerk(&self) -> Result<Clerk, String> {
         let options = raftkv::client::Options {
             deadline: nemesis::PROGRESS_TIMEOUT,
-            ..clients::options(self.options.seed)
+            ..self.testbed.accounts.shop.options(self.options.seed)
         };
         let clerk = Clerk::with_options(self.testbed.nodes.addresses(), options);
         clerk.map_err(|error| error.to_string())
@@ -379,7 +393,7 @@ fn callers<'a>(
             false => testbed.proxied(),
         };
         let seed = options.seed.wrapping_add(client as u64);
-        let clerk = Clerk::with_options(servers, clients::options(seed));
+        let clerk = Clerk::with_options(servers, testbed.accounts.shop.options(seed));
         callers.push(Box::new(ClerkCaller(
             clerk.map_err(|error| error.to_string())?,
         )));
@@ -388,7 +402,8 @@ fn callers<'a>(
         options.programs.kvcli.clone(),
         testbed.nodes.addresses().join(","),
     );
-    callers.push(Box::new(CliCaller::new(program, servers, cli)));
+    let account = testbed.accounts.shop.clone();
+    callers.push(Box::new(CliCaller::new(program, servers, account, cli)));
     Ok(callers)
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::{fs, thread};
 
 use parking_lot::Mutex;
 
+use super::accounts::{Account, Stream};
 use super::clients::History;
 use super::nemesis::PROGRESS_TIMEOUT;
 use crate::sim::Random;
@@ -34,6 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The Redis clients of a run.
 pub struct Clients<'a> {
     servers: Vec<SocketAddr>,
+    account: Account,
     seed: u64,
     is_upgrade: bool,
     history: &'a History,
@@ -46,7 +48,7 @@ struct Client<'a> {
     shared: &'a Clients<'a>,
     number: u64,
     random: Random,
-    connection: Option<BufReader<TcpStream>>,
+    connection: Option<BufReader<Box<dyn Stream>>>,
     /// The commands that this connection supports besides strings.
     has_scripts: bool,
     has_lists: bool,
@@ -55,6 +57,7 @@ struct Client<'a> {
 impl<'a> Clients<'a> {
     pub fn new(
         servers: Vec<SocketAddr>,
+        account: Account,
         seed: u64,
         is_upgrade: bool,
         history: &'a History,
@@ -62,6 +65,7 @@ impl<'a> Clients<'a> {
     ) -> Self {
         Self {
             servers,
+            account,
             seed,
             is_upgrade,
             history,
@@ -205,12 +209,24 @@ impl Client<'_> {
         if self.connection.is_some() {
             return Ok(());
         }
-        let stream = TcpStream::connect_timeout(self.random.pick(&self.shared.servers), TIMEOUT)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT / 10))?;
+        let account = &self.shared.account;
+        let stream = account.connect(self.random.pick(&self.shared.servers), TIMEOUT)?;
         let mut connection = BufReader::new(stream);
+        if let Some(login) = account.login() {
+            let auth = ["AUTH", login.user.as_str(), login.password.as_str()];
+            for words in [&auth[..], &["SELECT", "1"][..]] {
+                if let Resp::Error(why) = call(&mut connection, words)? {
+                    return Err(io::Error::other(why));
+                }
+            }
+        }
+        let socket = connection.get_ref().socket();
+        socket.set_read_timeout(Some(TIMEOUT / 10))?;
         match call(&mut connection, &["GET", "probe"])? {
-            Resp::Null => connection.get_ref().set_read_timeout(Some(TIMEOUT))?,
+            Resp::Null => connection
+                .get_ref()
+                .socket()
+                .set_read_timeout(Some(TIMEOUT))?,
             reply => return Err(io::Error::other(format!("{reply:?}"))),
         }
         if self.shared.is_upgrade {
@@ -228,7 +244,10 @@ impl Client<'_> {
     }
 }
 
-fn call(connection: &mut BufReader<TcpStream>, words: &[impl AsRef<[u8]>]) -> io::Result<Resp> {
+fn call(
+    connection: &mut BufReader<Box<dyn Stream>>,
+    words: &[impl AsRef<[u8]>],
+) -> io::Result<Resp> {
     (connection.get_mut()).write_all(&raftkv::testkit::resp::encoded(words))?;
     Resp::read(connection)
 }

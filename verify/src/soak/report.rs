@@ -139,8 +139,8 @@ impl Report<'_> {
             let seconds = self.stalled_us as f64 / 1e6;
             writeln!(f, "| test runner stalled | {seconds:.1} s |")?;
         }
-        let closed = count("checksum");
-        writeln!(f, "| connections closed for a bad checksum | {closed} |")?;
+        let closed = count("checksum") + count("cannot decrypt");
+        writeln!(f, "| connections closed for corrupted bytes | {closed} |")?;
         match self.converged_at {
             Some(index) => writeln!(f, "| nodes converged | at entry {index} |\n"),
             None => writeln!(f, "| nodes converged | no |\n"),

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::Programs;
-use super::clients;
+use super::accounts::Accounts;
 use raftkv::client::Clerk;
 use raftkv::raft::{NodeId, RoleName};
 use raftkv::testkit::{Cable, ProcessCluster, Proxy, Quality};
@@ -17,6 +17,7 @@ use raftkv::wire::client::Status;
 
 pub struct Testbed {
     pub nodes: ProcessCluster,
+    pub accounts: Accounts,
     frozen: BTreeSet<NodeId>,
     /// The peer links, keyed by (from, to).
     pub cables: BTreeMap<(NodeId, NodeId), Cable>,
@@ -29,7 +30,7 @@ pub struct Testbed {
 
 impl Testbed {
     /// Sets up nodes of an older release. They connect directly, because that release cannot be
-    /// configured to use proxies.
+    /// configured to use proxies. It may lack the manual's settings too, so there are no users.
     pub fn with_older_release(
         older: &Programs,
         folder: &Path,
@@ -41,7 +42,7 @@ impl Testbed {
         for id in nodes.ids() {
             nodes.give(id, &["--snapshot-log-bytes", &bytes]);
         }
-        Self::with(nodes)
+        Self::with(nodes, Accounts::default())
     }
 
     /// Sets up nodes and proxies, without starting the nodes.
@@ -52,6 +53,7 @@ impl Testbed {
         snapshot_log_bytes: u64,
     ) -> io::Result<Self> {
         let mut nodes = ProcessCluster::new(&programs.kvnode, folder.to_path_buf(), size)?;
+        let accounts = Accounts::prepare(&programs.kvcli, &mut nodes)?;
         let cables = nodes.link_all()?;
         let mut client_cables = BTreeMap::new();
         let mut client_links = Vec::new();
@@ -73,16 +75,17 @@ impl Testbed {
             cables,
             client_cables,
             client_links,
-            ..Self::with(nodes)?
+            ..Self::with(nodes, accounts)?
         })
     }
 
     /// Creates a testbed without proxies.
-    fn with(nodes: ProcessCluster) -> io::Result<Self> {
-        let monitor = Clerk::with_options(nodes.addresses(), clients::options(0));
+    fn with(nodes: ProcessCluster, accounts: Accounts) -> io::Result<Self> {
+        let monitor = Clerk::with_options(nodes.addresses(), accounts.admin.options(0));
         Ok(Self {
             monitor: monitor.map_err(io::Error::other)?,
             nodes,
+            accounts,
             frozen: BTreeSet::new(),
             cables: BTreeMap::new(),
             client_cables: BTreeMap::new(),

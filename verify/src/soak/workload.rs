@@ -13,10 +13,10 @@ use super::history::{Line, Outcome, Request};
 use crate::sim::Random;
 
 /// The prefix of the append-only keys.
-pub const APPENDED: &str = "a";
-const MIXED: &str = "m";
-const COUNTER: &str = "c";
-const LARGE: &str = "l";
+pub const APPENDED: &str = "shop/a";
+const MIXED: &str = "shop/m";
+const COUNTER: &str = "shop/c";
+const LARGE: &str = "shop/l";
 
 /// The key prefixes, each with its number of active keys.
 const PREFIXES: [(&str, usize); 4] = [(APPENDED, 3), (MIXED, 3), (COUNTER, 1), (LARGE, 2)];

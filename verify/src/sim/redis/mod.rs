@@ -158,7 +158,9 @@ impl Op {
         let wrong = || Outcome::Wrong(format!("{reply:?}"));
         match (self, reply) {
             (_, Resp::Error(text)) => match text.split(' ').next() {
-                Some("TRYAGAIN" | "CLUSTERDOWN" | "OOM") => Outcome::Refused(text.clone()),
+                Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "OOM") => {
+                    Outcome::Refused(text.clone())
+                }
                 _ if text.starts_with("ERR the leader died") && text.ends_with("not executed") => {
                     Outcome::Refused(text.clone())
                 }

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 
 use super::{Fact, LATEST, MAX_EXPIRY_DELAY_US, Note, Seen, WATCHED};
 use crate::sim::Random;
-use crate::soak::clients::{self, History};
+use crate::soak::accounts::Account;
+use crate::soak::clients::History;
 use crate::soak::nemesis::PROGRESS_TIMEOUT;
 use raftkv::client::{Clerk, Ended, Error, Kind};
 use raftkv::kv::{Change, Changed, Condition, Outcome, Revision, Watch};
@@ -36,6 +37,7 @@ const WATCH_POLL: Duration = Duration::from_millis(500);
 /// The transaction clients of a run.
 pub struct Clients<'a> {
     servers: [Vec<String>; 2],
+    account: Account,
     seed: u64,
     history: &'a History,
     notes: &'a Mutex<Vec<Note>>,
@@ -50,11 +52,12 @@ impl<'a> Clients<'a> {
     /// lists in `servers`.
     pub fn connect(
         servers: [Vec<String>; 2],
+        account: Account,
         seed: u64,
         history: &'a History,
         notes: &'a Mutex<Vec<Note>>,
     ) -> Result<Self, String> {
-        let mut options = clients::options(seed);
+        let mut options = account.options(seed);
         options.deadline = PROGRESS_TIMEOUT;
         let clerk = Clerk::with_options(&servers[0], options).map_err(|error| error.to_string())?;
         let revision = clerk.revision();
@@ -62,6 +65,7 @@ impl<'a> Clients<'a> {
             1 + revision.map_err(|error| format!("the first transaction failed: {error}"))?;
         Ok(Self {
             servers,
+            account,
             seed,
             history,
             notes,
@@ -100,7 +104,7 @@ impl<'a> Clients<'a> {
     fn new_client(&self, client: usize) -> Client<'_> {
         let seed = self.seed.wrapping_mul(1000).wrapping_add(client as u64);
         let servers = &self.servers[client % self.servers.len()];
-        let clerk = Clerk::with_options(servers, clients::options(seed));
+        let clerk = Clerk::with_options(servers, self.account.options(seed));
         Client {
             shared: self,
             client,
