@@ -33,7 +33,7 @@ pub enum Change {
         /// What the user may do.
         grants: Vec<Grant>,
     },
-    /// Gives a user another password. Users may do that for themselves.
+    /// Gives a user another password. Users who have one may do that for themselves.
     Password {
         /// The user's name.
         name: String,
@@ -152,10 +152,28 @@ impl Users {
 
     /// Requires administrator access, except for one's own password.
     pub(crate) fn allow_change(&self, principal: Principal, change: &Change) -> Result<(), String> {
+        match change {
+            Change::Password { name, password } => self.allow_password(principal, name, password),
+            _ => self.allow_all(principal),
+        }
+    }
+
+    /// Users may change their own password, but not set the first: the access of a user without one
+    /// must end with its certificate.
+    pub(super) fn allow_password(
+        &self,
+        principal: Principal,
+        name: &str,
+        hash: &str,
+    ) -> Result<(), String> {
         let own = principal.user().and_then(|id| self.get(id));
-        let is_own = own.is_some_and(|user| user.name == change.name());
-        if !(is_own && matches!(change, Change::Password { .. })) {
-            self.allow_all(principal)?;
+        let Some(user) = own.filter(|user| user.name == name && !user.is_admin()) else {
+            return self.allow_all(principal);
+        };
+        if self.is_v8() && user.password.is_empty() && !hash.is_empty() {
+            return Err(format!(
+                "user \"{name}\" logs in by certificate only: ask an administrator for a password"
+            ));
         }
         Ok(())
     }

@@ -140,12 +140,23 @@ struct Table {
     database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
     token_keys: Vec<TokenKey>,
     roles: Arc<roles::Roles>,
+    /// Follows from the cluster version, so snapshots do not store it.
+    is_v8: bool,
 }
 
 impl Users {
     /// Whether there are no users, so that anonymous clients have full access.
     pub fn is_empty(&self) -> bool {
         self.0.users.is_empty()
+    }
+
+    /// Enables the narrower permissions of cluster version 8, on passwords and leases.
+    pub(crate) fn raise_to_v8(&mut self) {
+        Arc::make_mut(&mut self.0).is_v8 = true;
+    }
+
+    pub(crate) fn is_v8(&self) -> bool {
+        self.0.is_v8
     }
 
     /// All users, ascending by their ids.

@@ -279,9 +279,10 @@ impl Users {
         principal: Principal,
         change: &RoleChange,
     ) -> Result<(), String> {
-        let own = principal.user().and_then(|id| self.get(id));
         match change {
-            RoleChange::Password { name, .. } if own.is_some_and(|it| it.name == *name) => Ok(()),
+            RoleChange::Password { name, password } => {
+                self.allow_password(principal, name, password)
+            }
             _ => self.allow_all(principal),
         }
     }

@@ -17,6 +17,9 @@ use crate::users::Principal;
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
         self.version = self.version.max(level);
+        if level >= cluster_version::ISOLATION {
+            self.users.raise_to_v8();
+        }
         if level >= cluster_version::DETAILED {
             self.keyspace.first.raise(self.last);
         }

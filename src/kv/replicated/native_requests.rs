@@ -286,6 +286,10 @@ pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &By
             }
         }
         let _ = match kv.limits.admit(command) {
+            Ok((_, CommandOf::Raise { level })) if level >= cluster_version::ISOLATION => {
+                users.raise_to_v8();
+                Ok(())
+            }
             Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
             Ok((
                 principal,

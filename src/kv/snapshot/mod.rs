@@ -225,6 +225,9 @@ impl Snapshot {
             }
         }
         state.sessions = input.sessions(last, !state.users.is_empty())?;
+        if state.version >= cluster_version::ISOLATION {
+            state.users.raise_to_v8();
+        }
         input.end()?;
         Ok(state)
     }

@@ -1,10 +1,13 @@
 //! The permissions that each kind of etcd request needs.
 
 use super::client::*;
-use crate::kv::Comparison;
+use crate::kv::api::administration::Administration;
 use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test, Txn};
 use crate::kv::etcd::response::{Outcome, Refusal};
-use crate::users::{Principal, Right};
+use crate::kv::{Command, Comparison, Reply};
+use crate::machine::StateMachine;
+use crate::users::roles::RoleChange;
+use crate::users::{Change, Principal, Right};
 
 const ADMIN: Principal = Principal::NodeFor(1);
 const DENIED: Option<Refusal> = Some(Refusal::PermissionDenied);
@@ -246,5 +249,62 @@ fn a_local_read_needs_the_same_rights_as_a_query() {
         }));
         let read = client.replica.kv.read_etcd(client.principal, &request, 1);
         assert_eq!(read.is_ok(), right.is_some(), "{request:?}");
+    }
+}
+
+fn native(client: &mut Client, op: crate::kv::Op) -> Command {
+    let numbers = client.numbers();
+    Command::Execute {
+        session: numbers.session,
+        seq: numbers.seq,
+        lowest_unanswered: numbers.lowest_unanswered,
+        op,
+    }
+}
+
+#[test]
+fn only_an_administrator_gives_a_user_its_first_password() {
+    for case in 0..8 {
+        let [is_v8, is_native, is_restored] = [1, 2, 4].map(|bit| case & bit != 0);
+        let mut client = user();
+        let before = client.replica.kv.clone();
+        let mut log = vec![
+            Command::Raise {
+                level: 7 + u32::from(is_v8),
+            }
+            .to_bytes(),
+        ];
+        client.replica.apply_encoded(&log[0]);
+        if is_restored {
+            client.restart();
+        }
+        let own = client.principal;
+        for (sender, hash, is_allowed) in [
+            (own, "first", !is_v8),
+            (ADMIN, "given", true),
+            (own, "changed", true),
+            (own, "", true),
+            (own, "again", !is_v8),
+        ] {
+            let name = "user2".to_string();
+            let password = hash.to_string();
+            let command = if is_native {
+                let change = Change::Password { name, password };
+                native(&mut client, crate::kv::Op::ChangeUsers(change)).to_bytes()
+            } else {
+                let change = RoleChange::Password { name, password };
+                Administration::ChangeRoles(client.numbers(), change).to_bytes()
+            };
+            let command = sender.with_header(&command);
+            let reply = client.replica.apply_encoded(&command);
+            assert_eq!(
+                reply == Reply::Done,
+                is_allowed,
+                "case {case}, {hash}: {reply:?}"
+            );
+            log.push(command);
+            let logged = before.users_after(&mut (100_u64..).zip(&log));
+            assert_eq!(logged, client.replica.kv.users, "case {case}, {hash}");
+        }
     }
 }
