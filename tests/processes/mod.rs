@@ -18,6 +18,7 @@ mod embedding;
 mod etcd_import;
 mod etcd_runbooks;
 mod etcd_transport;
+mod etcd_users;
 mod examples;
 mod failover;
 mod fatal_requests;

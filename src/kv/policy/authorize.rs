@@ -2,8 +2,9 @@
 //!
 //! They are checked at execution time, so all replicas agree. Reading a key, even in a condition,
 //! needs read permission; changing it needs write permission. A range must lie within one grant.
-//! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking also
-//! needs write permission on its keys. A lease from etcd has no known owner, so its keys decide.
+//! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking and
+//! attaching also need write permission on all its keys, as in etcd. So the keys alone decide about
+//! a lease without an owner, which is imported or predates the first user.
 
 use bytes::Bytes;
 
@@ -12,9 +13,10 @@ use crate::kv::api::scan::Scan;
 use crate::kv::api::transaction::{Life, StepOf, TransactionOf};
 use crate::kv::api::watch::Watch;
 use crate::kv::data::stamp::{LeaseId, Until};
+use crate::kv::policy::budget;
 use crate::kv::store::Store;
 use crate::kv::store::expiry::Lease;
-use crate::users::{Principal, Range, Right, Users};
+use crate::users::{Principal, Range, Right, Users, prefix_end};
 
 /// Authorizes the requests of one principal.
 pub(in crate::kv) struct Authorizer<'a> {
@@ -146,16 +148,53 @@ impl Authorizer<'_> {
     /// Any user may renew a lease that predates the first user, or is imported. The result must not
     /// depend on keys, because early renewals are decided on an older copy of the state.
     pub fn lease(&self, id: LeaseId) -> Verdict {
-        self.lease_with_keys(id, Right::Read, 0)
+        self.owner(id, Right::Read, 0)
     }
 
-    /// Checks only the first key of an imported lease, so that attaching takes constant time.
+    /// Whoever attaches a key could keep others from revoking the lease.
     pub fn attach(&self, id: LeaseId) -> Verdict {
         self.lease_with_keys(id, Right::Write, 1)
     }
 
-    /// An imported lease needs the right on its first `count` keys. A missing lease passes.
+    /// Requires the right on all keys of a lease. Below cluster version 8, only the first `count`
+    /// keys of an imported lease need it.
     fn lease_with_keys(&self, id: LeaseId, right: Right, count: usize) -> Verdict {
+        if !self.users.is_v8() {
+            return self.owner(id, right, count);
+        }
+        self.lease(id)?;
+        let lease = self.store.details().and_then(|it| it.deadlines.lease(id));
+        let user = self.principal.user().and_then(|id| self.users.get(id));
+        let Some((Lease { keys, .. }, user)) = lease.zip(user) else {
+            return Ok(());
+        };
+        let grants = self.users.key_grants(user, Some(self.store.database()));
+        let mut prefixes = Vec::from_iter(
+            grants
+                .filter(|it| it.right >= right)
+                .map(|it| &it.prefix[..]),
+        );
+        prefixes.sort();
+        // Each prefix skips all its keys, so that attaching many keys does not take quadratic time.
+        let mut covered = 0;
+        for prefix in prefixes {
+            budget::search(keys.len(), prefix.len());
+            if keys.rank(prefix) <= covered {
+                let end = prefix_end(prefix).map_or(keys.len(), |end| keys.rank(&end[..]));
+                covered = end.max(covered);
+            }
+        }
+        if covered < keys.len() {
+            return Err(format!(
+                "user \"{}\" may not {right} all keys of lease {id}",
+                user.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// An imported lease needs the right on its first `count` keys. A missing lease passes.
+    fn owner(&self, id: LeaseId, right: Right, count: usize) -> Verdict {
         self.database()?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));

@@ -4,8 +4,9 @@ use super::client::*;
 use crate::kv::api::administration::Administration;
 use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test, Txn};
 use crate::kv::etcd::response::{Outcome, Refusal};
-use crate::kv::{Command, Comparison, Reply};
+use crate::kv::{Command, Comparison, Life, Query, Reply, Step, Transaction};
 use crate::machine::StateMachine;
+use crate::raft::tests::dice::Dice;
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Principal, Right};
 
@@ -307,4 +308,76 @@ fn only_an_administrator_gives_a_user_its_first_password() {
             assert_eq!(logged, client.replica.kv.users, "case {case}, {hash}");
         }
     }
+}
+
+/// Whether each use of a random lease is allowed exactly if etcd's rule allows it: the user has the
+/// right on every key of the lease.
+fn lease_follows_etcd(seed: u64, level: u32) -> bool {
+    const NAMES: [&str; 6] = ["a", "a/", "a/1", "a0", "b", "b/1"];
+    let mut dice = Dice::new(seed);
+    let mut client = Client::new();
+    client.replica.apply(&Command::Raise { level });
+    let ownerless = client.grant(0).unwrap();
+    client.add_user(&[(Right::Admin, "")]);
+    let mut grants = vec![(Right::Write, "own/")];
+    grants.extend((0..4).map(|_| (dice.pick(&[Right::Read, Right::Write]), dice.pick(&NAMES))));
+    let user = client.add_user(&grants);
+    client.principal = user;
+    let id = dice.pick(&[ownerless, client.grant(0).unwrap()]);
+    client.principal = ADMIN;
+    let keys = ["own/old", dice.pick(&NAMES), dice.pick(&NAMES)];
+    for key in keys {
+        client.run(leased(key, "v", id)).unwrap();
+    }
+    client.principal = user;
+    let may = |right: Right| {
+        keys.iter().all(|key| {
+            grants
+                .iter()
+                .any(|it| it.0 >= right && key.starts_with(it.1))
+        })
+    };
+    let lease = id as u64;
+    let attach = Step::Expire {
+        key: "own/old".into(),
+        life: Life::Lease(lease),
+    };
+    let attach = Transaction {
+        then: vec![attach],
+        ..Transaction::default()
+    };
+    let attach = user.with_header(&native(&mut client, crate::kv::Op::Transact(attach)).to_bytes());
+    let writes = [
+        matches!(client.replica.apply_encoded(&attach), Reply::Transacted(_)),
+        client.run(leased("own/new", "v", id)).is_ok(),
+        client
+            .run(all(vec![all(vec![leased("own/nested", "v", id)])]))
+            .is_ok(),
+        client.redis("COPY own/old own/copy") == ":1",
+        client.clone().send(Request::Revoke(id)).is_ok(),
+    ];
+    let list = user.with_header(
+        &Query::LeaseKeys {
+            lease,
+            start: "".into(),
+        }
+        .to_bytes(),
+    );
+    let reads = [
+        matches!(client.replica.kv.query(0, &list), Reply::Page(_)),
+        client
+            .send(Request::TimeToLive {
+                id,
+                with_keys: true,
+            })
+            .is_ok(),
+    ];
+    writes == [may(Right::Write); 5] && reads == [may(Right::Read); 2]
+}
+
+#[test]
+fn a_lease_needs_the_right_to_all_its_keys_from_cluster_version_8() {
+    let fault = |level| (0..200).find(|seed| !lease_follows_etcd(*seed, level));
+    assert_eq!(fault(8), None);
+    assert!(fault(7).is_some(), "a released version has changed");
 }
