@@ -16,7 +16,8 @@ use std::time::Instant;
 use log::Level;
 use parking_lot::Mutex;
 
-use crate::users::{Principal, Users, is_name};
+use crate::users::name::is_plain_name;
+use crate::users::{Principal, Users};
 use limiter::Limiter;
 
 /// The log target of audit records. Refusals have the level `warn`, all others `info`.
@@ -32,7 +33,7 @@ pub(crate) const TLS: &str = "tls";
 /// A value is cut after this many bytes. A key prefix fits.
 const MAX_VALUE: usize = 1024;
 
-/// What stands for a user without a name. No name has parentheses.
+/// What stands for a user without a name. No name is enclosed in parentheses.
 const ANONYMOUS: &str = "(anonymous)";
 const NODE: &str = "(node)";
 const UNKNOWN: &str = "(unknown)";
@@ -267,11 +268,11 @@ fn write_field(f: &mut fmt::Formatter<'_>, name: &str, value: &[u8]) -> fmt::Res
     f.write_str(quote)
 }
 
-/// Whether a text cannot be a user's name, or looks like a generated or a mixed-case password.
+/// Whether a text has special characters, or looks like a generated or a mixed-case password.
 fn may_be_password(text: &str) -> bool {
     let has = |class: fn(&u8) -> bool| text.as_bytes().iter().any(class);
     let is_mixed = has(u8::is_ascii_uppercase) && has(u8::is_ascii_digit);
-    !is_name(text) || text.len() >= 32 || is_mixed && text.len() >= 8
+    !is_plain_name(text) || text.len() >= 32 || is_mixed && text.len() >= 8
 }
 
 /// What the process has recorded since it started, including suppressed records.

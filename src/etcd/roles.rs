@@ -14,6 +14,7 @@ use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::Keys;
 use crate::kv::policy::cluster_version;
 use crate::kv::{ROLES_QUERY, Reply};
+use crate::users::name::is_plain_name;
 use crate::users::roles::{ROOT, RoleChange, RoleListing, refusal};
 use crate::users::{self, Grant, Right};
 use crate::wire::codec;
@@ -75,6 +76,13 @@ fn change(caller: Caller, change: RoleChange) -> Started {
         return Err(status::ROLE_EMPTY);
     }
     change.check().map_err(invalid)?;
+    if !change.user().is_none_or(is_plain_name)
+        && cluster::look(&caller).0.level < cluster_version::ISOLATION
+    {
+        return Err(refused(
+            "this name needs cluster version 8: upgrade all nodes",
+        ));
+    }
     let answer = |header, _| Ok(pb::AuthChangeResponse { header });
     send(caller, Outgoing::Roles(Box::new(change)), answer)
 }

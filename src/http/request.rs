@@ -7,6 +7,7 @@ use httparse::{EMPTY_HEADER, Error, Header, Status as Parsed};
 
 use super::gateway::call_name;
 use super::response::{Response, Status};
+use crate::users::Users;
 use crate::wire::handshake::Login;
 
 /// Byte limit on the request line and headers. Browsers send a few hundred.
@@ -297,6 +298,24 @@ fn login(text: &str) -> Option<Login> {
         user: user.to_string(),
         password: password.to_string(),
     })
+}
+
+/// Basic authentication ends the name at the first colon, but a name may have colons too. Splits
+/// the credentials after the longest name of a user instead.
+pub(super) fn split_at_user(login: &mut Login, users: &Users) {
+    if !login.password.contains(':') {
+        return;
+    }
+    let text = format!("{}:{}", login.user, login.password);
+    let splits = users.iter().filter_map(|user| {
+        let password = text.strip_prefix(user.name.as_str())?.strip_prefix(':')?;
+        // An empty password would be taken for a verified client certificate.
+        (!password.is_empty()).then_some((&user.name, password))
+    });
+    if let Some((name, password)) = splits.max_by_key(|(name, _)| name.len()) {
+        login.user.clone_from(name);
+        login.password = password.into();
+    }
 }
 
 #[cfg(test)]

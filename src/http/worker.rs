@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
 use super::key_requests::{KeyRequest, Sent};
+use super::request::split_at_user;
 use super::response::{Response, Status};
 use super::routes::Route;
 use super::streams::Http2;
@@ -312,6 +313,9 @@ impl Batch<'_> {
         }
         if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
             return self.answer(route, Principal::Nobody, exchange);
+        }
+        if let Some(login) = &mut exchange.request.login {
+            split_at_user(login, &(context.users)());
         }
         let principal = match exchange.auth_result.clone() {
             Some(Ok(ConnectionIdentity::User(id))) => Principal::NodeFor(id),

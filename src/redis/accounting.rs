@@ -16,6 +16,7 @@ use crate::kv::redis::table::Spec;
 use crate::net::NodeContext;
 use crate::resp::{Value, shown};
 use crate::users::Users;
+use crate::users::name::name_as_field;
 
 /// What a node records about the requests of its Redis clients.
 pub struct Records {
@@ -190,6 +191,7 @@ impl Account<'_> {
                 _ => user.into(),
             },
         };
+        let user = name_as_field(user);
         let client = format!("id={id} addr={address} name={name} cmd={command} user={user}");
         self.records.denials.record(denial, client);
     }

@@ -103,12 +103,13 @@ impl Authority {
     }
 
     /// Issues a client certificate, which authenticates the user `name` without a password. A node
-    /// cannot use it.
+    /// cannot use it. A name that no host can have is only its common name.
     ///
     /// # Errors
-    /// If a certificate cannot hold `name` as a DNS name.
+    /// If the system has no random numbers.
     pub fn client(&self, name: &str) -> Result<Pair, String> {
-        let mut params = CertificateParams::new([name.to_string()]).map_err(message)?;
+        let host = ServerName::try_from(name).is_ok().then(|| name.to_string());
+        let mut params = CertificateParams::new(Vec::from_iter(host)).map_err(message)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params, name)
     }

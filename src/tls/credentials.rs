@@ -263,7 +263,9 @@ impl Credentials {
     /// Checks that the client certificate names this user. The handshake has verified its chain.
     pub(crate) fn check_user(&self, session: &Session, name: &str) -> Result<(), String> {
         if !session.uses_common_name && ServerName::try_from(name).is_err() {
-            return Err(format!("no certificate can name the user \"{name}\""));
+            return Err(format!(
+                "no certificate can name the user \"{name}\" without --tls-common-name-users"
+            ));
         } else if session.shown().is_empty() {
             return Err(format!(
                 "user \"{name}\" gives no password, and shows no certificate"

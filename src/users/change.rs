@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::name::check_name;
 use super::{Grant, Principal, Right, Table, User, UserId, Users};
 
 // Command results depend on these limits, so changing one needs a new cluster version.
@@ -14,8 +15,6 @@ use super::{Grant, Principal, Right, Table, User, UserId, Users};
 pub const MAX_USERS: usize = 4096;
 /// How many permissions one user can have.
 pub const MAX_GRANTS: usize = 64;
-/// How long a name can be, in bytes.
-pub const MAX_NAME: usize = 64;
 /// How long the prefix of a permission can be, in bytes.
 pub const MAX_PREFIX: usize = 1024;
 /// How long the hash of a password can be, in bytes.
@@ -283,21 +282,9 @@ fn check(users: &Users) -> Result<(), String> {
     }
 }
 
-/// Whether a user can have this name.
-pub(crate) fn is_name(name: &str) -> bool {
-    let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
-    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(is_fine)
-}
-
 impl User {
     fn check(&self) -> Result<(), String> {
-        if !is_name(&self.name) {
-            return Err(format!(
-                "\"{}\" cannot be a user's name: it has 1 to {MAX_NAME} letters, digits and \
-                 . _ - @",
-                super::shortened(self.name.as_bytes())
-            ));
-        }
+        check_name(&self.name)?;
         if self.password.len() > MAX_HASH || !self.password.is_ascii() {
             // Sessions may store this text, so it is replicated state: do not reword it.
             return Err("this is no hash of a password".into());

@@ -15,6 +15,7 @@
 mod change;
 pub(crate) mod channels;
 mod databases;
+pub(crate) mod name;
 mod password;
 pub(crate) mod pending;
 mod principal;
@@ -29,9 +30,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use change::is_name;
-pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
+pub use change::{Change, MAX_GRANTS, MAX_PREFIX, MAX_USERS};
 pub(crate) use databases::{DATABASES, DatabaseGrant};
+pub use name::MAX_NAME;
 pub(crate) use password::UNMATCHED;
 pub use password::{MAX_PASSWORD, hash, is_password};
 #[doc(hidden)]

@@ -193,7 +193,8 @@ fn invalid_changes_are_refused() {
     };
     for (change, why) in [
         (add("ann", vec![]), "there is a user \"ann\" already"),
-        (add("a b", vec![]), "cannot be a user's name"),
+        (add("a\nb", vec![]), "cannot be a user's name"),
+        (add("(node)", vec![]), "cannot be a user's name"),
         (add("", vec![]), "cannot be a user's name"),
         (
             add(&"x".repeat(MAX_NAME + 1), vec![]),

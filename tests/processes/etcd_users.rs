@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::common::gateway;
-use crate::common::processes::Cluster;
+use crate::common::processes::{Cluster, text};
+use crate::common::{gateway, http, resp};
 
 /// Each may do more than those before it. The reader and the writer have the prefix `a`.
 const CALLERS: [&str; 5] = ["anonymous", "user", "reader", "writer", "root"];
@@ -137,4 +137,56 @@ fn each_call_needs_the_permission_that_etcd_demands() {
             "{line}"
         );
     }
+}
+
+#[test]
+fn a_name_from_etcd_logs_in_on_every_protocol_and_stays_one_field() {
+    let names = [
+        ("system", "system"),
+        ("system:master", "system:master"),
+        ("zoë+ops@example.org", "zoë+ops@example.org"),
+        (r#"<b>"x" db=9\"#, r#"<b>"x"\x20db\x3d9\x5c"#),
+    ];
+    let mut cluster = Cluster::start_newest(1, &[]);
+    add_user(&cluster, "root");
+    names.iter().for_each(|(name, _)| add_user(&cluster, name));
+    call(&cluster, "auth/enable", json!({}));
+    let run = |cluster: &Cluster, name: &str, words: &[&str]| {
+        let mut command = cluster.cli();
+        command.env("RAFTKV_PASSWORD", format!("{name}'s"));
+        let output = command.args(["--user", name]).args(words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        text(&output.stdout).to_string()
+    };
+    run(&cluster, "root", &["snapshot"]);
+    cluster.kill([1]).unwrap();
+    cluster.restart([1]).unwrap();
+    assert!(run(&cluster, "root", &["user", "list"]).contains(r#"name="<b>\"x\" db=9\\" login="#));
+    let at = cluster.address(1);
+    let mut root = resp::Client::connect(at);
+    root.ask("AUTH root root's");
+    for (name, field) in names {
+        let mut etcd = gateway::Client::connect(at, &token(&cluster, name));
+        assert_eq!(
+            etcd.call("auth/user/get", json!({"name": name})).1["roles"],
+            json!([name])
+        );
+        let quoted = json!(name).to_string();
+        assert!(run(&cluster, name, &["-o", "json", "user", "list"]).contains(&quoted));
+        assert!(
+            http::ask(at, "GET /user", &[&http::login(name)], "")
+                .text()
+                .contains(&quoted)
+        );
+        let mut redis = resp::Client::connect(at);
+        assert_eq!(redis.call(&["AUTH", name, &format!("{name}'s")]), "+OK\r\n");
+        assert_eq!(redis.ask("ACL WHOAMI"), resp::bulk(name));
+        assert!(root.ask("CLIENT LIST").contains(&format!(" user={field} ")));
+        assert!(root.ask("ACL LIST").contains(&format!("user {field} on")));
+    }
+    // `system:master:`, without a password.
+    let header = "authorization: Basic c3lzdGVtOm1hc3Rlcjo=";
+    assert_eq!(http::ask(at, "GET /user", &[header], "").status, 401);
+    let log = std::fs::read_to_string(cluster.log(1)).unwrap();
+    assert!(!log.contains(" db=9"), "a name imitates a field: {log}");
 }

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 
 use crate::cli::error::Failure;
@@ -16,7 +17,7 @@ use crate::cli::parse::request::{Command, TlsArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::tls::{Authority, Pair};
-use crate::users::is_name;
+use crate::users::name::{check_name, escape_name};
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {
@@ -68,8 +69,8 @@ impl Args {
         let users = list("--users")?;
         if hosts.is_empty() && users.is_empty() {
             return Err("--hosts is missing".into());
-        } else if let Some(name) = users.iter().find(|name| !is_name(name)) {
-            return Err(format!("--users: {name:?} cannot be a user's name"));
+        } else if let Err(why) = users.iter().try_for_each(|name| check_name(name)) {
+            return Err(format!("--users: {why}"));
         }
         let nodes = TlsArgs {
             folder: PathBuf::from(std::ffi::OsStr::from_bytes(&folder)),
@@ -132,8 +133,14 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         certificates.ensure(&name.replace(':', "_"), &what, || Ok(pair))?;
     }
     for name in users {
-        let what = format!("for the user {name}");
-        certificates.ensure(&format!("user-{name}"), &what, || authority.client(name))?;
+        let mut what = format!("for the user {name}");
+        if ServerName::try_from(name.as_str()).is_err() {
+            what += ", at nodes with --tls-common-name-users";
+        }
+        let file = escape_name(name, "%", |it| {
+            !it.is_alphanumeric() && !"._-@".contains(it)
+        });
+        certificates.ensure(&format!("user-{file}"), &what, || authority.client(name))?;
     }
     certificates.ensure("admin", "for an administrator", || {
         authority.client("admin")
@@ -221,6 +228,19 @@ mod tests {
         TlsArgs {
             folder: folder.join("certs"),
             hosts: hosts.collect(),
+        }
+    }
+
+    #[test]
+    fn each_user_gets_its_own_file_in_the_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        let args = args(folder.path(), &[]);
+        make(&args, &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
+        for file in ["%2f..%2fa", "a%3ab", "a%253ab", "Zoë%20B"] {
+            assert!(
+                args.folder.join(format!("user-{file}.pem")).exists(),
+                "{file}"
+            );
         }
     }
 

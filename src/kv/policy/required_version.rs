@@ -1,9 +1,9 @@
 //! Finds the cluster version that a command needs.
 
 use super::cluster_version::{
-    BUDGET, DATABASES, DETAILED, EXECUTE, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS,
+    BUDGET, DATABASES, DETAILED, EXECUTE, ISOLATION, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS,
 };
-use crate::kv::api::administration;
+use crate::kv::api::administration::{self, Administration};
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::{self, Maintenance};
 use crate::kv::etcd;
@@ -11,6 +11,7 @@ use crate::kv::keyspace::read_sample;
 use crate::kv::redis::request::{self, Envelope};
 use crate::kv::redis::table::{SINCE_V6, SINCE_V7};
 use crate::users::Principal;
+use crate::users::name::is_plain_name;
 use crate::wire::codec;
 
 /// The cluster version that a command needs. This is on the hot path, so it decodes only the
@@ -35,7 +36,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
             let head = codec::decode_prefix::<(u32, u64, u64, u64, u32)>(command);
             match head {
                 Ok((.., op)) if op <= CAS => PLAIN,
-                Ok((.., CHANGE_USERS)) if names_backup(command) => BUDGET,
+                Ok((.., CHANGE_USERS)) => of_user_change(command),
                 _ => DETAILED,
             }
         }
@@ -48,7 +49,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
             _ => REDIS,
         },
         Ok(variant) if variant == u32::from(request::EVALUATED) => DATABASES,
-        Ok(variant) if variant == u32::from(administration::PREFIX) => DATABASES,
+        Ok(variant) if variant == u32::from(administration::PREFIX) => of_administration(command),
         Ok(variant) if variant == u32::from(etcd::request::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(read_sample::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
@@ -64,15 +65,45 @@ fn of_anonymous(command: &[u8]) -> u32 {
                 _ => MAINTENANCE,
             }
         }
+        _ => of_user_change(command),
+    }
+}
+
+fn of_user_change(command: &[u8]) -> u32 {
+    match CommandOf::decode(command) {
+        Ok(CommandOf::Begin { name, .. }) if !is_plain_name(&name) => ISOLATION,
+        Ok(CommandOf::Execute {
+            op: OpOf::ChangeUsers(change),
+            ..
+        }) => {
+            if !is_plain_name(change.name()) {
+                ISOLATION
+            } else if change.names_backup() {
+                BUDGET
+            } else {
+                DETAILED
+            }
+        }
         _ => DETAILED,
     }
 }
 
-fn names_backup(command: &[u8]) -> bool {
-    matches!(
-        CommandOf::decode(command),
-        Ok(CommandOf::Execute { op: OpOf::ChangeUsers(change), .. }) if change.names_backup()
-    )
+fn of_administration(command: &[u8]) -> u32 {
+    /// An import names no user, and decoding would copy it.
+    const IMPORT: u8 = 3;
+    if command.get(1) == Some(&IMPORT) {
+        return DATABASES;
+    }
+    let decoded = Administration::decode(command);
+    let name = decoded.as_ref().and_then(|(_, it)| match it {
+        Administration::ChangeRoles(_, change) => change.user(),
+        other => other.user_change().map(|(_, change)| change.name()),
+    });
+    if name.is_none_or(is_plain_name) {
+        DATABASES
+    } else {
+        ISOLATION
+    }
 }
 
 #[cfg(test)]

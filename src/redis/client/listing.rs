@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::info::{Attributes, ClientInfo};
 use crate::raft::NodeId;
 use crate::resp::Version;
+use crate::users::name::name_as_field;
 use crate::users::{UserId, Users};
 
 /// A client id is its node's id times this, plus the number of the connection at that node.
@@ -120,7 +121,7 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
         attrs.queued_bytes,
         input + output + attrs.queued_bytes + watched_bytes,
         if output > 0 { "rw" } else { "r" },
-        client.user_name(users),
+        name_as_field(client.user_name(users)),
         redirect.map_or(-1, |it| it.map_or(0, |it| it.id as i64)),
         2 + u8::from(attrs.version == Version::Three),
         String::from_utf8_lossy(&attrs.library.0),

@@ -15,6 +15,7 @@ use crate::resp::glob::Pattern;
 use crate::resp::number::{integer, integer_arg};
 use crate::resp::{Value, shown, wrong_arity};
 use crate::users::channels::Subscriber;
+use crate::users::name::name_as_field;
 use crate::users::{DATABASES, DatabaseGrant, Grant, Principal, Range, Right, User, Users};
 
 /// `ACL subcommand ...`
@@ -134,9 +135,10 @@ impl<'a> Account<'a> {
     /// A line of `ACL LIST`.
     fn line(self) -> Value {
         let (keys, channels) = (self.patterns("%R~", "~"), self.patterns("&", "&"));
+        let name = name_as_field(self.name());
         let mut parts = vec![
             "user",
-            self.name(),
+            name.as_str(),
             self.flags(),
             &keys,
             &channels,

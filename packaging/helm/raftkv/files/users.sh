@@ -24,7 +24,7 @@ await_users() {
 ensure_user() { # NAME PASSWORD_FILE
     local login=--certificate
     [[ -z $2 ]] || login=--new-password-file=$2
-    if [[ $USERS != *$'\n'"name=$1 "* ]]; then
+    if [[ $USERS != *$'\n'"name=$1 login="* ]]; then
         echo "adding $1"
         kvcli user add "$login" -- "$1"
     elif ! has_login "$1" "$2"; then
@@ -49,6 +49,8 @@ grant() { # NAME RIGHT DATABASE PREFIX
 }
 
 USERS=$'\n'$(await_users)
+# The list quotes a name that has a space.
+USERS=${USERS//\"/}
 while (($#)); do
     if [[ $1 == user ]]; then
         name=$2

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, text};
 use crate::cli::parse::lexer;
+use crate::users::name::is_plain_name;
 use crate::users::{DatabaseGrant, Grant, Right, User, UserId};
 
 /// A list of users, with the grants that hold in all databases.
@@ -46,6 +47,15 @@ impl Forms for Listing {
     }
 }
 
+/// The name as one word of a command.
+fn shown_name(user: &User) -> String {
+    if is_plain_name(&user.name) {
+        user.name.clone()
+    } else {
+        lexer::word(user.name.as_bytes()).into()
+    }
+}
+
 impl Rights {
     fn login(&self, user: &User) -> &'static str {
         match (user.password.is_empty(), self.has_tls) {
@@ -74,7 +84,11 @@ impl Forms for Rights {
         };
         let line = |user: &User| {
             let grants = self.each(user, right).concat();
-            format!("name={} login={}{grants}", user.name, self.login(user))
+            format!(
+                "name={} login={}{grants}",
+                shown_name(user),
+                self.login(user)
+            )
         };
         if self.users.is_empty() {
             vec!["(empty)".into()]
@@ -116,7 +130,7 @@ impl Forms for Rights {
         table.set_header(["name", "logs in with", "rights"]);
         for user in &self.users {
             let rights = self.each(user, right).join("\n");
-            table.add_row([user.name.clone(), self.login(user).into(), rights]);
+            table.add_row([shown_name(user), self.login(user).into(), rights]);
         }
         table.to_string()
     }

@@ -99,6 +99,11 @@ pub(crate) fn execute_in(
             if users.iter().any(|user| user.name == *name) {
                 return Err(refusal(format!("user \"{name}\" already exists")));
             }
+            if name.contains(':') && *proof != Credential::Certificate {
+                let warning = "kvcli: warning: what follows the colon is part of the name, and \
+                               not the password as in etcdctl";
+                write_line(&mut io::stderr(), warning);
+            }
             if users.is_empty() {
                 check_first_user(clerk, name, grants, proof)?;
             }

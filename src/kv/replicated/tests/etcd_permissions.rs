@@ -1,10 +1,10 @@
 //! The permissions that each kind of etcd request needs.
 
 use super::client::*;
-use crate::kv::api::administration::Administration;
+use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test, Txn};
 use crate::kv::etcd::response::{Outcome, Refusal};
-use crate::kv::{Command, Comparison, Life, Query, Reply, Step, Transaction};
+use crate::kv::{Command, Comparison, Kv, Life, Query, Reply, Step, Transaction};
 use crate::machine::StateMachine;
 use crate::raft::tests::dice::Dice;
 use crate::users::roles::RoleChange;
@@ -380,4 +380,39 @@ fn a_lease_needs_the_right_to_all_its_keys_from_cluster_version_8() {
     let fault = |level| (0..200).find(|seed| !lease_follows_etcd(*seed, level));
     assert_eq!(fault(8), None);
     assert!(fault(7).is_some(), "a released version has changed");
+}
+
+#[test]
+fn a_name_that_older_nodes_refuse_needs_cluster_version_8() {
+    let mut client = Client::new();
+    let long = "x".repeat(65);
+    for name in [&long[1..], &long[..], "system:master", "Zoë"] {
+        let numbers = client.numbers();
+        let change = Change::Remove { name: name.into() };
+        let commands = [
+            Command::Begin {
+                name: name.into(),
+                password: String::new(),
+            }
+            .to_bytes(),
+            native(&mut client, crate::kv::Op::ChangeUsers(change.clone())).to_bytes(),
+            Administration::ChangeRoles(numbers, RoleChange::RemoveUser { name: name.into() })
+                .to_bytes(),
+            Administration::Execute {
+                session: 1,
+                seq: 1,
+                lowest_unanswered: 1,
+                database: 1,
+                op: DatabaseOp::ChangeUsers(change),
+            }
+            .to_bytes(),
+        ];
+        let versions = commands.map(|it| Kv::level_of(&ADMIN.with_header(&it)));
+        let expected = if name.len() == 64 {
+            [2, 2, 7, 7]
+        } else {
+            [8; 4]
+        };
+        assert_eq!(versions, expected, "{name}");
+    }
 }
