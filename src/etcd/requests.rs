@@ -7,7 +7,7 @@ use super::{pb, status};
 use crate::grpc::{Code, Status};
 use crate::kv::Comparison;
 use crate::kv::etcd::request::{
-    Compare, Field, Keys, MAX_DEPTH, MAX_OPS, Op, Put, Range, Test, Txn,
+    Compare, Field, Keys, MAX_DEPTH, MAX_PARTS, Op, Put, Range, Test, Txn,
 };
 
 /// A negative number counts as 0.
@@ -120,7 +120,7 @@ fn compare(compare: pb::Compare) -> Result<Compare, Status> {
 /// Checks the limits of an encoded transaction. Decoding an operation of two bytes takes about a
 /// hundred times that memory, so this must come first.
 pub(super) fn check_txn_size(message: &[u8]) -> Result<(), Status> {
-    let mut room = MAX_OPS - 1;
+    let mut room = MAX_PARTS - 1;
     count_parts(message, &mut room, MAX_DEPTH - 1).ok_or(status::TOO_MANY_OPS)
 }
 
@@ -176,8 +176,8 @@ mod tests {
         let nested =
             |depth| (2..depth).fold(holding(read(), 1), |it, _| holding(pb::Request::Txn(it), 1));
         for (request, fits) in [
-            (holding(read(), MAX_OPS - 1), true),
-            (holding(read(), MAX_OPS), false),
+            (holding(read(), MAX_PARTS - 1), true),
+            (holding(read(), MAX_PARTS), false),
             (nested(MAX_DEPTH), true),
             (nested(MAX_DEPTH + 1), false),
         ] {

@@ -10,6 +10,7 @@ use prost::encoding::encode_varint;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const MAX_FRAME: usize = 16 << 10;
@@ -54,7 +55,9 @@ impl Client {
             next_stream: 1,
             compresses: false,
         };
-        client.frame(SETTINGS, 0, 0, b"");
+        // Windows of 1 GiB for each stream and for the connection, so that no response waits.
+        client.frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]);
+        client.frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]);
         client
     }
 

@@ -260,3 +260,43 @@ fn with_the_option_a_common_name_is_the_user() {
         fails(&cluster, &format!("{own} put other v"), "permission denied");
     }
 }
+
+#[test]
+fn a_watcher_gets_transactions_with_the_longest_lists_over_grpc_and_json() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let at = cluster.address(1);
+    let mut watcher = gateway::Client::connect(at, "");
+    watcher.stream(
+        "watch",
+        r#"{"create_request":{"key":"AA==","range_end":"AA=="}}"#,
+    );
+    assert_eq!(watcher.chunk().unwrap()["result"]["created"], true);
+    // Four digits are also valid Base64, for another key.
+    let keys = || (0..10_000).map(|number| format!("{number:04}"));
+    let parts = keys().flat_map(|key| {
+        let put = grpc::field(2, &grpc::field(1, key.as_bytes()));
+        let is_missing = grpc::field(3, key.as_bytes());
+        [
+            grpc::field(1, &is_missing),
+            grpc::field(2, &put),
+            grpc::field(3, &put),
+        ]
+        .concat()
+    });
+    grpc::Client::connect(at, "")
+        .call("KV/Txn", &Vec::from_iter(parts))
+        .unwrap();
+    let compare = Vec::from_iter(keys().map(|key| json!({"key": key})));
+    let puts = Vec::from_iter(keys().map(|key| json!({"request_put": {"key": key}})));
+    let request = json!({"compare": compare, "success": puts, "failure": puts});
+    let (_, reply) = gateway::Client::connect(at, "").call("kv/txn", request);
+    assert_eq!(reply["succeeded"], true, "{}", reply["message"]);
+    let mut events = 0;
+    while events < 20_000 {
+        events += watcher.chunk().unwrap()["result"]["events"]
+            .as_array()
+            .unwrap()
+            .len();
+        assert_eq!(events % 10_000, 0, "a revision was split");
+    }
+}

@@ -172,7 +172,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         redis/client/responder MAX_UNREAD has @ of unread replies
         kv/policy/limits MAX_STRING memory, and at most @
         kv/etcd/request MAX_REQUEST | request | @
-        kv/etcd/request MAX_OPS in a transaction | # in all
+        kv/etcd/request MAX_PARTS in a transaction | # in all
         kv/policy/limits MAX_MESSAGE request that writes | @
         etcd/load MAX_READS 32 MiB | # and
         etcd/caller MAX_UNREAD its client has @ unread

@@ -7,12 +7,14 @@ use serde_json::{Deserializer, Value};
 use crate::etcd::pb::{self, Json};
 use crate::etcd::status::TOO_MANY_OPS;
 use crate::http::call_name;
-use crate::kv::etcd::request::MAX_OPS;
+use crate::kv::etcd::request::MAX_PARTS;
 
 /// The limit on requests in one body. The service gets them all at once, without flow control.
 const MAX_REQUESTS: usize = 1024;
-/// The limit on objects in one body. An operation of a transaction has two.
-const MAX_OBJECTS: usize = 2 * MAX_OPS;
+/// The limit on objects in the body of a transaction, where an operation has two.
+const MAX_TXN_OBJECTS: usize = 2 * MAX_PARTS;
+/// The same for other calls.
+const MAX_OBJECTS: usize = 8 * MAX_REQUESTS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -163,7 +165,12 @@ impl Route {
     /// Converts a body. As in etcd, a call with one request ignores what follows the first value,
     /// and takes an empty body for a request without fields.
     pub fn requests(&self, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        if count_objects(body) > MAX_OBJECTS {
+        let most = if self.name == "kv/txn" {
+            MAX_TXN_OBJECTS
+        } else {
+            MAX_OBJECTS
+        };
+        if count_objects(body) > most {
             return Err(TOO_MANY_OPS.message.into_owned());
         }
         let mut requests = Deserializer::from_slice(body).into_iter().map(|value| {
@@ -262,8 +269,8 @@ mod tests {
             let steps = vec![r#"{"request_put":{}}"#; count].join(",");
             requests("/v3/kv/txn", &format!(r#"{{"success":[{steps}]}}"#))
         };
-        assert!(txn(MAX_OPS - 1).is_ok());
-        assert_eq!(txn(MAX_OPS).unwrap_err(), TOO_MANY_OPS.message);
+        assert!(txn(MAX_PARTS - 1).is_ok());
+        assert_eq!(txn(MAX_PARTS).unwrap_err(), TOO_MANY_OPS.message);
     }
 
     #[test]

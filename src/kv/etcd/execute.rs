@@ -18,6 +18,9 @@ use crate::users::{Grant, Principal, Range, Right, Users};
 /// The memory of a key that is about to be deleted, besides its name.
 const NAME: usize = 64;
 
+/// The memory of a decoded part of a request, and of its outcome.
+const PART: usize = 384;
+
 /// What a request is executed with. The caller starts the [budget].
 #[derive(Clone, Copy)]
 pub(in crate::kv) struct Executor<'a> {
@@ -58,9 +61,15 @@ impl<'a> Executor<'a> {
         let Request::Op(op) = request else {
             return Ok(());
         };
+        // Smaller requests keep the charges of the released cluster versions.
+        let is_large = request.is_large();
+        if is_large {
+            budget::allocate(PART * request.parts());
+            budget::check()?;
+        }
         self.check_op(op)?;
         match op {
-            Op::Txn(txn) => duplicates::check(txn),
+            Op::Txn(txn) => duplicates::check(txn, if is_large { 0 } else { 10 }),
             _ => Ok(()),
         }
     }
@@ -110,6 +119,7 @@ impl<'a> Executor<'a> {
         Reader {
             store,
             view,
+            past: None,
             last,
             reply_room: self.reply_room,
         }
@@ -118,7 +128,17 @@ impl<'a> Executor<'a> {
     /// Answers a request that does not [write](Request::writes).
     pub fn read(self, store: &Store, request: &Request) -> Result<Outcome, Refusal> {
         match request {
-            Request::Op(op) => read(self.reader(store, self.at.index), op),
+            Request::Op(op) => {
+                let reader = self.reader(store, self.at.index);
+                let past = reader.past_of(op);
+                read(
+                    Reader {
+                        past: past.as_ref(),
+                        ..reader
+                    },
+                    op,
+                )
+            }
             Request::TimeToLive { id, with_keys } => self.time_to_live(store, *id, *with_keys),
             Request::Leases => self.leases(store),
             Request::Revision => Ok(Outcome::Done),
@@ -163,6 +183,11 @@ impl<'a> Executor<'a> {
             }
             _ => {
                 let before = self.reader(saved.get_or_insert_with(|| store.clone()), last);
+                let past = before.past_of(op);
+                let before = Reader {
+                    past: past.as_ref(),
+                    ..before
+                };
                 store.begin();
                 let outcomes = self.steps(store, before, ops)?;
                 store.settle(self.at, self.limits);

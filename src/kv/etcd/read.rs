@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::request::{Compare, Field, Keys, Range, Test};
+use super::request::{Compare, Field, Keys, MAX_OPS, Op, Range, Test};
 use super::response::{KeyValue, Outcome, Refusal};
 use super::{View, lease_ids};
 use crate::kv::data::key::MapKey;
@@ -31,8 +31,13 @@ type Entry<'a> = (MapKey, ValueRef<'a>);
 /// What the keys that have changed since a revision held at that revision.
 type Undone<'a> = BTreeMap<&'a [u8], Option<ValueRef<'a>>>;
 
+/// For each key, the revisions of its changes in order, each with the value before it.
+pub(super) type Past<'a> = BTreeMap<&'a [u8], Vec<(Revision, Option<ValueRef<'a>>)>>;
+
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a> {
+    /// See [`past_of`](Self::past_of).
+    pub past: Option<&'a Past<'a>>,
     pub store: &'a Store,
     pub view: View,
     /// The last revision that is complete in the store.
@@ -69,6 +74,42 @@ impl<'a> Reader<'a> {
         (count, all.take_while(|_| visit(0)))
     }
 
+    /// Finds the changes of all single keys whose past an operation reads, in one pass over the
+    /// history. `None` for up to [`MAX_OPS`] keys, which keep the charges of released cluster
+    /// versions: those search the history for each key. Ends early if the budget is exceeded.
+    pub fn past_of(self, op: &Op) -> Option<Past<'a>> {
+        let readable = self.view.first_readable().max(1)..=self.last;
+        let mut oldest = self.last;
+        let mut wanted: Vec<Bytes> = Vec::new();
+        op.any(&mut |op| {
+            if let Op::Range(range) = op
+                && range.keys.is_one()
+                && readable.contains(&range.revision)
+            {
+                oldest = oldest.min(range.revision);
+                wanted.push(range.keys.key.clone());
+            }
+            false
+        });
+        let details = self.store.details().filter(|_| wanted.len() > MAX_OPS)?;
+        wanted.sort_unstable();
+        let mut past = Past::new();
+        let later = details.history.since(oldest + 1, 0);
+        for event in later.take_while(|event| visit(event.key.len())) {
+            budget::search(wanted.len(), event.key.len());
+            if wanted
+                .binary_search_by(|key| key[..].cmp(event.key))
+                .is_ok()
+            {
+                budget::allocate(2 * ITEM);
+                past.entry(event.key)
+                    .or_default()
+                    .push((event.revision, event.previous));
+            }
+        }
+        Some(past)
+    }
+
     fn undone(self, keys: &Keys, revision: Revision) -> Result<Undone<'a>, Refusal> {
         let mut undone = Undone::new();
         if revision > self.last {
@@ -79,6 +120,13 @@ impl<'a> Reader<'a> {
         };
         if revision < self.view.first_readable() {
             return Err(Refusal::Compacted);
+        }
+        if let Some(past) = self.past.filter(|_| keys.is_one()) {
+            if let Some((key, changes)) = past.get_key_value(&keys.key[..]) {
+                let next = changes.get(changes.partition_point(|it| it.0 <= revision));
+                undone.extend(next.map(|(_, previous)| (*key, *previous)));
+            }
+            return Ok(undone);
         }
         if keys.is_one()
             && details.history.retention.is_some()

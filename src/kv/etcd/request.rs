@@ -20,7 +20,10 @@ use crate::wire::codec;
 pub const PREFIX: u8 = 246;
 /// The largest body: the largest value, and room for keys and comparisons.
 pub const MAX_REQUEST: usize = 9 << 20;
-/// The most operations, comparisons or leases in a request. etcd's default is 128.
+/// The most operations and comparisons in a request: 10,000 in each list of a transaction, which is
+/// a common setting of etcd's `--max-txn-ops`.
+pub const MAX_PARTS: usize = 1 << 15;
+/// The most leases in a request. Below cluster version 8, it also replaces [`MAX_PARTS`].
 pub const MAX_OPS: usize = 4096;
 /// The deepest nesting of operations.
 pub const MAX_DEPTH: usize = 32;
@@ -237,9 +240,31 @@ impl Request {
         ops.max(1)
     }
 
+    /// The number of operations and comparisons.
+    pub(in crate::kv) fn parts(&self) -> usize {
+        let mut parts = 0;
+        if let Self::Op(op) = self {
+            op.any(&mut |op| {
+                parts += 1;
+                if let Op::Txn(txn) = op {
+                    parts += txn.compares.len();
+                }
+                false
+            });
+        }
+        parts
+    }
+
+    /// Whether cluster versions below 8 refuse the request for its number of parts.
+    pub(in crate::kv) fn is_large(&self) -> bool {
+        self.parts() > MAX_OPS
+    }
+
     fn flags(&self) -> u8 {
         const FEW: usize = 128;
-        let is_slow = self.ops() > FEW || matches!(self, Self::Op(op) if op.any(&mut Op::is_slow));
+        let is_slow = self.ops() > FEW
+            || self.is_large()
+            || matches!(self, Self::Op(op) if op.any(&mut Op::is_slow));
         u8::from(self.may_grow()) * GROWS + u8::from(is_slow) * SLOW
     }
 
@@ -253,7 +278,7 @@ impl Request {
         if body.len() > MAX_REQUEST {
             return None;
         }
-        ROOM.set((MAX_OPS, MAX_DEPTH));
+        ROOM.set((MAX_PARTS, MAX_DEPTH));
         let (flags, request): (u8, Self) = codec::decode(body).ok()?;
         let has_too_many = matches!(&request, Self::Renew(ids) if ids.len() > MAX_OPS);
         (flags == request.flags() && !has_too_many).then_some(request)

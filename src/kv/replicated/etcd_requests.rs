@@ -41,13 +41,15 @@ impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let (quota, budget) = (self.quota_bytes(), self.budget());
         let is_v7 = self.version >= cluster_version::DATABASES;
+        let allows_large = self.version >= cluster_version::ISOLATION;
         let is_renewal = is_v7 && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
         let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
         let execute = || {
-            let Some(request) = Request::decode(envelope.body).filter(Request::writes) else {
+            let is_valid = |it: &Request| it.writes() && (allows_large || !it.is_large());
+            let Some(request) = Request::decode(envelope.body).filter(is_valid) else {
                 return response::encode(&Err(Refusal::TooManyOps));
             };
             let executor = Executor {

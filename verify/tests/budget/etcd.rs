@@ -255,3 +255,81 @@ fn etcd_requests_on_inline_values_keep_the_budget() {
 fn etcd_requests_on_long_values_keep_the_budget() {
     run_all(4, 1, MAX_VALUE);
 }
+
+/// Transactions with `count` parts in each list, for a store that has that many keys.
+fn long_transactions(count: usize, past: u64) -> [(&'static str, Op); 3] {
+    let keys = || (0..count).map(|it| name(it, 8));
+    let puts = || Vec::from_iter(keys().map(|key| put(key, Some("2".into()), true)));
+    let reads = |revision| {
+        let range = |keys| Range {
+            keys,
+            revision,
+            ..Range::default()
+        };
+        Vec::from_iter(keys().map(|key| Op::Range(range(Keys::one(key)))))
+    };
+    let exists = |keys| Compare {
+        keys,
+        is: Comparison::NotEqual,
+        test: Test::Version(0),
+    };
+    let guarded = |success, failure| {
+        let compares = keys().map(Keys::one).map(exists).collect();
+        Op::Txn(Txn {
+            compares,
+            success,
+            failure,
+        })
+    };
+    let all = Keys {
+        key: "\0".into(),
+        end: vec![0xff].into(),
+    };
+    let deletes = vec![
+        Op::Delete {
+            keys: all,
+            with_previous: false
+        };
+        count
+    ];
+    let write = put("new".into(), Some("1".into()), false);
+    [
+        ("Txn of three long lists", guarded(puts(), reads(0))),
+        (
+            "Txn of puts, or else deletions of them",
+            txn(vec![guarded(puts(), deletes)]),
+        ),
+        ("Txn of many past keys", guarded(reads(past), vec![write])),
+    ]
+}
+
+#[test]
+fn etcd_transactions_of_ten_thousand_operations_succeed_with_linear_work() {
+    let [half, whole] = [5000, 10_000].map(|count| {
+        let mut store = Store::newest();
+        let past = store.index;
+        let puts = (0..count).map(|it| put(name(it, 8), Some("1".into()), false));
+        store.apply(&etcd_command(
+            &Request::Op(txn(puts.collect())),
+            SESSION,
+            past,
+        ));
+        long_transactions(count, past).map(|(case, op)| {
+            let request = Request::Op(op);
+            let command = etcd_command(&request, SESSION, store.index);
+            let sizes = Sizes {
+                request: command.len() as u64,
+                data: store.used_bytes(),
+            };
+            let mut report = Report::default();
+            let (reply, cost) = report.judge(case.into(), sizes, || store.clone().apply(&command));
+            report.finish();
+            let response = etcd::decode(&reply).unwrap().expect(case);
+            assert!(answers(&request, &response.outcome), "{case}");
+            (case, cost.work)
+        })
+    });
+    for ((case, half), (_, whole)) in half.into_iter().zip(whole) {
+        assert!(2 * whole < 5 * half, "{case}: {half}, then {whole}");
+    }
+}

@@ -406,3 +406,47 @@ fn the_description_of_a_request_shows_what_it_deletes() {
     );
     assert_eq!(describe(Request::Revoke(17)), "etcd revoke lease 0x11");
 }
+
+#[test]
+fn a_large_transaction_needs_version_8_and_its_reply_survives_a_snapshot() {
+    let mut client = Client::new();
+    client.replica.apply(&Command::Raise { level: 7 });
+    let mut states = Vec::new();
+    for op in [
+        put("a", "1"),
+        put("b", "2"),
+        delete(Keys::one("a")),
+        put("b", "3"),
+    ] {
+        client.run(op).unwrap();
+        for key in ["a", "b", "c"] {
+            let keys = Keys::one(key);
+            let read = Op::Range(Range {
+                keys,
+                ..everything(client.revision())
+            });
+            states.push((read.clone(), client.run(read).unwrap()));
+        }
+    }
+    let write = (put("c", "4"), Outcome::Put(None));
+    let steps = [write]
+        .into_iter()
+        .chain(states.into_iter().cycle())
+        .take(10_000);
+    let (ops, outcomes): (Vec<_>, Vec<_>) = steps.unzip();
+    let request = Request::Op(all(ops));
+    assert_eq!(client.send(request.clone()), Err(Refusal::TooManyOps));
+    client.replica.apply(&Command::Raise { level: 8 });
+    let command = client.command(&request.encode());
+    let reply = client.replica.apply_encoded(&command);
+    let outcome = response::decode(&reply).unwrap().unwrap().outcome;
+    assert!(
+        outcome
+            == Outcome::Txn {
+                succeeded: true,
+                outcomes
+            }
+    );
+    client.restart();
+    assert!(client.replica.apply_encoded(&command) == reply);
+}
