@@ -12,6 +12,8 @@
 #   libraries    aetcd and etcd3gw (Python), etcd3 (Node.js), clientv3 (Go) and etcd-client (Rust)
 #   shared_cluster   Kubernetes, BullMQ, a cache and expensive requests, while leaders are killed
 #
+# Kubernetes, Patroni and CoreDNS use TLS and the limited users of scripts/production.sh.
+#
 # Libraries and Patroni come from PyPI, npm and crates.io, Kubernetes and CoreDNS from conda-forge
 # (with micromamba, unless they are on PATH). The latter are kept in target/tools. System
 # packages are not installed: a suite that lacks one fails, and names it.

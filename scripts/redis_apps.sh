@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Runs job queues, rate limiters, caches and locks, unchanged from their registries, on a cluster
-# of three nodes. The programs are in tests/redis/apps.
+# of three nodes. They use TLS, and log in as the limited users of scripts/production.sh. The
+# programs are in tests/redis/apps.
 #
 # usage: scripts/redis_apps.sh [all | sizes | NAME...]
 #
 #   Python       celery, rq, huey, dramatiq, django, limits, locks (python-redis-lock, redis-py)
 #   JavaScript   bullmq, rate_limiter (rate-limiter-flexible), socket_io, redlock
 #   Ruby         sidekiq (Debian's ruby-sidekiq)
-#   job_queue    a short run of examples/job_queue, which has a cluster of its own
+#   job_queue    a short run of examples/job_queue, which has its own cluster without TLS and users
 #   outage       RQ, Celery and BullMQ workers on a cluster of their own, which loses its quorum
 #   move         a BullMQ queue moves from the redis-server on PATH to a cluster of its own
 #   sizes        times a million keys or commands in one call, replies of 512 MiB and BullMQ's
@@ -55,6 +56,7 @@ start_cluster() { # DIRECTORY [PORT_OFFSET]
     local base
     base=$(free_ports "$((${RAFTKV_PORT:-7501} + ${2:-0}))" 3)
     cluster "$1" --ports "$base" start 3 >&2 || return
+    "$ROOT/scripts/production.sh" users "$RAFTKV_SETTINGS" "$(client_addresses "$base" 3)" || return
     printf '%s' "$base,$((base + 1)),$((base + 2))"
 }
 
@@ -112,7 +114,8 @@ run() { # NAME
     elif [[ $1 == sidekiq ]]; then
         command=(ruby "$APPS/sidekiq_app.rb")
     else
-        command=("$ROOT/examples/job_queue/run.sh" --jobs 300 --faults 2 raftkv)
+        command=(env -u RAFTKV_CONFIG -u RAFTKV_TLS_CA -u RAFTKV_USER -u RAFTKV_PASSWORD_FILE
+            "$ROOT/examples/job_queue/run.sh" --jobs 300 --faults 2 raftkv)
     fi
     if timeout --verbose --kill-after 5 "$limit" "${command[@]}" </dev/null &>"$WORK/$1.log"; then
         touch "$WORK/$1.ok"
@@ -150,6 +153,11 @@ main() {
     installer=$!
     install_node "${names[@]}" >&2
     wait "$installer"
+    export RAFTKV_SETTINGS=$WORK/settings
+    "$ROOT/scripts/production.sh" settings "$RAFTKV_SETTINGS" 127.0.0.1
+    # Only kvnode and kvcli read these.
+    export RAFTKV_CONFIG=$RAFTKV_SETTINGS/kvnode.toml RAFTKV_TLS_CA=$RAFTKV_SETTINGS/certs/ca.pem
+    export RAFTKV_USER=admin RAFTKV_PASSWORD_FILE=$RAFTKV_SETTINGS/admin-password
     RAFTKV_PORTS=$(start_cluster cluster)
 
     export RAFTKV_PORTS RAFTKV_OUTAGE

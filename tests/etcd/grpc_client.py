@@ -34,8 +34,11 @@ def walk(message: Any) -> Iterator[Any]:
 
 
 class Client:
-    def __init__(self, address: str) -> None:
-        self.channel = grpc.insecure_channel(address, OPTIONS)
+    def __init__(self, address: str, tls: grpc.ChannelCredentials | None = None) -> None:
+        if tls:
+            self.channel = grpc.secure_channel(address, tls, OPTIONS)
+        else:
+            self.channel = grpc.insecure_channel(address, OPTIONS)
         self.kv = stubs.KVStub(self.channel)
         self.lease = stubs.LeaseStub(self.channel)
         self.maintenance = stubs.MaintenanceStub(self.channel)

@@ -11,7 +11,7 @@ import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -126,6 +126,10 @@ class Sandbox(ExitStack):
         """The store under test. The settings are kvnode's environment variables."""
         return Etcd(self, 3) if ON_ETCD else Raftkv(self, **settings)
 
+    def production(self) -> "Cluster":
+        """The store for an application. A real etcd has neither TLS nor users."""
+        return Etcd(self, 3) if ON_ETCD else Production(self)
+
     def show_logs(self) -> None:
         for log in sorted([*self.folder.glob("*.log"), *self.folder.glob("*/node-*.log")]):
             say(f"the end of {log.relative_to(self.folder)}:")
@@ -141,13 +145,18 @@ class Cluster(ABC):
         self.ports = [sandbox.port() for _ in range(size)]
         self.addresses = [f"{HOST}:{port}" for port in self.ports]
         self.urls = [f"http://{address}" for address in self.addresses]
-        self.clients = [Client(address) for address in self.addresses]
-        for client in self.clients:
-            sandbox.callback(client.channel.close)
+        self.credentials: grpc.ChannelCredentials | None = None
         self.folder = sandbox.folder / f"{type(self).__name__.lower()}-{self.ports[0]}"
         self.folder.mkdir()
         self.servers = sandbox.enter_context(Servers(self.folder))
         self.settings: dict[str, str] = {}
+
+    @cached_property
+    def clients(self) -> list[Client]:
+        clients = [Client(address, self.credentials) for address in self.addresses]
+        for client in clients:
+            self.sandbox.callback(client.channel.close)
+        return clients
 
     @abstractmethod
     def server_command(self, node: int) -> Command: ...
@@ -228,6 +237,35 @@ class Raftkv(Cluster):
 
     def kvcli(self, *words: str, **variables: Any) -> str:
         return execute(self.kvcli_command(*words), **variables)
+
+
+class Production(Raftkv):
+    """Has the manual's TLS and users. `clients` and `kvcli` log in as the administrator."""
+
+    def start(self) -> None:
+        self.certs = self.folder / "certs"
+        self.urls = [f"https://{address}" for address in self.addresses]
+        self.settings["RAFTKV_CONFIG"] = str(self.folder / "kvnode.toml")
+        self._set_up("settings", HOST)
+        files = [(self.certs / f"{name}.pem").read_bytes() for name in ("ca", "admin-key", "admin")]
+        self.credentials = grpc.ssl_channel_credentials(*files)
+        super().start()
+        self._set_up("users", ",".join(self.addresses))
+
+    def _set_up(self, step: str, target: str) -> None:
+        script = Path(__file__).parents[2] / "scripts/production.sh"
+        execute([script, step, self.folder, target], RAFTKV_BIN_DIR=str(self.binaries))
+
+    def password(self, user: str) -> str:
+        return (self.folder / f"{user}-password").read_text().strip()
+
+    def kubernetes_files(self) -> dict[str, Path]:
+        names = {"ca": "ca", "cert": "user-kubernetes", "key": "user-kubernetes-key"}
+        return {kind: self.certs / f"{name}.pem" for kind, name in names.items()}
+
+    def kvcli_command(self, *words: str) -> list[str]:
+        login = ["--user", "admin", "--password-file", f"{self.folder}/admin-password"]
+        return super().kvcli_command("--tls-ca", f"{self.certs}/ca.pem", *login, *words)
 
 
 class Etcd(Cluster):

@@ -9,7 +9,7 @@ from functools import cached_property
 from itertools import permutations
 
 from grpc_client import pb
-from harness import HOST, NODES, Raftkv, Sandbox, wait_for
+from harness import HOST, NODES, Production, Sandbox, wait_for
 from testbed.processes import Command
 
 import grpc
@@ -54,7 +54,7 @@ class Relay:
             sink.shutdown(socket.SHUT_RDWR)
 
 
-class Partitionable(Raftkv):
+class Partitionable(Production):
     """Clients connect directly, so they still reach a node that is cut from its peers."""
 
     @cached_property

@@ -7,15 +7,20 @@ import dns.message
 import dns.query
 import dns.rcode
 from grpc_client import TIMEOUT, pb
-from harness import HOST, NODES, Sandbox, say, wait_for
+from harness import HOST, NODES, Production, Sandbox, say, wait_for
 
 
 def run(sandbox: Sandbox) -> None:
-    cluster = sandbox.cluster()
+    cluster = sandbox.production()
+    login = ""
+    if isinstance(cluster, Production):
+        login = (
+            f"  tls {cluster.certs}/ca.pem\n  credentials coredns {cluster.password('coredns')}\n"
+        )
     port = sandbox.port()
     (sandbox.folder / "Corefile").write_text(
         f"example.test:{port} {{\n bind {HOST}\n errors\n"
-        f" etcd {{\n  endpoint {' '.join(cluster.urls)}\n }}\n}}\n"
+        f" etcd {{\n  endpoint {' '.join(cluster.urls)}\n{login} }}\n}}\n"
     )
     sandbox.spawn("coredns", ["coredns", "-conf", "Corefile"])
 

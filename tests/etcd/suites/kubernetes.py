@@ -5,14 +5,26 @@ import secrets
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import urlencode
 
-from harness import HOST, ON_ETCD, Cluster, Sandbox, end, equal, execute, say, setting, wait_for
+from harness import (
+    HOST,
+    ON_ETCD,
+    Cluster,
+    Production,
+    Sandbox,
+    end,
+    equal,
+    execute,
+    say,
+    setting,
+    wait_for,
+)
 from partitions import Partitionable
 from testbed.processes import Process
 
@@ -25,14 +37,7 @@ MAPS = "/api/v1/namespaces/load/configmaps"
 class Kubernetes:
     """The control plane, and a client of its API."""
 
-    def __init__(
-        self,
-        sandbox: Sandbox,
-        cluster: Cluster,
-        name: str,
-        cache: bool,
-        options: Iterable[str] = (),
-    ) -> None:
+    def __init__(self, sandbox: Sandbox, cluster: Cluster, name: str, cache: bool) -> None:
         self.port = sandbox.port()
         self.token = secrets.token_hex(16)
         self.local = threading.local()
@@ -76,7 +81,6 @@ class Kubernetes:
             f"--service-account-issuer=https://{HOST}:{self.port}",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
-            *options,
         ]
         self.processes = [self.start_api_server(cluster)]
         controllers = [
@@ -91,6 +95,10 @@ class Kubernetes:
 
     def start_api_server(self, cluster: Cluster) -> Process:
         command = [*self.api_server, f"--etcd-servers={','.join(cluster.urls)}"]
+        if isinstance(cluster, Production):
+            command += [
+                f"--etcd-{kind}file={it}" for kind, it in cluster.kubernetes_files().items()
+            ]
         process = self.sandbox.spawn(f"{self.name}-apiserver", command)
         wait_for("kube-apiserver", lambda: self.send("GET", "/readyz")[0] == 200, PATIENCE)
         return process

@@ -4,7 +4,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from harness import Etcd, Raftkv, Sandbox, end, equal, say, setting, wait_for
+from harness import Etcd, Production, Sandbox, end, equal, say, setting, wait_for
 from suites.kubernetes import MAPS, PATIENCE, WRITERS, Kubernetes, controllers, version_of
 from testbed.processes import finish, spawn
 
@@ -24,7 +24,7 @@ def scale(api: Kubernetes, replicas: int) -> None:
 
 
 def run(sandbox: Sandbox) -> None:
-    source, target = Etcd(sandbox, 1), Raftkv(sandbox)
+    source, target = Etcd(sandbox, 1), Production(sandbox)
     api = Kubernetes(sandbox, source, "moved", cache=True)
     for name in "load", "kept":
         api.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})

@@ -3,13 +3,14 @@
 import json
 import os
 import pwd
+import shutil
 import signal
 import time
 from contextlib import suppress
 from http.client import HTTPConnection
 from typing import Any
 
-from harness import HOST, Cluster, Sandbox, end, equal, execute, say, wait_for
+from harness import HOST, Cluster, Production, Sandbox, end, equal, execute, say, wait_for
 
 # Patroni's minimum, in seconds: the time after which a dead primary is replaced.
 TTL = 20
@@ -25,10 +26,16 @@ class Database:
         self.folder.mkdir()
         rules = [f"host {database} all {HOST}/32 trust" for database in ("all", "replication")]
         api, address = f"{HOST}:{self.api_port}", f"{HOST}:{self.port}"
+        store: dict[str, Any] = {"hosts": cluster.addresses}
+        if isinstance(cluster, Production):
+            # Patroni's account may be unable to read the original.
+            authority = shutil.copyfile(cluster.certs / "ca.pem", self.folder / "ca.pem")
+            store |= {"protocol": "https", "cacert": str(authority)}
+            store |= {"username": "patroni", "password": cluster.password("patroni")}
         config = {
             "scope": "test",
             "name": name,
-            "etcd3": {"hosts": cluster.addresses},
+            "etcd3": store,
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {
@@ -100,7 +107,7 @@ def write_row(primary: Database, databases: list[Database], number: int) -> None
 
 
 def run(sandbox: Sandbox) -> None:
-    cluster = sandbox.cluster()
+    cluster = sandbox.production()
     databases = [Database(sandbox, cluster, f"pg{number}") for number in (1, 2, 3)]
     primary = await_primary(databases)
     primary.sql("create table numbers (number int)")

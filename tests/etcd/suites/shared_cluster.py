@@ -3,11 +3,11 @@
 import json
 import secrets
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from harness import NODES, Raftkv, Sandbox, equal, execute, say, setting, wait_for
+from harness import Production, Sandbox, equal, execute, say, setting
 from suites.kubernetes import PATIENCE, Kubernetes, load
 from testbed.processes import Process, spawn
 
@@ -16,44 +16,19 @@ CACHE_QUOTA = 4 << 20
 DATABASES = {"queue": 1, "cache": 2, "analyst": 3}
 
 
-class SharedCluster(Raftkv):
-    """A cluster with TLS and users. Its leaders fail only by being killed."""
+class SharedCluster(Production):
+    """Its leaders fail only by being killed."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
-        super().__init__(sandbox, tls=True, RAFTKV_REDIS_OUTAGE_ERRORS="standalone")
-        self.urls = [f"https://{address}" for address in self.addresses]
-        self.password = secrets.token_hex(16)
-        self.certs = self.folder / "certs"
-        self.login = {"RAFTKV_TLS_CA": f"{self.certs}/ca.pem"}
-        self.kills = 0
-
-    def admin(self, *words: str) -> str:
-        return self.kvcli(*words, RAFTKV_NEW_PASSWORD=self.password, **self.login)
+    kills = 0
 
     def configure(self) -> None:
-        self.admin("user", "add", "root", "--admin")
-        self.login |= {"RAFTKV_USER": "root", "RAFTKV_PASSWORD": self.password}
-        self.admin("tls", "init", str(self.certs), "--users", "kubernetes")
-        self.admin("--db", "0", "user", "add", "kubernetes", "--write", "", "--certificate")
-        for name, database in DATABASES.items():
-            self.admin("--db", str(database), "user", "add", name, "--write", "")
-        self.admin("--db", "2", "quota", str(CACHE_QUOTA), "--policy", "allkeys-lru")
-
-    def roles(self) -> dict[int, str]:
-        """The role of each node that answers."""
-        with spawn(self.kvcli_command("-o", "raw", "status"), variables=self.login) as child:
-            lines = child.communicate()[0].splitlines()
-        nodes = [dict(word.split("=", 1) for word in line.split() if "=" in word) for line in lines]
-        return {int(node["id"]) - 1: node["role"] for node in nodes if "role" in node}
-
-    def leader(self, among: Sequence[int] = NODES) -> int:
-        def leaders() -> list[int]:
-            return [n for n, role in self.roles().items() if role == "leader" and n in among]
-
-        return wait_for("a leader", leaders)[0]
-
-    def await_nodes(self) -> None:
-        wait_for("all nodes", lambda: len(self.roles()) == len(NODES))
+        """Adds the analyst, and shrinks the manual's cache so that a short run fills it."""
+        password = secrets.token_hex(16)
+        (self.folder / "analyst-password").write_text(password)
+        self.kvcli(
+            "--db", "3", "user", "add", "analyst", "--write", "", RAFTKV_NEW_PASSWORD=password
+        )
+        self.kvcli("--db", "2", "quota", str(CACHE_QUOTA))
 
     def fail_leader(self, freeze: bool, meanwhile: Callable[[], object]) -> None:
         self.kills += 1
@@ -64,7 +39,7 @@ def start_role(sandbox: Sandbox, cluster: SharedCluster, role: str) -> Process:
     program = Path(__file__).with_suffix(".js")
     command = ["node", program, role, DATABASES[role], cluster.certs / "ca.pem", *cluster.ports]
     log = sandbox.enter_context((sandbox.folder / f"{role}.log").open("w"))
-    variables = {"PASSWORD": cluster.password}
+    variables = {"PASSWORD": cluster.password(role)}
     child = spawn(command, stdin=subprocess.PIPE, errors=log.fileno(), variables=variables)
     return sandbox.enter_context(child)
 
@@ -76,13 +51,8 @@ def result_of(role: Process) -> Any:
 def run(sandbox: Sandbox) -> None:
     cluster = SharedCluster(sandbox)
     cluster.configure()
-    files = {
-        "ca": cluster.certs / "ca.pem",
-        "cert": cluster.certs / "user-kubernetes.pem",
-        "key": cluster.certs / "user-kubernetes-key.pem",
-    }
-    tls = [f"--etcd-{name}file={file}" for name, file in files.items()]
-    api = Kubernetes(sandbox, cluster, "shared", cache=True, options=tls)
+    files = cluster.kubernetes_files()
+    api = Kubernetes(sandbox, cluster, "shared", cache=True)
 
     etcdctl = ["etcdctl", f"--endpoints={','.join(cluster.urls)}", f"--cacert={files['ca']}"]
     etcdctl += [f"--cert={files['cert']}", f"--key={files['key']}"]
@@ -90,7 +60,7 @@ def run(sandbox: Sandbox) -> None:
     keeper = sandbox.spawn("keep-alive", [*etcdctl, "lease", "keep-alive", lease])
     execute([*etcdctl, "put", "primary", "me", f"--lease={lease}"])
     lock = cluster.kvcli_command("lock", "backup", "--", "sleep", "infinity")
-    holder = sandbox.spawn("lock", lock, variables=cluster.login)
+    holder = sandbox.spawn("lock", lock)
 
     analyst = start_role(sandbox, cluster, "analyst")
     assert analyst.stdout is not None
@@ -109,7 +79,7 @@ def run(sandbox: Sandbox) -> None:
     say(f"the workers processed all {jobs['added']} jobs")
 
     refusals = [text for text in result_of(cache)["errors"] if text.startswith("OOM")]
-    usage = json.loads(cluster.admin("-o", "json", "--db", "2", "quota"))
+    usage = json.loads(cluster.kvcli("-o", "json", "--db", "2", "quota"))
     assert not refusals and usage["evicted"] > 0 and usage["used"] < 1.125 * CACHE_QUOTA, usage
     say(f"the cache evicted {usage['evicted']} of its own keys")
 

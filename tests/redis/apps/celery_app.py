@@ -1,4 +1,4 @@
-"""Celery, with the broker on database 2 and the results on database 3."""
+"""Celery: results, chains, chords, retries and remote control."""
 
 import os
 
@@ -7,7 +7,7 @@ from celery.signals import worker_ready
 from common import PATIENCE, connect, url, wait_until, worker
 
 NODE = int(os.environ.get("CELERY_NODE", "0"))
-app = Celery("celery_app", broker=url(NODE, 2), backend=url(NODE, 3))
+app = Celery("celery_app", broker=url(NODE), backend=url(NODE))
 
 
 @app.task(name="add")
@@ -34,14 +34,14 @@ def fail():
 
 @worker_ready.connect
 def announce(**_):
-    connect(1, 2).set("celery-ready", 1)
+    connect(1).set("celery-ready", 1)
 
 
 def main():
     os.environ["CELERY_NODE"] = "1"
     with worker("-m", "celery", "-A", "celery_app", "worker", "-c", "2", "--without-mingle"):
         results = [add.delay(number, 1) for number in range(20)]
-        broker = connect(2, 2)
+        broker = connect(2)
         # A separate wait tells a worker that has not started from a result that is lost.
         wait_until(lambda: broker.exists("celery-ready"))
         assert [result.get(PATIENCE) for result in results] == list(range(1, 21))

@@ -1,9 +1,18 @@
 // Shared by the JavaScript applications. RAFTKV_PORTS lists the ports of three nodes.
+// RAFTKV_SETTINGS is the directory of scripts/production.sh.
+const fs = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 
+const setting = (name) => fs.readFileSync(`${process.env.RAFTKV_SETTINGS}/${name}`, "utf8");
+
+// The options of ioredis, for the manual's user of a queue.
 const nodes = process.env.RAFTKV_PORTS.split(",").map((port) => ({
   host: "127.0.0.1",
   port: Number(port),
+  db: 1,
+  username: "queue",
+  password: setting("queue-password").trim(),
+  tls: { ca: setting("certs/ca.pem") },
 }));
 
 const range = (length) => Array.from({ length }, (_, index) => index);

@@ -1,4 +1,7 @@
-"""Shared by the Python applications. RAFTKV_PORTS lists the ports of three nodes."""
+"""Shared by the Python applications. RAFTKV_PORTS lists the ports of three nodes.
+
+RAFTKV_SETTINGS is the directory of scripts/production.sh.
+"""
 
 import contextlib
 import os
@@ -6,20 +9,27 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
+from urllib.parse import quote
 
 import redis
 
 PORTS = [int(port) for port in os.environ["RAFTKV_PORTS"].split(",")]
+SETTINGS = Path(os.environ["RAFTKV_SETTINGS"])
+# The manual's users, each of which may use only one database.
+DATABASES = {"queue": 1, "cache": 2}
 # Includes the start of a worker, which can take over a minute on a busy machine.
 PATIENCE = 180
 
 
-def url(node, database=0):
-    return f"redis://127.0.0.1:{PORTS[node]}/{database}"
+def url(node: int, user: str = "queue") -> str:
+    password = quote((SETTINGS / f"{user}-password").read_text().strip(), safe="")
+    tls = f"ssl_cert_reqs=required&ssl_ca_certs={quote(str(SETTINGS))}/certs/ca.pem"
+    return f"rediss://{user}:{password}@127.0.0.1:{PORTS[node]}/{DATABASES[user]}?{tls}"
 
 
-def connect(node, database=0):
-    return redis.Redis.from_url(url(node, database), socket_timeout=PATIENCE)
+def connect(node: int, user: str = "queue") -> redis.Redis:
+    return redis.Redis.from_url(url(node, user), socket_timeout=PATIENCE)
 
 
 def wait_until(condition, seconds=PATIENCE):

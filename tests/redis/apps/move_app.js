@@ -82,7 +82,7 @@ run(async () => {
 
   const importer = start(path.join(process.env.RAFTKV_BIN_DIR, "kvcli"), [
     ...["--cluster", nodes.map(({ host, port }) => `${host}:${port}`).join(",")],
-    ...["import", `redis://${source.host}:${source.port}/0`, "--follow"],
+    ...["import", `redis://${source.host}:${source.port}/0`, "--db", nodes[0].db, "--follow"],
   ]);
   const exited = once(importer, "exit");
   let messages = "";

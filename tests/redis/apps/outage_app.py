@@ -22,7 +22,7 @@ NODES = (0, 1)
 # RQ doubles its pause after each failure, up to a minute.
 RECOVERY = PATIENCE + 60
 
-app = Celery("outage_app", broker=url(int(os.environ.get("CELERY_NODE", "2")), 2))
+app = Celery("outage_app", broker=url(int(os.environ.get("CELERY_NODE", "2"))))
 
 
 @app.task(name="mark")

@@ -4,12 +4,19 @@
 require 'sidekiq'
 require 'sidekiq/api'
 
-URLS = ENV.fetch('RAFTKV_PORTS').split(',').map { |port| "redis://127.0.0.1:#{port}/4" }
+URLS = ENV.fetch('RAFTKV_PORTS').split(',').map { |port| "rediss://127.0.0.1:#{port}/1" }
+SETTINGS = ENV.fetch('RAFTKV_SETTINGS')
+OPTIONS = {
+  username: 'queue',
+  password: File.read("#{SETTINGS}/queue-password").strip,
+  ssl_params: { ca_file: "#{SETTINGS}/certs/ca.pem" },
+  timeout: 60
+}.freeze
 
 Redis.silence_deprecations = true
-Sidekiq.configure_client { |config| config.redis = { url: URLS[0], timeout: 60 } }
+Sidekiq.configure_client { |config| config.redis = { url: URLS[0], **OPTIONS } }
 Sidekiq.configure_server do |config|
-  config.redis = { url: URLS[1], timeout: 60 }
+  config.redis = { url: URLS[1], **OPTIONS }
   config.options[:poll_interval_average] = 0.2
 end
 

@@ -9,9 +9,10 @@ const { io } = require("socket.io-client");
 const { nodes, range, run, waitUntil } = require("./common");
 
 // Starts a server, and connects one client to it.
-async function site(node) {
+async function site({ host, port, db, username, password, tls }) {
+  const options = { socket: { host, port, tls: true, ...tls }, database: db, username, password };
   const [publisher, subscriber] = await Promise.all(
-    range(2).map(() => createClient({ socket: node }).connect()),
+    range(2).map(() => createClient(options).connect()),
   );
   const http = createServer().listen(0, "127.0.0.1");
   await once(http, "listening");
