@@ -544,8 +544,10 @@ impl Value {
     }
 }
 
+/// An unshared [`Large`] can still share its bytes: with the version before a new TTL, with a
+/// copied key, a reply or the log. Moving those bytes would free nothing, and double their memory.
 fn reallocate(bytes: &mut Bytes) {
-    if bytes.len() <= MAX_REALLOCATED {
+    if bytes.is_unique() && bytes.len() <= MAX_REALLOCATED {
         *bytes = Bytes::copy_from_slice(bytes);
     }
 }

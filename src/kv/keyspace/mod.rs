@@ -15,6 +15,7 @@ pub(in crate::kv) mod unstamped;
 
 use std::collections::BTreeMap;
 use std::iter::once;
+use std::sync::Arc;
 
 use super::Revision;
 use super::history::feed::{Effect, Notices};
@@ -59,6 +60,8 @@ pub(in crate::kv) struct Keyspace {
     pub last_write: Revision,
     /// The databases that were [swapped](Self::swap) since the last savepoint began.
     pub swaps: Vec<[u8; 2]>,
+    /// Its reference count tells a defragmentation whether a clone shares the keys.
+    pub clones: Arc<()>,
 }
 
 impl Keyspace {
@@ -192,12 +195,13 @@ impl Keyspace {
     /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's
     /// database. Returns false after the last step of the last database, and resets the cursor.
     pub fn defragment(&mut self, (database, cursor): &mut (u8, Cursor)) -> bool {
+        let has_copy = Arc::strong_count(&self.clones) > 1;
         let store = self.all_mut().find(|store| store.database() >= *database);
         let Some(store) = store else {
             (*database, *cursor) = Default::default();
             return false;
         };
-        if !store.defragment(cursor) {
+        if !store.defragment(cursor, has_copy) {
             (*database, *cursor) = (store.database() + 1, Cursor::default());
         }
         true

@@ -48,6 +48,7 @@ impl Keyspace {
             expired_keys,
             last_write,
             swaps,
+            clones: _,
         } = self;
         swaps.clear();
         if let Some(unstamped) = unstamped {

@@ -3,6 +3,10 @@
 //! An allocator's page serves one size, and is freed only when all its blocks are. So after many
 //! deletions, a few survivors keep all those pages. Moving the survivors fills some pages and
 //! empties the others.
+//!
+//! Shared memory is never moved, because its other holders would keep the original. The reference
+//! count of a value shows that. A long key is also held by the store's own indexes, so long keys
+//! move only while no copy of the store exists.
 
 use super::Store;
 use crate::kv::data::key::MapKey;
@@ -25,7 +29,7 @@ pub(in crate::kv) struct Cursor {
 
 impl Store {
     /// Takes one short step. Returns false if it was the last.
-    pub fn defragment(&mut self, cursor: &mut Cursor) -> bool {
+    pub fn defragment(&mut self, cursor: &mut Cursor, has_copy: bool) -> bool {
         if let Some((key, piece)) = cursor.large.pop() {
             let value = self.map.tree_mut().get_mut(&key);
             let next = value.and_then(|value| value.reallocate(piece));
@@ -33,8 +37,11 @@ impl Store {
             return true;
         }
         if cursor.index_rank.is_none() && cursor.rank < self.len() {
-            cursor.rank = self.reallocate_leaf(cursor.rank, &mut cursor.large);
+            cursor.rank = self.reallocate_leaf(cursor, has_copy);
             return true;
+        }
+        if has_copy {
+            return false;
         }
         let rank = cursor.index_rank.unwrap_or(0);
         cursor.index_rank = (self.details.as_mut()).and_then(|it| it.deadlines.reallocate(rank));
@@ -42,13 +49,16 @@ impl Store {
     }
 
     /// Returns the rank of the next leaf.
-    fn reallocate_leaf(&mut self, rank: usize, large: &mut Vec<(MapKey, usize)>) -> usize {
+    fn reallocate_leaf(&mut self, cursor: &mut Cursor, has_copy: bool) -> usize {
+        let large = &mut cursor.large;
         let mut visit = |key: &mut MapKey, value: Option<&mut Value>| {
-            key.reallocate();
+            if !has_copy {
+                key.reallocate();
+            }
             let Some(value) = value else {
                 return;
             };
-            if let Some(details) = &mut self.details {
+            if !has_copy && let Some(details) = &mut self.details {
                 let until = value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
                 (details.deadlines).share_key(key, until, value.first_field_end());
             }
@@ -60,6 +70,6 @@ impl Store {
                 piece = value.reallocate(from);
             }
         };
-        self.map.tree_mut().reallocate(rank, &mut visit)
+        self.map.tree_mut().reallocate(cursor.rank, &mut visit)
     }
 }
