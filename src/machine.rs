@@ -414,6 +414,23 @@ pub struct Resources {
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// while some member may be too old to give a follower a read index.
     pub(crate) user_commands: Option<Decoder>,
+    /// `None` unless the state machine is the store.
+    pub(crate) caches: Option<Caches>,
+}
+
+/// The data that a state machine can evict when a member is short of memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Caches {
+    /// The usage above which caches evict, if a shortage has set one.
+    pub threshold: Option<u64>,
+    /// Whether the usage is still well above the threshold.
+    pub is_evicting: bool,
+    /// Whether a lower threshold would evict anything.
+    pub can_shrink: bool,
+    /// The command that raises the threshold by a step.
+    pub raise: &'static [u8],
+    /// The command that lowers the threshold by a step.
+    pub lower: &'static [u8],
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

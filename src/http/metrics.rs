@@ -519,6 +519,11 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "The memory quota; 0 if there is none.",
     ),
     (
+        "eviction_threshold_bytes",
+        "raftkv_eviction_threshold_bytes",
+        "The usage above which caches evict because memory is short; 0 if there is none.",
+    ),
+    (
         "evictable_percent",
         "raftkv_quota_evictable_percent",
         "The share of keys that eviction can remove, in the databases without their own quota.",

@@ -3,8 +3,12 @@
 //! No pool can count what a copy of the store retains, or the memory that is free between live
 //! values. A snapshot, a backup, a verification and a streamed reply each read such a copy.
 
+/// Below this, the eviction threshold may rise again.
+pub(crate) const AMPLE: u64 = 75;
 /// Every copy except that of a snapshot is given up. A defragmentation slows writes.
 pub(crate) const HIGH: u64 = 82;
+/// If the process stays above this, caches shrink, so that they need not wait at [`FULL`].
+pub(crate) const SHORT: u64 = 85;
 /// Only one copy may exist, and the pools borrow nothing. Writes are paced to stay below this.
 pub(crate) const TIGHT: u64 = 88;
 /// All writes wait for a snapshot. Even without one, the store must not grow.

@@ -119,11 +119,12 @@ impl Ticker {
         shared: &Shared<S>,
         nudged: &Nudged,
     ) -> Result<(), NodeError> {
+        let mut threshold = None;
         while !shared.is_stopping() {
             let now = sync::now();
             self.starvation
                 .note(now.saturating_duration_since(self.next), now);
-            measure_memory(shared);
+            measure_memory(shared, &mut threshold);
             let next = self.step(shared, now);
             let wait = next.saturating_duration_since(sync::now());
             if !wait.is_zero() {
@@ -135,16 +136,31 @@ impl Ticker {
 }
 
 /// Not part of a step, because the simulator's nodes share one process.
-fn measure_memory<S: StateMachine>(shared: &Shared<S>) {
+fn measure_memory<S: StateMachine>(shared: &Shared<S>, logged_threshold: &mut Option<u64>) {
     let is_needed = shared.replica().needs_resident();
     if is_needed && let Some(bytes) = resident_bytes() {
         let mut replica = shared.replica();
         replica.note_resident(bytes);
         let is_defragmenting = replica.defragmentation_effort().is_some();
+        let threshold = replica.eviction_threshold();
         drop(replica);
+        log_threshold(std::mem::replace(logged_threshold, threshold), threshold);
         if is_defragmenting {
             shared.execution.is_slice_due.store(true, Ordering::Relaxed);
             shared.wake(Task::Apply);
         }
+    }
+}
+
+fn log_threshold(before: Option<u64>, now: Option<u64>) {
+    match now {
+        _ if now == before => {}
+        Some(bytes) if before.is_none_or(|before| bytes < before) => log::warn!(
+            "a node is short of memory, so caches evict while the store takes over {} MiB; lower \
+             their quotas, or add memory",
+            bytes >> 20
+        ),
+        Some(bytes) => log::info!("the eviction threshold rises to {} MiB", bytes >> 20),
+        None => log::info!("caches can use their whole quotas again"),
     }
 }

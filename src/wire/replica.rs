@@ -35,6 +35,8 @@ pub mod gauge {
     pub const QUOTA_BYTES: &str = "quota_bytes";
     /// The quota that the smallest member's memory allows; 0 if unknown.
     pub const AUTOMATIC_QUOTA_BYTES: &str = "automatic_quota_bytes";
+    /// The usage above which caches evict because memory is short; 0 if there is none.
+    pub(crate) const EVICTION_THRESHOLD_BYTES: &str = "eviction_threshold_bytes";
     /// The size up to which the watch history grows.
     pub const HISTORY_LIMIT_BYTES: &str = "history_limit_bytes";
     /// The percentage of keys that the eviction policy can remove.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::http;
-use crate::common::processes::Cluster;
+use crate::common::processes::{Cluster, text};
 use crate::common::resp::bulk;
 
 /// A node just large enough to follow its resident memory, without a quota.
@@ -56,6 +56,31 @@ fn a_node_at_its_memory_limit_refuses_growth_until_keys_are_deleted() {
     });
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
     client.wait_for("SET k v", "+OK");
+}
+
+#[test]
+fn a_cache_whose_quota_exceeds_the_memory_evicts_and_no_write_is_refused() {
+    let cluster = Cluster::start_newest(1, &["--memory-limit", "260MiB"]);
+    let mut client = cluster.redis(1);
+    for line in [
+        "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru",
+        "SELECT 1",
+    ] {
+        assert_eq!(client.ask(line), "+OK\r\n");
+    }
+    for key in 0..400 {
+        cluster.await_that("room for a write", || {
+            let reply = client.ask(&format!("SETRANGE {key} 1000000 v"));
+            assert!(!reply.starts_with("-OOM"), "{reply}");
+            reply.starts_with(':')
+        });
+    }
+    assert!(cluster.status(1).gauge("used_bytes") > Some(120 << 20));
+    assert!(cluster.doctor().contains("caches evict below their quotas"));
+    let quota = cluster.run(&["quota", "-o", "raw"]);
+    assert!(text(&quota.stdout).contains(" eviction_threshold="));
+    let log = std::fs::read_to_string(cluster.log(1)).unwrap();
+    assert!(log.contains("short of memory, so caches evict"), "{log}");
 }
 
 #[test]

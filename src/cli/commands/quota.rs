@@ -96,6 +96,8 @@ pub struct Usage {
     /// Whether the database has no quota of its own, so that `quota` also covers others.
     is_shared: bool,
     pub automatic: Option<u64>,
+    /// The usage of the whole store above which caches evict because memory is short.
+    pub eviction_threshold: Option<u64>,
     pub policy: Policy,
     evicted: u64,
     /// Empty for one database.
@@ -116,6 +118,7 @@ impl Usage {
             quota: limit(gauge::QUOTA_BYTES),
             is_shared: false,
             automatic: limit(gauge::AUTOMATIC_QUOTA_BYTES),
+            eviction_threshold: limit(gauge::EVICTION_THRESHOLD_BYTES),
             policy: Policy::from_gauge(status.gauge(Policy::GAUGE)),
             evicted: status.gauge(gauge::EVICTED_KEYS).unwrap_or(0),
             databases: status.databases(),
@@ -220,6 +223,9 @@ impl Forms for Usage {
                 it.used
             );
         }
+        if let Some(bytes) = self.eviction_threshold {
+            line += &format!(" eviction_threshold={bytes}");
+        }
         vec![line]
     }
 
@@ -231,6 +237,9 @@ impl Forms for Usage {
             "policy": self.policy.name(),
             "evicted": self.evicted,
         });
+        if let Some(bytes) = self.eviction_threshold {
+            all["eviction_threshold"] = bytes.into();
+        }
         let database = |it: &DatabaseUsage| {
             json!({
                 "db": it.number,
@@ -266,6 +275,9 @@ impl Forms for Usage {
         }
         if self.policy != Policy::default() {
             text += &format!("; {} has evicted {} keys", self.policy.name(), self.evicted);
+        }
+        if let Some(size) = self.eviction_threshold.map(size) {
+            text += &format!("\nmemory is short: caches evict while the store takes over {size}");
         }
         if self.databases.is_empty() {
             return text;

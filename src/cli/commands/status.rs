@@ -56,6 +56,7 @@ fn has_row(name: &str) -> bool {
         gauge::OLD_LEADER,
         gauge::QUOTA_BYTES,
         gauge::AUTOMATIC_QUOTA_BYTES,
+        gauge::EVICTION_THRESHOLD_BYTES,
         gauge::HISTORY_LIMIT_BYTES,
         gauge::EVICTABLE_PERCENT,
         gauge::EVICTED_KEYS,

@@ -92,6 +92,12 @@ pub enum Maintenance {
         /// The backup's revision.
         revision: Revision,
     },
+    /// Moves the usage above which caches evict by one step, as the members' resident memory
+    /// requires. Only nodes may submit it. Needs cluster version 8.
+    EvictionThreshold {
+        /// Whether the threshold falls or rises.
+        lower: bool,
+    },
 }
 
 impl Maintenance {
@@ -142,6 +148,8 @@ pub(in crate::kv) struct MaintenanceState {
     pub checkpoint_ms: u64,
     /// `None` below cluster version 4.
     pub quota: Option<QuotaState>,
+    /// The usage above which caches evict, if a shortage of memory has set one. Never 0.
+    pub eviction_threshold: Option<u64>,
 }
 
 impl MaintenanceState {

@@ -62,6 +62,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
                     | Maintenance::ReleaseHistory
                     | Maintenance::Restore { .. },
                 )) => DATABASES,
+                Some((_, Maintenance::EvictionThreshold { .. })) => ISOLATION,
                 _ => MAINTENANCE,
             }
         }

@@ -21,7 +21,7 @@ impl Kv {
         }
         let samples = || (keyspace.evictions()).filter_map(|it| Some((it.sample.as_ref()?, it)));
         let reads = samples().filter_map(|(sample, eviction)| sample.due(eviction.evicted));
-        let step_ms = if evict::is_due(keyspace, quota) {
+        let step_ms = if evict::is_due(keyspace, quota) || self.cache_above_threshold().is_some() {
             Some(self.last.time_ms)
         } else {
             // The node asks what is due only after a command. Without this one, the reads of a

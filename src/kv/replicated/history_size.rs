@@ -98,6 +98,8 @@ impl Kv {
         let quota = self.quota()?;
         // A raised quota does not mean that there is more memory.
         let unused = quota.automatic(&self.limits, self.version);
+        // The history must not borrow what caches have evicted for lack of memory.
+        let unused = unused.into_iter().chain(self.eviction_threshold()).min();
         let unused = unused.map_or(UNKNOWN_SPARE, |it| it.saturating_sub(self.keyspace.usage()));
         let most = quota.memory.map_or(0, replicated::borrowed_history);
         Some(Spare {

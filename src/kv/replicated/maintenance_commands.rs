@@ -144,6 +144,9 @@ impl Kv {
                 self.audited.push(record);
                 reply
             }
+            Maintenance::EvictionThreshold { lower } => {
+                self.move_eviction_threshold(principal, lower)
+            }
             Maintenance::ReleaseHistory => self.release_history(principal),
             Maintenance::HistorySize { bytes } => {
                 let before = self.limits.history_bytes;

@@ -51,6 +51,7 @@ mod database_gauges;
 mod early_renewals;
 mod etcd_requests;
 mod eviction;
+mod eviction_threshold;
 mod history_size;
 mod imports;
 mod maintenance_commands;
@@ -481,6 +482,7 @@ impl StateMachine for Kv {
             memory_limit: self.memory_limit,
             snapshot_bytes,
             is_shared: self.quota().is_some(),
+            caches: Some(self.caches()),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
             user_commands: (self.version >= cluster_version::BUDGET)
@@ -726,6 +728,9 @@ impl StateMachine for Kv {
             if let Some(quota) = &state.quota {
                 digest.bytes(&codec::to_bytes(quota));
             }
+            if let Some(bytes) = state.eviction_threshold {
+                digest.number(bytes);
+            }
         }
         self.keyspace.first.digest(&mut digest);
         if self.version >= cluster_version::REDIS {
@@ -788,6 +793,10 @@ impl StateMachine for Kv {
                 .maintenance
                 .map_or(0, MaintenanceState::offset_of_forks);
             gauges.push(("fork_offset", offset));
+        }
+        let threshold = self.eviction_threshold().unwrap_or(0);
+        if self.version >= cluster_version::ISOLATION {
+            gauges.push(("eviction_threshold_bytes", threshold));
         }
         self.add_history_gauges(&mut gauges);
         self.add_database_gauges(&mut gauges);

@@ -102,6 +102,7 @@ impl Kv {
             self.keyspace.first.expire_keys_first(at, &self.limits);
         }
         self.evict_excess(at);
+        self.evict_to_threshold(at);
         Reply::Done
     }
 

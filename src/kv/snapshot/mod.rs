@@ -13,6 +13,7 @@
 //! | 8, 8, 8 | *from version 7 on:* revision of the raise to cluster version 6; revision of the last etcd compaction; size of the history, or 0 |
 //! | 8 | *from version 8 on:* the part of the offset that imports have added since the last fork |
 //! | 8 | *from version 8 on:* the first half of the Unix clock below, for tools that read only the start |
+//! | 8 | *from version 9 on:* the eviction threshold, or 0 |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
@@ -266,6 +267,9 @@ impl Writer<'_> {
                         .cast_unsigned(),
                 )?;
             }
+            if state.version >= cluster_version::ISOLATION {
+                self.u64(maintenance.eviction_threshold.unwrap_or(0))?;
+            }
         }
         let details = state.keyspace.first.details();
         let has_users = !state.users.is_empty();
@@ -417,6 +421,7 @@ impl<'a> Reader<'a> {
         let mut maintenance = MaintenanceState {
             offset: self.u64()?,
             imported: 0,
+            eviction_threshold: None,
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
@@ -433,6 +438,9 @@ impl<'a> Reader<'a> {
                 return Err(invalid("its imports have added more than its offset"));
             }
             self.unix_offset_ms = Some(self.u64()?.cast_signed()).filter(|it| *it != i64::MIN);
+        }
+        if self.cluster_version >= cluster_version::ISOLATION {
+            maintenance.eviction_threshold = Some(self.u64()?).filter(|bytes| *bytes != 0);
         }
         self.is_forked = maintenance.offset_of_forks() > 0;
         match self.u32()? {

@@ -13,7 +13,7 @@ const LEAST_RISE: u64 = 256 << 20;
 /// While memory is not short, the pause after a pass is this multiple of its duration.
 const REST: u64 = 4;
 /// How long the allocator may take to return the memory that a pass has freed.
-const RELEASE_MS: u64 = 3000;
+pub(super) const RELEASE_MS: u64 = 3000;
 /// At high usage, passes repeat after this time. A pass moves nothing that a backup or a read
 /// shares, so a later one may succeed.
 const RETRY_MS: u64 = 30_000;
@@ -119,6 +119,19 @@ impl Defragmentation {
             self.lowest = None;
             self.passes += 1;
         }
+    }
+
+    /// Whether a pass has begun after `since_ms`, and its memory has been returned. Begins a pass if
+    /// there was none.
+    pub fn ensure_pass_since(&mut self, since_ms: u64, now_ms: u64) -> bool {
+        let has_run = self.ended_ms - self.took_ms > since_ms;
+        if !has_run && self.effort().is_none() {
+            self.state = State::Running {
+                began_ms: now_ms,
+                effort: Effort::High,
+            };
+        }
+        has_run && now_ms >= self.ended_ms + RELEASE_MS
     }
 
     /// Whether the usage is still high after a pass, so that waiting would not help.

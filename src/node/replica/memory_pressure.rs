@@ -8,6 +8,7 @@
 
 use super::Replica;
 use super::defragmentation::{Defragmentation, Effort, Usage};
+use super::headroom::{Headroom, HeadroomMonitor};
 use super::pacing::Pacing;
 use super::resources::Space;
 use crate::memory::Plan;
@@ -32,6 +33,7 @@ pub(super) struct Resident {
     /// When the last snapshot began, or arrived from the leader.
     at_snapshot: u64,
     defragmentation: Defragmentation,
+    monitor: HeadroomMonitor,
     /// Slows writes during a snapshot: one pacing follows the log, and one the resident memory.
     pacing: Option<[Pacing; 2]>,
     /// Slows writes during a defragmentation, with the start time of the current period. A pass
@@ -74,8 +76,29 @@ impl<W> Replica<W> {
         self.memory.note_resident(bytes);
         if let Some(usage) = self.usage() {
             let (has_copy, now_ms) = (self.has_copy(), self.elapsed_ms());
-            self.resident.defragmentation.note(usage, has_copy, now_ms);
+            let Resident {
+                defragmentation,
+                monitor,
+                ..
+            } = &mut self.resident;
+            defragmentation.note(usage, has_copy, now_ms);
+            if has_copy {
+                monitor.copy_seen_ms = now_ms;
+            }
+            monitor.note(usage, self.resources.caches(), defragmentation, now_ms);
         }
+    }
+
+    pub(super) fn headroom(&self) -> Headroom {
+        // A node that does not follow its resident memory must not keep the threshold down.
+        if self.usage().is_none() && self.eviction_threshold().is_some() {
+            return Headroom::Ample;
+        }
+        self.resident.monitor.headroom
+    }
+
+    pub(crate) fn eviction_threshold(&self) -> Option<u64> {
+        self.resources.caches().threshold
     }
 
     fn usage(&self) -> Option<Usage> {
@@ -106,12 +129,12 @@ impl<W> Replica<W> {
         self.resident.defragmentation.passes
     }
 
-    /// Decides whether writes that add data run, wait for a snapshot or a defragmentation, or are
-    /// refused because a defragmentation has not freed enough memory.
+    /// Decides whether writes that add data run, wait for a snapshot, a defragmentation or
+    /// evictions, or are refused because nothing has freed enough memory.
     pub(crate) fn memory_space(&self) -> Space {
         let is_high = self.usage().is_some_and(Usage::is_high);
         let is_exhausted = (self.resident.defragmentation).is_exhausted(self.elapsed_ms());
-        if is_high && is_exhausted {
+        if is_high && is_exhausted && !self.resident.monitor.expects_evictions {
             Space::NoMemory
         } else if is_high
             || self.resident.are_writes_ahead

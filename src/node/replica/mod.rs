@@ -27,6 +27,7 @@ pub(crate) mod defragmentation;
 pub(crate) mod disk_health;
 pub(crate) mod evaluation;
 mod follower_reads;
+mod headroom;
 mod held;
 mod leader_waiters;
 pub(crate) mod members_report;

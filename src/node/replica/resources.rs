@@ -3,17 +3,23 @@
 //! Followers report both in the upper bits of a heartbeat response's `level`, because released
 //! messages cannot get new fields. The core never sees those bits. The leader logs the smallest
 //! memory limit, and refuses growing commands while it or a quorum is short of either.
+//! It also moves the eviction threshold by the members' [headroom](super::headroom).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::Replica;
-use crate::machine::{Resources, StateMachine};
+use super::headroom::Headroom;
+use crate::machine::{Caches, Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
 /// How long writes wait for a snapshot or a defragmentation before the state releases memory.
 const RELEASE_AFTER_MS: u64 = 2000;
+/// After the eviction threshold has moved, reports may describe the former one for this long.
+const LOWER_AFTER_MS: u64 = 5000;
+/// How long all members must have ample headroom before the eviction threshold rises by a step.
+const RAISE_AFTER_MS: u64 = 60_000;
 
 /// Whether a node has its disk's [reserve](crate::node::disk::reserve) free, and memory to spare.
 /// Ordered from best to worst.
@@ -21,7 +27,7 @@ const RELEASE_AFTER_MS: u64 = 2000;
 pub(crate) enum Space {
     #[default]
     Enough,
-    /// Not yet: a snapshot or a defragmentation is in progress.
+    /// Not yet: a snapshot, a defragmentation or an eviction is in progress.
     Compacting,
     /// Not until keys are deleted or the node gets more memory.
     NoMemory,
@@ -34,6 +40,7 @@ struct Report {
     space: Space,
     /// 0 without a limit.
     memory_mib: u32,
+    headroom: Headroom,
 }
 
 impl Report {
@@ -41,11 +48,17 @@ impl Report {
     const MARK: u32 = 1 << 8;
     const SPACE_AT: u32 = 9;
     const MEMORY_AT: u32 = 11;
+    /// The store's cluster versions leave bits 6 and 7 free. Those of other state machines may not.
+    const HEADROOM_AT: u32 = 6;
 
     fn new(space: Space, memory: Option<u64>) -> Self {
         let most = u64::from(u32::MAX >> Self::MEMORY_AT);
         let memory_mib = memory.map_or(0, |bytes| (bytes >> 20).clamp(1, most) as u32);
-        Self { space, memory_mib }
+        Self {
+            space,
+            memory_mib,
+            headroom: Headroom::Adequate,
+        }
     }
 
     fn pack(self) -> u32 {
@@ -56,7 +69,8 @@ impl Report {
             // 0.4.0 reads this as a full disk, and refuses the same writes.
             Space::NoMemory => 3,
         };
-        Self::MARK | space << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
+        let headroom = (self.headroom as u32) << Self::HEADROOM_AT;
+        headroom | Self::MARK | space << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
     }
 
     fn unpack(level: u32) -> Option<Self> {
@@ -67,7 +81,16 @@ impl Report {
             _ => Space::NoMemory,
         };
         let memory_mib = level >> Self::MEMORY_AT;
-        (level & Self::MARK != 0).then_some(Self { space, memory_mib })
+        let headroom = match level >> Self::HEADROOM_AT & 3 {
+            1 => Headroom::Short,
+            2 => Headroom::Ample,
+            _ => Headroom::Adequate,
+        };
+        (level & Self::MARK != 0).then_some(Self {
+            space,
+            memory_mib,
+            headroom,
+        })
     }
 
     fn memory(self) -> Option<u64> {
@@ -84,12 +107,17 @@ pub(crate) struct MemberResources {
     own_space: Space,
     /// What this node's memory allows, as of the last tick.
     memory_space: Space,
+    headroom: Headroom,
     reports: BTreeMap<NodeId, Report>,
     /// What growing commands meet, as of the last tick.
     cluster_space: Space,
-    /// The last tick at which that was [`Space::Enough`].
+    /// The last tick at which `cluster_space` was [`Space::Enough`].
     enough_at: u64,
-    /// The last memory limit or release that this node proposed.
+    /// The tick at which the eviction threshold last changed.
+    threshold_moved_at: u64,
+    /// The tick since which this node has led, and all members have had ample headroom.
+    ample_since: u64,
+    /// The last memory limit, threshold or release that this node proposed.
     proposed: EntryId,
 }
 
@@ -101,9 +129,12 @@ impl Default for MemberResources {
             own: None,
             own_space: Space::Enough,
             memory_space: Space::Enough,
+            headroom: Headroom::Adequate,
             reports: BTreeMap::new(),
             cluster_space: Space::Enough,
             enough_at: 0,
+            threshold_moved_at: 0,
+            ample_since: 0,
             proposed: EntryId::ZERO,
         }
     }
@@ -126,6 +157,10 @@ impl MemberResources {
 
     pub fn releasable_bytes(&self) -> u64 {
         self.own.map_or(0, |own| own.releasable_bytes)
+    }
+
+    pub fn caches(&self) -> Caches {
+        self.own.and_then(|own| own.caches).unwrap_or_default()
     }
 
     pub fn memory_limit(&self) -> Option<u64> {
@@ -162,7 +197,10 @@ impl MemberResources {
     /// `None` until the cluster version allows reports.
     fn own_report(&self) -> Option<Report> {
         let own = self.own.filter(|own| own.is_shared)?;
-        Some(Report::new(self.space(), own.memory_limit))
+        Some(Report {
+            headroom: self.headroom,
+            ..Report::new(self.space(), own.memory_limit)
+        })
     }
 
     pub fn add_reports(&self, messages: &mut [Envelope]) {
@@ -182,6 +220,9 @@ impl MemberResources {
             && let Some(report) = Report::unpack(*level)
         {
             *level &= Report::MARK - 1;
+            if self.own.is_some_and(|own| own.caches.is_some()) {
+                *level &= (1 << Report::HEADROOM_AT) - 1;
+            }
             self.reports.insert(envelope.from, report);
         }
     }
@@ -191,7 +232,12 @@ impl<W> Replica<W> {
     /// Records the state machine's resources at the applied index.
     pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
         let was_shared = self.resources.own_report().is_some();
+        let threshold = self.eviction_threshold();
         self.resources.own = own;
+        if self.eviction_threshold() != threshold {
+            self.resources.threshold_moved_at = self.ticks;
+            self.resources.ample_since = self.ticks;
+        }
         let bytes = own.map_or(0, |own| own.snapshot_bytes);
         self.snapshot_policy.note_bound(bytes);
         self.memory.note_store(bytes);
@@ -233,6 +279,13 @@ impl<W> Replica<W> {
     pub(super) fn tick_resources(&mut self) {
         self.pace_writes();
         self.resources.memory_space = self.memory_space();
+        self.resources.headroom = self.headroom();
+        let may_rise = self.resources.headroom == Headroom::Ample
+            && self.raft.role() == RoleName::Leader
+            && self.headrooms().all(|it| it == Headroom::Ample);
+        if !may_rise {
+            self.resources.ample_since = self.ticks;
+        }
         let members = &self.raft.configuration().configuration;
         (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
@@ -266,9 +319,35 @@ impl<W> Replica<W> {
         members.has_quorum(is_able).then_some(best)
     }
 
+    /// The headroom of each member. A silent one neither lowers nor raises the threshold.
+    fn headrooms(&self) -> impl Iterator<Item = Headroom> {
+        let heard = self.raft.heard();
+        let members = self.raft.configuration().configuration.contacts();
+        members.map(move |member| match self.resources.reports.get(&member.id) {
+            _ if member.id == self.raft.id() => self.resources.headroom,
+            Some(report) if heard.contains(&member.id) => report.headroom,
+            _ => Headroom::Adequate,
+        })
+    }
+
+    /// The command that moves the eviction threshold, if one is due. Every member holds all keys,
+    /// so a single one that is short lowers the threshold.
+    fn threshold_command(&self) -> Option<&'static [u8]> {
+        let caches = self.resources.caches();
+        let ms_since = |tick: u64| (self.ticks - tick) * self.raft.tick_ms();
+        if caches.can_shrink
+            && ms_since(self.resources.threshold_moved_at) >= LOWER_AFTER_MS
+            && self.headrooms().any(|it| it == Headroom::Short)
+        {
+            return Some(caches.lower);
+        }
+        let has_room = ms_since(self.resources.ample_since) >= RAISE_AFTER_MS;
+        (caches.threshold.is_some() && has_room).then_some(caches.raise)
+    }
+
     /// Lowers the logged limit at once. Raises it only when every member has reported, because a
     /// silent one may be the smallest. With the right limit, proposes a
-    /// [release](Resources::release) if space is short.
+    /// [release](Resources::release) if space is short, or else moves the eviction threshold.
     fn propose_limits(&mut self) {
         if self.resources.cluster_space == Space::Enough {
             self.resources.enough_at = self.ticks;
@@ -299,9 +378,12 @@ impl<W> Replica<W> {
         let release = resources
             .own
             .and_then(|own| own.release.filter(|_| lacks_space));
-        let command = match smallest == logged {
-            true => release.map(Bytes::from_static),
-            false => command(smallest),
+        let command = if smallest == logged {
+            release
+                .or_else(|| self.threshold_command())
+                .map(Bytes::from_static)
+        } else {
+            command(smallest)
         };
         if let Some(id) = command.and_then(|command| self.enter(command)) {
             self.resources.proposed = id;

@@ -18,6 +18,7 @@ use crate::wire::usage::{CONFIGURED_QUOTA_BYTES, DatabaseUsage, SHARED_USED_BYTE
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     let all = near_quota(report).into_iter().chain(full_databases(report));
     let all = all.chain(unsafe_quota(report)).chain(shared_policy(report));
+    let all = all.chain(shrunk_caches(report));
     all.chain(
         report
             .statuses()
@@ -63,6 +64,16 @@ fn near_memory_limit(status: &Status) -> Option<Finding> {
         let advice = "delete keys and lower the quota, or give the node more memory";
         finding(Severity::Danger, what, meaning, advice)
     })
+}
+
+fn shrunk_caches(report: &Report) -> Option<Finding> {
+    let threshold = size(Usage::of(report)?.eviction_threshold?);
+    Some(finding(
+        Severity::Warning,
+        format!("caches evict below their quotas, while the store takes over {threshold}"),
+        "a node was short of memory; the threshold rises again while all nodes have room",
+        "lower the quotas of the caches, or give every node more memory",
+    ))
 }
 
 fn full_databases(report: &Report) -> Vec<Finding> {

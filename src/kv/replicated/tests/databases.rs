@@ -320,6 +320,50 @@ fn the_leader_evicts_down_to_a_lowered_quota() {
 }
 
 #[test]
+fn the_eviction_threshold_shrinks_only_large_caches_to_their_floor_and_refuses_nothing() {
+    let mut client = Client::newest();
+    let as_node = |client: &mut Client, command: Maintenance| {
+        let command = Principal::Node.with_header(&command.to_bytes());
+        assert_eq!(client.replica.apply_encoded(&command), Reply::Done);
+        while client.replica.kv.due() == Some((0, Command::Expire.to_bytes())) {
+            client.replica.apply(&Command::Expire);
+        }
+    };
+    // The automatic quota is 1 MiB.
+    as_node(
+        &mut client,
+        Maintenance::MemoryLimit {
+            bytes: Some(6 << 20),
+        },
+    );
+    client.configure(1, Quota::Bytes(500 * KIB), Some("allkeys-random"));
+    client.configure(2, Quota::Bytes(100 * KIB), Some("allkeys-random"));
+    for (database, keys) in [(0, 50), (1, 400), (2, 80)] {
+        client.fill(database, keys);
+    }
+    let lower = Maintenance::EvictionThreshold { lower: true };
+    assert!(matches!(client.maintain(lower), Reply::Denied(_)));
+    let before = client.replica.gauge("used_bytes");
+    as_node(&mut client, lower);
+    client.restart();
+    assert_eq!(
+        client.replica.kv.eviction_threshold(),
+        Some(before - before / 8)
+    );
+    (0..10).for_each(|_| as_node(&mut client, lower));
+    let left = client.usage_of(1) / KIB;
+    assert!(
+        (248..=250).contains(&left),
+        "the cache is not at its floor: {left} KiB"
+    );
+    assert!(!client.replica.kv.caches().can_shrink);
+    assert_eq!([0, 2].map(|it| client.within(it, "DBSIZE")), [":50", ":80"]);
+    assert_eq!([0, 1].map(|it| client.fill(it, 200)), [200, 200]);
+    (0..20).for_each(|_| as_node(&mut client, Maintenance::EvictionThreshold { lower: false }));
+    assert_eq!(client.replica.kv.eviction_threshold(), None);
+}
+
+#[test]
 fn a_users_compaction_holds_for_that_user_alone() {
     let mut client = Client::newest();
     client.run(put("k", "old")).unwrap();

@@ -485,3 +485,40 @@ fn memory_that_only_a_write_can_free_refuses_no_write() {
         assert_eq!(replica.memory_space(), expected);
     }
 }
+
+#[test]
+fn one_short_member_lowers_the_eviction_threshold_and_only_all_members_raise_it() {
+    // The seconds until the leader proposes a command, if the followers report this.
+    let proposal_after = |headrooms: &[Headroom]| {
+        let mut leader = Leader::new();
+        leader.commit();
+        let mut state = leader.kv.resources().unwrap();
+        let caches = state.caches.as_mut().unwrap();
+        caches.threshold = Some(GIB);
+        caches.can_shrink = true;
+        leader.replica.note_resources(Some(state));
+        leader.replica.note_resident(GIB);
+        let before = leader.replica.resources.proposed;
+        let tick_ms = leader.replica.raft().tick_ms();
+        let ticks = (1..70_000 / tick_ms).find(|_| {
+            for (id, headroom) in (2..).zip(headrooms) {
+                let mut report = Report::new(Space::Enough, Some(8 * GIB));
+                report.headroom = *headroom;
+                let level = leader.kv.level() | report.pack();
+                leader.hears(id, 1, Message::HeartbeatReply { round: 0, level });
+            }
+            leader.replica.tick();
+            leader.replica.resources.proposed != before
+        });
+        assert_eq!(leader.replica.raft().role(), RoleName::Leader);
+        let levels = leader.replica.raft().member_progress();
+        assert!(levels.iter().all(|it| it.level <= Some(leader.kv.level())));
+        let lowers = leader.replica.threshold_command() == state.caches.map(|it| it.lower);
+        ticks.map(|ticks| (ticks * tick_ms / 1000, lowers))
+    };
+    use Headroom::*;
+    assert_eq!(proposal_after(&[Ample, Short]), Some((5, true)));
+    assert_eq!(proposal_after(&[Ample, Ample]), Some((60, false)));
+    assert_eq!(proposal_after(&[Ample, Adequate]), None);
+    assert_eq!(proposal_after(&[Ample]), None, "node 3 may have no room");
+}
