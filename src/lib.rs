@@ -45,6 +45,7 @@ mod dial;
 pub mod embed;
 #[cfg(feature = "cli")]
 mod etcd;
+mod fair_queue;
 mod frontend;
 #[cfg(feature = "cli")]
 pub(crate) mod grpc;

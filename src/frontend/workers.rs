@@ -1,15 +1,17 @@
 //! The `large` threads, which run the requests that would stall the event loop. A thread starts
-//! when there is work, and ends when there is none. Users take turns, and so do a user's
-//! clients.
+//! when there is work, and ends when there is none. Users get equal time, and a user's clients
+//! take turns.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::fair_queue::{FairQueue, User};
 use crate::users::UserId;
 
 /// The most threads for each [`Kind`]. A read holds a copy of the state.
@@ -46,46 +48,51 @@ struct Queue {
 
 #[derive(Default)]
 struct State {
-    /// In the order of their turns.
-    queues: VecDeque<Queue>,
+    /// One for each [`Kind`]. A user's clients are in the order of their turns.
+    queues: [FairQueue<Queue>; 3],
     running: Vec<Owner>,
 }
 
 impl State {
     /// A user leaves one thread of each kind to the others.
-    fn may_start(&self, owner: Owner) -> bool {
-        let alike = (self.running.iter()).filter(|it| it.kind == owner.kind);
+    fn may_start(&self, user: User, kind: Kind) -> bool {
+        let alike = (self.running.iter()).filter(|it| it.kind == kind);
         let own = alike
             .clone()
-            .filter(|it| it.user.is_some() && it.user == owner.user);
+            .filter(|it| it.user.is_some() && it.user == user);
         alike.count() < MAX_THREADS && own.count() < MAX_THREADS - 1
     }
 
-    fn finish(&mut self, owner: Owner) {
+    fn finish(&mut self, owner: Owner, took: Duration) {
+        self.queues[owner.kind as usize].charge(owner.user, took);
         if let Some(place) = self.running.iter().position(|it| *it == owner) {
             self.running.swap_remove(place);
         }
     }
 
     fn push(&mut self, owner: Owner, work: Work) {
-        match self.queues.iter_mut().find(|it| it.owner == owner) {
-            Some(queue) => queue.work.push_back(work),
-            None => self.queues.push_back(Queue {
-                owner,
-                work: [work].into(),
-            }),
-        }
+        self.queues[owner.kind as usize].edit(owner.user, |clients| {
+            match clients.iter_mut().find(|it| it.owner == owner) {
+                Some(queue) => queue.work.push_back(work),
+                None => clients.push_back(Queue {
+                    owner,
+                    work: [work].into(),
+                }),
+            }
+        });
     }
 
-    fn start_next(&mut self) -> Option<(Owner, Work)> {
-        let place = self.queues.iter().position(|it| self.may_start(it.owner))?;
-        let mut queue = self.queues.remove(place)?;
-        let (owner, work) = (queue.owner, queue.work.pop_front()?);
-        if !queue.work.is_empty() {
-            self.queues.push_back(queue);
-        }
-        // The sort is stable, so it only moves this user's queues to the end.
-        (self.queues.make_contiguous()).sort_by_key(|it| it.owner.user == owner.user);
+    fn start_next(&mut self, kind: Kind) -> Option<(Owner, Work)> {
+        let mut users = self.queues[kind as usize].users().into_iter();
+        let user = users.find(|user| self.may_start(*user, kind))?;
+        let (owner, work) = self.queues[kind as usize].edit(user, |clients| {
+            let mut queue = clients.pop_front()?;
+            let next = (queue.owner, queue.work.pop_front()?);
+            if !queue.work.is_empty() {
+                clients.push_back(queue);
+            }
+            Some(next)
+        })?;
         self.running.push(owner);
         Some((owner, work))
     }
@@ -108,7 +115,7 @@ impl Workers {
 
     /// Whether work of this kind waits for a thread.
     pub fn has_waiting(&self, kind: Kind) -> bool {
-        (self.state.lock().queues.iter()).any(|it| it.owner.kind == kind)
+        !self.state.lock().queues[kind as usize].is_empty()
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -123,7 +130,7 @@ impl Workers {
         if self.is_stopping() {
             return false;
         }
-        if !state.may_start(owner) {
+        if !state.may_start(owner.user, owner.kind) {
             state.push(owner, Box::new(work));
             return true;
         }
@@ -141,7 +148,7 @@ impl Workers {
             }
             Err(error) => {
                 log::error!("cannot start a thread for a large request: {error}");
-                self.state.lock().finish(owner);
+                self.state.lock().finish(owner, Duration::ZERO);
             }
         }
         false
@@ -167,10 +174,11 @@ impl Workers {
 fn run(shared: &Mutex<State>, owner: Owner, work: Work) {
     let mut next = Some((owner, work));
     while let Some((owner, work)) = next {
+        let began = Instant::now();
         work();
         let mut state = shared.lock();
-        state.finish(owner);
-        next = state.start_next();
+        state.finish(owner, began.elapsed());
+        next = state.start_next(owner.kind);
     }
 }
 
@@ -216,8 +224,8 @@ mod tests {
             state.push(owner, Box::new(|| {}));
         }
         let next = || {
-            let (owner, _) = state.start_next()?;
-            state.finish(owner);
+            let (owner, _) = state.start_next(Kind::Stream)?;
+            state.finish(owner, Duration::from_millis(1));
             Some(owner.client?.port())
         };
         std::iter::from_fn(next).collect()

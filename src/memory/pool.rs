@@ -313,10 +313,6 @@ impl Claim {
         self.amount.load(Relaxed)
     }
 
-    pub fn pool(&self) -> &Pool {
-        &self.pool
-    }
-
     /// Returns false, and changes nothing, if the user would have more than its share.
     #[must_use]
     pub fn grow(&mut self, more: usize) -> bool {

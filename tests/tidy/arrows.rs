@@ -13,6 +13,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("health", &["raft", "wire"]),
     ("users", &["input"]),
     ("audit", &["users"]),
+    ("fair_queue", &["users"]),
     ("memory", &["users"]),
     ("machine", &["raft", "users", "audit"]),
     ("watch_index", &["machine::Names", "users"]),
@@ -46,6 +47,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "fair_queue",
             "health",
             "net",
             "storage",
@@ -76,7 +78,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "frontend",
-        &["client", "net", "kv", "wire", "users", "memory"],
+        &[
+            "fair_queue",
+            "client",
+            "net",
+            "kv",
+            "wire",
+            "users",
+            "memory",
+        ],
     ),
     // The names are what the status of a node is made of.
     (

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::fair_queue::{User, user_of};
 use crate::machine::StateMachine;
 use crate::raft::{Entry, Index, Payload, ReadId, SnapshotMeta};
 
@@ -121,6 +122,8 @@ pub struct ReadyReads<W> {
     pub(crate) large: VecDeque<Read<W>>,
     /// Reads that proved large in this batch. They queue behind the other large ones.
     pub(crate) found_large: VecDeque<Read<W>>,
+    /// The user of the large reads, and the time that their answers have taken.
+    pub(super) charge: Option<(User, Duration)>,
 }
 
 impl<W> Default for ReadyReads<W> {
@@ -129,6 +132,7 @@ impl<W> Default for ReadyReads<W> {
             untried: VecDeque::new(),
             large: VecDeque::new(),
             found_large: VecDeque::new(),
+            charge: None,
         }
     }
 }
@@ -177,6 +181,7 @@ impl<W> ReadyReads<W> {
         {
             let answer = machine.query(now_ms, &read.query);
             produced += S::weight(&answer).max(1);
+            self.charge = Some((user_of(&read.query), clock().saturating_sub(began)));
             reply((read.waiter, read.query), answer);
         }
     }

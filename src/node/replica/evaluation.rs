@@ -9,16 +9,17 @@
 //! so that leases are renewed. Only its first result is then logged: those commands may have ended
 //! its session, and the later results assume that it is executed.
 //!
-//! Each user has a queue, and [`Turns`] chooses among them.
+//! A [`FairQueue`] chooses among the users. One whose slow command kept another user waiting then
+//! pauses, so that the other's retries and further writes find the log free.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Replica;
 use super::output::End;
-use super::turns::{Turns, User, user_of};
+use crate::fair_queue::{FairQueue, User, user_of};
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
 use crate::raft::{Entry, EntryId, Index, RoleName, Term};
@@ -33,24 +34,32 @@ const MAX_ROUND_MS: u64 = 20_000;
 const LONG_ROUND_MS: u64 = 100;
 /// A queued command is dropped this long after its deadline, even between two rounds.
 const MAX_LATE_MS: u64 = 3500;
+/// A command that takes longer is slow. Users whose turn costs less share a round.
+const SLOW: Duration = Duration::from_millis(100);
+/// The pause after a slow command is its time divided by this.
+const PAUSE_DIVISOR: u64 = 4;
 
-/// One user's commands.
 #[derive(Debug)]
-struct Queue<W> {
-    /// In arrival order, each with its number and its deadline in ticks. Never empty.
-    commands: VecDeque<(u64, Bytes, u64, W)>,
-    bytes: usize,
+struct Queued<W> {
+    number: u64,
+    command: Bytes,
+    /// In ticks.
+    deadline: u64,
+    waiter: W,
+    claim: Claim,
 }
 
 #[derive(Debug)]
 pub(super) struct Evaluations<W> {
     is_needed: fn(&[u8]) -> bool,
     commutes: fn(&[u8], u32) -> bool,
-    queues: BTreeMap<User, Queue<W>>,
-    /// The bytes of all queues.
-    memory: Claim,
+    queue: FairQueue<Queued<W>>,
+    memory: Pool,
     arrived: u64,
-    turns: Turns,
+    /// The users whose commands have waited during the current round.
+    delayed: BTreeSet<User>,
+    /// When the pause of each paused user ends.
+    paused_until_ms: BTreeMap<User, u64>,
     /// The tick at which the current round loses its reservation.
     reserved_until: Option<u64>,
     round_began_ms: u64,
@@ -74,7 +83,7 @@ pub struct Round {
 impl<W> Evaluations<W> {
     pub fn of<S: StateMachine>(memory: &Pool) -> Self {
         Self {
-            memory: memory.charge(0),
+            memory: memory.clone(),
             is_needed: S::needs_evaluation,
             commutes: S::commutes_with_evaluation,
             ..Self::default()
@@ -88,44 +97,37 @@ impl<W> Evaluations<W> {
     /// Notes a command that needs no evaluation, but has to wait.
     pub fn note_held(&mut self, command: &[u8]) {
         if self.is_reserved() {
-            self.turns.note_waiting(user_of(command));
+            self.delayed.insert(user_of(command));
         }
     }
 
-    /// Takes the user's oldest command if its number and deadline meet the condition. Returns its
-    /// deadline and waiter.
-    fn pop_if(&mut self, user: User, is_due: impl FnOnce(u64, u64) -> bool) -> Option<(u64, W)> {
-        let commands = &mut self.queues.get_mut(&user)?.commands;
-        let (_, command, deadline, waiter) = commands.pop_front_if(|it| is_due(it.0, it.2))?;
-        self.release(user, &command);
-        Some((deadline, waiter))
+    /// The waiting users who are not paused, in the order of their turns.
+    fn ready_users(&self) -> Vec<User> {
+        let mut users = self.queue.users();
+        users.retain(|user| !self.paused_until_ms.contains_key(user));
+        users
+    }
+
+    /// Takes the user's oldest command if it meets the condition.
+    fn pop_if(&mut self, user: User, is_due: impl FnOnce(&Queued<W>) -> bool) -> Option<Queued<W>> {
+        self.queue
+            .edit(user, |own| own.pop_front_if(|it| is_due(it)))
     }
 
     /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
     /// only queued command stays, or a script above the pool's limit could never run.
     fn pop_excess(&mut self) -> Option<W> {
-        let count = || {
-            self.queues
-                .values()
-                .map(|it| it.commands.len())
+        if !self.memory.is_exceeded() || self.queue.len() <= 1 {
+            return None;
+        }
+        let bytes = |user: &User| {
+            self.queue
+                .items(*user)
+                .map(|it| it.claim.amount())
                 .sum::<usize>()
         };
-        let has_excess = self.memory.pool().is_exceeded() && count() > 1;
-        let queues = has_excess.then_some(&mut self.queues)?;
-        let (&user, queue) = queues.iter_mut().max_by_key(|(_, queue)| queue.bytes)?;
-        let (_, command, _, waiter) = queue.commands.pop_back()?;
-        self.release(user, &command);
-        Some(waiter)
-    }
-
-    /// Accounts for a command that has left its queue.
-    fn release(&mut self, user: User, command: &Bytes) {
-        let queue = self.queues.get_mut(&user).expect("the user has a queue");
-        queue.bytes -= command.len() + OVERHEAD;
-        (self.memory).resize(self.memory.amount() - command.len() - OVERHEAD);
-        if queue.commands.is_empty() {
-            self.queues.remove(&user);
-        }
+        let user = self.queue.users().into_iter().max_by_key(bytes)?;
+        Some(self.queue.edit(user, VecDeque::pop_back)?.waiter)
     }
 }
 
@@ -134,10 +136,11 @@ impl<W> Default for Evaluations<W> {
         Self {
             is_needed: |_| false,
             commutes: |_, _| false,
-            queues: BTreeMap::new(),
-            memory: Pool::of(Purpose::QueuedScripts).charge(0),
+            queue: FairQueue::default(),
+            memory: Pool::of(Purpose::QueuedScripts),
             arrived: 0,
-            turns: Turns::default(),
+            delayed: BTreeSet::new(),
+            paused_until_ms: BTreeMap::new(),
             reserved_until: None,
             round_began_ms: 0,
             base: EntryId::ZERO,
@@ -174,19 +177,18 @@ impl<W> Replica<W> {
             self.refuse(waiter, end);
             return;
         }
-        let (all, user) = (&mut self.evaluations, user_of(&command));
-        let queue = all.queues.entry(user).or_insert_with(|| Queue {
-            commands: VecDeque::new(),
-            bytes: 0,
-        });
-        queue.bytes += command.len() + OVERHEAD;
-        (all.memory).resize(all.memory.amount() + command.len() + OVERHEAD);
+        let all = &mut self.evaluations;
+        let user = user_of(&command);
         all.arrived += 1;
-        all.turns.note_waiting(user);
-        let deadline = self.ticks + timeout;
-        queue
-            .commands
-            .push_back((all.arrived, command, deadline, waiter));
+        all.delayed.insert(user);
+        let queued = Queued {
+            number: all.arrived,
+            claim: all.memory.charge(command.len() + OVERHEAD),
+            command,
+            deadline: self.ticks + timeout,
+            waiter,
+        };
+        all.queue.edit(user, |own| own.push_back(queued));
         while let Some(waiter) = self.evaluations.pop_excess() {
             self.refuse(waiter, End::Busy);
         }
@@ -195,12 +197,12 @@ impl<W> Replica<W> {
     /// Whether [`begin_round`](Self::begin_round) has anything to do.
     pub(crate) fn awaits_evaluation(&self) -> bool {
         let all = &self.evaluations;
-        !all.is_reserved() && all.queues.keys().any(|user| !all.turns.is_paused(*user))
+        !all.is_reserved() && !all.ready_users().is_empty()
     }
 
     /// Whether a round may become due without a further command, because a user's pause ends.
     pub(crate) fn may_await_evaluation(&self) -> bool {
-        !self.evaluations.queues.is_empty() || self.evaluations.turns.has_paused_users()
+        !self.evaluations.queue.is_empty() || !self.evaluations.paused_until_ms.is_empty()
     }
 
     fn max_round_ticks(&self) -> u64 {
@@ -220,13 +222,16 @@ impl<W> Replica<W> {
         self.evaluations.round_began_ms = self.elapsed_ms();
         let all = &mut self.evaluations;
         all.base = last;
-        let users = all.turns.begin_round(all.queues.keys().copied().collect());
-        let queued = users.iter().flat_map(|user| &all.queues[user].commands);
+        all.delayed = all.queue.users().into_iter().collect();
+        let mut users = all.ready_users();
+        // A round's results are logged together, so a slow command also delays those before it.
+        let quick = users.partition_point(|user| all.queue.cost(*user) < SLOW);
+        users.truncate(quick.max(1));
+        let queue = &all.queue;
+        let queued = users.iter().flat_map(|user| queue.items(*user));
         Some(Round {
             unapplied,
-            commands: queued
-                .map(|(number, command, ..)| (*number, command.clone()))
-                .collect(),
+            commands: queued.map(|it| (it.number, it.command.clone())).collect(),
             parts: Vec::new(),
             term: self.raft.term(),
             last,
@@ -237,10 +242,14 @@ impl<W> Replica<W> {
     /// Records how long the first commands of a round took.
     pub(crate) fn charge_round(&mut self, round: &Round, times: &[Duration]) {
         let now_ms = self.elapsed_ms();
+        let all = &mut self.evaluations;
         for ((_, command), took) in round.commands.iter().zip(times) {
-            self.evaluations
-                .turns
-                .charge(user_of(command), *took, now_ms);
+            let user = user_of(command);
+            all.queue.charge(user, *took);
+            if *took > SLOW && all.delayed.iter().any(|other| *other != user) {
+                let pause_ms = took.as_millis() as u64 / PAUSE_DIVISOR;
+                all.paused_until_ms.insert(user, now_ms + pause_ms);
+            }
         }
     }
 
@@ -257,15 +266,14 @@ impl<W> Replica<W> {
             if self.raft.last() != last || self.raft.term() != round.term {
                 break;
             }
-            let is_next = |first, _| first == *number;
-            let Some((deadline, waiter)) = self.evaluations.pop_if(user_of(request), is_next)
-            else {
+            let is_next = |first: &Queued<W>| first.number == *number;
+            let Some(queued) = self.evaluations.pop_if(user_of(request), is_next) else {
                 break;
             };
-            let timeout = deadline.saturating_sub(self.ticks).max(1);
+            let timeout = queued.deadline.saturating_sub(self.ticks).max(1);
             left -= 1;
             let parts = if left == 0 { &round.parts[..] } else { &[] };
-            let Some(id) = self.submit_at(parts, command, time_ms, timeout, waiter) else {
+            let Some(id) = self.submit_at(parts, command, time_ms, timeout, queued.waiter) else {
                 break;
             };
             last = id;
@@ -292,7 +300,8 @@ impl<W> Replica<W> {
             false if self.stopped => End::Unknown(Doubt::ShuttingDown),
             false => self.not_leader(),
         };
-        self.evaluations.turns.tick(self.elapsed_ms());
+        let now_ms = self.elapsed_ms();
+        (self.evaluations.paused_until_ms).retain(|_, until| *until > now_ms);
         // A command that outlasts its deadline in a round would never finish if it were dropped.
         if !self.evaluations.is_reserved() {
             self.refuse_due_by(if leads { now } else { u64::MAX }, end);
@@ -301,10 +310,9 @@ impl<W> Replica<W> {
 
     /// Refuses the commands at the front of each queue whose deadline is no later than `tick`.
     fn refuse_due_by(&mut self, tick: u64, end: End) {
-        let users: Vec<User> = self.evaluations.queues.keys().copied().collect();
-        for user in users {
-            while let Some((_, waiter)) = self.evaluations.pop_if(user, |_, until| until <= tick) {
-                self.refuse(waiter, end);
+        for user in self.evaluations.queue.users() {
+            while let Some(late) = self.evaluations.pop_if(user, |it| it.deadline <= tick) {
+                self.refuse(late.waiter, end);
             }
         }
     }

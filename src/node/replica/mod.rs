@@ -10,7 +10,7 @@
 //! | `cluster_version` | when new commands may be logged |
 //! | `defragmentation` | when the state moves to new memory |
 //! | `disk_health`, `held` | what happens to commands while the disk is full or slow |
-//! | `evaluation`, `turns` | when the leader runs scripts, and whose |
+//! | `evaluation` | when the leader runs scripts, and whose |
 //! | `follower_reads` | when a follower answers reads |
 //! | `leader_waiters` | when clients are told of a new leader |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
@@ -40,7 +40,6 @@ mod retries;
 mod slow_commands;
 pub(crate) mod snapshot_policy;
 pub(crate) mod timed_proposal;
-mod turns;
 pub(crate) mod unix_clock;
 pub(crate) mod waiters;
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::turns::{User, user_of};
+use crate::fair_queue::{User, user_of};
 use crate::machine::StateMachine;
 use crate::raft::Index;
 

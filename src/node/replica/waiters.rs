@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::apply_batch::{ApplyBudget, ApplyScope, Read, ReadyReads};
-use super::turns::{User, user_of};
+use crate::fair_queue::{FairQueue, user_of};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
 /// Bounds a batch's fixed cost per read. The budget bounds the size of the answers.
@@ -110,10 +110,8 @@ pub(crate) struct Reads<W> {
     unconfirmed: BTreeMap<ReadId, Read<W>>,
     /// Reads that are confirmed, ordered by the index that must be applied first, then by arrival.
     confirmed: BTreeMap<(Index, ReadId), Read<W>>,
-    /// Reads that could be answered and whose answers proved to be large, the oldest first.
-    large: VecDeque<Read<W>>,
-    /// Whose large reads were taken last.
-    last_user: User,
+    /// Reads that could be answered and whose answers proved to be large.
+    large: FairQueue<Read<W>>,
     earliest: u64,
 }
 
@@ -123,8 +121,7 @@ impl<W> Reads<W> {
             next_id: 1,
             unconfirmed: BTreeMap::new(),
             confirmed: BTreeMap::new(),
-            large: VecDeque::new(),
-            last_user: None,
+            large: FairQueue::default(),
             earliest: u64::MAX,
         }
     }
@@ -185,16 +182,12 @@ impl<W> Reads<W> {
         {
             ready.untried.push_back(first.remove());
         }
-        if budget.takes == ApplyScope::All && !self.large.is_empty() {
-            // Users take turns: the stable sort moves the last one's reads to the end.
-            let is_of = |read: &Read<W>, user| user_of(&read.query) == user;
-            (self.large.make_contiguous()).sort_by_key(|read| is_of(read, self.last_user));
-            self.last_user = user_of(&self.large[0].query);
+        if budget.takes == ApplyScope::All
+            && let Some(&user) = self.large.users().first()
+        {
             // More large reads would exceed the budget.
             let most = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
-            let own = self.large.iter().take_while(|it| is_of(it, self.last_user));
-            let count = own.take(most).count();
-            ready.large = self.large.drain(..count).collect();
+            ready.large = (self.large).edit(user, |own| own.drain(..most.min(own.len())).collect());
         }
         ready
     }
@@ -207,11 +200,16 @@ impl<W> Reads<W> {
         }
         for read in left.large.into_iter().rev() {
             self.earliest = self.earliest.min(read.deadline);
-            self.large.push_front(read);
+            self.large
+                .edit(user_of(&read.query), |own| own.push_front(read));
         }
         for read in left.found_large {
             self.earliest = self.earliest.min(read.deadline);
-            self.large.push_back(read);
+            self.large
+                .edit(user_of(&read.query), |own| own.push_back(read));
+        }
+        if let Some((user, took)) = left.charge {
+            self.large.charge(user, took);
         }
     }
 
@@ -228,21 +226,33 @@ impl<W> Reads<W> {
             .confirmed
             .extract_if(.., |_, read| read.deadline <= now);
         expired.extend(late.map(|(_, read)| read.waiter));
-        let large = std::mem::take(&mut self.large).into_iter();
-        let (late, left) = large.partition(|read| read.deadline <= now);
-        self.large = left;
-        let late: VecDeque<Read<W>> = late;
+        let late = self.take_large(now);
         expired.extend(late.into_iter().map(|read| read.waiter));
         let left = self.unconfirmed.values().chain(self.confirmed.values());
-        let left = left.chain(&self.large);
+        let users = self.large.users().into_iter();
+        let left = left.chain(users.flat_map(|user| self.large.items(user)));
         self.earliest = left.map(|read| read.deadline).min().unwrap_or(u64::MAX);
         expired
+    }
+
+    /// Takes the large reads whose deadline is no later than `tick`.
+    fn take_large(&mut self, tick: u64) -> VecDeque<Read<W>> {
+        let mut taken = VecDeque::new();
+        for user in self.large.users() {
+            self.large.edit(user, |own| {
+                let (mut late, left): (VecDeque<_>, _) =
+                    own.drain(..).partition(|read| read.deadline <= tick);
+                taken.append(&mut late);
+                *own = left;
+            });
+        }
+        taken
     }
 
     pub fn take_all(&mut self) -> impl Iterator<Item = W> + use<W> {
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_values();
         let confirmed = std::mem::take(&mut self.confirmed).into_values();
-        let large = std::mem::take(&mut self.large).into_iter();
+        let large = self.take_large(u64::MAX);
         let all = unconfirmed.chain(confirmed).chain(large);
         all.map(|read| read.waiter)
     }
