@@ -90,6 +90,10 @@ impl<W> Evaluations<W> {
         }
     }
 
+    pub fn is_needed_for(&self, command: &[u8]) -> bool {
+        (self.is_needed)(command)
+    }
+
     pub fn is_reserved(&self) -> bool {
         self.reserved_until.is_some()
     }
@@ -149,13 +153,6 @@ impl<W> Default for Evaluations<W> {
 }
 
 impl<W> Replica<W> {
-    /// Whether this node leads, and must evaluate the command before it logs it.
-    pub(super) fn must_evaluate(&self, command: &[u8]) -> bool {
-        (self.evaluations.is_needed)(command)
-            && self.raft.role() == RoleName::Leader
-            && !self.stopped
-    }
-
     /// Whether a command that needs no evaluation has to wait for the current round.
     pub(super) fn awaits_round(&self, command: &[u8]) -> bool {
         let all = &self.evaluations;
@@ -172,11 +169,6 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn queue_evaluation(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        let busy = self.is_forking().then_some(End::Busy);
-        if let Some(end) = self.check_version(&command).err().or(busy) {
-            self.refuse(waiter, end);
-            return;
-        }
         let all = &mut self.evaluations;
         let user = user_of(&command);
         all.arrived += 1;

@@ -6,10 +6,11 @@
 //!
 //! | module | decides |
 //! | --- | --- |
+//! | `admission`, `held` | whether a command is logged, held or refused |
 //! | `apply_batch` | what the state machine gets at a time |
 //! | `cluster_version` | when new commands may be logged |
 //! | `defragmentation` | when the state moves to new memory |
-//! | `disk_health`, `held` | what happens to commands while the disk is full or slow |
+//! | `disk_health` | when the disk counts as full or slow |
 //! | `evaluation` | when the leader runs scripts, and whose |
 //! | `follower_reads` | when a follower answers reads |
 //! | `leader_waiters` | when clients are told of a new leader |
@@ -21,6 +22,7 @@
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
 
+mod admission;
 pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
 pub(crate) mod defragmentation;
@@ -58,6 +60,7 @@ use crate::raft::{
 };
 use crate::users::pending::Decoder;
 use crate::wire::client::Doubt;
+use admission::{Admission, Source};
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
@@ -75,9 +78,6 @@ use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
 use unix_clock::UnixClock;
 use waiters::{Reads, Writes};
-
-/// A leader refuses commands while this many bytes wait for its own disk.
-const MAX_BACKLOG: usize = 64 << 20;
 
 /// The Raft core and the requests that wait for it.
 #[derive(Debug)]
@@ -293,28 +293,27 @@ impl<W> Replica<W> {
         timeout: u64,
         waiter: W,
     ) -> Option<EntryId> {
-        if self.stopped {
-            return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
+        match self.admission(&command, Source::Local) {
+            Admission::Refuse(end) => self.refuse(waiter, end),
+            _ => self.log(parts, command, time_ms, timeout, waiter),
         }
-        let lacks_space = self.disk_health.is_full() || self.resources.refuses(&command);
-        if lacks_space && self.raft.role() == RoleName::Leader {
-            return self.refuse(waiter, End::NoSpace);
-        }
-        if let Err(end) = self.check_version(&command) {
-            return self.refuse(waiter, end);
-        }
+    }
+
+    /// Proposes a command that has been admitted.
+    fn log(
+        &mut self,
+        parts: &[Bytes],
+        command: Bytes,
+        time_ms: Option<u64>,
+        timeout: u64,
+        waiter: W,
+    ) -> Option<EntryId> {
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
-        let accepted = if self.is_overloaded() || self.is_forking() || self.has_backlog(MAX_BACKLOG)
-        {
-            Err(ProposeError::Busy)
-        } else {
-            let mut propose = |command| self.raft.propose_at(command, time_ms);
-            let proposed = parts
-                .iter()
-                .try_for_each(|it| propose(it.clone()).map(drop));
-            proposed.and_then(|()| propose(command))
-        };
-        match accepted {
+        let mut propose = |command| self.raft.propose_at(command, time_ms);
+        let proposed = parts
+            .iter()
+            .try_for_each(|it| propose(it.clone()).map(drop));
+        match proposed.and_then(|()| propose(command)) {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);
                 let replaced = self.writes.add(id, self.ticks + timeout, waiter);
@@ -395,11 +394,6 @@ impl<W> Replica<W> {
     fn is_overloaded(&self) -> bool {
         let (writes, reads) = self.waiting();
         self.raft.role() == RoleName::Leader && writes + reads >= self.max_waiting
-    }
-
-    /// Whether this node leads, and at least this many bytes wait for its disk.
-    fn has_backlog(&self, bytes: usize) -> bool {
-        self.disk_health.backlog() >= bytes && self.raft.role() == RoleName::Leader
     }
 
     /// Proposes the state machine's timed command if it is due. The next tick retries a refusal.

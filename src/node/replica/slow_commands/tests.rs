@@ -1,6 +1,12 @@
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::fair_queue::user_of;
 use crate::node::replica::Replica;
 use crate::node::replica::apply_batch::ApplyBudget;
 use crate::node::replica::output::{End, ReadyFilter};
+use crate::raft::Payload;
 use crate::users::{Principal, UserId};
 use crate::wire::client::Doubt;
 
@@ -82,4 +88,42 @@ fn commands_that_never_wait_earn_no_burst() {
     }
     (0..20).for_each(|_| submit(&mut replica, 1, "slow"));
     assert_eq!(apply(&mut replica, 10).len(), 1);
+}
+
+proptest::proptest! {
+    #[test]
+    fn each_command_is_admitted_once_in_its_users_order_and_within_the_limit(
+        steps in proptest::collection::vec((1..4u64, 0..10u8), 1..100),
+    ) {
+        let mut replica = leader();
+        replica.max_waiting = usize::MAX;
+        let mut next = replica.raft().last().index + 1;
+        let mut waiting = [(); 4].map(|()| VecDeque::<Bytes>::new());
+        let mut unapplied = [0; 4];
+        let drain = std::iter::repeat_n((0, 0), steps.len());
+        for (number, (user, step)) in steps.into_iter().chain(drain).enumerate() {
+            if step < 2 {
+                apply(&mut replica, 10 * u64::from(step));
+                unapplied = [0; 4];
+            } else {
+                let command = Bytes::from(format!("{number} slow"));
+                let command = Principal::NodeFor(user).with_header(&command);
+                waiting[user as usize].push_back(command.clone());
+                replica.submit_or_hold(command, 10_000, "waiter");
+            }
+            while let Some(entry) = replica.raft().entry(next) {
+                next += 1;
+                if let Payload::Command(command) = &entry.payload {
+                    let user = user_of(command).unwrap() as usize;
+                    assert_eq!(waiting[user].pop_front().as_ref(), Some(command));
+                    unapplied[user] += 1;
+                }
+            }
+            for (held, logged) in waiting.iter().zip(unapplied) {
+                assert!(logged <= 1 + super::MAX_EXTRA);
+                assert!(logged > 0 || held.is_empty(), "a user waits for another's commands");
+            }
+        }
+        assert!(waiting.iter().all(VecDeque::is_empty));
+    }
 }

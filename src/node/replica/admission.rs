@@ -1,0 +1,79 @@
+//! Decides whether a command is logged, held or refused.
+
+use bytes::Bytes;
+
+use super::Replica;
+use super::output::End;
+use crate::memory::plan::UNSYNCED_LOG;
+use crate::memory::pressure::Pressure;
+use crate::raft::{EntryId, RoleName};
+use crate::wire::client::Doubt;
+
+/// A leader refuses commands while this many bytes wait for its own disk.
+const MAX_BACKLOG: usize = 64 << 20;
+
+/// Where a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A remote client, which would send a refused command again and again.
+    Client,
+    /// The embedding program or an evaluation. The command is logged or refused at once.
+    Local,
+}
+
+/// What happens to a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Log,
+    /// The leader [evaluates](super::evaluation) the command first.
+    Evaluate,
+    /// A [retry](super::retries) waits for the entry of its first copy.
+    Join(EntryId),
+    /// The command waits for its user's [slow commands](super::slow_commands).
+    AwaitTurn,
+    /// The command [waits](super::held), and gets this answer if it can wait no longer.
+    Hold(End),
+    Refuse(End),
+}
+
+impl<W> Replica<W> {
+    /// The first rule that applies decides.
+    pub(super) fn admission(&self, command: &Bytes, source: Source) -> Admission {
+        let leads = self.raft.role() == RoleName::Leader;
+        let is_client = source == Source::Client;
+        let backlog = self.disk_health.backlog();
+        if self.stopped {
+            Admission::Refuse(End::Unknown(Doubt::ShuttingDown))
+        } else if !leads {
+            Admission::Refuse(self.not_leader())
+        } else if is_client && let Some(id) = self.retries.find(&self.raft, self.applying, command)
+        {
+            Admission::Join(id)
+        } else if self.disk_health.is_full() {
+            Admission::Refuse(End::NoSpace)
+        } else if let Err(end) = self.check_version(command) {
+            Admission::Refuse(end)
+        } else if self.is_forking() {
+            Admission::Refuse(End::Busy)
+        } else if is_client && self.evaluations.is_needed_for(command) {
+            Admission::Evaluate
+        } else if is_client && self.slow_commands.must_wait(command) {
+            Admission::AwaitTurn
+        } else if is_client && self.resources.delays(command) {
+            Admission::Hold(End::NoSpace)
+        } else if is_client
+            && (self.awaits_unix_offset()
+                || self.snapshot_pressure() == Pressure::Critical
+                || backlog >= UNSYNCED_LOG
+                || self.awaits_round(command))
+        {
+            Admission::Hold(End::Busy)
+        } else if self.resources.refuses(command) {
+            Admission::Refuse(End::NoSpace)
+        } else if self.is_overloaded() || backlog >= MAX_BACKLOG {
+            Admission::Refuse(End::Busy)
+        } else {
+            Admission::Log
+        }
+    }
+}
