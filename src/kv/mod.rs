@@ -79,7 +79,8 @@ pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use policy::quota::Quota;
 #[cfg(feature = "cli")]
 pub(crate) use policy::quota::{
-    DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, string_overhead,
+    DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, name_overhead,
+    string_overhead,
 };
 pub(crate) use policy::quota::{MIN_QUOTA, OVER_QUOTA};
 pub use replicated::Kv;

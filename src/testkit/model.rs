@@ -204,12 +204,14 @@ impl Model {
     /// What keys, values and leases count against the quota, in bytes.
     fn contents(&self) -> u64 {
         let keys = self.keys.iter();
-        let overhead = |len: usize| match len {
+        let overhead = |name: usize, len: usize| match len {
+            ..=6 if self.is_v8 && name > 70 => 80,
             ..=6 if self.is_v7 => 48,
             4096.. if self.is_v8 => 96 + 256,
             _ => 96_usize,
         };
-        let keys = keys.map(|(key, it)| overhead(it.value.len()) + key.len() + it.value.len());
+        let keys =
+            keys.map(|(key, it)| overhead(key.len(), it.value.len()) + key.len() + it.value.len());
         (keys.sum::<usize>() + 256 * self.leases.len()) as u64
     }
 

@@ -259,7 +259,11 @@ impl Shape {
 const MAX_PERCENT: i64 = 115;
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: scaled(6, 40),
+        max_shrink_iters: 0,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn a_value_of_any_shape_takes_about_its_charge(
@@ -272,6 +276,33 @@ proptest! {
         let percent = shape.percent_of_charge(Kv::new(Limits::default()).newest_level());
         prop_assert!(percent <= MAX_PERCENT, "{:?} takes {}% of its charge", shape, percent);
     }
+}
+
+/// Just above these lengths, a value, a name or a leaf takes another allocation.
+#[test]
+fn a_value_just_above_a_change_of_its_layout_takes_about_its_charge() {
+    let version = Kv::new(Limits::default()).newest_level();
+    let edges = [
+        (1, 16, 1),
+        (2, 513, 1),
+        (3, 350, 1),
+        (2, 4096, 1),
+        (135, 1, 1),
+        (135, 66, 10),
+    ];
+    let shapes = LAYOUTS.iter().flat_map(|&layout| {
+        edges.map(|(parts, len, keeps_one_in)| Shape {
+            layout,
+            parts,
+            len,
+            keeps_one_in,
+        })
+    });
+    let measured = shapes
+        .step_by(scaled(17, 1))
+        .map(|it| (it.percent_of_charge(version), it));
+    let wrong = Vec::from_iter(measured.filter(|(percent, _)| *percent > MAX_PERCENT));
+    assert!(wrong.is_empty(), "in percent of the charge: {wrong:?}");
 }
 
 #[test]

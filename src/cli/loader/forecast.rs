@@ -12,7 +12,7 @@ use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::{
     DATABASES_VERSION, DEADLINE_OVERHEAD, ISOLATION_VERSION, KEY_OVERHEAD, Life, Limits,
-    OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction, string_overhead,
+    OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction, name_overhead, string_overhead,
 };
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -216,7 +216,7 @@ impl Change {
 /// What a key counts against the quota, as [`Forecast::add`] takes it.
 #[derive(Clone, Copy)]
 pub struct Footprint {
-    /// The highest charge at any cluster version.
+    /// An upper bound on the charge at any cluster version.
     pub bytes: u64,
     /// The part of `bytes` that counts only from cluster version 8.
     overhead: u64,
@@ -228,7 +228,13 @@ pub struct Footprint {
 
 impl Footprint {
     pub fn of_string(key: &Key, value_bytes: usize, life: Life) -> Self {
-        Self::new(key, value_bytes, string_overhead(value_bytes), life)
+        let of_name = name_overhead(key.name.len(), value_bytes <= SHORT_VALUE);
+        Self::new(
+            key,
+            value_bytes,
+            of_name + string_overhead(value_bytes),
+            life,
+        )
     }
 
     fn new(key: &Key, value_bytes: usize, overhead: u64, life: Life) -> Self {

@@ -26,12 +26,25 @@ pub(in crate::kv) const LEASE_OVERHEAD: u64 = 256;
 pub(in crate::kv) const VALUE_OVERHEAD: u64 = 256;
 /// From this length on, a string has the [`VALUE_OVERHEAD`].
 const LARGE_STRING: usize = 4096;
+/// See [`name_overhead`].
+const SHORT_NAME: usize = 70;
+const LONG_NAME_OVERHEAD: u64 = 32;
 
 /// What a key with a short value adds to the usage, besides its name and value.
 pub(in crate::kv) fn least_overhead(version: u32) -> u64 {
     match version {
         ..cluster_version::DATABASES => KEY_OVERHEAD,
         _ => SHORT_KEY_OVERHEAD,
+    }
+}
+
+/// What cluster version 8 adds to the [`SHORT_KEY_OVERHEAD`] if the name is too long for the tree's
+/// leaf. The [`KEY_OVERHEAD`] covers that allocation.
+pub(crate) fn name_overhead(len: usize, has_short_value: bool) -> u64 {
+    if has_short_value && len > SHORT_NAME {
+        LONG_NAME_OVERHEAD
+    } else {
+        0
     }
 }
 

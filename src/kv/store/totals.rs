@@ -5,7 +5,7 @@
 
 use crate::kv::data::value::Value;
 use crate::kv::policy::cluster_version;
-use crate::kv::policy::quota::{KEY_OVERHEAD, least_overhead};
+use crate::kv::policy::quota::{KEY_OVERHEAD, least_overhead, name_overhead};
 
 #[derive(Clone, Copy, Default)]
 pub(in crate::kv) struct Totals {
@@ -16,7 +16,7 @@ pub(in crate::kv) struct Totals {
     pub redis_only: u64,
     /// How many keys hold a [short](Value::is_short) string.
     short_values: u64,
-    /// The sum of the values' [overheads](Value::overhead).
+    /// What cluster version 8 adds to the charges.
     overhead: u64,
 }
 
@@ -29,7 +29,7 @@ impl Totals {
             bytes: (name.len() + value.size()) as u64,
             redis_only: value.is_redis_only().into(),
             short_values: value.is_short().into(),
-            overhead: value.overhead(),
+            overhead: value.overhead() + name_overhead(name.len(), value.is_short()),
         }
     }
 
@@ -59,10 +59,10 @@ impl Totals {
     pub fn charge(&self, version: u32) -> u64 {
         let short = self.short_values * least_overhead(version);
         let others = (self.keys - self.short_values) * KEY_OVERHEAD;
-        let values = match version {
+        let added = match version {
             ..cluster_version::ISOLATION => 0,
             _ => self.overhead,
         };
-        self.bytes + short + others + values
+        self.bytes + short + others + added
     }
 }
