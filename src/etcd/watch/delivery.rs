@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::Id;
 use super::engine::{Engine, Watch};
 use super::page::Page;
-use crate::kv::etcd::changes::Resume;
 use crate::kv::{Events, Revision};
 use crate::net::Replies;
 use crate::watch_index::WatchIndex;
@@ -99,10 +98,10 @@ impl Engine {
     /// event, or marks it as unverified.
     fn can_continue(&mut self, id: Id, from: Revision, events: &Events) -> bool {
         let watch = &self.watches[&id];
-        match events.resume(&watch.keys, watch.next.max(from)) {
-            Resume::Continue => return true,
-            Resume::Lost => self.cancel(id, events.first_watchable().unwrap_or(1), ""),
-            Resume::Unverified => {
+        match events.lacks(&watch.keys, watch.next.max(from)) {
+            Some(false) => return true,
+            Some(true) => self.cancel(id, events.first_watchable().unwrap_or(1), ""),
+            None => {
                 self.unverified.insert(id);
                 self.move_to(id, from);
             }

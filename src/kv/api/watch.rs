@@ -85,14 +85,6 @@ pub enum Changed {
 }
 
 impl Position {
-    /// Moves past the next change, which has this revision. Returns the position of that change.
-    pub(in crate::kv) fn pass(&mut self, revision: Revision) -> Self {
-        let position = (*self).max(Self::before(revision));
-        *self = position;
-        self.skip += 1;
-        position
-    }
-
     /// The place before the first change of a revision.
     pub fn before(revision: Revision) -> Self {
         Self { revision, skip: 0 }

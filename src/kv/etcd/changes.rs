@@ -10,8 +10,6 @@ use super::{View, compacted_by};
 use crate::kv::Events;
 use crate::kv::api::watch::{Position, Watch};
 use crate::kv::data::stamp::Revision;
-use crate::kv::history::resume::Detail;
-pub(crate) use crate::kv::history::resume::Resume;
 use crate::kv::history::{Event, Now};
 use crate::machine::Names;
 use crate::users::{Principal, Users};
@@ -103,7 +101,7 @@ impl Events {
         revision: Revision,
     ) -> Option<Revision> {
         let (view, history) = self.etcd.as_ref().zip(self.history.as_ref())?;
-        history.tail.note_watcher();
+        history.note_watcher();
         let own = compacted_by(self.compactions.as_ref()?, principal);
         let first = view.first_watchable().max(own);
         let retention = history.retention.as_ref();
@@ -112,11 +110,11 @@ impl Events {
         is_compacted.then_some(first)
     }
 
-    /// The changes from `revision` on that this node still has whole.
+    /// The changes from `revision` on that the history still has.
     pub(crate) fn changes(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> {
         let both = self.history.as_ref().zip(self.etcd.as_ref());
         both.into_iter().flat_map(move |(history, view)| {
-            let events = history.whole_since(revision);
+            let events = history.for_watchers(revision, 0);
             events.map(move |event| Change { event, view })
         })
     }
@@ -125,24 +123,33 @@ impl Events {
     /// not all known.
     pub(crate) fn dropped_keys(&self, revision: Revision) -> Option<impl Iterator<Item = &[u8]>> {
         let history = self.history.as_ref()?;
-        history.tail.note_watcher();
-        history.dropped_keys(revision)
+        history.note_watcher();
+        let compacted = &history.compacted;
+        (compacted.forgotten() < revision).then(|| compacted.keys_since(revision))
     }
 
-    /// Whether [`changes`](Self::changes) has all changes of these keys from `revision` on.
-    pub(crate) fn resume(&self, keys: &Keys, revision: Revision) -> Resume {
+    /// Whether [`changes`](Self::changes) lacks a change of these keys from `revision` on. `None`
+    /// if only a complete copy can tell, by [`resumption`](Self::resumption).
+    pub(crate) fn lacks(&self, keys: &Keys, revision: Revision) -> Option<bool> {
         let (Some(history), Some(first)) = (&self.history, self.first_watchable()) else {
-            return Resume::Lost;
+            return Some(true);
         };
-        if revision >= first {
-            return Resume::Continue;
+        let watch = watch_of(keys);
+        let Some(after) = history.gap(&watch, revision).filter(|_| revision < first) else {
+            return Some(false);
+        };
+        if revision <= history.compacted.forgotten() {
+            return history.retention.is_none().then_some(true);
         }
-        history.resume(&watch_of(keys), Position::before(revision), Detail::Whole)
+        let dropped = (history.compacted).first_change(&watch, Position::before(revision));
+        Some(dropped.is_some_and(|first| first <= after))
     }
 
-    /// See [`quiet_positions`](Self::quiet_positions).
+    /// The positions from which a watch of these keys has missed nothing. Such a watch can continue
+    /// at the end of that range.
     pub(crate) fn resumption(&self, keys: &Keys) -> Range<Revision> {
-        self.quiet_positions(&watch_of(keys))
+        let end = self.history.as_ref().map_or(0, |it| it.forgotten() + 1);
+        self.last_dropped(&watch_of(keys)).map_or(end, |it| it + 1)..end
     }
 }
 

@@ -12,7 +12,7 @@ use crate::kv::data::value::{Large, ValueRef};
 
 /// The highest [weight](Event::weight) of a block. A change that is heavier has a block of its own.
 /// Memory is freed block by block: in a larger block, compacted changes would stay for longer.
-pub(super) const BLOCK: usize = 16 << 10;
+const BLOCK: usize = 16 << 10;
 
 /// The tag before a value. `NOTHING`: the key was deleted or missing. `EXPIRED`: it expired.
 const NOTHING: u8 = 0;

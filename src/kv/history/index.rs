@@ -17,17 +17,18 @@ struct Place {
 
 impl KeyIndex {
     pub fn new(history: &History) -> Self {
-        let mut keys = Vec::with_capacity(history.len);
-        let mut next = Position::before(0);
+        let (mut keys, mut position) = (Vec::with_capacity(history.len), Position::before(0));
         for (block, changes) in history.blocks.iter().enumerate() {
             let start = if block == 0 { history.start } else { 0 };
             for (offset, event) in (start..).zip(changes.events(start)) {
+                position = position.max(Position::before(event.revision));
                 let place = Place {
-                    position: next.pass(event.revision),
+                    position,
                     block,
                     offset,
                 };
                 keys.push((event.key, place));
+                position.skip += 1;
             }
         }
         keys.sort_unstable();

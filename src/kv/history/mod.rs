@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
-use crate::kv::api::watch::Position;
+use crate::kv::api::watch::Watch;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::rope::CHUNK;
@@ -18,27 +18,27 @@ use crate::kv::data::value::{Value, ValueRef};
 use crate::machine::At;
 use block::{Block, Head};
 use coalesced::Coalesced;
+use compacted::Compacted;
 use earned::Earned;
 pub(super) use event::{
     Edit, Event, Meta, Now, Unshared, unshared_by_append, unshared_by_overwrite,
 };
 pub(super) use index::KeyIndex;
+use retained::Retained;
 use retention::Retention;
-use tail::Tail;
 use undo::Undo;
 
 mod block;
 mod coalesced;
+mod compacted;
 pub(super) mod deletions;
 pub(super) mod earned;
 mod event;
 pub(crate) mod feed;
 mod index;
-mod key_block;
 pub(super) mod query;
-pub(super) mod resume;
+mod retained;
 pub(super) mod retention;
-mod tail;
 mod undo;
 
 /// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
@@ -63,7 +63,8 @@ pub(super) struct History {
     /// The history has all changes of later revisions, and none of this and earlier ones.
     forgotten: Revision,
     /// Not replicated.
-    pub tail: Tail,
+    pub compacted: Arc<Compacted>,
+    retained: Retained,
     /// `None` below cluster version 7, and outside database 0.
     pub retention: Option<Retention>,
     /// `None` below cluster version 8, and outside database 0.
@@ -94,7 +95,10 @@ enum Batch {
 impl History {
     /// An empty history of what changes after `revision`.
     pub fn after(revision: Revision) -> Self {
+        let mut retained = Retained::default();
+        retained.after = revision;
         Self {
+            retained,
             retention: None,
             earned: None,
             is_earning: false,
@@ -106,7 +110,7 @@ impl History {
             forgotten: revision,
             batch: Batch::None,
             undo: Undo::Off,
-            tail: Tail::after(revision),
+            compacted: Arc::new(Compacted::after(revision)),
         }
     }
 
@@ -278,19 +282,20 @@ impl History {
         if self.defer_trim(size) {
             return;
         }
-        let last = self.last();
-        let limit = self.limit(size);
+        let (last, limit) = (self.last(), self.limit(size));
+        if self.compacted.is_too_large(last, size) {
+            Arc::make_mut(&mut self.compacted).trim(last, size);
+        }
         self.drop_while(size, |history, first| {
             history.bytes > limit
                 && (first.revision < last || history.has_waited_for_watchers(first.meta.time_ms))
         });
-        self.tail.fit(self.bytes);
+        self.retained.fit(self.bytes, self.forgotten);
     }
 
     /// Compacts the first revision as long as `is_due` holds for its first change.
     fn drop_while(&mut self, size: usize, is_due: impl Fn(&Self, Head) -> bool) {
         let last = self.last();
-        self.tail.follow(size, last);
         // All changes of a revision are compacted together: a client that watches must not get one
         // half of a transaction.
         while let Some(block) = self.blocks.front() {
@@ -299,6 +304,7 @@ impl History {
                     return;
                 }
                 let event = block.at(self.start);
+                Arc::make_mut(&mut self.compacted).push(event, last, size);
                 if let Some(retention) = &mut self.retention {
                     retention.forgotten_ms = retention.forgotten_ms.max(first.meta.time_ms);
                     if !matches!(event.now, Now::Value(_)) {
@@ -314,35 +320,42 @@ impl History {
                 && let Some(block) = self.blocks.pop_front()
             {
                 self.start = 0;
-                self.tail.push(block);
+                self.retained.push(self.now_ms, block);
             }
         }
     }
 
-    /// The blocks that may have changes from `revision` on. The first may begin with dropped ones.
-    fn blocks_since(&self, revision: Revision) -> impl Iterator<Item = &Arc<Block>> {
-        self.blocks
-            .focus()
-            .narrow(self.block_of(revision)..)
-            .into_iter()
+    /// If [`for_watchers`](Self::for_watchers) may lack changes of a watch's keys from `revision`
+    /// on: the last revision of those. It differs between nodes.
+    pub fn gap(&self, watch: &Watch, revision: Revision) -> Option<Revision> {
+        let after = (revision <= self.forgotten).then(|| self.retained.after_for(watch));
+        after.filter(|after| revision <= *after)
     }
 
-    /// The changes from `from` on that have not moved to the tail.
-    fn in_blocks(&self, from: Position) -> impl Iterator<Item = (Position, Event<'_>)> {
-        let mut next = self.tail.end();
-        let events = self.blocks_since(from.revision).flat_map(|it| it.events(0));
-        let events = events.map(move |event| (next.pass(event.revision), event));
-        events.skip_while(move |(position, _)| *position < from)
+    /// The weight of the dropped changes that this node retains.
+    pub fn retained_bytes(&self) -> usize {
+        self.retained.bytes
     }
 
-    /// The whole changes from `revision` on, including those in the tail.
-    pub fn whole_since(&self, revision: Revision) -> impl Iterator<Item = Event<'_>> {
-        let blocks = self
-            .tail
-            .whole_since(revision)
-            .chain(self.blocks_since(revision));
+    /// Makes the node retain dropped changes for a while.
+    pub fn note_watcher(&self) {
+        self.retained.note_read();
+    }
+
+    /// As [`since`](Self::since), with the dropped changes that this node retains.
+    pub fn for_watchers(&self, revision: Revision, skip: usize) -> impl Iterator<Item = Event<'_>> {
+        let (dropped, mut skipped) = (&self.retained.blocks, 0..skip);
+        let from = revision.max(self.retained.after + 1);
+        let is_earlier = |(_, it): &(u64, Arc<Block>)| match it.last_revision() < from {
+            true => Ordering::Less,
+            false => Ordering::Greater,
+        };
+        let (Ok(first) | Err(first)) = dropped.binary_search_by(is_earlier);
+        let blocks = (first..dropped.len()).map(|place| &dropped[place].1);
+        let blocks = blocks.chain(self.blocks.focus().narrow(self.block_of(from)..));
         (blocks.flat_map(|block| block.events(0)))
-            .skip_while(move |event| event.revision < revision)
+            .skip_while(move |event| event.revision < from)
+            .skip_while(move |event| event.revision == revision && skipped.next().is_some())
     }
 
     pub fn newest_first(&self) -> impl Iterator<Item = Event<'_>> {

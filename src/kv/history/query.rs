@@ -13,11 +13,10 @@ use bytes::Bytes;
 
 use crate::kv::api::command::Reply;
 use crate::kv::api::watch::{Change, Changed, Changes, Position, Values, Watch};
-use crate::kv::data::stamp::Revision;
+use crate::kv::data::stamp::{Revision, Stamp};
 use crate::kv::data::value::ValueRef;
 use crate::kv::etcd::{Compactions, View};
 use crate::kv::history::feed::Feed;
-use crate::kv::history::resume::Resume;
 use crate::kv::history::{Event, History, KeyIndex, Now};
 use crate::kv::policy::authorize;
 use crate::kv::store::{Details, Map};
@@ -32,6 +31,10 @@ const CHANGE_OVERHEAD: usize = 64;
 
 /// Indexing a change takes about as long as reading this many.
 const INDEX_COST: usize = 16;
+
+/// A watch of more keys cannot resume before the history. Reading their stamps would hold up the
+/// node's other watches.
+const MAX_CHECKED_KEYS: usize = 1 << 20;
 
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
@@ -106,15 +109,24 @@ impl Events {
         let Some(history) = &self.history else {
             return Some(Reply::NotYet);
         };
-        history.tail.note_watcher();
+        history.note_watcher();
         let mut from = self.position(watch, looked);
-        let first = history.forgotten() + 1;
-        match history.resume(watch, from, watch.values.into()) {
-            Resume::Continue => {}
-            Resume::Unverified if self.quiet_positions(watch).contains(&from.revision) => {
-                from = Position::before(first)
+        if let Some(after) = history.gap(watch, from.revision) {
+            if from.revision > history.compacted.forgotten() {
+                let first = history.compacted.first_change(watch, from);
+                if first.is_none_or(|first| first > after) {
+                    from = Position::before(after + 1);
+                } else {
+                    return compacted_page(history, watch, from);
+                }
+            } else if self
+                .last_dropped(watch)
+                .is_some_and(|it| it < from.revision)
+            {
+                from = Position::before(history.forgotten() + 1);
+            } else {
+                return Some(Reply::Forgotten(history.forgotten() + 1));
             }
-            Resume::Unverified | Resume::Lost => return Some(Reply::Forgotten(first)),
         }
         self.with_changes(history, watch, from, |found| self.page(watch, found))
     }
@@ -126,9 +138,8 @@ impl Events {
         looked.map_or(watch.from, |next| watch.from.max(next))
     }
 
-    /// Calls `consume` with the changes of a watch's keys from `from` on, at which the watch must
-    /// be able to [resume](History::resume).
-    pub(super) fn with_changes<'a, T>(
+    /// Calls `consume` with the changes of a watch's keys from `from` on.
+    fn with_changes<'a, T>(
         &self,
         history: &'a History,
         watch: &Watch,
@@ -143,14 +154,46 @@ impl Events {
                 return consume(&mut found);
             }
         }
-        let mut read = 0;
-        let later = history.in_blocks(from).filter(|(_, event)| {
+        let (mut place, mut read) = (from, 0);
+        let events = history.for_watchers(from.revision, from.skip as usize);
+        let result = consume(&mut events.filter_map(|event| {
+            let position = place.max(Position::before(event.revision));
+            place = Position {
+                skip: position.skip + 1,
+                ..position
+            };
             read += 1;
-            watch.contains(event.key)
-        });
-        let result = consume(&mut history.tail.find(watch, from).chain(later));
+            watch.contains(event.key).then_some((position, event))
+        }));
         self.lookup.read.fetch_add(read, Ordering::Relaxed);
         result
+    }
+
+    /// None of the changes that the history has dropped concerns a watch's keys after this
+    /// revision. `None` if that is unknown, as always unless this copy is complete.
+    ///
+    /// A key's last dropped change is a deletion, or it made the value that the key had when the
+    /// history begins. The key still has that value, or its next change has it as the previous one.
+    pub(in crate::kv) fn last_dropped(&self, watch: &Watch) -> Option<Revision> {
+        let (history, (keys, fork)) = self.history.as_ref().zip(self.keys.as_ref())?;
+        let (start, end) = (&watch.start[..], watch.end.as_deref());
+        let deleted = history.retention.as_ref()?.deletions.latest(start, end);
+        let count = (end.map_or(keys.len(), |end| keys.rank(end))).saturating_sub(keys.rank(start));
+        (count <= MAX_CHECKED_KEYS).then_some(())?;
+        let dropped = |value: ValueRef| {
+            let modified = Stamp::visible(value.stamp(), *fork).modified;
+            (modified <= history.forgotten()).then_some(modified)
+        };
+        let values = keys.range(start, end).map(|(_, value)| value.by_ref());
+        let unchanged = values.filter_map(dropped).max();
+        if unchanged.is_some() && watch.is_one_key() {
+            return unchanged;
+        }
+        let from = Position::before(history.forgotten() + 1);
+        let changed = self.with_changes(history, watch, from, |found| {
+            found.filter_map(|(_, it)| dropped(it.previous?)).max()
+        });
+        Some(deleted).max(unchanged).max(changed)
     }
 
     /// The feed, and the revision up to which it goes.
@@ -188,6 +231,29 @@ fn room(watch: &Watch) -> usize {
     }
 }
 
+/// The response from the compacted changes; `None` if none of them matches.
+fn compacted_page(history: &History, watch: &Watch, from: Position) -> Option<Reply> {
+    let mut next = Position::before(history.forgotten() + 1);
+    let (mut changes, mut room) = (Vec::new(), room(watch));
+    for found in history.compacted.find(watch, from) {
+        let Some((position, change)) = found else {
+            return Some(Reply::Forgotten(next.revision));
+        };
+        let value = match &change.now {
+            Changed::Put { value, .. } => value.len(),
+            Changed::Deleted | Changed::Expired => 0,
+        };
+        let weight = CHANGE_OVERHEAD + change.key.len() + value;
+        if weight > room && !changes.is_empty() {
+            next = position;
+            break;
+        }
+        room = room.saturating_sub(weight);
+        changes.push(change);
+    }
+    (!changes.is_empty()).then_some(Reply::Changes(Changes { changes, next }))
+}
+
 impl machine::Events<Reply> for Events {
     type Question = (Principal, Watch);
 
@@ -211,18 +277,15 @@ impl machine::Events<Reply> for Events {
         let Some(history) = &self.history else {
             return false;
         };
-        history.tail.note_watcher();
+        history.note_watcher();
         if index < self.offset_since {
             return false;
         }
         let revision = index + self.offset;
         let events = history.since(revision + 1, 0);
         events.for_each(|event| tell(event.key));
-        let Some(dropped) = history.dropped_keys(revision + 1) else {
-            return false;
-        };
-        dropped.for_each(tell);
-        true
+        history.compacted.keys_since(revision + 1).for_each(tell);
+        history.compacted.forgotten() <= revision
     }
 
     /// Authorizes each time: the permission may have been revoked while the request waited.
@@ -239,9 +302,11 @@ impl machine::Events<Reply> for Events {
 
     fn needs_complete(&self, (_, watch): &(Principal, Watch), looked: Option<Revision>) -> bool {
         let from = self.position(watch, looked).revision;
-        self.history
-            .as_ref()
-            .is_some_and(|it| it.needs_verification(from))
+        self.history.as_ref().is_some_and(|it| {
+            it.retention.is_some()
+                && from <= it.compacted.forgotten()
+                && it.gap(watch, from).is_some()
+        })
     }
 
     fn nothing(&self, (_, watch): &(Principal, Watch)) -> Reply {

@@ -60,7 +60,7 @@ impl Retention {
 pub(in crate::kv) struct Spare {
     /// For the replicated changes.
     pub replicated: usize,
-    /// For those together with the whole blocks of the [tail](super::tail).
+    /// For those together with the [retained](super::retained) ones.
     pub total: usize,
 }
 
@@ -99,7 +99,7 @@ impl History {
             earned.tick(now_ms, used as u64, (STEP + command_bytes) as u64);
         }
         let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
-        self.tail.tick(now_ms, room);
+        self.retained.tick(now_ms, room, self.forgotten);
         let floor = size.max(self.bytes.saturating_sub(STEP));
         self.drop_while(size, |history, first| {
             let is_old = now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS;

@@ -468,7 +468,7 @@ impl StateMachine for Kv {
 
     fn resources(&self) -> Option<Resources> {
         let history = self.keyspace.first.details().map(|it| &it.history);
-        let retained = history.map_or(0, |it| it.tail.whole_bytes());
+        let retained = history.map_or(0, |it| it.retained_bytes());
         let size = self.limits.history_bytes;
         let (history, limit) = history.map_or((0, size), |it| (it.bytes(), it.limit(size)));
         // A key's overhead in memory exceeds its overhead in a snapshot.

@@ -5,7 +5,6 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::client::*;
-use crate::kv::etcd::changes::Resume;
 use crate::kv::etcd::request::{Field, Keys, Range};
 use crate::kv::{Kv, Maintenance, Reply, Revision, Watch};
 use crate::machine::{Events, StateMachine};
@@ -35,8 +34,7 @@ impl Client {
     fn changes(&self) -> Vec<String> {
         let sum = |value: Bytes| (value.len(), crc32c::crc32c(&value));
         let events = self.replica.kv.events();
-        let first = events.first_watchable().unwrap();
-        let changes = events.changes(first).map(|it| {
+        let changes = events.changes(0).map(|it| {
             let (now, previous) = (it.now(), it.previous().map(|it| sum(it.value)));
             format!(
                 "{:?} {} {:?} {previous:?}",
@@ -60,11 +58,8 @@ impl Client {
     /// Whether a node cancels an etcd watch at this position.
     pub(super) fn is_canceled(&self, keys: &Keys, from: Revision) -> bool {
         let events = self.replica.kv.complete_events();
-        match events.resume(keys, from) {
-            Resume::Continue => false,
-            Resume::Lost => true,
-            Resume::Unverified => !events.resumption(keys).contains(&from),
-        }
+        let lacks = events.lacks(keys, from);
+        lacks.unwrap_or_else(|| !events.resumption(keys).contains(&from))
     }
 
     fn version_at(&mut self, key: &'static str, revision: Revision) -> Option<u64> {
