@@ -10,6 +10,7 @@
 use super::retention::{KEEP_MS, MAX_CHANGES};
 use super::{Event, History, Now};
 use crate::kv::data::stamp::Until;
+use crate::kv::data::value::ValueRef;
 
 /// A period covers at most this fraction of [`KEEP_MS`] and about that of [`MAX_CHANGES`].
 const PERIODS: u64 = 10;
@@ -22,7 +23,7 @@ pub(in crate::kv) struct Period {
     /// The cluster time of the last change.
     pub last_ms: u64,
     pub changes: u64,
-    /// The weight of the changes.
+    /// The room that the changes have earned.
     pub bytes: u64,
 }
 
@@ -97,7 +98,7 @@ impl History {
         if let Some(period) = self.period_for(event) {
             period.last_ms = event.meta.time_ms;
             period.changes += 1;
-            period.bytes += event.weight() as u64;
+            period.bytes += room_for(event);
         }
     }
 
@@ -105,7 +106,7 @@ impl History {
     pub(super) fn revoke_earning(&mut self, event: &Event) {
         if let Some(period) = self.period_for(event) {
             period.changes = period.changes.saturating_sub(1);
-            period.bytes = period.bytes.saturating_sub(event.weight() as u64);
+            period.bytes = period.bytes.saturating_sub(room_for(event));
         }
     }
 
@@ -118,4 +119,26 @@ impl History {
         };
         earns.then_some(&mut self.earned.as_mut()?.open)
     }
+}
+
+/// The weight of a change, plus what it adds to the weight of the key's expiry. The end of a TTL
+/// earns nothing, so it would otherwise shorten the history even without Redis clients.
+fn room_for(event: &Event) -> u64 {
+    let added = match event.now {
+        Now::Value(value) => expiry_weight(event.key, value).map_or(0, |weight| {
+            let before = event.previous.and_then(|it| expiry_weight(event.key, it));
+            weight.saturating_sub(before.unwrap_or(0))
+        }),
+        Now::Deleted | Now::Expired => 0,
+    };
+    (event.weight() + added) as u64
+}
+
+/// `None` if the value has no TTL.
+fn expiry_weight(key: &[u8], value: ValueRef) -> Option<usize> {
+    matches!(value.stamp()?.until, Until::Time(_)).then(|| {
+        let mut expiry = Event::new(0, key, Now::Expired, Some(value));
+        expiry.weigh(None);
+        expiry.weight()
+    })
 }

@@ -2,10 +2,10 @@
 
 use super::client::{Client, all, body, job, leased, put, shown};
 use super::*;
-use crate::kv::Watch;
 use crate::kv::etcd::request::{Keys, Request};
 use crate::kv::policy::cluster_version::{DATABASES, ISOLATION};
 use crate::kv::redis::request::Job;
+use crate::kv::{Life, Step, Transaction, Watch};
 use crate::memory::replicated::HISTORY;
 use crate::raft::tests::dice::Dice;
 use crate::testkit::scaled;
@@ -199,4 +199,33 @@ fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
     let (keys, room) = expire_at(0);
     assert_eq!(expire_at(2000), (keys - 1, room));
     assert!(expire_at(11_000).1 > room + PAGE);
+}
+
+#[test]
+fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
+    let mut client = cluster(ISOLATION);
+    let session = client.replica.open();
+    for seq in 1..=50 {
+        let put = Step::Put {
+            key: "k".into(),
+            value: vec![0; PAGE].into(),
+            life: Life::For(500),
+        };
+        let append = Step::Append {
+            key: "k".into(),
+            value: "v".into(),
+        };
+        let transaction = Transaction {
+            then: vec![put, append],
+            ..Transaction::default()
+        };
+        client
+            .replica
+            .apply(&numbered(session, seq, seq, Op::Transact(transaction)));
+        client.replica.at.time_ms += 1000;
+        client.replica.apply(&Command::Expire);
+    }
+    let history = &client.replica.kv.keyspace.first.details().unwrap().history;
+    assert!(history.bytes() > 50 * PAGE, "changes were dropped");
+    assert!(history.limit(0) <= history.bytes(), "unearned room");
 }
