@@ -80,7 +80,7 @@ impl Driver {
         // Held until the reply is encoded, which takes as much memory as the read.
         let _whole = second.workers.whole_budget();
         // The previous holder of the budget may have just filled this client's buffer.
-        if self.must_wait_for_client() {
+        if second.must_wait_for_client() {
             return self.start(owner, read);
         }
         let result = second.attempt(&mut read, 1).transpose();
@@ -123,3 +123,6 @@ impl Driver {
         self.forwarder.now().saturating_sub(self.began)
     }
 }
+
+#[cfg(test)]
+mod tests;

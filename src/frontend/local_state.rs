@@ -69,7 +69,7 @@ pub fn copy_at(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     /// A node that applies only the entries that a read waits for.
-    fn node_at(applied: u64) -> LocalNode {
+    pub(crate) fn node_at(applied: u64) -> LocalNode {
         let state = Arc::new(Mutex::new(state_at(applied)));
         let copied = state.clone();
         LocalNode {

@@ -113,6 +113,11 @@ impl Workers {
         self.whole_budget.lock()
     }
 
+    #[cfg(test)]
+    pub fn is_whole_budget_taken(&self) -> bool {
+        self.whole_budget.is_locked()
+    }
+
     /// Whether work of this kind waits for a thread.
     pub fn has_waiting(&self, kind: Kind) -> bool {
         !self.state.lock().queues[kind as usize].is_empty()
