@@ -191,6 +191,11 @@ impl Forwarder {
         self.node().is_some_and(|node| (node.has_leader)())
     }
 
+    /// [`Delay::is_outage`] for work that `began` before its requests.
+    pub fn has_met_outage(&self, began: Duration) -> bool {
+        self.policy.lock().has_met_outage(began)
+    }
+
     /// The address of the leader, which may be this node.
     fn leader(&self) -> Option<String> {
         let had_leader = self.has_leader();

@@ -71,6 +71,11 @@ impl Policy {
         dispatcher.heard(now, (id, server), result);
     }
 
+    /// [`Delay::is_outage`] for a request that `began` then.
+    pub(super) fn has_met_outage(&self, began: Duration) -> bool {
+        self.leaderless_at >= began + OUTAGE
+    }
+
     /// The dispatcher's next step. A late request whose client `has_left` ends as at its deadline.
     pub fn step<T>(
         &self,
@@ -90,7 +95,7 @@ impl Policy {
             };
             let delay = Delay {
                 is_in_doubt,
-                is_outage: self.leaderless_at >= began + OUTAGE,
+                is_outage: self.has_met_outage(began),
             };
             if now() < began + OVERDUE || !has_left(context, delay) {
                 return Some(step);

@@ -14,6 +14,12 @@ pub(crate) fn at_silent_leader(node: &FakeNode) -> Arc<Frontend> {
     frontend
 }
 
+/// Makes the forwarder find its node without a leader at this time.
+pub(crate) fn lose_leader(forwarder: &Forwarder, now: Duration) {
+    let mut dispatcher = forwarder.dispatcher.lock();
+    (forwarder.policy.lock()).follow(now, &mut dispatcher, None, |_| true);
+}
+
 #[test]
 fn a_write_leaves_a_silent_leader_without_a_timeout_and_is_executed_once() {
     let mut node = FakeNode::new();

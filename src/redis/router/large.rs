@@ -128,10 +128,11 @@ impl Router {
                 client: conn.as_ref().map(ConnectionHandle::address),
                 kind: if is_stream { Kind::Stream } else { Kind::Wait },
             };
+            let began = self.forwarder.now();
             let work = move || {
                 match is_stream {
                     true => router.stream(task),
-                    false => router.upload(task),
+                    false => router.upload(task, began),
                 }
                 drop(claim);
             };
@@ -178,9 +179,17 @@ impl Router {
         receiver.recv().ok()
     }
 
-    fn upload(&self, mut task: Task) {
+    /// Fails if the client has left during an outage. The forwarder judges each request by itself,
+    /// and so misses an outage that passed while the task waited for a thread or was encoded.
+    fn check_awaited(&self, task: &Task, began: Duration) -> Result<(), Value> {
+        if task.has_hung_up() && self.forwarder.has_met_outage(began) {
+            return Err(no_leader());
+        }
+        Ok(())
+    }
+
+    fn upload(&self, mut task: Task, began: Duration) {
         let replies = &mut Replies::new();
-        let began = self.forwarder.now();
         task.must_not_stream = task.tail.count() > 0;
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
         let body = request.encode_with(&std::mem::take(&mut task.tail));
@@ -188,6 +197,9 @@ impl Router {
         let (name, deadline) = (Name::of(random_number(), &body), Instant::now() + PATIENCE);
         for part in name.parts(&body) {
             let error = loop {
+                if let Err(error) = self.check_awaited(&task, began) {
+                    break Some(error);
+                }
                 // The parts need the same owner as the execution, which for `ONCE` is the user.
                 match self.ask(&task, task.as_write(part.clone())) {
                     None => return,
@@ -205,7 +217,8 @@ impl Router {
             }
         }
         // Parts use no session. The execution would discard them if its session had ended.
-        if let Err(error) = self.log_empty_write(&task) {
+        let logged = self.log_empty_write(&task);
+        if let Err(error) = logged.and_then(|_| self.check_awaited(&task, began)) {
             return task.fail(error, replies);
         }
         let execution = task.as_write(name.execution(&body));
@@ -318,6 +331,13 @@ pub(super) fn try_again(why: &str) -> Value {
     failed(Failure::Refused, format!("not executed: {why}"))
 }
 
+fn no_leader() -> Value {
+    failed(
+        Failure::NoLeader,
+        "no leader answers; the request was not executed",
+    )
+}
+
 fn stopping() -> Value {
     try_again("the node is shutting down")
 }
@@ -325,10 +345,7 @@ fn stopping() -> Value {
 /// The reply after a failed write that only prepares the task, whose own outcome is thus known.
 pub(super) fn not_executed(error: &Error) -> Value {
     match error.kind() {
-        crate::client::Kind::Unknown => failed(
-            Failure::NoLeader,
-            "no leader answers; the request was not executed",
-        ),
+        crate::client::Kind::Unknown => no_leader(),
         _ => upload_error(error),
     }
 }

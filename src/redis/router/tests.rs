@@ -1,5 +1,10 @@
 use super::*;
 use crate::client::Multiplexer;
+use crate::client::tests::rerouting::wait_for;
+use crate::frontend::forwarder::OUTAGE;
+use crate::frontend::forwarder::tests::lose_leader;
+use crate::frontend::local_state::tests::node_at;
+use crate::frontend::workers::{self, Owner};
 use crate::kv::Limits;
 use crate::net::TestConnection;
 use crate::redis::acceptor::{Acceptor, new_server};
@@ -140,6 +145,60 @@ fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_re
     client.receive().unwrap();
     assert!(router.flush());
     assert!(budget.is_used_up(), "a resumed pipeline is not counted");
+}
+
+#[test]
+fn an_upload_whose_client_left_while_it_waited_through_an_outage_is_not_logged() {
+    for (has_left, is_outage) in [(true, true), (true, false), (false, true)] {
+        let mut node = FakeNode::new();
+        let now = Arc::new(Mutex::new(Duration::ZERO));
+        let timed = now.clone();
+        let clock = Box::new(move || *timed.lock());
+        let frontend = Frontend::without_thread(node.context(), clock).unwrap();
+        scopeguard::defer!(frontend.stop());
+        let waker = Multiplexer::new(1, "").unwrap().waker().unwrap();
+        let acceptor = Acceptor {
+            server: Arc::new(new_server(frontend.clone(), Arc::new(Notifier::new(waker)))),
+            threads: Vec::new(),
+        };
+        let mut client = TestConnection::new(&acceptor, &mut node).unwrap();
+        client.send(b"INCR n\r\n");
+        client.hear(&mut node);
+        let router = &acceptor.server.router;
+        let task = router.groups.lock().remove(0).tasks.remove(0);
+        let connection = task.responder().unwrap().connection().clone();
+        frontend.forwarder.attach(node_at(1));
+
+        let owner = Owner {
+            user: None,
+            client: None,
+            kind: workers::Kind::Wait,
+        };
+        // Each thread is busy until its sender is dropped.
+        let occupy = || {
+            let (sender, released) = std::sync::mpsc::sync_channel::<()>(0);
+            let is_queued = frontend.workers.submit(owner, move || _ = released.recv());
+            (!is_queued).then_some(sender)
+        };
+        let mut busy = Vec::from_iter(std::iter::from_fn(occupy));
+        router.run_large(task);
+        router.start_large();
+        frontend.workers.submit(owner, || {});
+        *now.lock() = OUTAGE;
+        if is_outage {
+            lose_leader(&frontend.forwarder, OUTAGE);
+        }
+        if has_left {
+            connection.cut("it has left");
+        }
+        let before = node.last_index();
+        busy.pop();
+        wait_for("the work after the upload", || {
+            frontend.flush(&mut node);
+            (!frontend.workers.has_waiting(owner.kind)).then_some(())
+        });
+        assert_eq!(node.last_index() == before, has_left && is_outage);
+    }
 }
 
 #[test]
