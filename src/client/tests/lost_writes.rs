@@ -1,14 +1,21 @@
 //! A write that was given up must leave the kernel's send buffer. A server that does not read stands
 //! for a partition: what its receive buffer does not take stays at the client.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded};
 
-use super::server::{Peer, Server};
-use crate::client::{Clerk, Error, Multiplexer, Options};
+use super::rerouting::wait_for;
+use super::server::{Peer, Server, dead_address};
+use crate::client::{Clerk, Error, Kind, Multiplexer, Options, RequestKind, Routes};
+use crate::frontend::forwarder::tests::without_timeouts;
+use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::kv::Reply;
+use crate::net::NodeContext;
+use crate::testkit::FakeNode;
+use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
 
@@ -76,4 +83,32 @@ fn a_multiplexer_discards_a_write_that_is_given_up_or_whose_process_ends() {
         }
         assert_discarded(peers.recv().unwrap());
     }
+}
+
+/// A change of the leader ends the attempt, but leaves its connection open.
+#[test]
+fn a_forwarder_resets_its_connection_to_a_former_leader_when_it_gives_up_a_write() {
+    let (server, peers) = server(false);
+    let routes = Routes::new([&server.address], 1).unwrap();
+    let leaders = [server.address, dead_address()];
+    let stuck = peers.clone();
+    let mut node = FakeNode::new();
+    let context = NodeContext {
+        leader_elsewhere: Arc::new(move || Some(leaders[stuck.len()].clone())),
+        ..node.context()
+    };
+    let frontend = without_timeouts(routes, context);
+    scopeguard::defer!(frontend.stop());
+    let (tell, told) = bounded(1);
+    frontend.forwarder.request_for(
+        Principal::Nobody,
+        Outgoing::Native(RequestKind::Submit(vec![7; WRITE_BYTES].into())),
+        Some(Box::new(|delay: Delay| delay.is_in_doubt)),
+        move |result, _| tell.send(result.map_err(|it| it.kind())).unwrap(),
+    );
+    frontend.flush(&mut node);
+    assert_eq!(told.recv_timeout(LONG), Ok(Err(Kind::Unknown)));
+    let peer = peers.recv().unwrap();
+    wait_for("the reset", || peer.stream.take_error().unwrap());
+    assert_discarded(peer);
 }

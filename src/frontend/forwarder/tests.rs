@@ -6,7 +6,11 @@ use crate::testkit::FakeNode;
 
 /// A follower whose leader executes a write and falls silent, and whose requests never time out.
 pub(crate) fn at_silent_leader(node: &FakeNode) -> Arc<Frontend> {
-    let (routes, mut context) = failover(node);
+    let (routes, context) = failover(node);
+    without_timeouts(routes, context)
+}
+
+pub(crate) fn without_timeouts(routes: Routes, mut context: NodeContext) -> Arc<Frontend> {
     // Accepts the name that the test's servers have.
     context.cluster.clear();
     let frontend = Frontend::start(context, |it| Ok(it.clone())).unwrap();
