@@ -30,6 +30,13 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
     // A refused user must not occupy a thread. The node decides again, with confirmed users.
     let allowed = (caller.server.context.users)().allow_backup(caller.principal);
     allowed.or(Err(status::PERMISSION_DENIED))?;
+    if caller.server.frontend.is_removed() {
+        // etcdctl would retry `Unavailable` for ever.
+        return Err(status::other(
+            Code::FailedPrecondition,
+            status::REMOVED.message,
+        ));
+    }
     let permits = caller.admit(|it| &it.reads, 0)?;
     let start = move |caller: Caller, revision| {
         let owner = Owner {

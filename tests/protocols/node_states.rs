@@ -218,6 +218,11 @@ fn a_removed_node_serves_none_of_its_data(mut site: Site) {
     site.cluster.node(NODE).line("was removed");
     assert!(site.client.served(site.local_reads, "second").is_empty());
     listeners.await_removal();
+    // With users, the node refuses the token first.
+    if site.client.credential.login.is_none() {
+        let mut backup = site.client.gateway();
+        assert_eq!(backup.stream("maintenance/snapshot", "{}"), 400);
+    }
     site.check_removed();
     site.cable.set(Quality::vanishing());
     site.cluster.stop(NODE).unwrap();
