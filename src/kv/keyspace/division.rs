@@ -6,8 +6,8 @@
 //! from a limit end at its [`ceiling`](crate::kv::policy::quota::ceiling).
 //!
 //! An administrator's setting is refused if the reservations would no longer fit. A fall of the
-//! automatic quota cannot be refused, so it lowers them until it is reversed, those of caches
-//! first.
+//! automatic quota cannot be refused, so it lowers them, those of caches first. They return when
+//! the quota rises, or with a step of the leader once deletions have made room for all of them.
 
 use super::Keyspace;
 use super::evict::unevictable_bytes;
@@ -41,6 +41,10 @@ impl Division {
     /// The part of a database's quota that is in force.
     pub(super) fn limit(&self, database: u8, quota: u64) -> u64 {
         quota.min(self.lowered[usize::from(database)])
+    }
+
+    fn is_lowered(&self) -> bool {
+        self.lowered != [UNLIMITED; DATABASES as usize]
     }
 
     /// For snapshots and digests.
@@ -159,18 +163,34 @@ impl Keyspace {
     }
 
     fn note_unreserved(&mut self) {
-        let room = self
-            .divided_quota()
-            .and_then(|it| it.checked_sub(self.claimed()));
+        // At the raise, an overfull database may claim more than there is although the quotas fit.
+        let left_by = |taken: u64| self.divided_quota()?.checked_sub(taken);
+        let room = left_by(self.claimed()).or_else(|| left_by(self.reserved()));
         if let Some(division) = &mut self.division {
             division.unreserved = room.unwrap_or(UNLIMITED);
         }
     }
 
+    /// Whether a reservation is lowered although all of them fit again. They return together,
+    /// because a division after every deletion would move the limits with each write.
+    pub fn can_restore_reservations(&self) -> bool {
+        self.division.as_ref().is_some_and(Division::is_lowered)
+            && self.divided().is_some_and(|it| !it.is_lowered())
+    }
+
+    pub fn restore_reservations(&mut self) {
+        if self.can_restore_reservations() {
+            self.divide();
+        }
+    }
+
     fn divide(&mut self) {
-        let Some(mut division) = self.division else {
-            return;
-        };
+        self.division = self.divided();
+    }
+
+    /// The division for the current settings and keys.
+    fn divided(&self) -> Option<Division> {
+        let mut division = self.division?;
         division.lowered.fill(UNLIMITED);
         if let Some(cluster) = self.divided_quota() {
             let mut claims = self.claims(cluster, division.unreserved);
@@ -183,7 +203,7 @@ impl Keyspace {
                 }
             }
         }
-        self.division = Some(division);
+        Some(division)
     }
 
     /// The rounds serve: a floor for each reservation; data that cannot be evicted; the

@@ -1,5 +1,5 @@
 //! The commands that the leader logs for [eviction](crate::kv::keyspace::evict): samples of reads,
-//! and further steps while the store is above its quota.
+//! and further steps while the store is above its quota, or lowered reservations fit again.
 
 use bytes::Bytes;
 
@@ -14,6 +14,9 @@ use crate::machine::At;
 
 impl Kv {
     pub(super) fn eviction_due(&self) -> Option<(u64, Bytes)> {
+        if self.keyspace.can_restore_reservations() {
+            return Some((self.last.time_ms, Command::Expire.to_bytes()));
+        }
         let keyspace = Some(&self.keyspace).filter(|it| it.evictions().any(Eviction::is_on))?;
         let quota = self.quota_bytes();
         if quota.is_none() && keyspace.reserved() == 0 {

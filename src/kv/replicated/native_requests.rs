@@ -101,6 +101,7 @@ impl Kv {
         } else {
             self.keyspace.first.expire_keys_first(at, &self.limits);
         }
+        self.keyspace.restore_reservations();
         self.evict_excess(at);
         self.evict_to_threshold(at);
         Reply::Done

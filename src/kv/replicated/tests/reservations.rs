@@ -2,7 +2,6 @@
 
 use super::client::{Client, body, job, leased, shown};
 use super::*;
-use crate::kv::keyspace::evict;
 use crate::kv::keyspace::shares::Share;
 use crate::kv::redis::native;
 use crate::kv::redis::request::Job;
@@ -164,8 +163,18 @@ impl Client {
         limit.unwrap_or(u64::MAX)
     }
 
-    fn must_evict(&self) -> bool {
-        evict::is_due(self.keyspace(), self.replica.kv.quota_bytes())
+    fn is_step_due(&self) -> bool {
+        let kv = &self.replica.kv;
+        kv.eviction_due() == Some((kv.last.time_ms, Command::Expire.to_bytes()))
+    }
+
+    fn is_lowered(&self, share: Share) -> bool {
+        let quota = |database: u8| self.keyspace().eviction_of(database).maxmemory;
+        matches!(share, Share::Own(it) if quota(it) != Some(self.limit_in(share)))
+    }
+
+    fn has_lowered(&self) -> bool {
+        self.keyspace().shares().any(|it| self.is_lowered(it))
     }
 
     fn evicted_in(&self, share: Share) -> u64 {
@@ -251,7 +260,7 @@ impl Run {
             self.on_both(|it| it.replica.apply_encoded(&command));
         }
         for _ in 0..10 {
-            if !self.client.must_evict() {
+            if !self.client.is_step_due() {
                 return;
             }
             self.on_both(|it| it.replica.apply(&Command::Expire));
@@ -351,15 +360,17 @@ impl Run {
                 Share::Own(database) => Some(before.keyspace().eviction_of(database)),
                 Share::Shared => None,
             };
-            let is_lowered = own.is_some_and(|it| it.maxmemory != Some(limit));
-            if self.client.limit_in(share) < limit || is_lowered && !self.may_be_lowered {
+            // Reservations that return take their room back from the databases without a quota.
+            let gives_back = own.is_none() && before.has_lowered() && !self.client.has_lowered();
+            let kept = limit.min(self.client.limit_in(share));
+            if kept < limit && !gives_back || before.is_lowered(share) && !self.may_be_lowered {
                 return Err(format!("{share:?} has lost room"));
             }
             if new > old.max(limit.saturating_add(limit / 8)) {
                 return Err(format!("{share:?} has grown to {new} of {limit} bytes"));
             }
             // The leader may record the uses of two keys after the write.
-            if evicts && wanted + 64 <= limit {
+            if evicts && wanted + 64 <= kept {
                 return Err(format!("{share:?} evicts at {wanted} of {limit} bytes"));
             }
             // Only database 0 has leases, which no policy evicts.
@@ -478,6 +489,21 @@ fn a_falling_quota_lowers_caches_first_and_a_rising_one_restores_them() {
 }
 
 #[test]
+fn a_lowered_reservation_returns_when_deletions_have_made_room() {
+    let mut client = Client::newest();
+    client.report_quota(1024 * KIB);
+    client.configure(1, Quota::Bytes(400 * KIB), None);
+    client.redis("SETRANGE k 600000 v");
+    client.report_quota(700 * KIB);
+    let write = |client: &mut Client| client.within(1, "SETRANGE k 399999 v");
+    assert!(write(&mut client).contains("OOM") && !client.is_step_due());
+    client.redis("DEL k");
+    assert!(client.is_step_due());
+    client.replica.apply(&Command::Expire);
+    assert_eq!(write(&mut client), ":400000");
+}
+
+#[test]
 fn no_setting_lowers_the_clusters_quota_below_the_reservations() {
     for (version, is_refused) in [(7, false), (8, true)] {
         let mut client = Client::raised_to(version);
@@ -523,5 +549,17 @@ fn a_store_that_the_charges_of_version_8_put_above_its_quota_opens_whole() {
         assert!(client.usage_of(2) <= 64 * KIB);
         assert_eq!([0, 1, 2].map(|it| client.fill(it, 50)), [50, 0, 50]);
         assert_eq!(client.within(1, "DEL 0"), ":1");
+        assert!(client.has_lowered() && !client.is_step_due());
+        client.within(
+            1,
+            &format!(
+                "DEL{}",
+                String::from_iter((0..200).map(|it| format!(" {it}")))
+            ),
+        );
+        assert!(client.is_step_due());
+        client.restart();
+        client.replica.apply(&Command::Expire);
+        assert!(!client.has_lowered() && !client.is_step_due());
     }
 }
