@@ -177,6 +177,17 @@ impl Client {
         self.keyspace().shares().any(|it| self.is_lowered(it))
     }
 
+    /// Whether the eviction threshold may shrink a share of this usage, in a store of `total` bytes.
+    fn may_shrink(&self, share: Share, usage: u64, total: u64) -> bool {
+        let automatic = self.replica.gauge("automatic_quota_bytes");
+        self.replica
+            .kv
+            .eviction_threshold()
+            .is_some_and(|it| total > it)
+            && usage > self.limit_in(share).min(automatic) / 2
+            && (share == Share::Shared || usage > automatic / 8)
+    }
+
     fn evicted_in(&self, share: Share) -> u64 {
         let keyspace = self.keyspace();
         let databases = USED
@@ -205,10 +216,12 @@ struct Run {
     restored: Client,
     /// Whether the automatic quota has changed, which may lower reservations.
     may_be_lowered: bool,
+    /// How often a share has evicted for a lower eviction threshold.
+    shrunk: u32,
 }
 
 impl Run {
-    fn check(seed: u64, version: u32) -> Result<(), String> {
+    fn check(seed: u64, version: u32) -> Result<Self, String> {
         let mut dice = Dice::new(seed);
         let mut client = Client::raised_to(version);
         client.report_quota(256 * KIB);
@@ -224,9 +237,11 @@ impl Run {
             client,
             restored,
             may_be_lowered: false,
+            shrunk: 0,
         };
         for _ in 0..8 {
             run.write_keys()?;
+            run.move_threshold()?;
             run.change_setting()?;
             run.restored.restart();
             assert_eq!(
@@ -235,7 +250,7 @@ impl Run {
                 "seed {seed}"
             );
         }
-        Ok(())
+        Ok(run)
     }
 
     fn on_both<T: PartialEq + std::fmt::Debug>(&mut self, act: impl Fn(&mut Client) -> T) -> T {
@@ -266,6 +281,32 @@ impl Run {
             self.on_both(|it| it.replica.apply(&Command::Expire));
         }
         panic!("eviction does not end");
+    }
+
+    /// Lowers the eviction threshold as during a shortage of memory, or raises it.
+    fn move_threshold(&mut self) -> Result<(), String> {
+        let lower = self.dice.chance(400);
+        let command = Maintenance::EvictionThreshold { lower }.to_bytes();
+        let command = crate::users::Principal::Node.with_header(&command);
+        for _ in 0..self.dice.below(if lower { 6 } else { 40 }) {
+            let before = self.client.clone();
+            self.on_both(|it| it.replica.apply_encoded(&command));
+            self.lead();
+            for share in before.keyspace().shares() {
+                let usage = before.keyspace().usage_in(share);
+                let limit = self.client.limit_in(share);
+                if share != Share::Shared && limit < before.limit_in(share) {
+                    return Err(format!("the threshold lowers the limit of {share:?}"));
+                }
+                if usage <= limit && self.client.evicted_in(share) > before.evicted_in(share) {
+                    self.shrunk += 1;
+                    if !self.client.may_shrink(share, usage, before.usage()) {
+                        return Err(format!("{share:?} shrinks at {usage} of {limit} bytes"));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     fn change_setting(&mut self) -> Result<(), String> {
@@ -350,6 +391,7 @@ impl Run {
         action.run(&mut wanted);
         let reply = self.on_both(|it| action.run(it));
         self.lead();
+        let total = wanted.usage();
         let mut may_be_refused = false;
         for share in before.keyspace().shares() {
             let limit = before.limit_in(share);
@@ -370,7 +412,8 @@ impl Run {
                 return Err(format!("{share:?} has grown to {new} of {limit} bytes"));
             }
             // The leader may record the uses of two keys after the write.
-            if evicts && wanted + 64 <= kept {
+            let may_shrink = self.client.may_shrink(share, wanted + 64, total + 64);
+            if evicts && wanted + 64 <= kept && !may_shrink {
                 return Err(format!("{share:?} evicts at {wanted} of {limit} bytes"));
             }
             // Only database 0 has leases, which no policy evicts.
@@ -391,10 +434,16 @@ impl Run {
 
 #[test]
 fn no_write_and_no_setting_takes_the_room_of_another_database() {
-    let seeds = 0..scaled(2, 25);
-    let faults = seeds.filter_map(|it| Some((it, Run::check(it, cluster_version::NEWEST).err()?)));
-    let faults = Vec::from_iter(faults);
+    let mut faults = Vec::new();
+    let mut shrunk = 0;
+    for seed in 0..scaled(2, 25) {
+        match Run::check(seed, cluster_version::NEWEST) {
+            Ok(run) => shrunk += run.shrunk,
+            Err(why) => faults.push((seed, why)),
+        }
+    }
     assert!(faults.is_empty(), "by seed: {faults:#?}");
+    assert!(shrunk > 0, "no cache has met the eviction threshold");
 }
 
 #[test]
