@@ -103,6 +103,29 @@ fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
 }
 
 #[test]
+fn a_lowered_quota_is_reported_in_place_of_a_full_database() {
+    let [left, set] = [1000, 4000].map(crate::cli::output::format::size);
+    let what = format!("database 1 may take only {left} of its memory quota of {set}");
+    for (used, severity) in [(0, Severity::Warning), (990, Severity::Danger)] {
+        let gauges = [
+            ("used_bytes", used),
+            ("quota_bytes", 3000),
+            ("db1_used_bytes", used),
+            ("db1_quota_bytes", 1000),
+            ("db1_configured_quota_bytes", 4000),
+            ("db1_eviction_policy", 0),
+        ];
+        let mut answers = sound();
+        for status in answers.iter_mut().flatten() {
+            status
+                .gauges
+                .extend(gauges.map(|(name, it)| (name.into(), it)));
+        }
+        check(&found(answers), &[(severity, &what)]);
+    }
+}
+
+#[test]
 fn a_healthy_cluster_has_no_findings() {
     let findings = found(sound());
     check(&findings, &[]);
