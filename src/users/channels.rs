@@ -29,7 +29,8 @@ const ANNOUNCEMENTS: [&str; 14] = [
 /// Where a message was published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
-    pub database: u8,
+    /// `None` below cluster version 8, where only grants in all databases cover channels.
+    pub database: Option<u8>,
     /// Whether the publisher's grant holds in all databases.
     pub is_cluster_wide: bool,
 }
@@ -100,9 +101,10 @@ impl Users {
         right: Right,
         channel: &[u8],
     ) -> Result<Origin, String> {
+        let database = self.is_v8().then_some(database);
         let is_cluster_wide = self.has_prefix(None, principal, right, |it| channel.starts_with(it));
         if !is_cluster_wide {
-            let place = (!is_reserved(channel)).then_some(database);
+            let place = database.filter(|_| !is_reserved(channel));
             self.allow_in(place, principal, right, Range::one(channel))?;
         }
         Ok(Origin {
@@ -113,10 +115,12 @@ impl Users {
 
     /// Whether a subscriber of the channel gets a message.
     pub(crate) fn hears(&self, subscriber: Subscriber, channel: &[u8], origin: Origin) -> bool {
-        let is_local = subscriber.databases & (1 << origin.database) != 0;
-        let place = (is_local && !is_reserved(channel)).then_some(origin.database);
+        let shared = origin
+            .database
+            .filter(|it| subscriber.databases & (1 << *it) != 0);
+        let place = shared.filter(|_| !is_reserved(channel));
         let covers = |prefix: &[u8]| channel.starts_with(prefix);
-        (is_local || origin.is_cluster_wide)
+        (shared.is_some() || origin.is_cluster_wide)
             && self.has_prefix(place, subscriber.principal, Right::Read, covers)
     }
 
@@ -143,7 +147,7 @@ impl Users {
                 let keys = events.map(|_| any_key).or(keys);
                 keys.is_some_and(|keys| may_read(Some(number), keys))
             };
-            let place = (!is_reserved(channels.start)).then_some(database);
+            let place = (self.is_v8() && !is_reserved(channels.start)).then_some(database);
             if may_read(place, channels)
                 || ANNOUNCEMENTS
                     .iter()
@@ -153,12 +157,16 @@ impl Users {
                 return Ok(());
             }
             let star = if channels.is_prefix { "*" } else { "" };
-            let place = place.filter(|_| !self.database_grants(user.id).is_empty());
+            let place = match place {
+                _ if self.database_grants(user.id).is_empty() => String::new(),
+                Some(number) => format!(" in database {number}"),
+                None if self.is_v8() => String::new(),
+                None => ": that needs a grant for all databases, or cluster version 8".into(),
+            };
+            let name = shortened(channels.start);
             Err(format!(
-                "user \"{}\" may not read \"{}{star}\"{}",
-                user.name,
-                shortened(channels.start),
-                place.map_or(String::new(), |number| format!(" in database {number}"))
+                "user \"{}\" may not read \"{name}{star}\"{place}",
+                user.name
             ))
         })
     }

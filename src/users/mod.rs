@@ -151,7 +151,7 @@ impl Users {
         self.0.users.is_empty()
     }
 
-    /// Enables the narrower permissions of cluster version 8, on passwords and leases.
+    /// Enables the permissions of cluster version 8, on channels, passwords and leases.
     pub(crate) fn raise_to_v8(&mut self) {
         Arc::make_mut(&mut self.0).is_v8 = true;
     }

@@ -59,18 +59,22 @@ impl<'a> Published<'a> {
     /// A notice's size is charged to the budget, so it must not change between releases. Everything
     /// but the text therefore fits into the tag, with the database in the low four bits.
     fn tag(&self) -> u8 {
+        let Some(database) = self.origin.database else {
+            return if self.is_sharded { b'h' } else { b'm' };
+        };
         let flags = u8::from(self.is_sharded) << 5 | u8::from(self.origin.is_cluster_wide) << 4;
-        0x80 | flags | self.origin.database
+        0x80 | flags | database
     }
 
     fn from_tag(tag: u8, text: &'a [u8]) -> Self {
+        let database = (tag >= 0x80).then_some(tag & 0x0f);
         let origin = Origin {
-            database: tag & 0x0f,
-            is_cluster_wide: tag & 0x10 != 0,
+            database,
+            is_cluster_wide: database.is_none() || tag & 0x10 != 0,
         };
         Self {
             text,
-            is_sharded: tag & 0x20 != 0,
+            is_sharded: database.map_or(tag == b'h', |_| tag & 0x20 != 0),
             origin,
         }
     }
@@ -169,7 +173,9 @@ impl<'a> Iterator for Notices<'a> {
                 b't' => Effect::Ttl,
                 b'v' => Effect::StreamEvent,
                 b'w' => Effect::Swapped,
-                tag @ 0x80.. => Effect::Message(Published::from_tag(tag, input.string()?)),
+                tag @ (b'm' | b'h' | 0x80..) => {
+                    Effect::Message(Published::from_tag(tag, input.string()?))
+                }
                 kind => Effect::Changed(Kind::from_number(kind)?, input.number()?, input.string()?),
             },
             cause: Cause::decode(input)?,

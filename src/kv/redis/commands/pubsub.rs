@@ -10,8 +10,8 @@ use crate::kv::policy::cluster_version::ISOLATION;
 use crate::kv::redis::context::{denied, permission_work};
 use crate::kv::redis::state::subscribers::Topic;
 use crate::resp::number::integer;
+use crate::users::Right;
 use crate::users::channels::Origin;
-use crate::users::{Range, Right};
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -26,16 +26,11 @@ pub const ROWS: Rows = &[
 /// `PUBLISH` is applied on the event loop, so it gets a twentieth of the budget.
 const MAX_MATCHING_WORK: usize = 200_000_000;
 
-/// Requires a right on a channel. Below cluster version 8, only grants for all databases count.
+/// Requires a right on a channel.
 fn allow(cx: &Context, right: Right, channel: &[u8]) -> Outcome<Origin> {
-    if cx.version < ISOLATION || cx.has_full_access {
-        cx.allow_shared(right, Range::one(channel))?;
-        return Ok(Origin {
-            database: cx.database,
-            is_cluster_wide: true,
-        });
+    if !cx.has_full_access {
+        budget::work(cx.permission_work);
     }
-    budget::work(2 * cx.permission_work);
     cx.users
         .allow_channel(cx.database, cx.principal, right, channel)
         .map_err(denied)
