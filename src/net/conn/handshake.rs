@@ -1,6 +1,7 @@
 //! The server side of the handshake: detects TLS and the protocol, then authenticates the caller.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
@@ -133,6 +134,11 @@ fn start_tls(bytes: &[u8], turn: &Turn<'_>) -> Result<Next, Close> {
     let credentials = turn.local.tls.as_ref().ok_or(Close::OnlyTls)?;
     if !tls::has_first_record(bytes).map_err(Close::Tls)? {
         return Ok(Next::Read);
+    }
+    // This caller can never finish. If abandoned handshakes cost cryptography, clients that time
+    // out and reconnect would keep the queue longer than their timeout for ever.
+    if turn.writer.has_hung_up.load(Ordering::SeqCst) {
+        return Err(Close::Ended);
     }
     // The etcd front end serves HTTP/2. Only in HTTP/1 is a probe recognized at the client limit.
     let mut servers = turn.local.servers.iter();

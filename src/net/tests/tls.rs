@@ -298,3 +298,17 @@ fn an_unfinished_tls_handshake_is_treated_like_a_silent_connection() {
         assert!(!welcome.join().unwrap().unwrap().is_empty());
     });
 }
+
+#[test]
+fn a_handshake_that_was_abandoned_in_the_queue_is_not_answered() {
+    let certificates = Certificates::new();
+    let net = Net::bind(speaking(1, certificates.node("127.0.0.1"))).unwrap();
+    let session = read(certificates.settings()).call(&net.local_addr().to_string());
+    let socket = TcpStream::connect(net.local_addr()).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let stream = Stream::new(socket, session.unwrap());
+    stream.say(&[]).unwrap();
+    stream.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    let _node = Node::run(1, net, 1 << 10, true);
+    assert_eq!(stream.socket().peek(&mut [0]).unwrap(), 0);
+}
