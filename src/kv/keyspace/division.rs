@@ -128,17 +128,20 @@ impl Keyspace {
         change(&mut changed)?;
         let lacking = changed.shortfall();
         let quota = changed.divided_quota().unwrap_or(UNLIMITED);
+        let was_lowered = self.division.as_ref().is_some_and(Division::is_lowered);
         // Reservations that do not fit already must not prevent the settings that repair them.
         let is_cause = quota < self.divided_quota().unwrap_or(UNLIMITED)
-            || self.shortfall() == 0 && changed.reserved() > self.reserved();
-        if lacking == 0 {
-            changed.note_unreserved();
-        } else if is_cause && changed.reserved() > 0 {
+            || self.shortfall() == 0 && changed.reserved() > self.reserved()
+            || !was_lowered && changed.reserved() > quota;
+        if lacking > 0 && is_cause && changed.reserved() > 0 {
             return Err(format!(
                 "with this setting the cluster's quota is {quota} bytes, and the quotas of single \
                  databases and the keys of the others need {lacking} more; lower their quotas \
                  first (kvcli --db N quota)"
             ));
+        }
+        if lacking == 0 || !was_lowered {
+            changed.note_unreserved();
         }
         changed.divide();
         *self = changed;
@@ -163,9 +166,9 @@ impl Keyspace {
     }
 
     fn note_unreserved(&mut self) {
-        // At the raise, an overfull database may claim more than there is although the quotas fit.
-        let left_by = |taken: u64| self.divided_quota()?.checked_sub(taken);
-        let room = left_by(self.claimed()).or_else(|| left_by(self.reserved()));
+        let room = self
+            .divided_quota()
+            .and_then(|it| it.checked_sub(self.reserved()));
         if let Some(division) = &mut self.division {
             division.unreserved = room.unwrap_or(UNLIMITED);
         }
@@ -208,12 +211,16 @@ impl Keyspace {
 
     /// The rounds serve: a floor for each reservation; data that cannot be evicted; the
     /// reservations without eviction; headroom for the databases without a quota; the caches.
+    ///
+    /// No share claims more than the settings gave it. The excess of a database that the raise has
+    /// put above its quota therefore lowers no reservation.
     fn claims(&self, cluster: u64, unreserved: u64) -> Vec<Claim> {
         let mut claims = Vec::new();
-        let mut without_caches = self.needed_by(Share::Shared);
+        let shared = self.needed_by(Share::Shared).min(unreserved);
+        let mut without_caches = shared;
         for (database, quota) in self.own_quotas() {
             let share = Share::Own(database);
-            let needed = self.needed_by(share);
+            let needed = self.needed_by(share).min(quota);
             let targets = if self.may_evict_in(share) {
                 [quota.min(cluster / CACHE_FLOOR), needed, 0, 0, quota]
             } else {
@@ -231,7 +238,7 @@ impl Keyspace {
         let early = if without_caches > cluster { room } else { 0 };
         claims.push(Claim {
             share: Share::Shared,
-            targets: [0, self.needed_by(Share::Shared), early, room, 0],
+            targets: [0, shared, early, room, 0],
             granted: 0,
         });
         claims

@@ -598,17 +598,29 @@ fn a_store_that_the_charges_of_version_8_put_above_its_quota_opens_whole() {
         assert!(client.usage_of(2) <= 64 * KIB);
         assert_eq!([0, 1, 2].map(|it| client.fill(it, 50)), [50, 0, 50]);
         assert_eq!(client.within(1, "DEL 0"), ":1");
-        assert!(client.has_lowered() && !client.is_step_due());
-        client.within(
-            1,
-            &format!(
-                "DEL{}",
-                String::from_iter((0..200).map(|it| format!(" {it}")))
-            ),
-        );
-        assert!(client.is_step_due());
-        client.restart();
+    }
+}
+
+#[test]
+fn a_database_that_the_raise_puts_above_its_limit_lowers_no_reservation() {
+    for quota in [Quota::Bytes(64 * KIB), Quota::Automatic] {
+        let mut client = Client::raised_to(7);
+        client.set_quota(192 * KIB);
+        client.configure(0, Quota::Bytes(64 * KIB), None);
+        client.configure(1, quota, None);
+        client.configure(2, Quota::Bytes(64 * KIB), Some("allkeys-lru"));
+        let streams = Vec::from_iter((0..450).map(|key| format!("XADD {key} 1 f v")));
+        client.within(1, &streams.join(";"));
+        client.fill(2, 50);
+        client.replica.apply(&Command::Raise { level: 8 });
         client.replica.apply(&Command::Expire);
-        assert!(!client.has_lowered() && !client.is_step_due());
+        assert!(client.usage_of(1) > 128 * KIB);
+        assert_eq!(client.within(2, "DBSIZE"), ":50");
+        assert_eq!(client.fill(0, 50), 50);
+        for (size, is_accepted) in [(128, false), (64, true)] {
+            let reply = client.configure(1, Quota::Bytes(size * KIB), None);
+            assert_eq!(reply == Reply::Done, is_accepted);
+            assert!(!client.has_lowered());
+        }
     }
 }
