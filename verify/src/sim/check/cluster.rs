@@ -12,7 +12,7 @@ use raftkv::machine::{At, StateMachine};
 use raftkv::raft::{Entry, EntryId, Index, Payload, Raft, RoleName, Term};
 
 /// The cluster version from which a renewal takes effect even if its session refuses it.
-const RENEWS_EARLY: u32 = 7;
+pub(crate) const RENEWS_EARLY: u32 = 7;
 
 /// An entry that some node knew to be committed. All nodes must agree on it.
 pub struct Committed {

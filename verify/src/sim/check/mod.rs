@@ -15,7 +15,7 @@ pub(crate) mod quota;
 pub(crate) mod redis;
 mod replay;
 
-pub(super) use cluster::Checks;
+pub(super) use cluster::{Checks, RENEWS_EARLY};
 pub(super) use decisions::{Directories, NodeView, member};
 pub(super) use model::MAX_LATE_MS;
 pub(super) use promises::Promises;

@@ -67,6 +67,10 @@ impl World {
         if self.checks.latest().level() < LEVEL {
             return Action::Get(KEYS[0].into());
         }
+        if self.draws_first_lease() {
+            let id = LEASES[0];
+            return Action::Etcd(Request::Grant { id, ttl_s: 2 });
+        }
         if self.draws_early_renewal() {
             let count = self.random.between(1, 2);
             // The last lease is left out, so that it can expire.

@@ -2,18 +2,40 @@
 //! of leases meanwhile.
 
 use raftkv::kv::Reply;
+use raftkv::machine::StateMachine;
 
 use super::environment::Recorded;
+use crate::sim::check::RENEWS_EARLY;
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
 /// The longest time that a slow command takes. Many leases of the workload are shorter.
 const LONGEST: Time = 800_000;
+/// The same after the fault phase, where it must stay far below the limits of the liveness checks.
+const LONGEST_AFTER_FAULTS: Time = 100_000;
+/// How long after the fault phase commands may still be slow.
+const EXTENSION: Time = 4_000_000;
+/// A run with this many early renewals needs no slow commands after the fault phase.
+const ENOUGH_RENEWALS: u64 = 20;
 
 impl World {
-    pub(crate) fn has_slow_commands(&self) -> bool {
-        self.in_fault_phase && self.plan.has_slow_commands
+    /// Slow commands outlast the faults, under which most runs never raise the cluster version.
+    pub(super) fn has_slow_commands(&self) -> bool {
+        let is_extended = || {
+            self.stats.early_renewals < ENOUGH_RENEWALS
+                && self.now < self.plan.fault_phase + EXTENSION
+                && !self.has_progressed()
+        };
+        self.plan.has_slow_commands && (self.in_fault_phase || is_extended())
+    }
+
+    /// Whether a client's next operation grants a lease, because no command is slow without one.
+    pub(crate) fn draws_first_lease(&mut self) -> bool {
+        self.has_slow_commands()
+            && self.checks.latest().level() >= RENEWS_EARLY
+            && self.random.chance(0.3)
+            && self.checks.latest().early_replies().is_none()
     }
 
     /// Sometimes makes the batch that a node has just taken slow. Returns the additional time.
@@ -25,7 +47,12 @@ impl World {
             return 0;
         }
         self.running(n).runs_slow_command = true;
-        let took = self.random.below(LONGEST);
+        let longest = if self.in_fault_phase {
+            LONGEST
+        } else {
+            LONGEST_AFTER_FAULTS
+        };
+        let took = self.random.below(longest);
         trace!(self, "node {} applies a command for {took} us", n + 1);
         took
     }

@@ -119,7 +119,7 @@ impl World {
         Ok(())
     }
 
-    fn has_progressed(&self) -> bool {
+    pub(crate) fn has_progressed(&self) -> bool {
         self.clients
             .iter()
             .all(|client| client.done >= REQUIRED_REPLIES)

@@ -25,9 +25,7 @@ impl World {
         {
             return transactions::renewal(lease);
         }
-        // Commands are slow only while a lease exists, and the other transactions grant few.
-        if self.has_slow_commands() && self.checks.latest().level() > 1 && self.random.chance(0.04)
-        {
+        if self.draws_first_lease() {
             return transactions::grant();
         }
         let number = self.history.len();
