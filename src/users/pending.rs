@@ -43,7 +43,7 @@ pub(crate) struct PendingChanges {
     promoted: BTreeSet<String>,
     /// The names of the users who may have lost rights.
     restricted: BTreeSet<String>,
-    /// The names of the users who may be new or have a new password.
+    /// The names of the users who may be new, or have a new password or administrative right.
     new_credentials: BTreeSet<String>,
     /// The roles whose members may have lost rights.
     changed_roles: BTreeSet<String>,
@@ -103,6 +103,10 @@ impl PendingChanges {
                 self.restricted.insert(name.into());
             }
             Some(_) => {}
+        }
+        // etcd's maintenance calls check these rights against the node's own users.
+        if grants.iter().any(|it| it.is_admin() || it.is_backup()) {
+            self.new_credentials.insert(name.into());
         }
         if grants.iter().any(Grant::is_admin) {
             self.promoted.insert(name.into());

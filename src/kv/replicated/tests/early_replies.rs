@@ -10,7 +10,7 @@ use crate::kv::api::logged::user_command;
 use crate::kv::etcd::import;
 use crate::kv::etcd::request::Request;
 use crate::kv::{Condition, Step, Transaction};
-use crate::users::pending::PendingChanges;
+use crate::users::pending::{PendingChanges, UserCommand};
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Grant, Range, Right, Users};
 
@@ -371,4 +371,23 @@ fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_
         logins > 1000 && early > 1000,
         "{logins} logins, {early} renewals"
     );
+}
+
+/// A lagging node would otherwise deny etcd's snapshot call after the grant was acknowledged.
+#[test]
+fn a_login_waits_for_a_pending_administrative_grant() {
+    let mut client = Client::newest();
+    client.add_user(&[(Right::Admin, "")]);
+    client.add_user(&[(Right::Read, "")]);
+    for (grant, is_kept) in [
+        (on_all_keys(Right::Write), true),
+        (on_all_keys(Right::Admin), false),
+        (Grant::backup(), false),
+    ] {
+        let mut pending = PendingChanges::after(client.replica.kv.users());
+        let name = "user2".into();
+        let command = UserCommand::Change(Change::Grant { name, grant });
+        pending.note(ADMIN, &command);
+        assert_eq!(pending.keeps_login("user2"), is_kept, "{command:?}");
+    }
 }
