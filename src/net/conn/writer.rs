@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::shared_output::{SharedBytes, SharedQueue};
 use super::usage::Charge;
+use crate::net::error::Close;
 use crate::tls::{Credentials, Session};
 use crate::wire::versioned::{Encode, Version};
 
@@ -79,8 +80,8 @@ struct State {
     blocked: Option<Instant>,
     /// Whether to refuse new messages and shut down writing once the buffer is flushed.
     finishing: bool,
-    /// Why this node aborted the connection, if it did.
-    broken: Option<String>,
+    /// Why the connection ended, if this node aborted it or a write failed.
+    broken: Option<Close>,
 }
 
 impl Writer {
@@ -195,7 +196,7 @@ impl Writer {
     }
 
     /// Drops the socket and unsent bytes. Returns the reason if the connection was aborted.
-    pub(crate) fn close(&self) -> Option<String> {
+    pub(crate) fn close(&self) -> Option<Close> {
         self.with(|state, _| std::mem::take(state).broken)
     }
 
@@ -414,7 +415,7 @@ impl State {
                     self.blocked = Some(Instant::now());
                     return;
                 }
-                Err(error) => return self.abort(error.to_string()),
+                Err(error) => return self.end(Close::Io(error)),
             }
         }
         self.sent = 0;
@@ -428,9 +429,13 @@ impl State {
         }
     }
 
+    fn abort(&mut self, why: String) {
+        self.end(Close::Aborted(why));
+    }
+
     /// Ends the connection, from any thread. The event loop, which owns the connection, notices
     /// that the socket was shut down, and cleans up.
-    fn abort(&mut self, why: String) {
+    fn end(&mut self, why: Close) {
         if let Some(socket) = self.socket.take() {
             // If `shutdown` fails, the other side has closed the connection already.
             let _ = socket.shutdown(Shutdown::Both);
@@ -439,5 +444,29 @@ impl State {
             broken: Some(why),
             ..State::default()
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_that_a_write_finds_is_an_ordinary_close() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        crate::dial::reset_on_close(&client).unwrap();
+        drop(client);
+        socket.peek(&mut [0]).unwrap_err();
+
+        let writer = Writer::new(Bounds {
+            queue: 1024,
+            when_full: WhenFull::Abort,
+            keep: 0,
+        });
+        let socket = Arc::new(TcpStream::from_std(socket));
+        writer.open(socket, Version::default(), None, b"reply");
+        assert!(writer.close().unwrap().is_ordinary());
     }
 }

@@ -612,7 +612,7 @@ impl EventLoop {
             self.timers.remove(&(at, token));
         }
         // If this node aborted the connection, log why, not the resulting socket error.
-        let broken = connection.writer.close().map(Close::Aborted);
+        let broken = connection.writer.close();
         let why = broken.as_ref().unwrap_or(why);
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {

@@ -265,11 +265,11 @@ fn a_stalled_full_writer_is_disconnected_and_reports_it() {
     let patient = outlet_of(WhenFull::Drop(PATIENCE));
     fill(&patient);
     assert!(patient.is_open() && patient.queued() < 3 << 20);
-    assert_eq!(patient.close(), None);
+    assert!(patient.close().is_none());
 
     let impatient = outlet_of(WhenFull::Drop(Duration::ZERO));
     fill(&impatient);
     assert!(!impatient.is_open());
-    let why = impatient.close().expect("a reason");
+    let why = impatient.close().expect("a reason").to_string();
     assert!(why.contains("it took none of the"), "{why}");
 }
