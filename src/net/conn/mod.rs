@@ -330,7 +330,7 @@ impl Connection {
     /// Why the connection ends, if the other side has closed it.
     fn hung_up(&self) -> Close {
         match self.input.bytes().len() {
-            _ if self.writer.is_handshaking() => Close::NoTls,
+            _ if self.dialled.is_some() && self.writer.is_handshaking() => Close::NoTls,
             0 => Close::Ended,
             left => Close::CutShort(left),
         }
