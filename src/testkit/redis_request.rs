@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::client::Dispatcher;
-use crate::kv::redis::request::{self, Body, Call, Envelope, Job, Mode, Numbers, Request};
+use crate::kv::redis::request::{self, Body, Call, Envelope, Job, Mode, Request};
 use crate::kv::redis::response::{self, End};
 use crate::kv::redis::table::{self, BLOCK, WRITE};
-use crate::kv::{Kv, Reply, SessionId};
+use crate::kv::{Kv, Numbers, Reply, SessionId};
 use crate::users::Principal;
 
 /// One Redis command or transaction for the store, which needs cluster version 5. A blocking

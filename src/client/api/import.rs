@@ -5,8 +5,7 @@ use bytes::Bytes;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::etcd::import::{self, Step};
-use crate::kv::redis::request::Numbers;
-use crate::kv::{Administration, FIRST_REVISION_QUERY, Reply, Revision};
+use crate::kv::{Administration, FIRST_REVISION_QUERY, Numbers, Reply, Revision};
 use crate::wire::codec;
 
 impl Clerk {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
-use crate::kv::OVER_QUOTA;
-use crate::kv::redis::request::{self, Call, Job, Mode, Numbers, Request};
+use crate::kv::redis::request::{self, Call, Job, Mode, Request};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::WRITE;
+use crate::kv::{Numbers, OVER_QUOTA};
 use crate::resp::Value;
 
 /// The replies of a transaction, or its first error.

@@ -4,12 +4,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::SessionId;
 use crate::kv::etcd::import::Import;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::limits::check_seq;
 use crate::kv::policy::quota::{MIN_QUOTA, Quota};
-use crate::kv::redis::request::Numbers;
+use crate::kv::{Numbers, SessionId};
 use crate::users::roles::RoleChange;
 use crate::users::{Change, DATABASES, Principal, TokenKey};
 use crate::wire::codec;

@@ -4,6 +4,7 @@ pub(super) mod administration;
 pub(super) mod command;
 pub(in crate::kv) mod logged;
 pub(super) mod maintenance;
+pub(super) mod numbers;
 pub(super) mod scan;
 pub(super) mod transaction;
 pub(super) mod watch;

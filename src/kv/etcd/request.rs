@@ -9,9 +9,9 @@ use std::cell::Cell;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::kv::Numbers;
 use crate::kv::api::transaction::Comparison;
 use crate::kv::data::stamp::Revision;
-use crate::kv::redis::request::Numbers;
 use crate::resp::binary::{Reader, put_number};
 use crate::users::{self, Principal};
 use crate::wire::codec;

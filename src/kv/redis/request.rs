@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::commands::read_only_form;
 use super::table::{self, Flags, GROW, SCRIPT, SINCE_V6, SINCE_V7, SLOW, WRITE};
-use crate::kv::{Revision, SessionId};
+use crate::kv::{Numbers, Revision};
 use crate::resp::binary::{Reader, put_number, put_string};
 pub(crate) use crate::users::DATABASES;
 use crate::users::Principal;
@@ -200,14 +200,6 @@ impl Traits {
     pub fn are(self, flags: Flags) -> bool {
         Flags::from(self.0) & flags == flags
     }
-}
-
-/// The session and the sequence numbers by which retries of a command are detected.
-#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Numbers {
-    pub session: SessionId,
-    pub seq: u64,
-    pub lowest_unanswered: u64,
 }
 
 /// A command whose body is not decoded yet.

@@ -1,11 +1,11 @@
 //! How the state machine applies [`Administration`] commands.
 
 use super::{Kv, audit};
+use crate::kv::Numbers;
 use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::Reply;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::cluster_version;
-use crate::kv::redis::request::Numbers;
 use crate::machine::At;
 use crate::users::Principal;
 use crate::users::roles::RoleChange;

@@ -1,11 +1,11 @@
 //! How the state machine applies an [import from etcd](crate::kv::etcd::import).
 
 use super::{Kv, audit};
+use crate::kv::Numbers;
 use crate::kv::api::command::Reply;
 use crate::kv::etcd::import::Import;
 use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::cluster_version;
-use crate::kv::redis::request::Numbers;
 use crate::kv::store::STEP_GROWTH;
 use crate::machine::At;
 use crate::users::Principal;

@@ -15,13 +15,13 @@ use super::fragment::{delete, expire, get, put};
 use super::{transacted, turns, unchanged};
 use crate::client::RequestKind;
 use crate::frontend::forwarder::{Outgoing, REQUEST_TIMEOUT};
-use crate::kv::redis::request::{Call, Job, Mode, Numbers, Watched};
+use crate::kv::redis::request::{Call, Job, Mode, Watched};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::scripts::{NO_SCRIPT, SCRIPTS_OFF, intercept, keys_and_arguments};
 use crate::kv::redis::table;
 use crate::kv::{
-    Command, Expiry, Kv, Life, Limits, Op, Outcome, Query, Reply, Revision, Step, Transaction,
-    Versioned,
+    Command, Expiry, Kv, Life, Limits, Numbers, Op, Outcome, Query, Reply, Revision, Step,
+    Transaction, Versioned,
 };
 use crate::lua::{Script, TimeBudget};
 use crate::machine::{At, StateMachine};

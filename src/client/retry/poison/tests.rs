@@ -153,7 +153,7 @@ fn a_withdrawn_script_has_an_unknown_outcome_unless_its_session_answers() {
     assert_eq!(bench.finish().unwrap_err().kind(), Kind::Unknown);
 
     // The number of a `ONCE` script belongs to its client.
-    let numbers = crate::kv::redis::request::Numbers {
+    let numbers = crate::kv::Numbers {
         session: 2,
         seq: 9,
         lowest_unanswered: 1,

@@ -20,8 +20,7 @@ use super::source::Purpose;
 use super::*;
 use crate::grpc::Status;
 use crate::kv::etcd::{request as store, response};
-use crate::kv::redis::request::Numbers;
-use crate::kv::{Command, Kv, Life, Limits, Op, Reply, Step, Transaction};
+use crate::kv::{Command, Kv, Life, Limits, Numbers, Op, Reply, Step, Transaction};
 use crate::machine::{At, StateMachine};
 
 /// A client, which reads at once unless it is stalled.

@@ -1,9 +1,8 @@
 //! Requests that no front end of this release builds, but a native client could.
 
 use super::*;
-use crate::kv::redis::request::Numbers;
 use crate::kv::redis::response::{self, JobResult};
-use crate::kv::{Command, Kv};
+use crate::kv::{Command, Kv, Numbers};
 use crate::machine::StateMachine;
 
 /// Applies the jobs as one request, after two elements of almost 8 MiB were pushed to `jobs`.

@@ -2,10 +2,10 @@
 
 use super::client::*;
 use super::*;
+use crate::kv::Numbers;
 use crate::kv::etcd::request::{Keys, Request};
 use crate::kv::etcd::response::Refusal;
 use crate::kv::policy::budget;
-use crate::kv::redis::request::Numbers;
 use crate::kv::redis::upload::Name;
 use crate::users::Right;
 

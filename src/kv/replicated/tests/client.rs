@@ -1,9 +1,10 @@
 //! Sends etcd and Redis requests to one replica from cluster version 6 on.
 
 use super::*;
+use crate::kv::Numbers;
 use crate::kv::etcd::request::{self, Keys, Op, Put, Range, Request, Txn};
 use crate::kv::etcd::response::{self, KeyValue, Outcome, Refusal, Response};
-use crate::kv::redis::request::{Call, Job, Mode, Numbers};
+use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::{self, response::End};
 use crate::users::{Change, Grant, Right};
 

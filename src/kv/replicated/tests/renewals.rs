@@ -17,7 +17,7 @@ fn native(steps: Vec<Step>, client: &mut Client) -> bytes::Bytes {
 }
 
 fn etcd(request: &Request, client: &mut Client) -> bytes::Bytes {
-    let numbers = crate::kv::redis::request::Numbers {
+    let numbers = crate::kv::Numbers {
         lowest_unanswered: 1,
         ..client.numbers()
     };
