@@ -74,10 +74,18 @@ pub(super) fn identify(
     if users.is_empty() && !server.context.requires_login {
         return Ok(Identity::Known(Principal::Nobody));
     }
+    // A node that has yet to receive the client's user must let the client try another node.
+    let refuse = |refusal: Status| {
+        if server.is_starting() || users.is_empty() && credentials.token.is_some() {
+            status::STARTING
+        } else {
+            refusal
+        }
+    };
     let Some(token) = credentials.token.as_deref().filter(|it| !it.is_empty()) else {
         return match credentials.certificate.and_then(|id| users.get(id)) {
             Some(user) => Ok(Identity::Known(Principal::NodeFor(user.id))),
-            None if needs_login => Err(status::USER_EMPTY),
+            None if needs_login => Err(refuse(status::USER_EMPTY)),
             None => Ok(Identity::Known(Principal::Nobody)),
         };
     };
@@ -95,7 +103,8 @@ pub(super) fn identify(
     let (user, expires_s, proof) = match token::verify(token, find, now_s) {
         Some(signed) => (signed.user, signed.expires_s, Proof::Key(signed.key)),
         None => {
-            let opened = sealed::open(token, find, now_s).ok_or(status::INVALID_TOKEN)?;
+            let opened =
+                sealed::open(token, find, now_s).ok_or_else(|| refuse(status::INVALID_TOKEN))?;
             let login = Login {
                 user: opened.user.name.clone(),
                 password: opened.password,

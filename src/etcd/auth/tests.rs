@@ -86,6 +86,15 @@ fn a_token_has_the_rights_of_its_user_even_beside_a_certificate() {
 }
 
 #[test]
+fn a_node_that_has_received_no_users_does_not_call_a_token_invalid() {
+    let mut replacement = FrontEnd::new(true);
+    replacement.credentials = with_token().0.credentials.clone();
+    let read = replacement.call::<()>("/etcdserverpb.KV/Range", &());
+    assert_eq!(read, Err(status::STARTING));
+    assert_eq!(replacement.put("a/k", 1), Err(status::STARTING));
+}
+
+#[test]
 fn a_verified_token_ends_with_its_password_or_its_user() {
     let (name, password) = (|| "ann".into(), "new hash".into());
     for change in [
