@@ -423,6 +423,8 @@ pub struct Resources {
 pub(crate) struct Caches {
     /// The usage above which caches evict, if a shortage has set one.
     pub threshold: Option<u64>,
+    /// The limit on the usage, while there is a threshold. It can be the lower of the two.
+    pub quota: Option<u64>,
     /// Whether the usage is still well above the threshold.
     pub is_evicting: bool,
     /// Whether a lower threshold would evict anything.

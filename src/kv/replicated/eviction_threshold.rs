@@ -108,6 +108,7 @@ impl Kv {
         let [raise, lower] = &*COMMANDS;
         Caches {
             threshold,
+            quota: threshold.and_then(|_| self.quota_bytes()),
             is_evicting: threshold.is_some_and(|it| self.keyspace.usage() / 33 > it / 32),
             can_shrink: self.version >= cluster_version::ISOLATION
                 && self.shrinkable_caches().next().is_some(),

@@ -124,6 +124,10 @@ impl Kv {
                 let Some(quota) = &mut state.quota else {
                     return Reply::NotYet;
                 };
+                if bytes.unwrap_or(u64::MAX) > quota.memory.unwrap_or(u64::MAX) {
+                    // The threshold describes smaller nodes, such as those of a restored backup.
+                    state.eviction_threshold = None;
+                }
                 quota.memory = bytes;
                 Reply::Done
             }

@@ -49,7 +49,8 @@ impl HeadroomMonitor {
             self.short_since_ms = now_ms;
         }
         let has_lasted = now_ms >= self.short_since_ms.max(self.copy_seen_ms) + RELEASE_MS;
-        let unused = caches.threshold.map(|it| it.saturating_sub(usage.state));
+        let most = (caches.threshold).map(|it| it.min(caches.quota.unwrap_or(u64::MAX)));
+        let unused = most.map(|it| it.saturating_sub(usage.state));
         self.headroom = if has_lasted && passes.ensure_pass_since(self.short_since_ms, now_ms) {
             Headroom::Short
         } else if unused.is_some_and(|it| lasting.saturating_add(it) < AMPLE * percent) {
@@ -117,5 +118,10 @@ mod tests {
         assert_eq!(after_a_minute(760, |_, _, _, _| {}).0, Headroom::Adequate);
         let half_full = after_a_minute(600, |_, usage, _, _| usage.state /= 2);
         assert_eq!(half_full.0, Headroom::Adequate);
+        let at_lower_quota = after_a_minute(600, |_, usage, caches, _| {
+            usage.state /= 2;
+            caches.quota = Some(usage.state);
+        });
+        assert_eq!(at_lower_quota.0, Headroom::Ample);
     }
 }

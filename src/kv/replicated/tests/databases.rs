@@ -361,6 +361,13 @@ fn the_eviction_threshold_shrinks_only_large_caches_to_their_floor_and_refuses_n
     assert_eq!([0, 1].map(|it| client.fill(it, 200)), [200, 200]);
     (0..20).for_each(|_| as_node(&mut client, Maintenance::EvictionThreshold { lower: false }));
     assert_eq!(client.replica.kv.eviction_threshold(), None);
+    as_node(&mut client, lower);
+    assert_eq!(client.replica.kv.caches().quota, Some(1 << 20));
+    for (mib, remains) in [(6, true), (5, true), (12, false)] {
+        let bytes = Some(mib << 20);
+        as_node(&mut client, Maintenance::MemoryLimit { bytes });
+        assert_eq!(client.replica.kv.eviction_threshold().is_some(), remains);
+    }
 }
 
 #[test]
