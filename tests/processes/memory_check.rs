@@ -17,7 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::common::processes::{Cluster, text};
-use crate::common::{connect, scaled};
+use crate::common::{STEADY, connect, scaled};
 use load::{Application, Shape, pick};
 
 const MIB: u64 = 1 << 20;
@@ -50,7 +50,8 @@ impl Nodes {
             for id in cluster.ids() {
                 let options = format!(
                     "--memory-limit {limit_mib}MiB --verify-interval 23 --backup-interval 37 \
-                     --backup-keep 1 --backup-archive-size 0 --backup-dir"
+                     --backup-keep 1 --backup-archive-size 0 --election-ms {} --backup-dir",
+                    STEADY.as_millis()
                 );
                 let backups = cluster.folder().join(format!("backups-{id}"));
                 let options = options.split(' ').chain(backups.to_str());
