@@ -178,6 +178,13 @@ fn a_recreated_user_is_a_different_user() {
 }
 
 #[test]
+fn the_public_limit_on_names_keeps_its_released_value() {
+    assert_eq!(MAX_NAME, 64);
+    assert!(name::is_plain_name(&"x".repeat(MAX_NAME)));
+    assert_eq!(name::check_name(&"x".repeat(256)), Ok(()));
+}
+
+#[test]
 fn invalid_changes_are_refused() {
     let mut users = with(&[]);
     let add = |name: &str, grants: Vec<Grant>| Change::Add {
@@ -197,7 +204,7 @@ fn invalid_changes_are_refused() {
         (add("(node)", vec![]), "cannot be a user's name"),
         (add("", vec![]), "cannot be a user's name"),
         (
-            add(&"x".repeat(MAX_NAME + 1), vec![]),
+            add(&"x".repeat(name::MAX_TEXT_NAME + 1), vec![]),
             "cannot be a user's name",
         ),
         (

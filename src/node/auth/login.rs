@@ -24,9 +24,8 @@ use crate::net::{ConfirmTimeout, LoginCallback, LoginClient, LoginError};
 use crate::node::NodeError;
 use crate::node::runtime::sync::{self, Mutex};
 use crate::node::shared::Shared;
-use crate::users::{
-    ConnectionIdentity, MAX_NAME, MAX_PASSWORD, UNMATCHED, User, Users, is_password,
-};
+use crate::users::name::MAX_TEXT_NAME;
+use crate::users::{ConnectionIdentity, MAX_PASSWORD, UNMATCHED, User, Users, is_password};
 use crate::wire::handshake::Login;
 
 /// The delay for the first wrong password from an address. After a second a client would time out
@@ -116,7 +115,7 @@ impl Logins {
         respond: LoginCallback,
     ) {
         // These cannot be right, and would take memory while they wait. No user has the empty name.
-        if login.user.len() > MAX_NAME || login.password.len() > MAX_PASSWORD {
+        if login.user.len() > MAX_TEXT_NAME || login.password.len() > MAX_PASSWORD {
             (login.user, login.password) = (String::new(), "too long".into());
         }
         let (came, logins) = (sync::now(), self.clone());

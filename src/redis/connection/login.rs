@@ -13,7 +13,8 @@ use crate::redis::handlers::guards;
 use crate::redis::pubsub::access;
 use crate::redis::router::Task;
 use crate::resp::Value;
-use crate::users::{MAX_NAME, MAX_PASSWORD};
+use crate::users::MAX_PASSWORD;
+use crate::users::name::MAX_TEXT_NAME;
 use crate::wire::handshake::Login;
 
 /// The client's identity according to current users, or why the node cannot tell.
@@ -48,7 +49,7 @@ impl Authenticator {
     /// Starts a login. Returns the credentials for [`Self::logged_in`], unless they are too long to
     /// be valid.
     pub fn log_in(client: &ClientState, login: Login, node: &mut dyn Service) -> Option<Login> {
-        let is_legal = login.user.len() <= MAX_NAME && login.password.len() <= MAX_PASSWORD;
+        let is_legal = login.user.len() <= MAX_TEXT_NAME && login.password.len() <= MAX_PASSWORD;
         let credentials = is_legal.then(|| login.clone());
         let tell = await_result(client, &client.auth_result);
         client.info.conn.log_in(node, login, tell);
