@@ -98,18 +98,9 @@ pub(super) fn status(caller: Caller, message: Bytes) -> Started {
     Ok(None)
 }
 
-/// For calls that change nothing here, so the node's own users suffice.
-fn require_admin(caller: &Caller) -> Result<(), Status> {
-    let allowed = (caller.server.context.users)().allow_all(caller.principal);
-    allowed.or(Err(status::PERMISSION_DENIED))
-}
-
 /// The alarm ends by itself when there is space, so disarming it does nothing.
 pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
     let request: pb::AlarmRequest = decode(message)?;
-    if request.action != pb::AlarmAction::Get as i32 {
-        require_admin(&caller)?;
-    }
     let (node, header) = look(&caller);
     let is_listed = match pb::AlarmAction::try_from(request.action) {
         Ok(pb::AlarmAction::Get) => request.alarm != pb::AlarmType::Corrupt as i32,
@@ -131,7 +122,6 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
 /// The store has no file that fragments.
 pub(super) fn defragment(caller: Caller, message: Bytes) -> Started {
     let pb::DefragmentRequest {} = decode(message)?;
-    require_admin(&caller)?;
     let (_, header) = look(&caller);
     caller.respond(&pb::DefragmentResponse { header });
     Ok(None)

@@ -43,8 +43,8 @@ const CALLS: &str = r#"
     anonymous* cluster/member/list {}
     user maintenance/status {}
     user maintenance/alarm {}
-    root maintenance/alarm {"action":"DEACTIVATE","alarm":"NOSPACE"}
-    root maintenance/defragment {}
+    user* maintenance/alarm {"action":"DEACTIVATE","alarm":"NOSPACE"}
+    user* maintenance/defragment {}
     root maintenance/transfer-leadership {"targetID":9}
     root maintenance/snapshot {}
     anonymous auth/status {}
