@@ -2,9 +2,9 @@
 //!
 //! They are checked at execution time, so all replicas agree. Reading a key, even in a condition,
 //! needs read permission; changing it needs write permission. A range must lie within one grant.
-//! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking and
-//! attaching also need write permission on all its keys, as in etcd. So the keys alone decide about
-//! a lease without an owner, which is imported or predates the first user.
+//! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking also
+//! needs write permission on all its keys. As in etcd, the keys alone decide about a lease without
+//! an owner, which is imported or predates the first user.
 
 use bytes::Bytes;
 
@@ -151,8 +151,12 @@ impl Authorizer<'_> {
         self.owner(id, Right::Read, 0)
     }
 
-    /// Whoever attaches a key could keep others from revoking the lease.
+    /// Whoever attaches a key could keep others from revoking a lease without an owner.
     pub fn attach(&self, id: LeaseId) -> Verdict {
+        let lease = self.store.details().and_then(|it| it.deadlines.lease(id));
+        if lease.is_some_and(|it| Some(it.owner) == self.principal.user()) {
+            return self.database();
+        }
         self.lease_with_keys(id, Right::Write, 1)
     }
 

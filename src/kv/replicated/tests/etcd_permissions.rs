@@ -311,7 +311,7 @@ fn only_an_administrator_gives_a_user_its_first_password() {
 }
 
 /// Whether each use of a random lease is allowed exactly if etcd's rule allows it: the user has the
-/// right on every key of the lease.
+/// right on every key of the lease. Its owner may attach keys regardless.
 fn lease_follows_etcd(seed: u64, level: u32) -> bool {
     const NAMES: [&str; 6] = ["a", "a/", "a/1", "a0", "b", "b/1"];
     let mut dice = Dice::new(seed);
@@ -354,8 +354,8 @@ fn lease_follows_etcd(seed: u64, level: u32) -> bool {
             .run(all(vec![all(vec![leased("own/nested", "v", id)])]))
             .is_ok(),
         client.redis("COPY own/old own/copy") == ":1",
-        client.clone().send(Request::Revoke(id)).is_ok(),
     ];
+    let is_revoked = client.clone().send(Request::Revoke(id)).is_ok();
     let list = user.with_header(
         &Query::LeaseKeys {
             lease,
@@ -372,7 +372,9 @@ fn lease_follows_etcd(seed: u64, level: u32) -> bool {
             })
             .is_ok(),
     ];
-    writes == [may(Right::Write); 5] && reads == [may(Right::Read); 2]
+    writes == [id != ownerless || may(Right::Write); 4]
+        && is_revoked == may(Right::Write)
+        && reads == [may(Right::Read); 2]
 }
 
 #[test]
