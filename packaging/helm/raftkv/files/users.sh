@@ -49,8 +49,6 @@ grant() { # NAME RIGHT DATABASE PREFIX
 }
 
 USERS=$'\n'$(await_users)
-# The list quotes a name that has a space.
-USERS=${USERS//\"/}
 while (($#)); do
     if [[ $1 == user ]]; then
         name=$2
