@@ -54,12 +54,12 @@ impl<S: StateMachine> Shared<S> {
     }
 
     pub(super) fn is_removed(&self) -> bool {
-        self.followed_leader() == Err(Stale::Removed)
+        self.with_raft(|raft| raft.is_removed() || self.lifecycle.knows_of_removal(raft))
     }
 
     /// See [`Lifecycle::read_floor`].
     pub(super) fn read_floor(&self) -> Option<Index> {
-        if self.with_raft(|raft| raft.is_removed() || self.lifecycle.knows_of_removal(raft)) {
+        if self.is_removed() {
             return None;
         }
         let confirmed = self.confirmations.current_at().map(|_| 0);

@@ -225,9 +225,18 @@ fn a_removed_node_serves_none_of_its_data(mut site: Site) {
     }
     site.check_removed();
     site.cable.set(Quality::vanishing());
+    let lines = site.cluster.node(NODE).lines();
+    let is_committed = lines
+        .iter()
+        .any(|it| it.contains("] this node was removed"));
     site.cluster.stop(NODE).unwrap();
     site.cluster.restart([NODE]).unwrap();
-    site.check_removed();
+    if is_committed {
+        site.check_removed();
+    } else {
+        // Only a peer told the node, which now starts like one that is cut off after a crash.
+        site.client.served(&LOCAL_READS, "latest");
+    }
 }
 
 fn a_cut_off_node_serves_only_local_reads_until_it_learns_of_its_removal(site: Site) {

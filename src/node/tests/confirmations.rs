@@ -103,4 +103,5 @@ fn a_node_serves_local_reads_only_between_a_confirmation_and_its_removal() {
     assert_eq!(node.shared.read_floor(), Some(0));
     node.shared.lifecycle.note_removal(1000);
     assert_eq!(node.shared.read_floor(), None, "a removed node serves");
+    assert!(node.shared.is_removed());
 }
