@@ -103,7 +103,12 @@ impl Generic {
                 (Load::Versioned(VERSIONED_KEYS), 1),
             ],
         };
-        for _ in 0..service.rounds(ITERATIONS) {
+        for iteration in 0..ITERATIONS {
+            // One election can take all the time that a shortened run has for conditional puts.
+            let has_put = workers.iter().any(|worker| worker.puts > 0);
+            if iteration >= service.rounds(ITERATIONS) && has_put {
+                break;
+            }
             self.iterate(service, &mut workers, loads);
             loads.reverse();
         }
