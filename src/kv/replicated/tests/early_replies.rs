@@ -320,7 +320,14 @@ fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_
         start.add_user(grants);
     }
     let role = || "team".to_string();
+    // Only a user who has a password may change it.
+    let with_password = |name: &str| RoleChange::Password {
+        name: name.into(),
+        password: "a hash".into(),
+    };
     for change in [
+        with_password("user2"),
+        with_password("user3"),
         RoleChange::AddRole { role: role() },
         RoleChange::Grant {
             role: role(),

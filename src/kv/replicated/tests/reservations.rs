@@ -42,6 +42,7 @@ const EXEMPT: &[Write] = &[
     Write::Redis("EXPIRE s# 50"),
     Write::Redis("GETEX s# EX 50"),
     Write::Redis("EXPIRE s# 50;EXPIRE h# 50"),
+    Write::Redis("GET s#;EXPIRE s# 50;TTL s#"),
     Write::Redis("SET s# $ XX EX 50"),
     Write::Redis("EVAL redis.call('expire','s#',50) 0"),
     Write::NativeTtl,
