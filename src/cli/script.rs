@@ -13,8 +13,8 @@ use super::parse::request::Command;
 use super::parse::{lexer, parser, transaction};
 
 const AMBIGUOUS: &str = "this line could be a command or a step of the txn before it, and was not \
-    executed. If it is a step, that txn lacks a word and has ended without this step. If and or \
-    else is a key or a value, put it in quotes";
+    executed. If it is a step, that txn lacks a word and has ended without this step. If and, \
+    then or else is a key or a value, put it in quotes";
 const UNCONDITIONAL: &str = "warning: this line ran as a separate command, without the condition \
     of the txn before it; a txn continues only after if, then, and or else";
 
@@ -129,8 +129,8 @@ enum Successor {
     Command,
     /// Only its layout suggests a step. Correct scripts can look like this, so the command runs.
     Misleading,
-    /// It is a command only because a connective counts as data, as in `delete b and`, or because
-    /// the `txn` is malformed.
+    /// The line is a command only because a connective counts as data, as in `delete b and`, or
+    /// because the `txn` is malformed.
     Ambiguous,
 }
 
