@@ -479,10 +479,10 @@ impl Call {
     fn choose(&self, routes: &Routes) -> Option<usize> {
         let count = routes.servers().len();
         let first = self.rotation.unwrap_or_else(|| routes.turn());
-        let in_turn = || (0..count).map(|step| (first + step) % count);
-        let members = in_turn().filter(|server| !routes.is_gone(*server));
+        let in_turn = (0..count).map(|step| (first + step) % count);
+        let members = in_turn.filter(|server| !routes.is_gone(*server));
         let has_majority = self.answered > members.clone().count() / 2;
-        let others = in_turn().filter(|server| routes.is_gone(*server) && !has_majority);
+        let others = routes.gone_in_turn().filter(|_| !has_majority);
         self.hint
             .into_iter()
             .chain(routes.leader())

@@ -51,6 +51,8 @@ pub struct Routes {
     /// Where a new call starts while no leader is known: after the last server that failed. With a
     /// fixed start, every call would first wait for the same silent server.
     turn: usize,
+    /// The same among the servers that are gone. A call may have time for only one of them.
+    gone_turn: usize,
     leader_changes: u64,
     /// The member that got the last read, if reads are spread.
     reader: Option<usize>,
@@ -101,6 +103,7 @@ impl Routes {
             leader: None,
             answered_last: None,
             turn: 0,
+            gone_turn: 0,
             leader_changes: 0,
             reader: None,
             failed_readers: BTreeMap::new(),
@@ -249,6 +252,9 @@ impl Routes {
     /// was sent, and an old answer must not replace newer knowledge.
     pub(crate) fn does_not_lead(&mut self, server: usize, hint: Option<usize>) {
         self.turn = server + 1;
+        if self.is_gone(server) {
+            self.gone_turn = server + 1;
+        }
         if self.leader.is_none_or(|leader| leader == server) {
             self.leader = hint.filter(|hint| *hint != server);
         }
@@ -257,6 +263,13 @@ impl Routes {
     /// Where to start while no leader is known, modulo the number of servers.
     pub(crate) fn turn(&self) -> usize {
         self.turn
+    }
+
+    /// The servers that are gone, in the order in which to try them.
+    pub(crate) fn gone_in_turn(&self) -> impl Iterator<Item = usize> {
+        let count = self.servers.len();
+        let in_turn = (0..count).map(move |step| (self.gone_turn + step) % count);
+        in_turn.filter(|server| self.is_gone(*server))
     }
 
     /// A random number in `0..bound`; zero if `bound` is zero.

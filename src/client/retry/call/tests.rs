@@ -272,6 +272,14 @@ fn removed_servers_are_tried_only_if_no_majority_of_members_answers() {
 }
 
 #[test]
+fn calls_that_have_time_for_one_removed_server_each_reach_them_all() {
+    let mut routes = half_gone();
+    let attempts = [(); 3].map(|()| not_sent());
+    let mut call = || play_on(&mut routes, Idempotency::Once, &attempts);
+    assert_eq!([call(), call()], ["bda|unavailable", "bdc|unavailable"]);
+}
+
+#[test]
 fn a_leader_is_asked_first_even_if_the_list_does_not_have_its_address() {
     let mut routes = half_gone();
     routes.leads(2);
