@@ -28,7 +28,7 @@ use raftkv::client::{
     Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
 };
 use raftkv::kv::{Query, Reply};
-use raftkv::testkit::{ForwardingPolicy, etcd};
+use raftkv::testkit::{ForwardingPolicy, RedisRequest, etcd};
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::members::MemberList;
 
@@ -341,6 +341,12 @@ impl World {
     fn finish(&mut self, c: usize, place: usize, end: End) {
         let client = &mut self.clients[c];
         let record = &mut self.history[place];
+        let end = match end {
+            End::Reply(reply) if is_unevaluated(&record.action, &reply) => {
+                End::NotExecuted("the script was not evaluated".into())
+            }
+            end => end,
+        };
         if let End::Reply(reply) = &end {
             self.stats.replies += 1;
             self.stats.transactions += u64::from(matches!(reply, Reply::Transacted(_)));
@@ -375,6 +381,16 @@ impl World {
             }
         }
     }
+}
+
+/// Whether a script was logged as an empty job because its session was full, and a renewal then made
+/// room in the session. A front end sends such a script again.
+fn is_unevaluated(action: &Action, reply: &Reply) -> bool {
+    matches!(
+        action,
+        Action::Redis(RedisOp::Count { .. } | RedisOp::CountInString { .. })
+    ) && matches!(reply, Reply::Value(Some(_)))
+        && RedisRequest::reply(reply).is_none()
 }
 
 /// The outcome of an operation that failed with an error.
