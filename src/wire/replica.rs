@@ -36,6 +36,7 @@ pub mod gauge {
     /// The quota that the smallest member's memory allows; 0 if unknown.
     pub const AUTOMATIC_QUOTA_BYTES: &str = "automatic_quota_bytes";
     /// The usage above which caches evict because memory is short; 0 if there is none.
+    #[cfg(feature = "cli")]
     pub(crate) const EVICTION_THRESHOLD_BYTES: &str = "eviction_threshold_bytes";
     /// The size up to which the watch history grows.
     pub const HISTORY_LIMIT_BYTES: &str = "history_limit_bytes";
