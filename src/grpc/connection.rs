@@ -32,8 +32,15 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(link: Link, service: Box<dyn Service>) -> Self {
+        let link = Arc::new(link);
+        // The link owns the handle, so a strong reference would form a cycle.
+        let weak = Arc::downgrade(&link);
+        link.conn.keep_while_idle(move || {
+            weak.upgrade()
+                .is_some_and(|it| it.state.lock().session.is_idle())
+        });
         Self {
-            link: Arc::new(link),
+            link,
             service,
             events: Vec::new(),
             compressed: None,
@@ -186,10 +193,6 @@ impl ConnectionHandler for Connection {
 
     fn must_hurry(&self) -> bool {
         !self.is_established || self.service.must_hurry()
-    }
-
-    fn is_idle(&self) -> bool {
-        self.link.state.lock().session.is_idle()
     }
 
     fn next_timer(&self) -> Option<Instant> {

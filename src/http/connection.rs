@@ -71,6 +71,7 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(worker: Arc<Worker>, conn: ConnectionHandle) -> Self {
+        conn.keep_while_idle(|| true);
         Self {
             worker,
             conn,
@@ -186,9 +187,5 @@ impl ConnectionHandler for Connection {
     /// Partial requests time out, and unauthenticated connections get no client slot.
     fn must_hurry(&self) -> bool {
         self.has_begun || self.awaits_login()
-    }
-
-    fn is_idle(&self) -> bool {
-        !self.has_begun
     }
 }

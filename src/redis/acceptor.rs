@@ -150,6 +150,7 @@ impl ProtocolServer for Acceptor {
     fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         let stats = &self.server.records.stats;
         stats.connections.add(1);
+        conn.keep_while_idle(|| true);
         let info = self
             .server
             .register(conn.counting_output(&stats.output_bytes));

@@ -590,10 +590,6 @@ impl ConnectionHandler for Connection {
     fn must_hurry(&self) -> bool {
         self.client.needs_auth()
     }
-
-    fn is_idle(&self) -> bool {
-        matches!(self.state, State::Ready)
-    }
 }
 
 impl Drop for Connection {

@@ -167,12 +167,6 @@ pub trait ConnectionHandler: Send {
         false
     }
 
-    /// Whether the handler has no unfinished request. The handshake timeout is then suspended for a
-    /// connection that has no client slot yet: it stays until the node needs the room.
-    fn is_idle(&self) -> bool {
-        false
-    }
-
     /// When the connection needs a turn even without input. Asked after each turn.
     fn next_timer(&self) -> Option<Instant> {
         None
@@ -229,6 +223,12 @@ impl ConnectionHandle {
     #[cfg(feature = "cli")]
     pub(crate) fn is_at_metrics_port(&self) -> bool {
         self.port == Port::Metrics
+    }
+
+    /// Lets the connection stay without a login between two requests, until the node needs the
+    /// room. `is_idle` need not consider requests in the input, in a backlog or in flight.
+    pub(crate) fn keep_while_idle(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
+        self.client.is_idle.get_or_init(|| Box::new(is_idle));
     }
 
     /// Authenticates the client through `node`. The connection does not time out until `tell` is

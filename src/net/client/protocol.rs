@@ -276,7 +276,7 @@ impl Protocol for PluginProtocol {
         matches!(self.admitted, Admitted::Candidate { .. })
             && !self.awaits_node()
             && !self.handler.is_behind()
-            && self.handler.is_idle()
+            && self.client.is_idle.get().is_some_and(|is_idle| is_idle())
     }
 
     fn holds_permit(&self) -> bool {

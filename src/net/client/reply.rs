@@ -37,6 +37,8 @@ pub(crate) struct Client {
     announced: Arc<Advertised>,
     /// A clone of the permit of its latest large request, so that any thread can release it.
     pub(crate) permit: parking_lot::Mutex<Option<Permit>>,
+    /// Set by a plug-in whose connections may be idle before their login.
+    pub(super) is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl Client {
@@ -62,6 +64,7 @@ impl Client {
             told: AtomicU64::new(0),
             announced: announced.clone(),
             permit: parking_lot::Mutex::default(),
+            is_idle: OnceLock::new(),
         }
     }
 

@@ -18,6 +18,7 @@ impl ProtocolServer for Letters {
     fn receive(&self, line: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         let _ = channel::after(self.work).recv();
         let hurry = self.hurry.clone();
+        line.keep_while_idle(|| true);
         Box::new(Reader { hurry, line })
     }
 
@@ -45,10 +46,6 @@ impl ConnectionHandler for Reader {
 
     fn must_hurry(&self) -> bool {
         self.hurry.load(Ordering::SeqCst)
-    }
-
-    fn is_idle(&self) -> bool {
-        true
     }
 }
 
