@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -36,6 +36,7 @@ pub struct UnsyncedDisk {
     real: RealDisk,
     /// Holds the files whose creation has not been applied yet.
     staging: RealDisk,
+    staging_path: PathBuf,
     names: Mutex<Names>,
 }
 
@@ -91,7 +92,7 @@ impl UnsyncedDisk {
         for name in real.list().map_err(at(folder, "list the directory"))? {
             let buffered = real
                 .open(&name)
-                .and_then(|file| BufferedFile::new(file, &mut rng));
+                .and_then(|file| BufferedFile::new(file, &folder.join(&name), &mut rng));
             let buffered = buffered.map_err(at(&folder.join(&name), "open"))?;
             files.insert(name, buffered);
         }
@@ -105,6 +106,7 @@ impl UnsyncedDisk {
         Ok(Self {
             real,
             staging,
+            staging_path,
             names,
         })
     }
@@ -167,7 +169,8 @@ impl Disk for UnsyncedDisk {
         names.created += 1;
         let number = names.created;
         let real = self.staging.create(&number.to_string())?;
-        let buffered = BufferedFile::new(real, &mut names.rng)?;
+        let path = self.staging_path.join(number.to_string());
+        let buffered = BufferedFile::new(real, &path, &mut names.rng)?;
         names.files.insert(name.to_string(), buffered.clone());
         self.enqueue(&mut names, Change::Create(number, name.to_string()))?;
         Ok(Box::new(UnsyncedFile(buffered)))

@@ -1,11 +1,15 @@
 //! A file whose unsynced sectors are in memory.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
 use raftkv::storage::DiskFile;
 
@@ -21,6 +25,8 @@ pub(super) const EARLY_FLUSH_ONE_IN: u64 = 4;
 /// A real file and its unsynced sectors, shared by all handles.
 pub(super) struct BufferedFile {
     real: Box<dyn DiskFile>,
+    /// The same file, for reserving space.
+    descriptor: File,
     state: Mutex<Contents>,
 }
 
@@ -40,7 +46,11 @@ struct Contents {
 pub(super) struct UnsyncedFile(pub(super) Arc<BufferedFile>);
 
 impl BufferedFile {
-    pub(super) fn new(real: Box<dyn DiskFile>, rng: &mut Rng) -> io::Result<Arc<Self>> {
+    pub(super) fn new(
+        real: Box<dyn DiskFile>,
+        path: &Path,
+        rng: &mut Rng,
+    ) -> io::Result<Arc<Self>> {
         let len = real.len()?;
         let state = Mutex::new(Contents {
             len,
@@ -49,7 +59,22 @@ impl BufferedFile {
             failed: false,
             rng: Rng(rng.next()),
         });
-        Ok(Arc::new(Self { real, state }))
+        let descriptor = File::options().write(true).open(path)?;
+        Ok(Arc::new(Self {
+            real,
+            descriptor,
+            state,
+        }))
+    }
+
+    /// Reserves space without making the real file longer. A local file system reports a full disk
+    /// at the write, which a node survives, and not at the sync, which stops it.
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        let reserve = || fallocate(&self.descriptor, FallocateFlags::KEEP_SIZE, offset, len);
+        match rustix::io::retry_on_intr(reserve) {
+            Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Reads from the real file, and fills the buffer with zeros beyond its end.
@@ -136,6 +161,9 @@ impl DiskFile for UnsyncedFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut contents = self.0.state.lock();
         let end = offset + bytes.len() as u64;
+        if end > contents.len {
+            self.0.reserve(contents.len, end - contents.len)?;
+        }
         for number in offset / SECTOR..end.div_ceil(SECTOR) {
             let start = number * SECTOR;
             let common = start.max(offset)..(start + SECTOR).min(end);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::file::{Rng, SECTOR};
@@ -28,6 +29,19 @@ fn found(folder: &Path) -> BTreeSet<String> {
 
 fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| name.to_string()).collect()
+}
+
+#[test]
+fn a_write_takes_its_space_before_the_sync() {
+    let (_temp, folder) = data();
+    let disk = open(&folder);
+    let file = disk.create("file").unwrap();
+    disk.sync_dir().unwrap();
+    for offset in (0..10 * LEN as u64).step_by(LEN) {
+        file.write_at(&[1; LEN], offset).unwrap();
+        let blocks = fs::metadata(folder.join("file")).unwrap().blocks();
+        assert!(blocks * 512 >= offset + LEN as u64);
+    }
 }
 
 #[test]
