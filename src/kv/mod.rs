@@ -23,8 +23,9 @@
 //! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
 //! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, 5 the Redis
 //! commands (`redis`) with their types (`collection`) and databases, 6 the limit on a request's
-//! work and memory (`budget`) and the etcd requests, and 7 the grants and quotas of single
-//! databases. The leader proposes [`Command::Raise`] when all members support a version.
+//! work and memory (`budget`) and the etcd requests, 7 the grants and quotas of single
+//! databases, and 8 their channels and stricter reservations.
+//! The leader proposes [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every

@@ -132,7 +132,8 @@ pub(super) fn check() -> Result<(), String> {
     Ok(())
 }
 
-/// The memory that the node may use, given its `--memory-limit`. `None` is unlimited.
+/// Returns `--memory-limit` or else the detected memory; `None` is unlimited. The result is capped
+/// by `ulimit -d` and `-v`, because an allocation beyond those limits would abort the node.
 pub(super) fn memory(configured: Option<u64>) -> Option<u64> {
     let available = memory_limit();
     if let Some(bytes) = available

@@ -1,5 +1,5 @@
-//! Tells whom the committed but unapplied commands may affect, so that all other users can log in
-//! and renew leases during a slow command.
+//! Tracks the users whose passwords or rights a committed but unapplied command may change. Only
+//! their logins and renewals wait for a slow command. If all users waited, leases would expire.
 //!
 //! Whether a change is executed depends on its session, and so on the commands before it. The
 //! answers here therefore hold for any subset of the changes.

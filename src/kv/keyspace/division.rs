@@ -47,7 +47,7 @@ impl Division {
         self.lowered != [UNLIMITED; DATABASES as usize]
     }
 
-    /// For snapshots and digests.
+    /// Lists the fields for snapshots and digests, since replicas must agree on every limit.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         [self.base, self.unreserved].into_iter().chain(self.lowered)
     }

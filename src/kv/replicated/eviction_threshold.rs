@@ -79,7 +79,8 @@ impl Kv {
         })
     }
 
-    /// The cache that must evict next, with the usage to reach. Unreserved memory goes first.
+    /// Picks the cache that evicts next while the store is above the threshold, and the usage at which
+    /// that cache stops. Databases without a quota go first, because nothing is reserved for them.
     pub(super) fn cache_above_threshold(&self) -> Option<(Share, u64)> {
         let threshold = self.eviction_threshold()?;
         let excess = self.keyspace.usage().checked_sub(threshold);

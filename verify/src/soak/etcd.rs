@@ -152,7 +152,8 @@ impl EtcdCaller {
         if let Some(login) = self.account.login()
             && self.token.is_none()
         {
-            // A node closes the connection after a request without a token.
+            // The login gets its own connection, because a node closes a connection after any
+            // request without a token.
             let mut connection = BufReader::new(self.account.connect(&server, TIMEOUT)?);
             let body = json!({"name": login.user, "password": login.password});
             let text = exchange(&mut connection, "auth/authenticate", None, &body)?;

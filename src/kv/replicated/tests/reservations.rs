@@ -178,7 +178,8 @@ impl Client {
         self.keyspace().shares().any(|it| self.is_lowered(it))
     }
 
-    /// Whether the eviction threshold may shrink a share of this usage, in a store of `total` bytes.
+    /// Whether memory pressure allows an eviction within a reservation: the store's `total` is above
+    /// the eviction threshold, and the share's `usage` is above the part that a cache always keeps.
     fn may_shrink(&self, share: Share, usage: u64, total: u64) -> bool {
         let automatic = self.replica.gauge("automatic_quota_bytes");
         self.replica

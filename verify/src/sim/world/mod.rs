@@ -100,7 +100,8 @@ pub struct Stats {
     pub scripts: u64,
     /// Elements that blocked Redis clients have received.
     pub woken: u64,
-    /// Renewals for which a node had the reply before it applied them.
+    /// Counts the lease renewals that a node answered before applying their entries. Tests require
+    /// a minimum, or the check of early replies could pass without running.
     pub early_renewals: u64,
     /// Replies to watch requests.
     pub watched: u64,
