@@ -114,17 +114,37 @@ pip_install() { # VENV ARGUMENT...
         "${@:2}" >&2
 }
 
-# Puts a program on PATH. If it is not there, installs its package, once for all scripts.
-from_conda_forge() { # PROGRAM PACKAGE
-    if command -v "$1" >/dev/null; then return; fi
+# Installs a package, once for all scripts, and prints the directory of its programs.
+conda_directory() { # PROGRAM PACKAGE
     local package prefix=${RAFTKV_CLIENT_TOOLS:-${CARGO_TARGET_DIR:-$ROOT/target}/tools}
     package=$(pinned conda "$2") || exit
     prefix=$(realpath -m -- "$prefix/${package/==/-}")
     if [[ ! -x $prefix/bin/$1 ]]; then
-        command -v micromamba >/dev/null || die "this needs $1 on PATH, or micromamba to install it"
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$package" >&2
+        command -v micromamba >/dev/null || die "this needs micromamba to install $1 ($package)"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$package" >&2 ||
+            die "micromamba could not install $package; its messages are above"
     fi
-    PATH=$PATH:$prefix/bin
+    printf '%s' "$prefix/bin"
+}
+
+# Puts a program on PATH. If it is not there, installs its package.
+from_conda_forge() { # PROGRAM PACKAGE
+    if command -v "$1" >/dev/null; then return; fi
+    local directory
+    directory=$(conda_directory "$1" "$2") || exit
+    PATH=$PATH:$directory
+}
+
+# Runs a command three times: with the system's redis-server on PATH, with the pinned Redis, and
+# with the pinned Valkey, whose package also has that name. Fails if any run fails.
+with_each_redis() { # COMMAND...
+    local package directory code=0
+    "$@" || code=1
+    for package in redis-server valkey-server; do
+        directory=$(conda_directory redis-server "$package") || return
+        PATH=$directory:$PATH "$@" || code=1
+    done
+    return "$code"
 }
 
 # Prints the inode of each socket that listens on the port, on whatever address of this machine.
