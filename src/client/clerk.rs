@@ -432,6 +432,11 @@ impl Clerk {
         }
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn transport(&self) -> Arc<dyn Transport> {
+        self.shared.transport.clone()
+    }
+
     /// Another Clerk over the same transport.
     #[cfg(all(test, feature = "cli"))]
     pub(crate) fn sibling(&self) -> Self {

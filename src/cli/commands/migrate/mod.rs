@@ -18,6 +18,7 @@ mod lines;
 mod rdb;
 mod redis;
 mod redis_collections;
+mod retry;
 mod sink;
 mod spool;
 #[cfg(test)]
