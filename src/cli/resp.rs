@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::socket::Socket;
 use crate::kv::MAX_STRING;
-use crate::tls::Credentials;
+use crate::tls::{Credentials, Settings};
 
 /// The longest line of a reply, other than a bulk string.
 const MAX_LINE: u64 = 64 << 10;
@@ -47,6 +47,18 @@ impl Client {
     ) -> io::Result<Self> {
         Ok(Self {
             input: Socket::connect(address, tls, timeout)?,
+            queued: Vec::new(),
+        })
+    }
+
+    /// As [`connect`](Self::connect), with the TLS rules for the source of an import.
+    pub fn connect_to_source(
+        address: &str,
+        tls: Option<&Settings>,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            input: Socket::connect_to_source(address, tls, &[], timeout)?,
             queued: Vec::new(),
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::dial;
-use crate::tls::{Credentials, Stream};
+use crate::tls::{Credentials, Session, Settings, Stream, foreign};
 
 pub struct Socket(Stream);
 
@@ -18,6 +18,26 @@ impl Socket {
     ) -> io::Result<BufReader<Self>> {
         let session = tls.map(|tls| tls.call(address)).transpose();
         let session = session.map_err(io::Error::other)?.flatten();
+        Self::open(address, session, timeout)
+    }
+
+    /// Connects to the source of an import. With TLS, it offers these application `protocols`.
+    pub fn connect_to_source(
+        address: &str,
+        tls: Option<&Settings>,
+        protocols: &[&str],
+        timeout: Duration,
+    ) -> io::Result<BufReader<Self>> {
+        let session = tls.map(|it| foreign::call(it, address, protocols));
+        let unusable = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        Self::open(address, session.transpose().map_err(unusable)?, timeout)
+    }
+
+    fn open(
+        address: &str,
+        session: Option<Session>,
+        timeout: Duration,
+    ) -> io::Result<BufReader<Self>> {
         let socket = dial::connect(address, Instant::now() + timeout, timeout)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(timeout))?;

@@ -6,21 +6,24 @@ const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 /// `None` unless there is exactly one, because programs disagree on which of several counts.
 pub(super) fn of(certificate: &[u8]) -> Option<Vec<u8>> {
-    let names = yasna::parse_der(&subject(certificate)?, common_names).ok()?;
+    // The subject follows the serial number, the algorithm, the issuer and the validity.
+    let names = yasna::parse_der(signed_fields(certificate)?.get(4)?, common_names).ok()?;
     <[_; 1]>::try_from(names).ok().map(|[name]| name)
 }
 
-fn subject(certificate: &[u8]) -> Option<Vec<u8>> {
-    let fields = |der: &[u8]| {
-        yasna::parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
-    };
-    let signed = fields(fields(certificate)?.first()?)?;
-    // The subject follows the serial number, the algorithm, the issuer and the validity.
+/// The elements of a DER sequence.
+pub(super) fn elements(der: &[u8]) -> Option<Vec<Vec<u8>>> {
+    yasna::parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
+}
+
+/// The fields that the issuer has signed, from the serial number on.
+pub(super) fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut signed = elements(elements(certificate)?.first()?)?;
     let tag = yasna::parse_der(signed.first()?, |it| it.read_tagged_der())
         .ok()?
         .tag();
     let has_version = tag == Tag::context(0);
-    signed.into_iter().nth(4 + usize::from(has_version))
+    Some(signed.split_off(usize::from(has_version)))
 }
 
 fn common_names(subject: BERReader) -> ASN1Result<Vec<Vec<u8>>> {

@@ -455,7 +455,7 @@ fn pem_text(path: &Path) -> Result<String, String> {
     }
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let text = pem_text(path)?;
     if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
         let why = "the key is encrypted: decrypt it with openssl pkey -in KEY -out NEW";
@@ -487,7 +487,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// The host of an address, as certificates name it.
-fn name_of(address: &str) -> Result<ServerName<'static>, String> {
+pub(super) fn name_of(address: &str) -> Result<ServerName<'static>, String> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_string());

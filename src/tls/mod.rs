@@ -15,6 +15,8 @@ mod authority;
 mod common_name;
 mod credentials;
 mod error;
+#[cfg(feature = "cli")]
+pub(crate) mod foreign;
 mod secret;
 mod session;
 mod stream;

@@ -1,6 +1,8 @@
 //! Tests of sessions without a socket, and certificates for the tests of other modules.
 
 pub(crate) mod secrets;
+#[cfg(feature = "cli")]
+mod sources;
 
 use std::fs;
 use std::path::PathBuf;
