@@ -13,7 +13,7 @@ use raftkv::testkit::signal;
 use super::migration::{check, import};
 use crate::common::processes::{Cluster, text};
 use crate::common::resp::Client;
-use crate::common::{connect, wait_for};
+use crate::common::{connect, wait_for, wait_until};
 use crate::redis::oracle::Redis;
 use crate::redis::since_8::{contents, fill};
 
@@ -154,23 +154,14 @@ impl Drop for Follower {
     }
 }
 
-/// Runs `during` while a client moves jobs between two lists and counts them. `during` gets a
-/// function that waits for more moves.
-fn with_worker<T>(server: &Redis, during: impl FnOnce(&dyn Fn()) -> T) -> T {
+/// Runs `during` while a client moves jobs between two lists and counts them.
+fn with_worker<T>(server: &Redis, during: impl FnOnce() -> T) -> T {
     let (stop, moves) = (AtomicBool::new(false), AtomicU64::new(0));
     let mut worker = Client::connect(server.address);
     worker.eval(
         "for i = 1, 20000 do redis.call('rpush', 'jobs', i) end",
         "0",
     );
-    let await_moves = || {
-        let goal = moves.load(Ordering::SeqCst) + 300;
-        wait_for(|| {
-            (moves.load(Ordering::SeqCst) > goal)
-                .then_some(())
-                .ok_or("idle")
-        });
-    };
     thread::scope(|scope| {
         scopeguard::defer!(stop.store(true, Ordering::SeqCst));
         scope.spawn(|| {
@@ -181,8 +172,8 @@ fn with_worker<T>(server: &Redis, during: impl FnOnce(&dyn Fn()) -> T) -> T {
                 moves.fetch_add(1, Ordering::SeqCst);
             }
         });
-        await_moves();
-        during(&await_moves)
+        wait_until("the worker is idle", || moves.load(Ordering::SeqCst) > 300);
+        during()
     })
 }
 
@@ -191,7 +182,7 @@ fn with_worker<T>(server: &Redis, during: impl FnOnce(&dyn Fn()) -> T) -> T {
 fn an_import_says_that_its_source_has_changed() {
     let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
     let url = format!("redis://{}", server.address);
-    let output = with_worker(&server, |_| cluster.run(&["import", &url]));
+    let output = with_worker(&server, || cluster.run(&["import", &url]));
     check(
         &output,
         1,
@@ -204,35 +195,6 @@ fn an_import_says_that_its_source_has_changed() {
         "imported=3 skipped=0",
         &[],
     );
-}
-
-#[test]
-#[ignore = "needs redis-server"]
-fn following_redis_applies_each_change_once_across_failures_of_both_sides() {
-    let (mut cluster, server) = (Cluster::start_newest(3, &[]), Redis::start());
-    let mut source = Client::connect(server.address);
-    source.ask("CONFIG SET repl-diskless-sync-delay 0");
-    source.ask("CONFIG SET repl-backlog-size 64mb");
-    fill(&mut source);
-    let follower = with_worker(&server, |await_moves| {
-        let follower = Follower::start(&cluster, &format!("redis://{}", server.address));
-        await_moves();
-        let leader = cluster.leader();
-        cluster.kill([leader]).unwrap();
-        await_moves();
-        assert_eq!(source.ask("CLIENT KILL TYPE replica"), ":1\r\n");
-        await_moves();
-        follower
-    });
-    let (code, output) = follower.finish();
-    assert!(
-        code == 0 && output.ends_with("differing=0 equal=true\n"),
-        "{output}"
-    );
-    let mut copy = cluster.redis(cluster.leader());
-    assert!(contents(&mut copy) == contents(&mut source));
-    let ttl: u64 = copy.ask("TTL lock")[1..].trim_end().parse().unwrap();
-    assert!(ttl <= 900, "{ttl}");
 }
 
 #[test]

@@ -1,0 +1,78 @@
+"""Runs the scenarios of scripts/redis_moves.sh with the redis-server on PATH."""
+
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+
+from faults import FAULTS
+from move import PHASES, Move
+from servers import Sandbox
+from testbed.processes import call
+from workloads import WORKLOADS
+
+SCENARIOS = {it.__name__: it for it in WORKLOADS + FAULTS}
+SERVER = call("redis-server", "--version").split(" sha=")[0].replace("server v=", "")
+# A scenario mostly waits.
+CONCURRENCY = 4
+
+
+def run(selection: str, seed: int) -> bool:
+    name, _, phase = selection.partition(":")
+    if SCENARIOS[name] in FAULTS and not phase:
+        # Consecutive seeds take a fault through all phases.
+        phase = Random(f"{SERVER} {name}").sample(PHASES, len(PHASES))[seed % len(PHASES)]
+        selection = f"{name}:{phase}"
+    title = f"{SERVER}: RAFTKV_SEED={seed} scripts/redis_moves.sh {selection}"
+    directory = Path(tempfile.mkdtemp(prefix="raftkv-move."))
+    began = time.monotonic()
+    try:
+        with Sandbox(directory) as sandbox:
+            SCENARIOS[name](Move(sandbox, Random(f"{SERVER} {name} {seed}"), phase))
+    except Exception as error:  # noqa: BLE001
+        why = str(error) if isinstance(error, AssertionError) else traceback.format_exc()
+        lines = [f"FAILED {title}", *why.splitlines(), f"the logs are in {directory}"]
+        for log in sorted(directory.glob("import-*")):
+            lines += log.read_text(errors="replace").splitlines()[-10:]
+        print("\n    ".join(lines), flush=True)
+        return False
+    shutil.rmtree(directory)
+    print(f"ok     {title} ({time.monotonic() - began:.0f} s)", flush=True)
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="scripts/redis_moves.sh")
+    parser.add_argument("--seeds", type=int, default=1)
+    parser.add_argument("--sample", type=int, default=sys.maxsize)
+    parser.add_argument("scenarios", nargs="*", default=list(SCENARIOS))
+    arguments = parser.parse_args()
+    known = {*SCENARIOS, *(f"{it.__name__}:{phase}" for it in FAULTS for phase in PHASES)}
+    if not known.issuperset(arguments.scenarios):
+        parser.error(f"the scenarios are {list(SCENARIOS)}, and the phases of faults {PHASES}")
+    if arguments.seeds < 1 or arguments.sample < 1:
+        parser.error("--seeds and --sample must be at least 1")
+    first = int(os.environ.get("RAFTKV_SEED", "1"))
+    count = min(arguments.sample, len(arguments.scenarios))
+    pool = ThreadPoolExecutor(CONCURRENCY)
+    try:
+        runs = [
+            pool.submit(run, name, seed)
+            for seed in range(first, first + arguments.seeds)
+            for name in Random(f"{SERVER} {seed}").sample(arguments.scenarios, count)
+        ]
+        passed = sum(it.result() for it in runs)
+    finally:
+        pool.shutdown(cancel_futures=True)
+    print(f"{SERVER}: {passed} of {len(runs)} moves passed")
+    sys.exit(passed < len(runs))
+
+
+if __name__ == "__main__":
+    main()
