@@ -62,6 +62,10 @@ impl Collection {
         self
     }
 
+    pub fn has_field_ttls(&self) -> bool {
+        self.ttls.is_some()
+    }
+
     /// The earliest deadline of a field.
     pub fn first_field_end(&self) -> Option<u64> {
         end_in(self.ttls.as_ref()?.by_end.whole_range(0..1).next()?.0)
@@ -109,7 +113,8 @@ impl Collection {
         true
     }
 
-    fn view_ms(&self) -> Option<u64> {
+    /// The time of a [view](Self::at_time) of a hash with field TTLs.
+    pub(in crate::kv) fn view_ms(&self) -> Option<u64> {
         self.ttls.as_ref()?.now_ms
     }
 

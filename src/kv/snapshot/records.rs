@@ -120,6 +120,12 @@ impl<'a> Records<'a> {
         self.last.index
     }
 
+    /// The Unix time from which the TTLs count, if the cluster has a Unix clock.
+    pub(crate) fn unix_ms(&self) -> Option<i64> {
+        let offset_ms = self.reader.unix_offset_ms?;
+        Some(offset_ms.saturating_add_unsigned(self.last.time_ms))
+    }
+
     fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {
         self.details = Some(self.reader.details(self.last, have_owners)?);
         self.left = self.reader.u64()?;

@@ -32,7 +32,9 @@ fn dump(cx: &mut Context, words: Words) -> Outcome {
     { cx.room }.take(value.size() / 2)?;
     let offset_ms = cx.unix_ms.saturating_sub_unsigned(cx.at.time_ms);
     let payload = match collection(cx, words[1])? {
-        Some(all) => rdb::dump_collection(&all, |end| end.saturating_add_signed(offset_ms)),
+        Some(all) => {
+            rdb::dump_collection(&all, cx.version, |end| end.saturating_add_signed(offset_ms))
+        }
         None => rdb::dump_string(value.len(), value.pieces()),
     };
     { cx.room }.take(payload.len())?;
@@ -113,6 +115,7 @@ impl Visitor for Builder<'_, '_> {
 /// `None` for a hash whose fields have all expired.
 fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
     let payload = Payload::open(payload).ok_or("ERR DUMP payload version or checksum are wrong")?;
+    let payload = payload.at_cluster_version(cx.version);
     let mut builder = Builder {
         cx,
         string: None,

@@ -1,29 +1,36 @@
 //! Encodes a value as a payload. Redis refuses a payload of a newer version than its own, so each
 //! type uses the oldest encoding that holds it.
 
-use super::packed::Listpack;
+use super::packed::{Listpack, is_disputed};
 use super::streams::SAME_FIELDS;
-use super::{CHECKSUM, kind};
+use super::{CHECKSUM, Dialect, kind};
 use crate::kv::collection::stream::Id;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::policy::budget;
-
-/// The versions of Redis 5, 7.0 and 7.4.
-const PLAIN_VERSION: u16 = 9;
-const STREAM_VERSION: u16 = 10;
-const FIELD_TTL_VERSION: u16 = 12;
+use crate::kv::policy::cluster_version::ISOLATION;
 
 /// The default size of a stream's nodes in Redis.
 const NODE_ENTRIES: i64 = 100;
 const NODE_BYTES: usize = 4096;
 
 #[derive(Default)]
-struct Output(Vec<u8>);
+pub(super) struct Output {
+    pub buffer: Vec<u8>,
+    /// Whether a stream with a [disputed](is_disputed) string was written.
+    is_disputed: bool,
+}
 
 impl Output {
-    fn bytes(&mut self, bytes: &[u8]) {
+    fn with_capacity(bytes: usize) -> Self {
+        Self {
+            buffer: Vec::with_capacity(bytes),
+            is_disputed: false,
+        }
+    }
+
+    pub fn bytes(&mut self, bytes: &[u8]) {
         budget::allocate(bytes.len());
-        self.0.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     fn number(&mut self, number: u64) {
@@ -41,11 +48,11 @@ impl Output {
         }
     }
 
-    fn count(&mut self, count: usize) {
+    pub fn count(&mut self, count: usize) {
         self.number(count as u64);
     }
 
-    fn string(&mut self, bytes: &[u8]) {
+    pub fn string(&mut self, bytes: &[u8]) {
         self.count(bytes.len());
         self.bytes(bytes);
     }
@@ -55,12 +62,12 @@ impl Output {
         self.number(id.1);
     }
 
-    fn finish(mut self, version: u16) -> Vec<u8> {
-        self.bytes(&version.to_le_bytes());
-        budget::work(self.0.len());
-        let checksum = CHECKSUM.checksum(&self.0);
+    fn finish(mut self, dialect: Dialect) -> Vec<u8> {
+        self.bytes(&dialect.version().to_le_bytes());
+        budget::work(self.buffer.len());
+        let checksum = CHECKSUM.checksum(&self.buffer);
         self.bytes(&checksum.to_le_bytes());
-        self.0
+        self.buffer
     }
 }
 
@@ -73,26 +80,65 @@ pub(in crate::kv) fn dump_string<'a>(
     len: usize,
     pieces: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<u8> {
-    let mut out = Output(Vec::with_capacity(len + 20));
+    let mut out = Output::with_capacity(len + 20);
     out.bytes(&[kind::STRING]);
     out.count(len);
     pieces.for_each(|piece| out.bytes(piece));
-    out.finish(PLAIN_VERSION)
+    out.finish(Dialect::Redis5)
 }
 
 /// The payload of a collection. `unix_ms` converts the cluster time at which a field expires.
-pub(in crate::kv) fn dump_collection(all: &Collection, unix_ms: impl Fn(u64) -> u64) -> Vec<u8> {
-    let (mut out, len) = (Output(Vec::with_capacity(all.size() + 64)), all.len());
-    let earliest = all.first_field_end().map(&unix_ms);
-    let (kind, version) = match (all.kind, earliest) {
-        (Kind::List, _) => (kind::LIST, PLAIN_VERSION),
-        (Kind::Set, _) => (kind::SET, PLAIN_VERSION),
-        (Kind::SortedSet, _) => (kind::SORTED_SET, PLAIN_VERSION),
-        (Kind::Hash, None) => (kind::HASH, PLAIN_VERSION),
-        (Kind::Hash, Some(_)) => (kind::HASH_WITH_TTLS, FIELD_TTL_VERSION),
-        (Kind::Stream, _) => (kind::STREAM_2, STREAM_VERSION),
+pub(in crate::kv) fn dump_collection(
+    all: &Collection,
+    cluster_version: u32,
+    unix_ms: impl Fn(u64) -> u64,
+) -> Vec<u8> {
+    let encoded = |dialect| {
+        let mut out = Output::with_capacity(all.size() + 64);
+        out.bytes(&[type_byte(all, dialect)]);
+        collection(all, dialect, &unix_ms, &mut out);
+        out
     };
-    out.bytes(&[kind]);
+    let oldest = Dialect::for_type_of(all);
+    let out = encoded(oldest);
+    if !out.is_disputed || cluster_version < ISOLATION {
+        return out.finish(oldest);
+    }
+    // Every server that would crash on the new form refuses this version. No version could keep
+    // the old form from a new server.
+    budget::free(out.buffer.len());
+    drop(out);
+    encoded(Dialect::Redis8_8).finish(Dialect::Redis8_8)
+}
+
+pub(super) fn type_byte(all: &Collection, dialect: Dialect) -> u8 {
+    match all.kind {
+        Kind::List => kind::LIST,
+        Kind::Set => kind::SET,
+        Kind::SortedSet => kind::SORTED_SET,
+        Kind::Hash if !all.has_field_ttls() => kind::HASH,
+        Kind::Hash if dialect.is_valkey() => kind::VALKEY_HASH_WITH_TTLS,
+        Kind::Hash => kind::HASH_WITH_TTLS,
+        Kind::Stream if dialect >= Dialect::Redis7_2 => kind::STREAM_3,
+        Kind::Stream if dialect >= Dialect::Redis7_0 => kind::STREAM_2,
+        Kind::Stream => kind::STREAM_1,
+    }
+}
+
+/// Writes the value that follows a collection's [`type_byte`].
+pub(super) fn collection(
+    all: &Collection,
+    dialect: Dialect,
+    unix_ms: &dyn Fn(u64) -> u64,
+    out: &mut Output,
+) {
+    let len = all.len();
+    // Redis counts the fields' times from the earliest, and Valkey writes each behind its field.
+    let earliest = all
+        .first_field_end()
+        .filter(|_| !dialect.is_valkey())
+        .map(unix_ms);
+    let appends_ends = dialect.is_valkey() && all.has_field_ttls();
     earliest.inspect(|it| out.bytes(&it.to_le_bytes()));
     if all.kind != Kind::Stream {
         out.count(len);
@@ -106,15 +152,20 @@ pub(in crate::kv) fn dump_collection(all: &Collection, unix_ms: impl Fn(u64) -> 
         }),
         Kind::Hash => all.fields().for_each(|(name, value)| {
             if let Some(earliest) = earliest {
-                let end = all.field_end(name).map(&unix_ms);
+                let end = all.field_end(name).map(unix_ms);
                 out.number(end.map_or(0, |end| end.saturating_sub(earliest) + 1));
             }
             out.string(name);
             out.string(value);
+            if appends_ends {
+                out.bytes(&all.field_end(name).map_or(u64::MAX, unix_ms).to_le_bytes());
+            }
         }),
-        Kind::Stream => stream(all, &mut out),
+        Kind::Stream => {
+            stream(all, dialect, out);
+            groups(all, dialect, out);
+        }
     }
-    out.finish(version)
 }
 
 /// The entries of a stream that share one listpack.
@@ -126,12 +177,12 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(base: Id, words: &[&'a [u8]]) -> Self {
+    fn new(base: Id, words: &[&'a [u8]], dialect: Dialect) -> Self {
         Self {
             base,
             names: words.iter().step_by(2).copied().collect(),
             count: 0,
-            entries: Listpack::default(),
+            entries: Listpack::new(dialect),
         }
     }
 
@@ -156,8 +207,8 @@ impl<'a> Node<'a> {
         self.count += 1;
     }
 
-    fn write(self, out: &mut Output) {
-        let mut head = Listpack::default();
+    fn write(self, dialect: Dialect, out: &mut Output) {
+        let mut head = Listpack::new(dialect);
         for number in [self.count, 0, self.names.len() as i64] {
             head.integer(number);
         }
@@ -168,33 +219,41 @@ impl<'a> Node<'a> {
     }
 }
 
-fn stream(all: &Collection, out: &mut Output) {
+fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
     let (mut nodes, mut count, mut open) = (Output::default(), 0, None::<Node>);
     for (id, fields) in all.entries(0..all.len()) {
         let words = Vec::from_iter(fields);
+        out.is_disputed |= words.iter().copied().any(is_disputed);
         let is_full = |it: &mut Node| it.count == NODE_ENTRIES || it.entries.len() > NODE_BYTES;
         if let Some(full) = open.take_if(is_full) {
-            full.write(&mut nodes);
+            full.write(dialect, &mut nodes);
         }
         count += usize::from(open.is_none());
-        (open.get_or_insert_with(|| Node::new(id, &words))).push(id, &words);
+        (open.get_or_insert_with(|| Node::new(id, &words, dialect))).push(id, &words);
     }
     if let Some(last) = open {
-        last.write(&mut nodes);
+        last.write(dialect, &mut nodes);
     }
     out.count(count);
-    out.bytes(&nodes.0);
+    out.bytes(&nodes.buffer);
     let (counters, first) = (all.counters(), all.entries(0..all.len()).next());
     out.count(all.len());
     out.id(counters.last);
-    out.id(first.map_or(Id(0, 0), |(id, _)| id));
-    out.id(counters.max_deleted);
-    out.number(counters.added);
+    if dialect >= Dialect::Redis7_0 {
+        out.id(first.map_or(Id(0, 0), |(id, _)| id));
+        out.id(counters.max_deleted);
+        out.number(counters.added);
+    }
+}
+
+fn groups(all: &Collection, dialect: Dialect, out: &mut Output) {
     out.count(all.groups().len());
     for (name, group) in all.groups() {
         out.string(name);
         out.id(group.last_delivered);
-        out.number(group.read.unwrap_or(u64::MAX));
+        if dialect >= Dialect::Redis7_0 {
+            out.number(group.read.unwrap_or(u64::MAX));
+        }
         let pending = |consumer| all.pending_ids(name, consumer, Id::MIN..=Id::MAX);
         out.count(pending(None).count());
         for id in pending(None) {
@@ -207,6 +266,9 @@ fn stream(all: &Collection, out: &mut Output) {
         for (consumer, times) in all.consumers(name) {
             out.string(consumer);
             out.bytes(&times.seen_ms.to_le_bytes());
+            if dialect >= Dialect::Redis7_2 {
+                out.bytes(&times.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+            }
             out.count(pending(Some(consumer)).count());
             pending(Some(consumer)).for_each(|id| out.bytes(&fixed_id(id)));
         }

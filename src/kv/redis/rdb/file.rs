@@ -5,23 +5,23 @@ use std::io::{self, Read};
 use crc::{Digest, Table};
 
 use super::input::Input;
-use super::{CHECKSUM, Error, REDIS_VERSION, VALKEY_VERSION, Visitor, values};
+use super::{CHECKSUM, Error, KEY_METADATA, REDIS_VERSION, VALKEY_VERSION, Visitor, values};
 use crate::kv::collection::rows::RowType;
 use crate::kv::policy::limits::MAX_STRING;
 
 /// The first bytes of the records that are no key.
-const KEY_METADATA: u8 = 243;
+const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_SIZES: u8 = 244;
-const LIBRARY: u8 = 245;
+pub(super) const LIBRARY: u8 = 245;
 const MODULE_STATE: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const PROPERTY: u8 = 250;
 const DATABASE_SIZES: u8 = 251;
-const EXPIRY_MS: u8 = 252;
+pub(super) const EXPIRY_MS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The first version with a checksum, that of Redis 2.6.
 const OLDEST_VERSION: u16 = 5;
@@ -61,7 +61,7 @@ impl<R: Read> Read for Summed<R> {
     }
 }
 
-struct Ignore;
+pub(super) struct Ignore;
 
 impl Visitor for Ignore {
     fn string(&mut self, _: Vec<u8>) -> Result<(), Error> {
@@ -136,10 +136,12 @@ impl<R: Read> File<R> {
                 }
                 LIBRARY => return Ok(Some(Record::Library(input.string()?))),
                 SLOT_SIZES => _ = (input.number()?, input.number()?, input.number()?),
-                KEY_METADATA => {
-                    let what = "a record of a module's key metadata, or of a slot that is moving,";
+                // The file would hold incomplete copies of another shard's keys.
+                VALKEY_SLOT_IMPORT if self.version == VALKEY_VERSION => {
+                    let what = "a file that was saved during a migration of slots";
                     return Err(Error::Unsupported(what.into()));
                 }
+                KEY_METADATA => input.skip_key_metadata()?,
                 kind => {
                     self.kind = kind;
                     return Ok(Some(Record::Key {

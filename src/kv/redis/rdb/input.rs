@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, Read};
 
 use super::Error;
+use super::packed::Format;
 use crate::kv::policy::budget;
 
 /// The first byte of a string whose two highest bits are set.
@@ -17,6 +18,8 @@ const TRUSTED_LEN: usize = 64 << 10;
 pub(super) struct Input<R> {
     bytes: R,
     max_string: usize,
+    /// How the listpacks in this input are read.
+    pub listpack: Format,
 }
 
 impl From<io::Error> for Error {
@@ -39,7 +42,11 @@ pub(super) fn charge(work: usize, memory: usize) -> Result<(), Error> {
 
 impl<R: Read> Input<R> {
     pub fn new(bytes: R, max_string: usize) -> Self {
-        Self { bytes, max_string }
+        Self {
+            bytes,
+            max_string,
+            listpack: Format::Listpack,
+        }
     }
 
     pub fn into_inner(self) -> R {
@@ -122,6 +129,15 @@ impl<R: Read> Input<R> {
         (bytes.len() == len)
             .then_some(bytes)
             .ok_or(Error::Truncated)
+    }
+
+    /// Skips what modules have attached to a key of any type.
+    pub fn skip_key_metadata(&mut self) -> Result<(), Error> {
+        for _ in 0..self.number()? {
+            let _class = self.exactly(4)?;
+            self.skip_module_data()?;
+        }
+        Ok(())
     }
 
     /// Skips what a module has saved, which ends with its own marker.

@@ -1,13 +1,14 @@
-//! Redis's serialization format (RDB), for `DUMP`, `RESTORE` and `kvcli import`.
+//! Redis's serialization format (RDB), for `DUMP`, `RESTORE`, `kvcli import` and `kvcli export`.
 //!
 //! A value is a type byte and its encoding. A *payload* adds a version and a checksum to one value,
 //! and a [`file`] holds the keys of a whole server. [`input`] reads the primitives, [`packed`] the
 //! compact sequences, and [`values`] and [`streams`] turn them into the
-//! [rows](crate::kv::collection::rows) of a collection. [`encode`] writes them.
+//! [rows](crate::kv::collection::rows) of a collection. [`encode`] writes them in a [`Dialect`].
 //!
 //! The input is untrusted: allocations grow with the bytes read, never with a declared length.
 //! Replicas execute `RESTORE`, so a change of what it accepts needs a new cluster version.
 
+mod dialect;
 mod encode;
 #[cfg(feature = "cli")]
 pub(crate) mod file;
@@ -18,13 +19,17 @@ mod streams;
 #[cfg(all(test, feature = "cli"))]
 mod tests;
 mod values;
+#[cfg(feature = "cli")]
+pub(crate) mod writer;
 
 use std::io;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
 use crate::kv::collection::rows::RowType;
+use crate::kv::policy::cluster_version::{ISOLATION, NEWEST};
 
+pub(crate) use dialect::Dialect;
 pub(in crate::kv) use encode::{dump_collection, dump_string};
 pub(crate) use fingerprint::Fingerprint;
 use input::Input;
@@ -34,6 +39,9 @@ pub(crate) static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CR
 /// The newest versions that are read: that of Redis 8.8, and the first of Valkey's own.
 const REDIS_VERSION: u16 = 14;
 const VALKEY_VERSION: u16 = 80;
+
+/// Precedes the type byte of a key to which a module of Redis has attached data.
+const KEY_METADATA: u8 = 243;
 
 /// The type bytes.
 mod kind {
@@ -102,6 +110,7 @@ pub(crate) trait Visitor {
 pub(crate) struct Payload<'a> {
     value: &'a [u8],
     version: u16,
+    cluster_version: u32,
 }
 
 impl<'a> Payload<'a> {
@@ -111,13 +120,45 @@ impl<'a> Payload<'a> {
         let (value, version) = covered.split_last_chunk()?;
         let (version, checksum) = (u16::from_le_bytes(*version), u64::from_le_bytes(*checksum));
         let is_known = version <= REDIS_VERSION || version == VALKEY_VERSION;
-        (is_known && checksum == CHECKSUM.checksum(covered)).then_some(Self { value, version })
+        (is_known && checksum == CHECKSUM.checksum(covered)).then_some(Self {
+            value,
+            version,
+            cluster_version: NEWEST,
+        })
+    }
+
+    /// Accepts only what `RESTORE` does at this cluster version.
+    pub fn at_cluster_version(self, cluster_version: u32) -> Self {
+        Self {
+            cluster_version,
+            ..self
+        }
+    }
+
+    /// The code of each library, if this is a payload of Redis's `FUNCTION DUMP`.
+    #[cfg(feature = "cli")]
+    pub fn libraries(&self) -> Option<Vec<Vec<u8>>> {
+        let mut input = Input::new(self.value, crate::lua::MAX_SCRIPT);
+        let mut codes = Vec::new();
+        while let Ok(record) = input.byte() {
+            if record != file::LIBRARY {
+                return None;
+            }
+            codes.push(input.string().ok()?);
+        }
+        Some(codes)
     }
 
     /// A string may have `max_string` bytes.
     pub fn decode(&self, max_string: usize, visitor: &mut dyn Visitor) -> Result<(), Error> {
         let mut input = Input::new(self.value, max_string);
-        let kind = input.byte()?;
+        let mut kind = input.byte()?;
+        if self.cluster_version < ISOLATION {
+            input.listpack = packed::Format::PaddedListpack;
+        } else if kind == KEY_METADATA {
+            input.skip_key_metadata()?;
+            kind = input.byte()?;
+        }
         values::decode(&mut input, (kind, self.version), visitor)?;
         match input.into_inner() {
             [] => Ok(()),

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::Error;
 use super::input::charge;
+use super::{Dialect, Error};
 use crate::resp::number::integer;
 
 const END: u8 = 0xff;
@@ -15,6 +15,8 @@ const ELEMENT_WORK: usize = 50;
 #[derive(Clone, Copy)]
 pub(super) enum Format {
     Listpack,
+    /// A listpack as cluster version 7 reads it: [disputed](is_disputed) lengths are always padded.
+    PaddedListpack,
     /// The predecessor of the listpack, up to Redis 6.
     Ziplist,
     /// Integers of one width.
@@ -40,9 +42,21 @@ fn decimal<'a>(number: i64) -> Cow<'a, [u8]> {
     number.to_string().into_bytes().into()
 }
 
-/// How many bytes repeat the length of a listpack's element behind it.
-fn back_length_size(len: usize) -> usize {
-    1 + [128, 16_383, 2_097_151, 268_435_455].partition_point(|least| *least <= len)
+/// The longest elements whose length fits into one to four bytes of seven bits.
+const LONGEST: [usize; 4] = [127, 16_383, 2_097_151, 268_435_455];
+
+/// How many bytes repeat the length of a listpack's element behind it. Servers before Redis 8.8 and
+/// Valkey 9.1 pad the last three lengths of [`LONGEST`] with a leading zero.
+fn back_length_size(len: usize, is_padded: bool) -> usize {
+    let padding = usize::from(is_padded && LONGEST[1..].contains(&len));
+    1 + LONGEST.partition_point(|longest| *longest < len) + padding
+}
+
+/// Whether old and new servers encode this string differently in a listpack. Each crashes on the
+/// other's form. No form suits both: the string has one possible header, of five bytes, and both
+/// verify the length behind it, which begins with 0 for one and with 127 for the other.
+pub(super) fn is_disputed(word: &[u8]) -> bool {
+    LONGEST[1..].contains(&(5 + word.len()))
 }
 
 impl<'a> Elements<'a> {
@@ -59,7 +73,7 @@ impl<'a> Elements<'a> {
                     .then_some((width, rest))?
             }
             _ if word(0)? != bytes.len() => return None,
-            Format::Listpack => (0, bytes.get(6..)?.strip_suffix(&[END])?),
+            Format::Listpack | Format::PaddedListpack => (0, bytes.get(6..)?.strip_suffix(&[END])?),
             Format::Ziplist => (0, bytes.get(10..)?.strip_suffix(&[END])?),
         };
         Some(Self {
@@ -77,7 +91,7 @@ impl<'a> Elements<'a> {
     pub fn word(&mut self) -> Result<Cow<'a, [u8]>, Error> {
         charge(ELEMENT_WORK, 0)?;
         let word = match self.format {
-            Format::Listpack => self.of_listpack(),
+            Format::Listpack | Format::PaddedListpack => self.of_listpack(),
             Format::Ziplist => self.of_ziplist(),
             Format::Intset => self.signed(self.width),
         };
@@ -118,7 +132,9 @@ impl<'a> Elements<'a> {
             0xf4 => self.signed(8)?,
             _ => return None,
         };
-        self.take(back_length_size(before - self.rest.len()))?;
+        let is_padded =
+            matches!(self.format, Format::PaddedListpack) || self.rest.first() != Some(&0x7f);
+        self.take(back_length_size(before - self.rest.len(), is_padded))?;
         Some(word)
     }
 
@@ -144,13 +160,21 @@ impl<'a> Elements<'a> {
 }
 
 /// Builds a listpack.
-#[derive(Default)]
 pub(super) struct Listpack {
     elements: Vec<u8>,
     count: usize,
+    dialect: Dialect,
 }
 
 impl Listpack {
+    pub fn new(dialect: Dialect) -> Self {
+        Self {
+            elements: Vec::new(),
+            count: 0,
+            dialect,
+        }
+    }
+
     /// The size of the elements so far.
     pub fn len(&self) -> usize {
         self.elements.len()
@@ -177,7 +201,7 @@ impl Listpack {
         self.elements.extend_from_slice(head);
         self.elements.extend_from_slice(content);
         let len = head.len() + content.len();
-        let size = back_length_size(len);
+        let size = back_length_size(len, self.dialect.pads_lengths());
         // Seven bits in each byte, the highest first. All bytes but the first have their top bit.
         self.elements.extend((0..size).map(|place| {
             (len >> (7 * (size - 1 - place))) as u8 & 0x7f | u8::from(place > 0) << 7

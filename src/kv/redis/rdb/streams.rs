@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use super::input::{Input, charge};
-use super::packed::{Elements, Format};
+use super::packed::Elements;
 use super::{Error, Visitor, kind};
 use crate::kv::collection::rows::RowType;
 use crate::kv::collection::stream::Id;
@@ -39,7 +39,8 @@ pub(super) fn decode(
 ) -> Result<(), Error> {
     for _ in 0..input.number()? {
         let base = fixed_id(input.string()?.try_into().or(Err(INVALID))?);
-        node(base, &input.string()?, visitor)?;
+        let bytes = input.string()?;
+        node(base, Elements::of(input.listpack, &bytes)?, visitor)?;
     }
     let (len, last) = (input.number()?, id(input)?);
     let (mut max_deleted, mut added) = (Id(0, 0), len);
@@ -61,8 +62,7 @@ pub(super) fn decode(
 }
 
 /// A node begins with field names, which its entries can share. Their ids are relative to `base`.
-fn node(base: Id, bytes: &[u8], visitor: &mut dyn Visitor) -> Result<(), Error> {
-    let mut elements = Elements::of(Format::Listpack, bytes)?;
+fn node(base: Id, mut elements: Elements, visitor: &mut dyn Visitor) -> Result<(), Error> {
     let (_live, _deleted) = (elements.integer()?, elements.integer()?);
     let count = elements.integer()?;
     let names = words(&mut elements, count)?;

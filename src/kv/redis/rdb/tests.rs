@@ -1,5 +1,7 @@
 use super::file::{File, Record};
 use super::*;
+use crate::kv::collection::stream::Id;
+use crate::kv::collection::{Collection, Kind};
 
 /// Written by Redis 8.8, from the commands in `keys.txt` beside it.
 const FILE: &[u8] = include_bytes!("../../../../tests/redis/rdb/redis-8.8.rdb");
@@ -39,7 +41,12 @@ fn read(bytes: &[u8]) -> Result<Vec<String>, Error> {
 
 fn decode(value: &[u8]) -> Result<Vec<String>, Error> {
     let (version, mut lines) = (REDIS_VERSION, Lines::default());
-    let decoded = Payload { value, version }.decode(1 << 20, &mut lines);
+    let decoded = Payload {
+        value,
+        version,
+        cluster_version: NEWEST,
+    }
+    .decode(1 << 20, &mut lines);
     decoded.map(|()| lines.0)
 }
 
@@ -87,4 +94,55 @@ fn a_module_value_is_named_and_skipped() {
     let value = [&[kind::MODULE, 0x81][..], &id, b"\x02\x07\x05\x02{}\0"].concat();
     let expected = ["the module type ReJSON-RL is not supported"];
     assert_eq!(decode(&value).unwrap(), expected);
+}
+
+#[test]
+fn the_metadata_of_modules_is_skipped_in_payloads_and_files() {
+    // One class, its four bytes, a number and the end.
+    let metadata = b"\xf3\x01abcd\x02\x07\0";
+    let value = [&metadata[..], b"\0\x01v"].concat();
+    assert_eq!(decode(&value).unwrap(), ["v"]);
+    let file = |header: &[u8]| [header, metadata, b"\0\x01k\x01v\xff", &[0; 8]].concat();
+    assert_eq!(read(&file(b"REDIS0013")).unwrap(), ["v"]);
+    assert!(matches!(
+        read(&file(b"VALKEY080")),
+        Err(Error::Unsupported(_))
+    ));
+}
+
+#[test]
+fn the_new_form_of_a_disputed_string_needs_cluster_version_8_and_redis_8_8() {
+    for len in [16_377, 16_378, 16_379, 2_097_146] {
+        let word = vec![b'm'; len];
+        let mut stream = Collection::new(Kind::Stream);
+        stream.append_entry(Id(1, 0), &[b"f", &word], true);
+        for written_at in [7, 8] {
+            let bytes = dump_collection(&stream, written_at, |end| end);
+            let is_new = written_at == 8 && matches!(len, 16_378 | 2_097_146);
+            for read_at in [7, 8] {
+                let payload = Payload::open(&bytes).unwrap().at_cluster_version(read_at);
+                assert_eq!(payload.version, if is_new { 14 } else { 10 });
+                let decoded = payload.decode(usize::MAX, &mut file::Ignore);
+                assert_eq!(decoded.is_err(), is_new && read_at == 7, "{len}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_server_is_named_with_its_major_and_minor_version() {
+    for (name, expected) in [
+        ("redis-6.2", Some(Dialect::Redis5)),
+        ("Redis-7.0.15", Some(Dialect::Redis7_0)),
+        ("valkey-8.1", Some(Dialect::Redis7_2)),
+        ("redis-8.6", Some(Dialect::Redis7_4)),
+        ("redis-8.10", Some(Dialect::Redis8_8)),
+        ("valkey-9.0", Some(Dialect::Valkey9_0)),
+        ("valkey-10.0", Some(Dialect::Valkey9_1)),
+        ("redis-8", None),
+        ("redis-4.0", None),
+        ("valkey", None),
+    ] {
+        assert_eq!(Dialect::of_server(name), expected, "{name}");
+    }
 }

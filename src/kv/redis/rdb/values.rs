@@ -17,16 +17,16 @@ pub(super) fn decode(
     (kind, version): (u8, u16),
     visitor: &mut dyn Visitor,
 ) -> Result<(), Error> {
-    use Format::{Intset, Listpack, Ziplist};
+    use Format::{Intset, Ziplist};
     let (format, row_type) = match kind {
         kind::STRING => return visitor.string(input.string()?),
         kind::LIST_ZIPLIST => (Ziplist, RowType::List),
         kind::SET_INTSET => (Intset, RowType::Set),
-        kind::SET_LISTPACK => (Listpack, RowType::Set),
+        kind::SET_LISTPACK => (input.listpack, RowType::Set),
         kind::HASH_ZIPLIST => (Ziplist, RowType::Hash),
-        kind::HASH_LISTPACK => (Listpack, RowType::Hash),
+        kind::HASH_LISTPACK => (input.listpack, RowType::Hash),
         kind::SORTED_SET_ZIPLIST => (Ziplist, RowType::SortedSet),
-        kind::SORTED_SET_LISTPACK => (Listpack, RowType::SortedSet),
+        kind::SORTED_SET_LISTPACK => (input.listpack, RowType::SortedSet),
         kind::LIST..=kind::SORTED_SET | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
             return (0..input.number()?).try_for_each(|_| item(input, kind, visitor));
         }
@@ -64,7 +64,7 @@ fn item(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> Re
     let first = input.string()?;
     match (kind, node) {
         (kind::LIST_OF_ZIPLISTS, _) => packed(Format::Ziplist, &first, RowType::List, visitor),
-        (_, PACKED_NODE) => packed(Format::Listpack, &first, RowType::List, visitor),
+        (_, PACKED_NODE) => packed(input.listpack, &first, RowType::List, visitor),
         (kind::LIST | kind::LIST_OF_LISTPACKS, PLAIN_NODE) => visitor.row(RowType::List, &[&first]),
         (kind::SET, _) => visitor.row(RowType::Set, &[&first]),
         (kind::HASH, _) => visitor.row(RowType::Hash, &[&first, &input.string()?]),
@@ -123,7 +123,7 @@ fn packed_hash_with_ttls(
     visitor: &mut dyn Visitor,
 ) -> Result<(), Error> {
     let (_earliest, bytes) = (input.time()?, input.string()?);
-    let mut elements = Elements::of(Format::Listpack, &bytes)?;
+    let mut elements = Elements::of(input.listpack, &bytes)?;
     while !elements.is_empty() {
         let (name, value, end) = (elements.word()?, elements.word()?, elements.integer()?);
         let end = (end != 0).then_some(end.max(0).cast_unsigned());
