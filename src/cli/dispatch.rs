@@ -200,8 +200,9 @@ impl Session {
             None if printer.is_piped() => Err(Failure::Input(
                 "piped commands print one line each: name a FILE to export to".into(),
             )),
-            None => Ok(Outcome {
-                note: Some(export.to(printer.stream())?.table()),
+            None => export.to(printer.stream()).map(|exported| Outcome {
+                code: exported.code(),
+                note: Some(exported.table()),
                 ..Outcome::default()
             }),
         }

@@ -26,7 +26,7 @@ pub(crate) fn build(spec: &Spec, arguments: &mut Arguments) -> Result<Action, St
         "verify" => Action::Verify,
         "quota" => Action::Quota(quota::Args::parse(arguments)?),
         "history" => Action::History(history::Args::parse(arguments)?),
-        "export" => Action::Export(migrate::export::Args::parse(arguments)),
+        "export" => Action::Export(migrate::export::Args::parse(arguments)?),
         "import" => Action::Import(migrate::import::Args::parse(arguments)?),
         "restore" => Action::Restore(backup::args::RestoreArgs::parse(arguments)?),
         "tls" => Action::Tls(tls::Args::parse(arguments)?),

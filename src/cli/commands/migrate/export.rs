@@ -1,4 +1,4 @@
-//! `kvcli export`: writes the keys of one revision as JSON Lines.
+//! `kvcli export`: writes the keys of one revision as JSON Lines or as an RDB file.
 //!
 //! The store keeps no old revisions, so all but one page of strings is read from a node's snapshot.
 
@@ -12,31 +12,54 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
-use super::{libraries, lines, path, pattern};
+use super::rdb::unix_ms;
+use super::{export_rdb, libraries, lines, path, pattern};
 use crate::cli::commands::backup::contents::Contents;
 use crate::cli::commands::backup::download;
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
+use crate::kv::redis::rdb::Dialect;
 use crate::kv::redis::request::DATABASES;
 use crate::kv::{Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan};
 use crate::resp;
-use crate::storage::{check_absent, open_backup};
+use crate::storage::{SnapshotReader, check_absent, open_backup};
 
 pub const SPEC: Spec = Spec {
     name: "export",
-    usage: "export [FILE] [--prefix P]",
-    summary: "write keys as JSON Lines",
+    usage: "export [FILE] [--prefix P] [--format rdb]",
+    summary: "write keys as JSON Lines or RDB",
     details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
               a new FILE or to standard output. kvcli import reads them. Without --prefix, the \
               function libraries follow. Collections, databases other than 0, and more than \
               10,000 keys or 8 MiB are read from a snapshot, which needs an administrator, and \
-              room for it in TMPDIR.",
-    examples: &["export keys.jsonl", "export --prefix config/"],
-    options: &[Opt::taking("--prefix", "P", "only keys with this prefix")],
+              room for it in TMPDIR. With --format rdb, the file is one that Redis or Valkey \
+              loads, in the oldest version that holds the data, or in that of the server named \
+              with --for. What it cannot hold is named on standard error, and the exit code is \
+              then 1.",
+    examples: &[
+        "export keys.jsonl",
+        "export --prefix config/",
+        "export dump.rdb --format rdb --for valkey-9.1",
+    ],
+    options: &[
+        Opt::taking("--prefix", "P", "only keys with this prefix"),
+        Opt::taking(
+            "--format",
+            "jsonl|rdb",
+            "the file's format; jsonl by default",
+        ),
+        Opt::taking("--for", "SERVER", "RDB for this server, such as redis-7.2"),
+        Opt::taking(
+            "--leased-ttl",
+            "TIME",
+            "write leased keys to RDB, with this TTL",
+        ),
+        Opt::flag("--no-libraries", "leave out the function libraries"),
+    ],
     operands: &[Operand::Value],
     ..Spec::BASE
 };
@@ -48,34 +71,136 @@ pub struct Args {
     /// `None`: standard output.
     pub file: Option<PathBuf>,
     prefix: Bytes,
+    has_libraries: bool,
+    /// `None`: JSON Lines.
+    rdb: Option<export_rdb::Options>,
 }
 
 impl Args {
-    pub fn parse(arguments: &mut Arguments) -> Self {
-        Self {
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let options = export_rdb::Options::parse(arguments)?;
+        let rdb = match arguments.take("--format").as_deref() {
+            Some(b"rdb") => Some(options),
+            None | Some(b"jsonl") if options == export_rdb::Options::default() => None,
+            None | Some(b"jsonl") => return Err("--for and --leased-ttl need --format rdb".into()),
+            Some(_) => return Err("--format must be jsonl or rdb".into()),
+        };
+        let prefix = arguments.take("--prefix").unwrap_or_default();
+        Ok(Self {
             file: arguments.operand().and_then(|word| path(&word)),
-            prefix: arguments.take("--prefix").unwrap_or_default(),
-        }
+            has_libraries: !arguments.flag("--no-libraries") && prefix.is_empty(),
+            prefix,
+            rdb,
+        })
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Exported {
-    keys: u64,
-    revision: Revision,
+    pub(super) keys: u64,
+    pub(super) revision: Revision,
+    /// `None` for JSON Lines, which hold everything.
+    pub(super) dialect: Option<Dialect>,
+    pub(super) skipped: u64,
 }
 
 impl Forms for Exported {
+    fn code(&self) -> u8 {
+        if self.skipped == 0 {
+            exit::DONE
+        } else {
+            exit::NO
+        }
+    }
+
     fn raw(&self) -> Vec<String> {
-        vec![format!("exported={} revision={}", self.keys, self.revision)]
+        let mut line = format!("exported={} revision={}", self.keys, self.revision);
+        if let Some(dialect) = self.dialect {
+            line += &format!(
+                " skipped={} rdb_version={}",
+                self.skipped,
+                dialect.version()
+            );
+        }
+        vec![line]
     }
 
     fn json(&self) -> Value {
-        json!({"keys": self.keys, "revision": self.revision})
+        let mut fields = json!({"keys": self.keys, "revision": self.revision});
+        if let Some(dialect) = self.dialect {
+            fields["skipped"] = json!(self.skipped);
+            fields["rdb_version"] = json!(dialect.version());
+        }
+        fields
     }
 
     fn table(&self) -> String {
-        format!("{} keys exported at revision {}", self.keys, self.revision)
+        let mut line = format!("{} keys exported at revision {}", self.keys, self.revision);
+        if let Some(dialect) = self.dialect {
+            line += &format!(
+                ", {} skipped. The file is for {}",
+                self.skipped,
+                dialect.readers()
+            );
+        }
+        line
+    }
+}
+
+enum Source<'a> {
+    Backup(&'a Contents),
+    Page(Vec<Record>, Revision),
+    /// For each pass, the name of the snapshot's state machine and a reader of its state.
+    Snapshot(Vec<(String, SnapshotReader)>),
+}
+
+/// The keys to export, which can be read twice.
+pub(super) struct Keys<'a> {
+    source: Source<'a>,
+    prefix: &'a [u8],
+    interrupt: &'a Interrupt,
+    /// The Unix time from which TTLs count, unless a live snapshot has its own.
+    began_ms: i64,
+}
+
+impl Keys<'_> {
+    /// Calls `each` with every key, and with the Unix time from which its TTLs count.
+    pub fn visit(
+        &mut self,
+        mut each: impl FnMut(&Record, i64) -> io::Result<()>,
+    ) -> Result<Revision, Failure> {
+        let mut pass_on = |record: &Record, now_ms: i64| {
+            if self.interrupt.is_set() {
+                return Err(Failure::Interrupted);
+            }
+            // A key without time left is about to be removed.
+            if record.key.starts_with(self.prefix) && record.expiry != Expiry::In(0) {
+                each(record, now_ms)?;
+            }
+            Ok(())
+        };
+        let began_ms = self.began_ms;
+        let (machine, mut state) = match &mut self.source {
+            Source::Backup(backup) => {
+                backup.try_for_each(|record| pass_on(&record, began_ms))?;
+                return Ok(backup.revision());
+            }
+            Source::Page(records, revision) => {
+                records.iter().try_for_each(|it| pass_on(it, began_ms))?;
+                return Ok(*revision);
+            }
+            Source::Snapshot(passes) => passes.pop().expect("there are at most two passes"),
+        };
+        let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
+        let store = Kv::of_identity(&machine);
+        let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
+        let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
+        let revision = records.revision();
+        let now_ms = records.unix_ms().unwrap_or(began_ms);
+        for record in records {
+            pass_on(&record.map_err(invalid)?, now_ms)?;
+        }
+        Ok(revision)
     }
 }
 
@@ -95,6 +220,10 @@ impl Export<'_> {
     /// Writes a temporary file and renames it, so that a failed export never looks complete.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
+        if self.args.rdb.is_none() && path.extension().is_some_and(|it| it == "rdb") {
+            let warning = "warning: writing JSON Lines. For an RDB file, add --format rdb";
+            write_line(&mut io::stderr(), warning);
+        }
         let unfinished = path.with_added_extension(random_name());
         let write = || {
             let mut options = File::options();
@@ -118,27 +247,45 @@ impl Export<'_> {
 
     pub fn to(&self, out: &mut dyn Write) -> Result<Exported, Failure> {
         let bar = progress_bar("exporting {spinner} {pos} keys, {elapsed}");
-        let revision = self.records(out, &bar);
-        let keys = bar.position();
+        let exported = self.write(out, &bar);
         bar.finish_and_clear();
-        let revision = revision?;
-        if self.args.prefix.is_empty() {
-            libraries::export(self.clerk, out)?;
-        }
+        let exported = exported?;
         out.flush()?;
-        Ok(Exported { keys, revision })
+        Ok(exported)
     }
 
-    fn records(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
-        if let Some(backup) = self.backup {
-            backup.try_for_each(|record| self.write(out, bar, &record))?;
-            return Ok(backup.revision());
-        }
-        let Some((records, revision)) = self.one_page()? else {
-            return self.snapshot(out, bar);
+    fn write(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Exported, Failure> {
+        let mut keys = Keys {
+            source: self.source()?,
+            prefix: &self.args.prefix,
+            interrupt: self.interrupt,
+            began_ms: unix_ms(),
         };
-        records.iter().try_for_each(|it| self.write(out, bar, it))?;
-        Ok(revision)
+        let read = self.args.has_libraries.then(|| libraries::read(self.clerk));
+        let functions = read.transpose()?.unwrap_or_default();
+        if let Some(options) = self.args.rdb {
+            return export_rdb::write(&mut keys, &functions, options, out, bar);
+        }
+        let revision = keys.visit(|record, _| {
+            bar.inc(1);
+            lines::write(out, record)
+        })?;
+        libraries::export(&functions, out)?;
+        Ok(Exported {
+            keys: bar.position(),
+            revision,
+            ..Exported::default()
+        })
+    }
+
+    fn source(&self) -> Result<Source<'_>, Failure> {
+        if let Some(backup) = self.backup {
+            return Ok(Source::Backup(backup));
+        }
+        match self.one_page()? {
+            Some((records, revision)) => Ok(Source::Page(records, revision)),
+            None => self.snapshot(),
+        }
     }
 
     /// The keys, if they are one page of strings in database 0.
@@ -202,7 +349,7 @@ impl Export<'_> {
         Ok(Some(false))
     }
 
-    fn snapshot(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
+    fn snapshot(&self) -> Result<Source<'_>, Failure> {
         let folder = std::env::temp_dir().join(random_name());
         DirBuilder::new()
             .mode(0o700)
@@ -213,45 +360,21 @@ impl Export<'_> {
             })?;
         let file = folder.join("snapshot");
         let downloaded = download(self.clerk, &file, None, self.interrupt);
-        let opened = downloaded.and_then(|_| Ok(open_backup(&file)?));
+        let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
         // The open file stays readable, and cannot be left behind.
         let _ = fs::remove_dir_all(&folder);
-        let (machine, mut state) = opened.map_err(|failure| match failure {
-            Failure::Unfinished { sentence, code } => Failure::Unfinished {
-                sentence: format!("{FROM_SNAPSHOT}: {sentence}"),
-                code,
-            },
-            Failure::Client(error) => Failure::Partly {
-                done: FROM_SNAPSHOT.into(),
-                error,
-            },
-            other => other,
-        })?;
-        let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
-        let store = Kv::of_identity(&machine);
-        let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
-        let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
-        let revision = records.revision();
-        for record in records {
-            self.write(out, bar, &record.map_err(invalid)?)?;
-        }
-        Ok(revision)
-    }
-
-    fn write(
-        &self,
-        out: &mut dyn Write,
-        bar: &ProgressBar,
-        record: &Record,
-    ) -> Result<(), Failure> {
-        if self.interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
-        // A key without time left is about to be removed.
-        if record.key.starts_with(&self.args.prefix) && record.expiry != Expiry::In(0) {
-            lines::write(out, record)?;
-            bar.inc(1);
-        }
-        Ok(())
+        opened
+            .map(Source::Snapshot)
+            .map_err(|failure| match failure {
+                Failure::Unfinished { sentence, code } => Failure::Unfinished {
+                    sentence: format!("{FROM_SNAPSHOT}: {sentence}"),
+                    code,
+                },
+                Failure::Client(error) => Failure::Partly {
+                    done: FROM_SNAPSHOT.into(),
+                    error,
+                },
+                other => other,
+            })
     }
 }

@@ -63,7 +63,7 @@ pub fn names(clerk: &Clerk) -> Result<Vec<Vec<u8>>, Error> {
     Ok(names.map(|name| name.to_vec()).collect())
 }
 
-fn read(clerk: &Clerk) -> Result<Libraries, Error> {
+pub(super) fn read(clerk: &Clerk) -> Result<Libraries, Error> {
     let replies = match execute(clerk, vec!["dumplibraries".into()]) {
         // A leader that does not know the command has no libraries.
         Err(Error::No { .. }) => return Ok(Libraries::default()),
@@ -89,8 +89,8 @@ pub fn copy(from: &Clerk, to: &Clerk) -> Result<usize, Error> {
     Ok(libraries.len())
 }
 
-pub fn export(clerk: &Clerk, out: &mut dyn Write) -> Result<(), Failure> {
-    for library in read(clerk)?.iter() {
+pub(super) fn export(libraries: &Libraries, out: &mut dyn Write) -> Result<(), Failure> {
+    for library in libraries.iter() {
         writeln!(out, "{{\"library\":{}}}", text(&library.code))?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `kvcli export` and `import`: moves keys out as JSON Lines, and in from those, Redis or etcd.
+//! `kvcli export` and `import`: moves keys out as JSON Lines or RDB, and in from those or a server.
 //!
 //! Each source of an import (`lines`, `rdb`, `redis`, `etcd`, `etcd_server`) passes its keys to the
 //! `sink`. Only `etcd_copy` writes by itself, because it keeps revisions and leases. `follow`
@@ -9,6 +9,7 @@ mod etcd_copy;
 mod etcd_gateway;
 mod etcd_server;
 pub mod export;
+mod export_rdb;
 mod follow;
 pub mod import;
 mod import_args;
