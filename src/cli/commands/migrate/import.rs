@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::etcd_copy::{self, Copy};
 use super::follow::{self, Until};
+use super::formats;
 use super::import_args::Source;
 pub use super::import_args::{Args, SPEC};
 use super::imported::Imported;
@@ -68,7 +69,10 @@ pub fn run(
             let name = path.display().to_string();
             let mut file = File::open(path).map_err(|error| unreadable(&name, &error))?;
             match file.metadata() {
-                Ok(it) if it.is_file() => import.file(&name, &file, it.len()),
+                Ok(it) if it.is_dir() => Err(formats::refuse_directory(path)),
+                Ok(it) if it.is_file() && !formats::is_gzip(&file) => {
+                    import.file(&name, &file, it.len())
+                }
                 _ => import.pipe(&name, &mut file),
             }
         }
@@ -246,8 +250,10 @@ impl Import<'_> {
     }
 
     fn pipe(&mut self, name: &str, input: &mut dyn Read) -> Result<Imported, Failure> {
-        let (args, head) = (self.args, head_of(name, &mut *input)?);
+        let args = self.args;
         let failed = |error: io::Error| unreadable(name, &error);
+        let mut input = formats::unpacked(input).map_err(failed)?;
+        let head = head_of(name, &mut input)?;
         let input = &mut (&head[..]).chain(input);
         if is_rdb(&head) {
             let mut saved = Appender::new().map_err(failed)?;
@@ -406,6 +412,9 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     }
     if let Some((problem, advice)) = foreign_snapshot(&head) {
         return refuse(&format!("{problem}. {advice}"));
+    }
+    if let Some(advice) = formats::advice(&head) {
+        return refuse(&advice);
     }
     if let Err(why) = input::refuse_utf16(&head) {
         return refuse(&why.to_string());

@@ -11,6 +11,7 @@ mod etcd_server;
 pub mod export;
 mod export_rdb;
 mod follow;
+mod formats;
 pub mod import;
 mod import_args;
 mod imported;

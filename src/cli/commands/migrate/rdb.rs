@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
+use super::formats::AOF_ADVICE;
 use super::libraries;
 use super::sink::Sink;
 use crate::cli::error::Failure;
@@ -82,26 +83,28 @@ pub fn read(
     loop {
         sink.check_interrupt()?;
         let record = file.next_record();
-        let (database, key, end_ms) =
-            match record.map_err(|it| invalid(name, file.position(), &it))? {
-                None => return Ok(()),
-                Some(Record::Key {
-                    database,
-                    name,
-                    end_ms,
-                }) => (database, Bytes::from(name), end_ms),
-                Some(Record::Library(code)) => {
-                    libraries::import(code.into(), sink)?;
-                    continue;
+        let (database, key, end_ms) = match record
+            .map_err(|it| invalid(name, file.position(), &it))?
+        {
+            None => return Ok(()),
+            Some(Record::Key {
+                database,
+                name,
+                end_ms,
+            }) => (database, Bytes::from(name), end_ms),
+            Some(Record::Library(code)) => {
+                libraries::import(code.into(), sink)?;
+                continue;
+            }
+            Some(Record::Property(property, value)) => {
+                if matches!(&property[..], b"aof-base" | b"aof-preamble") && value == b"1" {
+                    let why =
+                        format!("{name} is only the start of an append-only file. {AOF_ADVICE}");
+                    sink.report.skip("the later writes", &why);
                 }
-                Some(Record::Property(property, value)) => {
-                    if matches!(&property[..], b"aof-base" | b"aof-preamble") && value == b"1" {
-                        let why = format!("{name} is only the start of an append-only file");
-                        sink.report.skip("the later writes", &why);
-                    }
-                    continue;
-                }
-            };
+                continue;
+            }
+        };
         let mut value = Value::new(sink, selection, (database, key), end_ms);
         let decoded = file.value(&mut value);
         value.finish()?;
