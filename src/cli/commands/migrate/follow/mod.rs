@@ -10,6 +10,7 @@ mod etcd_watch;
 pub(super) mod redis;
 mod redis_commands;
 mod redis_comparison;
+mod redis_forms;
 mod replication;
 
 use std::sync::atomic::Ordering;

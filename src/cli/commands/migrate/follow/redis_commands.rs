@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::redis_forms;
 use crate::cli::loader::STRING_PART;
 use crate::kv::redis::Unit;
 use crate::resp::number::integer;
@@ -25,7 +26,7 @@ pub struct Translator {
     pub owns_target: bool,
 }
 
-fn is(word: &[u8], name: &str) -> bool {
+pub(super) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -99,30 +100,12 @@ fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
     parts
 }
 
-/// An `XADD` or `XTRIM` without the options of Redis 8 that change nothing here. `None` for a
-/// duplicate that the source has ignored, and therefore given no id.
-fn without_new_options(mut words: Command) -> Option<Command> {
-    let (mut place, mut has_producer) = (2, false);
-    while let Some(word) = words.get(place).map(|it| it.to_ascii_lowercase()) {
-        let has_operator = matches!(words.get(place + 1).map(|it| &it[..]), Some(b"=" | b"~"));
-        let (kept, dropped) = match &word[..] {
-            b"keepref" => (0, 1),
-            b"idmpauto" => (0, 2),
-            b"idmp" => (0, 3),
-            b"nomkstream" => (1, 0),
-            b"maxlen" | b"minid" | b"limit" => (2 + usize::from(has_operator), 0),
-            b"*" if has_producer => return None,
-            _ => break,
-        };
-        words.drain(place..words.len().min(place + dropped));
-        (place, has_producer) = (place + kept, has_producer || word.starts_with(b"idmp"));
-    }
-    Some(words)
-}
-
 impl Translator {
     /// The error says why the import cannot continue.
-    pub fn translate(&mut self, mut words: Command) -> Result<Vec<Command>, String> {
+    pub fn translate(&mut self, words: Command) -> Result<Vec<Command>, String> {
+        let Some(mut words) = redis_forms::accepted(words) else {
+            return Ok(Vec::new());
+        };
         let name = words[0].to_ascii_lowercase();
         let number = |place: usize| words.get(place).and_then(|it| integer(it));
         let (own, is_selected) = (Some(self.database), self.selected == self.database);
@@ -140,7 +123,10 @@ impl Translator {
             b"function" if words.len() == 3 && is(&words[1], "delete") => {
                 return Ok(vec![vec!["deletelibrary".into(), words[2].clone()]]);
             }
-            // The caller skips these, because `FLUSH` and `RESTORE` could remove others' libraries.
+            b"function" if let Some(loads) = redis_forms::restored_libraries(&words) => {
+                return Ok(loads);
+            }
+            // The caller skips a flush, which could remove others' libraries.
             b"function" => return Ok(vec![words]),
             b"flushall" | b"flushdb" if is_selected || name == b"flushall" => {
                 let why = "it was flushed, which would also delete the target's own keys";
@@ -199,7 +185,6 @@ fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
             let options = words.iter().skip(2).take_while(is_option).count();
             return in_parts(words, 2 + options, 2);
         }
-        b"xadd" | b"xtrim" => return Vec::from_iter(without_new_options(words)),
         b"getex" | b"hgetex" | b"hsetex" => extend_option(&mut words, 2),
         b"setex" | b"expire" | b"expireat" | b"hexpire" | b"hexpireat" => {
             extend(&mut words, 2, 1000)
