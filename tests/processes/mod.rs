@@ -40,6 +40,7 @@ mod overload;
 mod package;
 mod point_in_time;
 mod quarantine;
+mod rdb_round_trip;
 mod recipes;
 mod recover;
 mod redis_import;
