@@ -39,6 +39,12 @@ const MISSING: &str = "health_missing";
 /// Followed by an id: twice the node's condition, plus 1 for a voter.
 const NODE: &str = "health_node_";
 
+/// The gauge of a node, with or without a leader, that reaches member `id` only at another address
+/// than the recorded one.
+pub(crate) fn fallback(id: NodeId) -> String {
+    format!("{PREFIX}fallback_{id}")
+}
+
 /// What a node reports about its own directory and log.
 pub(crate) fn of_node(raft: &Raft, is_founding: bool) -> Vec<(String, u64)> {
     let short = |directory: FolderId| shorten((directory >> 64) as u64);

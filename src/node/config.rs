@@ -19,7 +19,8 @@ pub struct Config {
     /// The cluster's name. Nodes and clients of another name are refused.
     pub cluster: String,
     /// The founding members, including this node, with their advertised `host:port`. Empty for a
-    /// node that joins an existing cluster. Ignored once the log has a configuration.
+    /// node that joins an existing cluster. Once the log has a configuration, the list is used only
+    /// for members that do not answer at their recorded addresses.
     pub members: BTreeMap<NodeId, String>,
     /// The listen address. Defaults to this node's address in `members`, `address` or the log.
     pub listen: Option<String>,

@@ -91,7 +91,9 @@ pub enum ChangeError {
         weight: usize,
     },
     /// Two members would have one address.
-    #[error("{address} is the address of node {by}: move that one first")]
+    #[error(
+        "{address} is the address of node {by}: move that one first, or swap with move --force"
+    )]
     AddressTaken {
         /// The address.
         address: String,

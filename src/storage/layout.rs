@@ -10,7 +10,7 @@ use super::disk::{Folder, is_unfinished};
 use super::error::StorageError;
 use super::log::segment;
 use super::voter::{identity, members, origin, peers, quarantine, vote};
-use super::{apply_marker, clean_stop, snapshot, wall_clock};
+use super::{address_setting, apply_marker, clean_stop, snapshot, wall_clock};
 
 /// The lock file. It holds the process id, for the error that a second node reports.
 pub(super) const LOCK: &str = "lock";
@@ -28,6 +28,7 @@ pub(super) const BEFORE_RECOVER: &str = "before-recover";
 /// Whether a node writes a file of this name. The lock file does not count.
 pub(super) fn is_node_file(name: &str) -> bool {
     let small = [
+        address_setting::NAME,
         ARCHIVE,
         apply_marker::NAME,
         clean_stop::NAME,

@@ -18,6 +18,7 @@
 //! | `apply_marker.rs` | records the entry on which a node dies | `applying` |
 //! | `clean_stop.rs` | records the commit index for the next start | `stopped` |
 //! | `wall_clock.rs` | maps cluster time to the wall clock | `clock` |
+//! | `address_setting.rs` | remembers the node's address setting | `address` |
 //! | `layout.rs` | which names are the node's; refuses nested data directories | |
 //! | `repair/` | replaces a directory after damage or quorum loss | |
 //! | `scrub.rs` | reads the files of a running node again, and verifies them | |
@@ -74,6 +75,7 @@
 //!   `log/sectors.rs`). Recovery takes such a record for one that was never written.
 //! - The directory is replaced by an older copy of itself.
 
+pub(crate) mod address_setting;
 mod apply_marker;
 #[cfg(feature = "cli")]
 pub(crate) mod archive;

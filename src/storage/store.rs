@@ -246,7 +246,7 @@ impl Storage {
         self.log.spares()
     }
 
-    /// The directory in the machine's file system, for the unsynced files `applying` and `clock`.
+    /// The directory in the machine's file system, for the files `address`, `applying` and `clock`.
     /// It bypasses any disk that wraps it. `None` for a simulated disk.
     pub(crate) fn real_disk(&self) -> Option<Arc<dyn Disk>> {
         let path = self.folder.path();

@@ -176,6 +176,12 @@ impl Credentials {
         Ok(())
     }
 
+    /// Whether this node's certificate names the host of `address`.
+    pub(crate) fn names(&self, address: &str) -> bool {
+        let name = self.name_of(address);
+        name.is_ok_and(|name| self.loaded.read().trust.names(&name))
+    }
+
     /// Where the files are; `None` if the certificates are derived from a secret.
     pub fn settings(&self) -> Option<&Settings> {
         match &self.source {

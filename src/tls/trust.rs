@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::error::{explain, unusable};
@@ -94,6 +95,15 @@ impl Trust {
         self.clients
             .verify_client_cert(own, intermediates, now)
             .map(drop)
+    }
+
+    /// Whether this program's certificate is for `name`.
+    pub fn names(&self, name: &ServerName<'_>) -> bool {
+        let own = self
+            .own
+            .first()
+            .and_then(|it| ParsedCertificate::try_from(it).ok());
+        own.is_some_and(|own| verify_server_name(&own, name).is_ok())
     }
 
     /// Whether the own chain, or every CA that signs the chain, has expired at the Unix time `at`.

@@ -142,7 +142,10 @@ pub fn change<S: StateMachine>(
         ChangeRequest::Remove(id) => return respond(make(shared, &Change::Remove(id), force)),
         ChangeRequest::Add { id, address, role } => of(id, Kind::Add(role), Some(address)),
         ChangeRequest::Replace { id, address } => of(id, Kind::Replace, address),
-        ChangeRequest::Move { id, address } => of(id, Kind::Move, Some(address)),
+        ChangeRequest::Move { id, address } => {
+            shared.membership.note_requested_address(id, &address);
+            of(id, Kind::Move, Some(address))
+        }
     };
     begin(shared, target, respond);
 }
@@ -272,7 +275,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     let known = member.and_then(|member| member.folder);
     if let Kind::Join { role, only_back } = target.kind {
         if known.is_some() && known == target.folder {
-            // Already a member. Only `member move` changes its address.
+            // Already a member. Only a move changes its address.
             let index = replica.raft().configuration().index;
             let is_new = false;
             return Precheck::Ended(Ok(Changed { index, is_new }));

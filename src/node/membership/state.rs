@@ -1,8 +1,9 @@
 //! The membership as published to the transport and to clients.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use crate::health::Health;
+use crate::health::{Health, gauges};
 use crate::memory::Pool;
 use crate::node::runtime::sync::{AtomicBool, Mutex};
 use crate::node::{Config, NodeError, Transport};
@@ -18,6 +19,22 @@ struct Published {
     me: MemberId,
     contacts: Vec<Contact>,
     committed: LoggedConfiguration,
+    /// Where contacts were [found](super::locator) that do not answer at their recorded addresses.
+    fallbacks: BTreeMap<NodeId, String>,
+    /// The unverified address in the latest request to move each contact.
+    requested: BTreeMap<NodeId, String>,
+}
+
+impl Published {
+    fn send(&self, to: &dyn Transport) {
+        let mut contacts = self.contacts.clone();
+        for contact in &mut contacts {
+            if let Some(address) = self.fallbacks.get(&contact.id) {
+                contact.address.clone_from(address);
+            }
+        }
+        to.members(contacts, list_of(&self.committed));
+    }
 }
 
 /// The membership state that a node's threads share.
@@ -41,6 +58,8 @@ impl Membership {
                 me: raft.member(),
                 contacts: raft.contacts(),
                 committed: raft.committed_configuration().clone(),
+                fallbacks: BTreeMap::new(),
+                requested: BTreeMap::new(),
             }),
             is_outside: AtomicBool::new(false),
             is_founding: AtomicBool::new(!config.members.is_empty()),
@@ -61,16 +80,53 @@ impl Membership {
         if number <= known.number {
             return false;
         }
-        to.members(update.contacts.clone(), list_of(&update.committed));
         // A configured address takes precedence, as at startup.
         let own = own_address(&update.committed, known.me).filter(|_| config.address.is_none());
         if let Some(address) = own {
             to.reached_at(address);
         }
         known.number = number;
-        known.contacts.clone_from(&update.contacts);
+        for earlier in std::mem::replace(&mut known.contacts, update.contacts.clone()) {
+            if !update.contacts.contains(&earlier) {
+                known.fallbacks.remove(&earlier.id);
+                known.requested.remove(&earlier.id);
+            }
+        }
         known.committed = update.committed.clone();
+        known.send(to);
         true
+    }
+
+    /// Dials `peer` at `address` until its recorded address changes. `None` ends the fallback.
+    pub fn set_fallback(&self, peer: &Contact, address: Option<String>, to: &dyn Transport) {
+        let mut known = self.known.lock();
+        if known.contacts.contains(peer) {
+            known.fallbacks.remove(&peer.id);
+            known.fallbacks.extend(address.map(|it| (peer.id, it)));
+            known.send(to);
+        }
+    }
+
+    pub fn fallback_of(&self, id: NodeId) -> Option<String> {
+        self.known.lock().fallbacks.get(&id).cloned()
+    }
+
+    /// A status gauge for each contact that is dialled at a fallback address.
+    pub fn fallback_gauges(&self) -> Vec<(String, u64)> {
+        let known = self.known.lock();
+        let ids = known.fallbacks.keys();
+        ids.map(|id| (gauges::fallback(*id), 1)).collect()
+    }
+
+    pub fn note_requested_address(&self, id: NodeId, address: &str) {
+        let mut known = self.known.lock();
+        if known.contacts.iter().any(|contact| contact.id == id) {
+            known.requested.insert(id, address.to_string());
+        }
+    }
+
+    pub fn take_requested_addresses(&self) -> BTreeMap<NodeId, String> {
+        std::mem::take(&mut self.known.lock().requested)
     }
 
     /// The committed member list, if its index is above `known`.
@@ -79,12 +135,14 @@ impl Membership {
         (committed.index > known).then(|| Box::new(list_of(committed)))
     }
 
-    /// Looks in the newest configuration first: the leader may be missing from the committed one.
+    /// Where a member answers. The newest configuration comes before the committed one, which may
+    /// lack the leader.
     pub fn address_of(&self, id: NodeId) -> Option<String> {
         let known = self.known.lock();
         let contact = known.contacts.iter().find(|contact| contact.id == id);
         let committed = known.committed.configuration.contact(id);
-        let address = contact.map(|contact| &contact.address);
+        let address = known.fallbacks.get(&id);
+        let address = address.or(contact.map(|contact| &contact.address));
         let address = address.or(committed.map(|member| &member.address));
         address.filter(|address| !address.is_empty()).cloned()
     }

@@ -1,5 +1,6 @@
 //! The `health` thread. While the node hears no leader, it collects the statuses of the other
-//! members and [assesses](crate::health) the cluster. Otherwise it sends nothing.
+//! members and [assesses](crate::health) the cluster. It also handles changed addresses.
+//! In a healthy cluster it sends nothing.
 
 use std::time::Duration;
 
@@ -7,6 +8,9 @@ use super::status::status;
 use crate::health::{self, Health, Observer, gauges};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
+use crate::node::membership::locator::locate_peers;
+use crate::node::membership::own_address::AddressSetting;
+use crate::node::peers::tcp::Tcp;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
@@ -18,9 +22,18 @@ const PERIOD: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops, which `stopped` signals.
-pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, stopped: &Nudged) -> Result<(), NodeError> {
+pub(crate) fn run<S: StateMachine>(
+    shared: &Shared<S>,
+    tcp: &Tcp,
+    mut setting: Option<AddressSetting>,
+    stopped: &Nudged,
+) -> Result<(), NodeError> {
     let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
     while !shared.is_stopping() {
+        locate_peers(shared, tcp);
+        if let Some(setting) = &mut setting {
+            setting.record(shared, tcp);
+        }
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
         let health = (!has_leader && !had_leader).then(|| survey(shared));
@@ -51,7 +64,10 @@ fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {
         if shared.is_stopping() {
             break;
         }
-        let address = shared.config.dials(peer.id, &peer.address);
+        let fallback = shared.membership.fallback_of(peer.id);
+        let address = shared
+            .config
+            .dials(peer.id, &fallback.unwrap_or(peer.address));
         if let Ok(Answer::Status(status)) = shared.transport().ask(&address, &Ask::Status, TIMEOUT)
             && status.id == peer.id
         {

@@ -17,7 +17,7 @@ use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
-use crate::raft::{Contact, Envelope, NodeId};
+use crate::raft::{Contact, Envelope, FolderId, NodeId};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
@@ -68,7 +68,10 @@ impl Transport for Tcp {
     }
 
     fn reached_at(&self, address: &str) {
-        self.announced.reached_at(address);
+        // After a move the log also has former addresses, under which peers would refuse this node.
+        if self.tls.as_ref().is_none_or(|tls| tls.names(address)) {
+            self.announced.reached_at(address);
+        }
     }
 
     fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
@@ -96,6 +99,12 @@ impl Transport for Tcp {
 }
 
 impl Tcp {
+    /// The data directory with which node `id` answers at `address`, if it does. Blocks.
+    pub fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
+        let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
+        welcome.ok().map(|it| it.folder)
+    }
+
     /// A link that is not connected yet.
     pub fn link(&self) -> Link {
         Link {

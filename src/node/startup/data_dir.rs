@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::node::StartError;
 use crate::node::config::Config;
 use crate::node::membership::join::{Joiner, explain_waiting};
+use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::registry::PeerRegistry;
 use crate::raft::{Index, LoggedConfiguration, NodeId, Payload};
 use crate::storage::{self, Disk, Identity, Recovered, Storage, StorageError};
@@ -58,6 +59,11 @@ impl Opened {
         let logged = self.logged.as_ref().or(self.rejoin.as_ref())?;
         let member = logged.configuration.contact(config.id)?;
         Some(member.address.clone()).filter(|address| !address.is_empty())
+    }
+
+    pub fn address_setting(&self, config: &Config) -> Option<AddressSetting> {
+        let recorded = self.own_address(config);
+        AddressSetting::read(config, recorded.as_deref(), self.storage.real_disk()?)
     }
 
     /// The first peers to dial: the logged members, else the founders.
@@ -185,7 +191,7 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         if !config.join.is_empty() && !may_ask || !config.members.is_empty() && !is_same {
             log::info!(
                 "the members are those of entry {} in the log, {}; --cluster and --join are \
-                 ignored",
+                 used only for members that do not answer there",
                 logged.index,
                 logged.configuration
             );

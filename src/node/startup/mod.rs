@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use super::apply_loop::marker::Marker;
 use super::evaluator;
 use super::membership::join;
+use super::membership::own_address::AddressSetting;
 use super::metrics::{status, survey};
 use super::nudge::channels;
 use super::peers::handshake::HandshakeHandler;
@@ -174,7 +175,11 @@ impl Node {
         let registry = PeerRegistry::new(&known, founders, Box::new(move || nudger.nudge()));
         opened.admitted_by(&registry);
         opened.has_front_ends |= front_ends.is_some();
-        let given = given(&config, &opened, machine.identity(), &registry);
+        let setting = opened.address_setting(&config);
+        let mut given = given(&config, &opened, machine.identity(), &registry);
+        if let Some(address) = setting.as_ref().and_then(AddressSetting::advertised) {
+            given.address = address;
+        }
         let mut net = Net::bind(net::Config {
             listen,
             admin,
@@ -193,6 +198,9 @@ impl Node {
         if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
+        if let Some(setting) = &setting {
+            setting.save();
+        }
         let (stopper, writer) = (net.stopper(), registry.clone());
         let (stop_survey, stopped) = sync::nudges();
         let on_stop = Box::new(move || {
@@ -200,9 +208,9 @@ impl Node {
             writer.stop();
             stop_survey.nudge();
         });
-        let transport = transport(&config, &given, &registry, &net);
+        let transport = Arc::new(transport(&config, &given, &registry, &net));
         let link = transport.link();
-        let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
+        let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
         net.join(&handle.shared.memory);
         add_protocols(&given, &handle.shared, front_ends, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
@@ -218,7 +226,8 @@ impl Node {
         let (threads, clients) = (&mut handle.threads, net.client_count());
         let service = NodeService::start(&handle.shared, threads, handshake, link, clients)?;
         handle.threads.start("evaluate", |it| evaluator::run(it))?;
-        let survey = move |shared: &Arc<Shared<S>>| survey::run(shared, &stopped);
+        let survey =
+            move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, setting, &stopped);
         handle.threads.start("health", survey)?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;

@@ -71,12 +71,24 @@ impl Change {
     /// # Errors
     /// [`ChangeError`] if the change is invalid regardless of the cluster's state.
     pub fn applied_to(&self, now: &Configuration) -> Result<Configuration, ChangeError> {
+        self.apply(now, false)
+    }
+
+    /// With `force`, a member may move to another member's address: members that have swapped
+    /// addresses can only be moved one at a time. Quorums do not depend on addresses.
+    pub(crate) fn apply(
+        &self,
+        now: &Configuration,
+        force: bool,
+    ) -> Result<Configuration, ChangeError> {
         let mut members = now.members().to_vec();
         self.edit(&mut members)?;
         if members == now.members() && !matches!(self, Change::Settle { .. }) {
             return Ok(now.clone());
         }
-        check_addresses(&members, self.address())?;
+        if !(force && matches!(self, Change::Move { .. })) {
+            check_addresses(&members, self.address())?;
+        }
         let next = match self {
             Change::Settle { lineage, .. } if now.is_founding() => {
                 Configuration::of(*lineage, members, Vec::new())

@@ -75,7 +75,7 @@ impl Leader {
         let newest = common.log.configurations().newest();
         let now = newest.configuration.left();
         // Compare with `C_new`, so that a retry is recognized during joint consensus too.
-        let next = change.applied_to(&now)?;
+        let next = change.apply(&now, force)?;
         if next == now {
             return Ok(ChangePlan::Done);
         }

@@ -1,0 +1,116 @@
+//! Finds members that do not answer at their recorded addresses.
+//!
+//! Recording an address needs a quorum, so a cluster whose majority has moved must first reconnect
+//! without the log. The candidates come from `--cluster`, from `--join`, and from requests to move
+//! a member. They only change where this node dials: votes count by data directory, so a wrong
+//! candidate cannot affect a quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::machine::StateMachine;
+use crate::node::peers::tcp::Tcp;
+use crate::node::shared::Shared;
+use crate::raft::{Contact, FolderId, NodeId, Raft};
+
+/// Probes the members that this node does not hear, and those that it dials at a fallback address.
+/// Blocks until the probes have ended.
+pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
+    let config = &shared.config;
+    let membership = &shared.membership;
+    let contacts = shared.with_raft(Raft::contacts);
+    let mut requested = membership.take_requested_addresses();
+    let working = working_addresses(shared, tcp, &contacts);
+    for peer in contacts
+        .iter()
+        .filter(|it| !config.reach.contains_key(&it.id))
+    {
+        let fallback = membership.fallback_of(peer.id);
+        let mut candidates = BTreeSet::new();
+        if !working.contains_key(&peer.id) {
+            candidates.extend(requested.remove(&peer.id));
+            candidates.extend(config.members.get(&peer.id).cloned());
+            candidates.extend(config.join.iter().cloned());
+            candidates.retain(|it| *it != peer.address && *it != tcp.address);
+            candidates.retain(|it| working.values().all(|taken| taken != it));
+        }
+        if candidates.is_empty() && fallback.is_none() {
+            continue;
+        }
+        let probe = |address: &str| {
+            if shared.is_stopping() {
+                return None;
+            }
+            tcp.directory_at(peer.id, address)
+        };
+        let Some(found) = find(peer, &candidates, probe) else {
+            continue;
+        };
+        let found = Some(found).filter(|it| **it != peer.address);
+        if found == fallback.as_ref() {
+            continue;
+        }
+        if let Some(found) = found {
+            log::warn!(
+                "node {} does not answer at its recorded address, {}: dialling it at {found}",
+                peer.id,
+                peer.address
+            );
+        }
+        membership.set_fallback(peer, found.cloned(), tcp);
+    }
+}
+
+/// Where this node dials the peers that need no search. An open connection is not enough, because
+/// another program may listen at a former address.
+fn working_addresses<S: StateMachine>(
+    shared: &Shared<S>,
+    tcp: &Tcp,
+    contacts: &[Contact],
+) -> BTreeMap<NodeId, String> {
+    let has_leader = shared.with_raft(Raft::hears_leader);
+    // Empty unless this node leads.
+    let heard = shared.with_raft(Raft::heard);
+    let is_heard = |id: &NodeId| has_leader && (heard.is_empty() || heard.contains(id));
+    let ids = contacts.iter().map(|peer| peer.id);
+    ids.filter(|id| is_heard(id) && tcp.peers.is_connected(*id))
+        .filter_map(|id| Some((id, shared.membership.address_of(id)?)))
+        .collect()
+}
+
+/// The first address at which the member answers with its data directory. The recorded address
+/// comes first, so outdated settings never replace one that works.
+fn find<'a>(
+    peer: &'a Contact,
+    candidates: &'a BTreeSet<String>,
+    directory_at: impl Fn(&str) -> Option<FolderId>,
+) -> Option<&'a String> {
+    let directory = peer.folder?;
+    let mut addresses = std::iter::once(&peer.address).chain(candidates);
+    addresses.find(|address| directory_at(address) == Some(directory))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_candidate_is_used_only_if_it_has_the_member_and_the_recorded_address_has_not() {
+        let peer = Contact {
+            id: 2,
+            folder: Some(7),
+            address: "recorded:1".into(),
+        };
+        let candidates = BTreeSet::from(["listed:1".to_string()]);
+        for (recorded, listed, expected) in [
+            (Some(7), Some(7), Some("recorded:1")),
+            (None, Some(7), Some("listed:1")),
+            (Some(8), Some(7), Some("listed:1")),
+            (None, Some(8), None),
+            (None, None, None),
+        ] {
+            let probe = |at: &str| if at == "listed:1" { listed } else { recorded };
+            let found = find(&peer, &candidates, probe);
+            assert_eq!(found.map(String::as_str), expected);
+        }
+    }
+}

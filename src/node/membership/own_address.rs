@@ -1,0 +1,184 @@
+//! Records this node's new address in the log after its settings have changed.
+//!
+//! A setting takes effect once, when it changes. Otherwise a settings file from before a `kvcli
+//! member move` would undo the move whenever the recorded address is briefly unreachable. It takes
+//! no effect if the data directory answers at the recorded address: that address then still works,
+//! or this node runs on a copy of the directory and must not displace the original.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::machine::StateMachine;
+use crate::node::peers::tcp::Tcp;
+use crate::node::shared::Shared;
+use crate::node::{Config, Transport};
+use crate::raft::Raft;
+use crate::storage::{Disk, address_setting};
+use crate::wire::client::{Answer, Ask};
+use crate::wire::members::ChangeRequest;
+
+/// Longer than the leader's probe takes.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after a refusal, each of which the leader writes to its audit log.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// This node's address in its settings, compared with its data directory.
+pub(crate) struct AddressSetting {
+    address: String,
+    disk: Arc<dyn Disk>,
+    is_saved: bool,
+    /// Whether the setting is newer than the log, and has yet to take effect.
+    is_pending: bool,
+    /// Whether the certificate lacks the recorded host, so that peers would refuse that address.
+    is_recorded_refused: bool,
+    /// The uptime before which no request is sent.
+    paused_until: Duration,
+}
+
+impl AddressSetting {
+    /// `None` if the settings give no address that peers would accept.
+    pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
+        let is_accepted = |it: &str| config.tls.as_ref().is_none_or(|tls| tls.names(it));
+        // Only a joining node advertises its listen address.
+        let listen = config.listen.as_ref().filter(|_| !config.join.is_empty());
+        let listed = config.members.get(&config.id).or(listen);
+        let address = config.address.as_ref().or(listed)?.clone();
+        let socket = address.parse::<std::net::SocketAddr>();
+        let is_wildcard = socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0);
+        if is_wildcard || !is_accepted(&address) {
+            return None;
+        }
+        let saved = address_setting::read(disk.clone());
+        let is_saved = saved.as_ref() == Some(&address);
+        let is_recorded_refused = recorded.is_some_and(|it| !is_accepted(it));
+        let is_pending = match (recorded, saved) {
+            (None, _) => false,
+            (Some(_), Some(_)) => !is_saved,
+            // The age of the setting is unknown, so the recorded address must be evidently wrong.
+            (Some(recorded), None) => is_recorded_refused || is_reassigned(config, recorded),
+        };
+        Some(Self {
+            address,
+            disk,
+            is_saved,
+            is_pending,
+            is_recorded_refused,
+            paused_until: Duration::ZERO,
+        })
+    }
+
+    /// The address to give in handshakes, if it is not the recorded one.
+    pub fn advertised(&self) -> Option<String> {
+        (self.is_pending || self.is_recorded_refused).then(|| self.address.clone())
+    }
+
+    /// Saves the setting, unless it has yet to take effect.
+    pub fn save(&self) {
+        if self.is_saved || self.is_pending {
+            return;
+        }
+        if let Err(error) = address_setting::write(self.disk.clone(), &self.address) {
+            log::warn!("cannot save this node's address setting: {error}");
+        }
+    }
+
+    /// Makes one attempt to get a changed setting recorded.
+    pub fn record<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
+        if !self.is_pending || shared.is_stopping() || shared.uptime() < self.paused_until {
+            return;
+        }
+        let me = shared.with_raft(Raft::member);
+        let (newest, committed) = shared.with_raft(|raft| {
+            let committed = raft.committed_configuration().index;
+            (raft.configuration().clone(), committed)
+        });
+        let own = newest.configuration.contact(me.id);
+        let Some(own) = own.filter(|it| newest.configuration.seats(it, me)) else {
+            return;
+        };
+        if own.address == self.address {
+            // An uncommitted entry may be lost with its leader.
+            self.is_pending = committed < newest.index;
+        } else if tcp.directory_at(me.id, &own.address) == Some(me.folder) {
+            log::warn!(
+                "this node's recorded address, {}, still works and is kept. To change it: kvcli \
+                 member move {}={}",
+                own.address,
+                me.id,
+                self.address
+            );
+            self.is_pending = false;
+        } else if let Err(why) = self.request_move(shared, tcp) {
+            log::warn!(
+                "cannot record this node's new address, {}: {why}. Retrying",
+                self.address
+            );
+            self.paused_until = shared.uptime() + REFUSAL_PAUSE;
+        }
+        self.save();
+    }
+
+    /// Asks every member that this node reaches. Those that do not lead learn from the request
+    /// where to dial this node, which an election may need.
+    fn request_move<S: StateMachine>(&self, shared: &Shared<S>, tcp: &Tcp) -> Result<(), String> {
+        let change = ChangeRequest::Move {
+            id: shared.config.id,
+            address: self.address.clone(),
+        };
+        // Members that have swapped addresses would otherwise wait for each other.
+        let ask = Ask::Change {
+            change,
+            force: true,
+        };
+        let mut addresses = vec![self.address.clone()];
+        for peer in shared.with_raft(Raft::contacts) {
+            let address = shared.membership.address_of(peer.id);
+            let is_found = shared.membership.fallback_of(peer.id).is_some();
+            let address = address.filter(|_| is_found || tcp.peers.is_connected(peer.id));
+            addresses.extend(address.map(|it| shared.config.dials(peer.id, &it)));
+        }
+        for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
+            let mut answer = tcp.ask(address, &ask, TIMEOUT);
+            // This node's settings may not name the leader.
+            if let Ok(Answer::NotLeader(hint)) = &answer
+                && let Some((id, leader)) = hint.leader.clone()
+            {
+                answer = tcp.ask(&shared.config.dials(id, &leader), &ask, TIMEOUT);
+            }
+            if let Ok(Answer::Invalid(why)) = answer {
+                return Err(why);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether this node listens where `--cluster` says, which gives `recorded` to another node.
+fn is_reassigned(config: &Config, recorded: &str) -> bool {
+    let mut others = config.members.iter().filter(|(id, _)| **id != config.id);
+    config.listen.is_none() && others.any(|(_, address)| address == recorded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::SimDisk;
+
+    #[test]
+    fn only_a_setting_that_has_changed_can_replace_the_recorded_address() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let is_pending_at_start = |listed: &str, recorded: &str| {
+            let members = [(1, listed.to_string()), (2, "second:1".to_string())];
+            let config = Config::new(1, members, "in memory");
+            let setting = AddressSetting::read(&config, Some(recorded), disk.clone()).unwrap();
+            setting.save();
+            setting.is_pending
+        };
+        assert!(is_pending_at_start("a:1", "second:1"), "swapped");
+        assert!(!is_pending_at_start("a:1", "moved:1"), "of unknown age");
+        assert!(!is_pending_at_start("a:1", "moved:1"), "outdated");
+        assert!(is_pending_at_start("b:1", "moved:1"), "changed");
+        assert!(is_pending_at_start("b:1", "moved:1"), "not recorded yet");
+    }
+}

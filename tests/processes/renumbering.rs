@@ -1,0 +1,192 @@
+//! Nodes restart at generated addresses, with settings that are corrected or outdated.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Command;
+
+use raftkv::client::{Clerk, Options};
+use raftkv::raft::NodeId;
+use raftkv::testkit::{Cable, Process, free_addresses, scaled};
+use raftkv::tls::{Authority, Credentials, Settings};
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+use tempfile::TempDir;
+
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
+use crate::common::{PATIENCE, wait_for};
+
+/// Three nodes. With TLS, each certificate names only the node's current host.
+struct Site {
+    running: BTreeMap<NodeId, Process>,
+    addresses: BTreeMap<NodeId, SocketAddr>,
+    /// Nodes with higher ids have `--join`, so no other node's settings name them.
+    founders: NodeId,
+    authority: Option<Authority>,
+    folder: TempDir,
+}
+
+/// A free address on one of two loopback hosts.
+fn new_address(is_second_host: bool) -> SocketAddr {
+    let mut address = free_addresses(1).unwrap()[0];
+    if is_second_host && let IpAddr::V4(ip) = address.ip() {
+        address.set_ip(Ipv4Addr::from_bits(ip.to_bits() ^ 1 << 23).into());
+    }
+    address
+}
+
+impl Site {
+    fn command(&self, id: NodeId) -> Command {
+        let mut command = kvnode();
+        command.current_dir(self.folder.path());
+        command.args([format!("--id={id}"), format!("--data={id}")]);
+        if id <= self.founders {
+            let founders = self.addresses.range(..=self.founders);
+            let list = Vec::from_iter(founders.map(|(id, at)| format!("{id}={at}")));
+            command.args(["--cluster", &list.join(",")]);
+        } else {
+            command.arg(format!("--join={}", self.addresses[&1]));
+            command.arg(format!("--listen={}", self.addresses[&id]));
+        }
+        if let Some(authority) = &self.authority {
+            let pair = authority
+                .node(&[self.addresses[&id].ip().to_string()])
+                .unwrap();
+            for (kind, pem) in [("cert", pair.certificate), ("key", pair.key)] {
+                fs::write(self.folder.path().join(format!("{id}.{kind}")), pem).unwrap();
+                command.arg(format!("--tls-{kind}={id}.{kind}"));
+            }
+            command.arg("--tls-ca=ca.pem");
+        }
+        command
+    }
+
+    /// Kills these nodes, starts them with the current addresses, and waits until every node gives
+    /// clients those addresses.
+    fn restart(&mut self, ids: &[NodeId]) {
+        for node in ids.iter().filter_map(|id| self.running.remove(id)) {
+            node.signal("KILL").unwrap();
+            node.end().unwrap();
+        }
+        for &id in ids {
+            let node = Process::spawn(&mut self.command(id)).unwrap();
+            self.running.insert(id, node);
+        }
+        let expected = Vec::from_iter(self.addresses.iter().map(|(id, at)| (*id, at.to_string())));
+        for (id, address) in &expected {
+            let clerk = self.clerk(*id);
+            wait_for(|| match clerk.status_of(address) {
+                Ok(it) if it.members == expected && it.learners.is_empty() && it.level > 1 => {
+                    Ok(())
+                }
+                _ => Err(format!("node {id}: {:#?}", self.running[id].lines())),
+            });
+        }
+    }
+
+    /// A client that knows only one node.
+    fn clerk(&self, id: NodeId) -> Clerk {
+        let settings = self.authority.as_ref().map(|_| Settings {
+            authority: self.folder.path().join("ca.pem"),
+            ..Settings::default()
+        });
+        let options = Options {
+            deadline: PATIENCE,
+            tls: settings.map(|it| Credentials::read(it).unwrap()),
+            ..Options::default()
+        };
+        Clerk::with_options([self.addresses[&id].to_string()], options).unwrap()
+    }
+
+    /// `doctor` also reads through each node, which checks where the node forwards requests.
+    fn await_health(&self) {
+        let mut doctor = kvcli();
+        doctor.current_dir(self.folder.path());
+        doctor.args(self.authority.as_ref().map(|_| "--tls-ca=ca.pem"));
+        doctor.args(["--cluster", &self.addresses[&1].to_string(), "doctor"]);
+        wait_for(|| {
+            let output = doctor.output().unwrap();
+            let said = text(&output.stdout);
+            // The speed and the free space of the disk depend on the machine.
+            let is_well = said.lines().all(|it| it == "ok" || it.contains(" disk"));
+            (is_well && !said.is_empty())
+                .then_some(())
+                .ok_or(format!("{output:?}"))
+        });
+    }
+}
+
+#[test]
+fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
+    for seed in 0..scaled(1, 6) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut site = Site {
+            running: BTreeMap::new(),
+            addresses: (1..=3).map(|id| (id, new_address(false))).collect(),
+            founders: 3 - seed % 3,
+            authority: seed.is_multiple_of(2).then(|| Authority::make().unwrap()),
+            folder: TempDir::new().unwrap(),
+        };
+        if let Some(authority) = &site.authority {
+            let pem = authority.pair().unwrap().certificate;
+            fs::write(site.folder.path().join("ca.pem"), pem).unwrap();
+        }
+        site.restart(&[1, 2, 3]);
+        for round in 0..scaled(2, 4) {
+            site.clerk(1).put("round", round.to_string()).unwrap();
+            let mut ids = vec![1, 2, 3];
+            ids.rotate_left(random.next_u32() as usize % 3);
+            let choice = random.next_u32() as usize % 2;
+            let addresses = match round {
+                // All nodes move to the other host.
+                0 => Vec::from_iter(ids.iter().map(|_| new_address(true))),
+                // Two or three nodes take each other's addresses.
+                1 => {
+                    ids.truncate(2 + choice);
+                    let mut taken = Vec::from_iter(ids.iter().map(|id| site.addresses[id]));
+                    taken.rotate_left(1);
+                    taken
+                }
+                // One or two nodes move, and the others keep running with outdated settings.
+                2 => {
+                    ids.truncate(1 + choice);
+                    Vec::from_iter(ids.iter().map(|_| new_address(false)))
+                }
+                // All nodes restart in place, with earlier addresses in their logs.
+                _ => Vec::new(),
+            };
+            eprintln!("seed {seed}, round {round}: nodes {ids:?} restart at {addresses:?}");
+            site.addresses.extend(ids.iter().copied().zip(addresses));
+            site.restart(&ids);
+            for id in 1..=3 {
+                let value = site.clerk(id).get("round").unwrap();
+                assert_eq!(value, Some(round.to_string().into()));
+            }
+            site.await_health();
+        }
+    }
+}
+
+#[test]
+fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
+    let mut cluster = Cluster::start_settled(3);
+    let proxy = cluster.proxy(2, &Cable::default()).unwrap();
+    let moved = proxy.address().to_string();
+    cluster.change(&["move", &format!("2={moved}")]);
+    cluster.await_members(2, |it| it.contact(2).unwrap().address == moved);
+    cluster.kill([2]).unwrap();
+    drop(proxy);
+    cluster.restart([2]).unwrap();
+
+    cluster.clerk().put("k", "v").unwrap();
+    let commit = cluster.status(cluster.leader()).commit;
+    cluster.await_that("node 2 catches up", || cluster.status(2).applied >= commit);
+    wait_for(|| {
+        let said = cluster.doctor();
+        let is_reported = said.contains(&moved) && said.contains("kvcli member move 2=");
+        (is_reported && !said.contains("start it"))
+            .then_some(())
+            .ok_or(said)
+    });
+    assert_eq!(cluster.status(1).members[1], (2, moved));
+}
