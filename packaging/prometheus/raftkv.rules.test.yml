@@ -147,7 +147,7 @@ tests:
               severity: "critical"
             exp_annotations:
               summary: "The certificate of n1 expires in 10d 0h 0m 0s"
-              action: "Issue a new one (`kvcli tls init`), copy it to the node, and reload its service."
+              action: "Renew those of all nodes and clients (`kvcli tls renew`), and copy them."
       - alertname: RaftkvInsecure
         eval_time: 2h
         exp_alerts:

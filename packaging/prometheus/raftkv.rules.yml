@@ -262,7 +262,7 @@ groups:
           severity: critical
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "Issue a new one (`kvcli tls init`), copy it to the node, and reload its service."
+          action: "Renew those of all nodes and clients (`kvcli tls renew`), and copy them."
 
       - alert: RaftkvInsecure
         expr: raftkv_insecure == 1

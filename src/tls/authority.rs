@@ -45,6 +45,10 @@ pub struct Pair {
 pub struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
+    /// How long the certificate of a node or a client is valid.
+    #[cfg(feature = "cli")]
+    pub(crate) const LIFETIME: Duration = DAY.saturating_mul(DAYS[1]);
+
     /// Makes an authority with a new key.
     ///
     /// # Errors
@@ -112,6 +116,11 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::from_iter(host)).map_err(message)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params, name)
+    }
+
+    #[cfg(feature = "cli")]
+    pub(super) fn key(&self) -> &KeyPair {
+        self.0.key()
     }
 
     fn sign(&self, params: CertificateParams, name: &str) -> Result<Pair, String> {

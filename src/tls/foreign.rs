@@ -135,7 +135,7 @@ fn value(der: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Parses `YYMMDDhhmmssZ`, for the years 1950 to 2049, or `YYYYMMDDhhmmssZ`.
-fn time(der: &[u8]) -> Option<UnixTime> {
+pub(super) fn time(der: &[u8]) -> Option<UnixTime> {
     use jiff::civil::{DateTime, date};
 
     let text = String::from_utf8(value(der)?).ok()?;

@@ -17,6 +17,8 @@ mod credentials;
 mod error;
 #[cfg(feature = "cli")]
 pub(crate) mod foreign;
+#[cfg(feature = "cli")]
+pub(crate) mod renewal;
 mod secret;
 mod session;
 mod stream;

@@ -45,6 +45,7 @@ mod recipes;
 mod recover;
 mod redis_import;
 mod reference;
+mod renewal;
 mod renumbering;
 mod resident_memory;
 mod resource_limits;

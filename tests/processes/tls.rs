@@ -35,7 +35,7 @@ fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 /// The options of a node or of `kvcli` with these certificates.
-fn options(folder: &Path, name: &str) -> Vec<String> {
+pub fn options(folder: &Path, name: &str) -> Vec<String> {
     let file = |name: String| folder.join(name).display().to_string();
     let files = [
         ("--tls-ca", "ca.pem".to_string()),

@@ -1,87 +1,100 @@
-//! `kvcli tls init`: generates a CA and certificates locally.
+//! `kvcli tls`: generates and renews a CA and certificates locally.
 //!
-//! Existing files are kept, so the command can be rerun to add nodes.
+//! `init` keeps existing files, so it can be rerun to add nodes.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use serde_json::{Value, json};
 
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::output::Forms;
 use crate::cli::parse::request::{Command, TlsArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
-use crate::tls::{Authority, Pair};
+use crate::tls::{Authority, Pair, renewal};
 use crate::users::name::{check_name, escape_name};
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
-    usage: "tls init DIR --hosts HOST,... | tls init DIR --users NAME,...",
+    usage: "tls init DIR [--hosts HOST,...] [--users NAME,...] | tls renew DIR",
     summary: "generate TLS certificates",
-    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem), one per user \
-              (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
+    details: "init creates DIR with a CA (ca.pem), a certificate per host (HOST.pem), one per \
+              user (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
               (...-key.pem) are readable only by their owner. Name hosts as in the nodes' \
               --cluster; join alternative names with +. Existing files are kept, so rerun the \
-              command to add a node or a user. Certificates expire after two years; to renew one, \
-              delete it and its key, and rerun. ca-key.pem is needed only here: keep it off the \
-              nodes.",
+              command to add a node or a user. Certificates expire after two years. renew \
+              extends every certificate in DIR, of nodes and clients, and keeps their keys; it \
+              exits with 1 if it had to skip one. ca-key.pem is needed only here: keep it off \
+              the nodes.",
     examples: &[
         "tls init certs --hosts db1,db2,db3",
         "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
         "tls init certs --users patroni,grafana",
+        "tls renew certs",
     ],
     options: &[
         Opt::taking("--hosts", "HOST,...", "node host names or IPs"),
         Opt::taking("--users", "NAME,...", "users who log in with a certificate"),
     ],
-    operands: &[Operand::OneOf(&["init"]), Operand::Value],
+    operands: &[Operand::OneOf(&["init", "renew"]), Operand::Value],
     required: 2,
     build: |arguments| match Args::parse(arguments)? {
-        Args { nodes, users } if users.is_empty() => Ok(Command::Tls(nodes)),
-        _ => Err("a Request cannot represent --users: use cli::batch::run".into()),
+        Args::Init { nodes, users } if users.is_empty() => Ok(Command::Tls(nodes)),
+        _ => Err("a Request cannot represent --users or renew: use cli::batch::run".into()),
     },
     ..Spec::BASE
 };
 
-/// The arguments of `tls init`. [`TlsArgs`] is released and cannot hold the users.
-pub struct Args {
-    nodes: TlsArgs,
-    users: Vec<String>,
+/// The arguments of `tls`. [`TlsArgs`] is released and cannot hold them all.
+pub enum Args {
+    Init { nodes: TlsArgs, users: Vec<String> },
+    Renew(PathBuf),
 }
 
 impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
-        if &*arguments.required("init")? != b"init" {
-            return Err("the only tls subcommand is init".into());
-        }
-        let folder = arguments.required("DIR")?;
+        let is_renewal = match &*arguments.required("init or renew")? {
+            b"init" => false,
+            b"renew" => true,
+            _ => return Err("the tls subcommands are init and renew".into()),
+        };
+        let folder = PathBuf::from(std::ffi::OsStr::from_bytes(&arguments.required("DIR")?));
         let mut list = |option| match arguments.take(option) {
             Some(list) => text(&list, option).map(|list| split(list, ',')),
             None => Ok(Vec::new()),
         };
         let hosts = list("--hosts")?;
         let users = list("--users")?;
-        if hosts.is_empty() && users.is_empty() {
+        let has_names = !hosts.is_empty() || !users.is_empty();
+        if is_renewal && has_names {
+            return Err("tls renew takes no names: it renews every certificate in DIR".into());
+        } else if is_renewal {
+            return Ok(Self::Renew(folder));
+        } else if !has_names {
             return Err("--hosts is missing".into());
         } else if let Err(why) = users.iter().try_for_each(|name| check_name(name)) {
             return Err(format!("--users: {why}"));
         }
         let nodes = TlsArgs {
-            folder: PathBuf::from(std::ffi::OsStr::from_bytes(&folder)),
+            folder,
             hosts: hosts.iter().map(|host| split(host, '+')).collect(),
         };
-        Ok(Self { nodes, users })
+        Ok(Self::Init { nodes, users })
     }
 
-    /// Creates the missing files.
     pub fn run(&self) -> Result<Certificates, Failure> {
-        make(&self.nodes, &self.users).map_err(Failure::Input)
+        let done = match self {
+            Self::Init { nodes, users } => make(nodes, users),
+            Self::Renew(folder) => renew(folder),
+        };
+        done.map_err(Failure::Input)
     }
 }
 
@@ -94,6 +107,7 @@ fn split(list: &str, separator: char) -> Vec<String> {
 pub struct Certificates {
     folder: PathBuf,
     files: Vec<File>,
+    is_renewal: bool,
 }
 
 #[derive(Debug)]
@@ -115,6 +129,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     let mut certificates = Certificates {
         folder: folder.clone(),
         files: Vec::new(),
+        is_renewal: false,
     };
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
@@ -145,7 +160,98 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     certificates.ensure("admin", "for an administrator", || {
         authority.client("admin")
     })?;
+    // Clients' certificates end with the nodes', but this run may not have named them.
+    for (path, left_s) in lifetimes(folder).unwrap_or_default() {
+        if let Some(expiry) = near_expiry(left_s) {
+            warn(
+                &path,
+                &format!("{expiry}: run kvcli tls renew {}", folder.display()),
+            );
+        }
+    }
     Ok(certificates)
+}
+
+fn renew(folder: &Path) -> Result<Certificates, String> {
+    let key = folder.join("ca-key.pem");
+    let pem = fs::read_to_string(&key).map_err(|error| error.to_string());
+    let authority = pem.and_then(|it| Authority::of(&it));
+    let authority = authority
+        .map_err(|why| format!("renewing needs the CA's key, {}: {why}", key.display()))?;
+    let found = lifetimes(folder);
+    let found = found.map_err(|error| format!("cannot list {}: {error}", folder.display()))?;
+    let mut files = Vec::new();
+    for (path, left_s) in found {
+        // Every client has a copy of the CA's certificate, so it changes only if it must.
+        if path.ends_with("ca.pem") && left_s > Authority::LIFETIME.as_secs() {
+            continue;
+        }
+        let renewed = renewal::renew(&authority, &path);
+        let written = renewed.and_then(|pem| replace(&path, &pem).map_err(|it| it.to_string()));
+        if let Err(why) = &written {
+            warn(&path, &format!("was not renewed: {why}"));
+        }
+        let is_new = written.is_ok();
+        let what = if is_new { "renewed" } else { "not renewed" }.to_string();
+        files.push(File { path, what, is_new });
+    }
+    if files.is_empty() {
+        return Err(format!(
+            "{} has no certificate to renew: see kvcli help tls",
+            folder.display()
+        ));
+    }
+    Ok(Certificates {
+        folder: folder.to_path_buf(),
+        files,
+        is_renewal: true,
+    })
+}
+
+/// The certificate files in a directory, and the seconds until each expires.
+fn lifetimes(folder: &Path) -> io::Result<BTreeMap<PathBuf, u64>> {
+    let now = UnixTime::now().as_secs();
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|it| it == "pem")
+            && path.is_file()
+            && let Some(expiry) = renewal::expiry(&path)
+        {
+            found.insert(path, expiry.saturating_sub(now));
+        }
+    }
+    Ok(found)
+}
+
+/// "expires in 3 days" or "has expired", for a certificate that has less than 30 days left.
+pub(super) fn near_expiry(left_s: u64) -> Option<String> {
+    match left_s / (24 * 3600) {
+        _ if left_s == 0 => Some("has expired".into()),
+        days @ ..30 => Some(format!("expires in {days} days")),
+        _ => None,
+    }
+}
+
+fn warn(path: &Path, what: &str) {
+    write_line(
+        &mut io::stderr(),
+        &format!("kvcli: warning: {} {what}", path.display()),
+    );
+}
+
+/// Replaces a file atomically, because a node may reload it at any moment.
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let path = fs::canonicalize(path)?;
+    let old = fs::metadata(&path)?;
+    let unfinished = path.with_extension("pem.new");
+    let mut file = fs::File::create(&unfinished)?;
+    file.write_all(text.as_bytes())?;
+    file.set_permissions(old.permissions())?;
+    // Only root may keep another user as the owner.
+    let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+    file.sync_all()?;
+    fs::rename(unfinished, path)
 }
 
 impl Certificates {
@@ -185,6 +291,14 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
 }
 
 impl Forms for Certificates {
+    fn code(&self) -> u8 {
+        if self.is_renewal && self.files.iter().any(|file| !file.is_new) {
+            exit::NO
+        } else {
+            exit::DONE
+        }
+    }
+
     fn raw(&self) -> Vec<String> {
         let files = self.files.iter().filter(|file| file.is_new);
         files.map(|file| file.path.display().to_string()).collect()
@@ -209,8 +323,13 @@ impl Forms for Certificates {
             })
             .collect();
         let folder = self.folder.display();
+        let advice = if self.is_renewal {
+            "Copy the renewed files to their nodes and clients."
+        } else {
+            "Each has its private key beside it."
+        };
         lines.push(format!(
-            "Each has its private key beside it. Keep {folder}/ca-key.pem away from the nodes."
+            "{advice} Keep {folder}/ca-key.pem away from the nodes."
         ));
         lines.join("\n")
     }

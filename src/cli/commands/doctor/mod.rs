@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `quorum` | the cluster's health, and members that do not work |
 //! | `archive` | the log archives |
+//! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
 //! | `membership` | blocked changes and outdated member lists |
 //! | `memory` | the quotas, and eviction |
@@ -11,6 +12,7 @@
 //! | `service` | reads through each node |
 
 mod archive;
+mod certificates;
 mod history;
 mod membership;
 mod memory;
@@ -108,6 +110,13 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     }
     let Findings(mut findings, window) = Findings::of(&report, members.as_ref());
     findings.extend(memory::shared_database(&report, clerk));
+    findings.extend(
+        clerk
+            .options()
+            .tls
+            .as_deref()
+            .and_then(certificates::of_client),
+    );
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));
     }
@@ -132,6 +141,7 @@ impl Findings {
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
         findings.extend(node::findings(report));
+        findings.extend(report.statuses().filter_map(certificates::of_node));
         findings.extend(archive::findings(report));
         findings.extend(membership::stale_lists(report));
         findings.sort_by_key(|finding| finding.severity);

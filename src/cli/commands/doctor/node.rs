@@ -22,9 +22,6 @@ const MIN_FREE_BYTES: u64 = 128 << 20;
 /// The distance from the majority's clock from which a node's clock is reported.
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
-/// How long before its expiry a certificate is reported.
-const EXPIRY_WARNING_DAYS: u64 = 30;
-
 /// How long a scheduled backup may take before it counts as overdue.
 const BACKUP_GRACE_MS: u64 = 600_000;
 
@@ -45,7 +42,6 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         findings.extend(many_clients(status));
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
-        findings.extend(certificate_expiry(status));
         findings.extend(overdue_backup(status));
     }
     findings
@@ -192,27 +188,6 @@ fn insecure(status: &Status) -> Option<Finding> {
             ),
             "anyone who can connect can read and write all data, or impersonate a node",
             "enable TLS and add an administrator: see kvcli help tls and kvcli help user",
-        )
-    })
-}
-
-fn certificate_expiry(status: &Status) -> Option<Finding> {
-    const DAY: u64 = 24 * 3600;
-    let left = status.access.certificate_left_s?;
-    let days = left / DAY;
-    (days < EXPIRY_WARNING_DAYS).then(|| {
-        finding(
-            Severity::Danger,
-            if left > 0 {
-                format!(
-                    "the certificate of node {} expires in {days} days",
-                    status.id
-                )
-            } else {
-                format!("the certificate of node {} has expired", status.id)
-            },
-            "peers and clients reject an expired certificate",
-            "issue a new one (kvcli tls init), and copy it to the node",
         )
     })
 }

@@ -1,0 +1,90 @@
+//! Renews a certificate by signing it again with new dates and a new serial number.
+//!
+//! Its key, names and usages stay. So the private key is not needed, and a node that reloads its
+//! files never sees a certificate beside the wrong key.
+
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use rcgen::SigningKey;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::Authority;
+use super::common_name::{elements, signed_fields};
+use super::credentials::{certificates, provider};
+use super::foreign::time;
+
+// Positions among the signed fields (RFC 5280, 4.1).
+const SERIAL: usize = 0;
+const ALGORITHM: usize = 1;
+const VALIDITY: usize = 3;
+const PUBLIC_KEY: usize = 5;
+
+/// When the first certificate in a file expires, in Unix seconds; `None` if there is none.
+pub(crate) fn expiry(path: &Path) -> Option<u64> {
+    let fields = signed_fields(certificates(path).ok()?.first()?)?;
+    let validity = elements(fields.get(VALIDITY)?)?;
+    Some(time(validity.get(1)?)?.as_secs())
+}
+
+/// The renewed contents of a certificate file, which may be the authority's own.
+pub(crate) fn renew(authority: &Authority, path: &Path) -> Result<String, String> {
+    let all = certificates(path)?;
+    let [certificate] = &all[..] else {
+        return Err("it holds several certificates".into());
+    };
+    if PrivateKeyDer::from_pem_file(path).is_ok() {
+        return Err("it also holds a private key".into());
+    }
+    // Otherwise any certificate that was copied into the directory would become trusted.
+    if is_signed_by(authority, certificate) != Some(true) {
+        return Err("another CA has signed it".into());
+    }
+    let der = signed_again(authority, certificate).ok_or("it cannot be signed again")?;
+    let lines = Vec::from_iter(der.chunks(48).map(|it| BASE64_STANDARD.encode(it)));
+    let body = lines.join("\n");
+    Ok(format!(
+        "-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n"
+    ))
+}
+
+fn is_signed_by(authority: &Authority, certificate: &[u8]) -> Option<bool> {
+    let parts = elements(certificate)?;
+    let (signature, _) = yasna::parse_der(parts.get(2)?, |it| it.read_bitvec_bytes()).ok()?;
+    let key = authority.key().public_key_raw();
+    let algorithms = provider().signature_verification_algorithms.all;
+    Some(
+        algorithms
+            .iter()
+            .any(|it| it.verify_signature(key, &parts[0], &signature).is_ok()),
+    )
+}
+
+fn signed_again(authority: &Authority, certificate: &[u8]) -> Option<Vec<u8>> {
+    let fields_of =
+        |pem: &str| signed_fields(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?);
+    // Newly issued certificates supply the dates and a random serial number.
+    let issued = fields_of(&authority.client("template").ok()?.certificate)?;
+    let own = fields_of(&authority.pair().ok()?.certificate)?;
+    let mut fields = signed_fields(certificate)?;
+    let is_authority = *fields.get(PUBLIC_KEY)? == own[PUBLIC_KEY];
+    let dated = if is_authority { &own } else { &issued };
+    fields[SERIAL].clone_from(&issued[SERIAL]);
+    fields[ALGORITHM].clone_from(&issued[ALGORITHM]);
+    fields[VALIDITY].clone_from(&dated[VALIDITY]);
+    // The optional version precedes these fields.
+    let mut all = elements(elements(certificate)?.first()?)?;
+    all.truncate(all.len() - fields.len());
+    all.extend(fields);
+    let signed = sequence(&all);
+    let signature = authority.key().sign(&signed).ok()?;
+    let bits = yasna::construct_der(|it| it.write_bitvec_bytes(&signature, 8 * signature.len()));
+    Some(sequence(&[signed, issued[ALGORITHM].clone(), bits]))
+}
+
+fn sequence(parts: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|it| parts.iter().for_each(|part| it.next().write_der(part)));
+    })
+}
