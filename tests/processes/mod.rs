@@ -11,6 +11,7 @@ mod connection_flood;
 mod data_dirs;
 mod day_one;
 mod dev;
+mod diagnosis;
 mod distance;
 mod durability;
 mod durable;

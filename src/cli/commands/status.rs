@@ -1,11 +1,14 @@
 //! `kvcli status`: combines node statuses into a cluster report, including unreachable nodes.
 
+pub(crate) mod cause;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use comfy_table::{Cell, CellAlignment};
 use serde_json::{Map, Value, json};
 
+use self::cause::Cause;
 use crate::cli::defaults;
 use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::output::{escape, stages};
@@ -42,6 +45,13 @@ pub(crate) struct Node {
     pub address: String,
     /// The node's status, or why there is none.
     pub answer: Result<Status, String>,
+}
+
+impl Node {
+    /// Why there is no status.
+    pub fn cause(&self) -> Option<Cause> {
+        self.answer.as_ref().err().map(|reason| Cause::of(reason))
+    }
 }
 
 /// Whether a gauge has a row in the verbose table. The others are left to `doctor`, `verify`,
@@ -136,11 +146,15 @@ impl Report {
         let survey = clerk.survey();
         let mut all = survey.members;
         let statuses = all.iter().flat_map(|server| &server.result);
+        let members = statuses.clone().flat_map(|status| &status.members);
+        let mut missing: BTreeSet<NodeId> = members.map(|(id, _)| *id).collect();
+        missing.retain(|id| statuses.clone().all(|status| status.id != *id));
         let lineages: BTreeSet<u64> = statuses.map(health::lineage).chain([0]).collect();
-        // Nodes that were merely removed are left out.
+        // Nodes that were merely removed are left out, but not members at a new address.
         let matters = |server: &ServerStatus| match &server.result {
             Ok(status) => {
-                !lineages.contains(&health::lineage(status))
+                missing.contains(&status.id)
+                    || !lineages.contains(&health::lineage(status))
                     || Health::seen_by(status).state.is_data_loss()
             }
             // It has other users than the members.
@@ -201,7 +215,7 @@ impl Report {
                 nodes.push(Node {
                     id: Some(*id),
                     address: address.clone(),
-                    answer: Err("it was not asked: --cluster does not name it".into()),
+                    answer: Err(cause::NOT_ASKED.into()),
                 });
             }
         }
@@ -237,8 +251,41 @@ impl Report {
         self.health.has_quorum()
     }
 
+    /// The servers that the verdict takes for down, although they have responded. Its advice would
+    /// be to start them, or to recover without them.
+    fn rejecting(&self) -> impl Iterator<Item = &Node> {
+        let counts = move |node: &&Node| match self.health.state {
+            State::Unknown => true,
+            State::NoQuorum | State::Bootstrapping | State::LostMajority => node
+                .id
+                .is_some_and(|id| self.voters.contains(&id) && !self.is_lost(id)),
+            _ => false,
+        };
+        let nodes = self.nodes.iter().filter(counts);
+        nodes.filter(|node| node.cause().is_some_and(Cause::has_responded))
+    }
+
+    /// Whether the cluster may work, although too few nodes give this client a status.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        self.rejecting().next().is_some() && !self.health.state.is_data_loss()
+    }
+
+    /// What to do first about the state of the cluster.
+    pub(crate) fn remedy(&self) -> Option<String> {
+        let first = self.rejecting().find_map(|node| node.cause()?.advice());
+        first.map(String::from).or_else(|| self.health.advice())
+    }
+
     /// The state of the cluster in one sentence.
     pub fn summary(&self) -> String {
+        if self.is_inconclusive() {
+            return format!(
+                "{} of {} servers answer with a status, and {} with an error",
+                self.statuses().count(),
+                self.nodes.len(),
+                self.rejecting().count()
+            );
+        }
         if self.statuses().next().is_some() {
             return self.health.summary();
         }
@@ -254,8 +301,8 @@ impl Report {
     /// The advice, in the states for which the summary does not say what to do.
     pub(crate) fn advice(&self) -> Option<String> {
         match self.health.state {
-            State::NoLeader | State::Unknown => None,
-            _ => self.health.advice(),
+            State::NoLeader | State::Unknown if !self.is_inconclusive() => None,
+            _ => self.remedy(),
         }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, Severity, finding};
-use crate::cli::commands::status::Report;
+use crate::cli::commands::status::{Node, Report};
+use crate::health::{Condition, State, gauges};
 use crate::raft::NodeId;
 use crate::wire::client::Status;
 use crate::wire::members::MembersReport;
@@ -18,6 +19,40 @@ pub(super) fn blocked_change(members: &MembersReport) -> Option<Finding> {
         meaning,
         "kvcli member list shows its progress",
     ))
+}
+
+/// Members that run, but not at their recorded addresses. This client may reach a node through a
+/// mapped port, so another address counts only if the node's peers miss it too.
+pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport>) -> Vec<Finding> {
+    let check = |node: &Node| {
+        let id = node.answer.as_ref().ok()?.id;
+        let recorded = &members?.configuration.configuration.contact(id)?.address;
+        let is_elsewhere = node.address != *recorded;
+        let is_missed = report.health.state == State::Partitioned
+            || report.health.condition(id) == Some(Condition::Unheard);
+        let has_fallback = report
+            .statuses()
+            .any(|it| it.gauge(&gauges::fallback(id)).is_some());
+        let address = if is_elsewhere {
+            node.address.as_str()
+        } else {
+            "HOST:PORT"
+        };
+        let mut advice = format!("if it has moved: kvcli member move {id}={address}");
+        if report.leader.is_none() {
+            advice += ". That needs a leader: first give every node the new addresses in --cluster \
+                       (--reach up to 0.5.0), and with TLS a certificate for its new host";
+        }
+        (has_fallback || is_elsewhere && is_missed).then(|| {
+            finding(
+                Severity::Warning,
+                format!("node {id} runs, but is not reached at its recorded address, {recorded}"),
+                "peers and clients are sent to an address that may be out of date",
+                advice,
+            )
+        })
+    };
+    report.nodes.iter().filter_map(check).collect()
 }
 
 /// Nodes whose member list differs from the leader's.

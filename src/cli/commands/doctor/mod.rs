@@ -6,7 +6,7 @@
 //! | `archive` | the log archives |
 //! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
-//! | `membership` | blocked changes and outdated member lists |
+//! | `membership` | blocked changes, and outdated addresses and member lists |
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
 //! | `service` | reads through each node |
@@ -127,7 +127,9 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
             findings.retain(|finding| Some(finding) != quorum::few_voters(&report).as_ref());
         }
         // Without any status, the first finding is the lost quorum.
-        None if defaults::are_used(clerk) => findings[0].advice = defaults::HINT.into(),
+        None if defaults::are_used(clerk) && !report.is_inconclusive() => {
+            findings[0].advice = defaults::HINT.into()
+        }
         _ => {}
     }
     Ok(Findings(findings, window))
@@ -140,6 +142,7 @@ impl Findings {
         findings.extend(quorum::findings(report));
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
+        findings.extend(membership::outdated_addresses(report, members));
         findings.extend(node::findings(report));
         findings.extend(report.statuses().filter_map(certificates::of_node));
         findings.extend(archive::findings(report));

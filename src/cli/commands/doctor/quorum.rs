@@ -37,12 +37,13 @@ fn verdict(report: &Report) -> Option<Finding> {
     let meaning = match report.health.state {
         // Reported with each node's origin.
         State::UnequalFounders => return None,
+        _ if report.is_inconclusive() => "this client cannot tell whether the cluster works",
         State::LostMajority => "the cluster stays down until it is recovered",
         State::Refounded => "clients read and write a store that lacks the earlier data",
         State::DisksBlocked => "writes are unavailable",
         _ => "writes and linearizable reads are unavailable",
     };
-    let advice = report.health.advice()?;
+    let advice = report.remedy()?;
     Some(finding(Severity::Bad, report.summary(), meaning, advice))
 }
 
@@ -87,6 +88,7 @@ fn loss(report: &Report, is_voter: bool) -> (Severity, String) {
     let meaning = match spare {
         _ if report.voters.is_empty() => "the membership is unknown".into(),
         _ if !is_voter => "it is not a voter, so the quorum is unaffected".into(),
+        _ if report.is_inconclusive() => "the quorum may be lost".into(),
         ..0 => "the quorum is lost".into(),
         _ if is_stuck(report) => "the cluster may need it to elect a leader".into(),
         0 => "no other voter may fail now".into(),
@@ -115,7 +117,21 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
     let name = node.id.map_or("a node".into(), |id| format!("node {id}"));
     let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
     let (severity, meaning) = loss(report, is_voter);
-    let advice = match node.id {
+    let cause = node.cause()?;
+    let advice = cause
+        .advice()
+        .map_or_else(|| advice_if_down(report, node), String::from);
+    if cause.has_responded() {
+        let what = format!("{name} at {address} gives no status: {reason}");
+        let meaning = "a server runs there, but this client cannot check it";
+        return Some(finding(severity, what, meaning, advice));
+    }
+    let what = format!("{name} at {address} does not answer: {reason}");
+    Some(finding(severity, what, meaning, advice))
+}
+
+fn advice_if_down(report: &Report, node: &Node) -> String {
+    match node.id {
         Some(_) if report.health.state == State::LostMajority => {
             "keep its data directory: it may hold the newest copy".into()
         }
@@ -132,9 +148,7 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
                 .into()
         }
         None => "start it again, or remove its address from --cluster".into(),
-    };
-    let what = format!("{name} at {address} does not answer: {reason}");
-    Some(finding(severity, what, meaning, advice))
+    }
 }
 
 pub(super) fn few_voters(report: &Report) -> Option<Finding> {
