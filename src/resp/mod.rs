@@ -3,6 +3,7 @@
 
 pub(crate) mod binary;
 pub(crate) mod glob;
+pub(crate) mod hash_slot;
 pub(crate) mod number;
 pub(crate) mod value;
 

@@ -10,9 +10,9 @@ use crate::redis::client::pause::Scope;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
 use crate::redis::failover::host_and_port;
-use crate::redis::handlers::cluster::slot;
 use crate::redis::handlers::{guards, pubsub, traced_scripts, transactions};
 use crate::resp::Value;
+use crate::resp::hash_slot::slot;
 
 pub enum Verdict {
     Run(Command),

@@ -1,30 +1,15 @@
 //! Leader discovery (`CLUSTER`, `ROLE`, `SENTINEL`), `WAIT` and `RAFT`.
 
 use bytes::Bytes;
-use crc::{CRC_16_XMODEM, Crc};
 
 use crate::raft::{NodeId, RoleName};
 use crate::redis::client::state::ClientState;
 use crate::redis::failover::host_and_port;
 use crate::redis::plan::Plan;
 use crate::resp::Value;
+use crate::resp::hash_slot::{SLOTS, slot};
 use crate::resp::number::integer_arg;
 use crate::wire::client::{Answer, Ask, Status};
-
-/// The number of Redis Cluster hash slots. The leader owns all of them.
-const SLOTS: u16 = 16384;
-
-/// The hash slot of a key, or of its `{hash tag}` if it has one.
-pub fn slot(key: &[u8]) -> u16 {
-    let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
-        let rest = &key[open + 1..];
-        let close = rest.iter().position(|byte| *byte == b'}')?;
-        (close > 0).then(|| &rest[..close])
-    });
-    CRC.checksum(tag.unwrap_or(key)) % SLOTS
-}
-
-static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The Redis Cluster node id: 40 hex digits.
 fn node_name(id: NodeId) -> String {
