@@ -32,6 +32,13 @@ pub fn encode(words: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
+pub fn closed() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::UnexpectedEof,
+        "the server closed the connection",
+    )
+}
+
 pub struct Client {
     input: BufReader<Socket>,
     /// Commands that are sent with the next read.
@@ -88,11 +95,12 @@ impl Client {
             .read_until(b'\n', &mut line)?
             == 0
         {
-            return Err(io::Error::other("the server closed the connection"));
+            return Err(closed());
         }
         let not_redis = || io::Error::other("the server does not speak the Redis protocol");
         let [kind, rest @ .., b'\r', b'\n'] = &line[..] else {
-            return Err(not_redis());
+            let is_cut = b"+-:$*".contains(&line[0]) && !line.ends_with(b"\n");
+            return Err(if is_cut { closed() } else { not_redis() });
         };
         let number = str::from_utf8(rest).ok().and_then(|it| it.parse().ok());
         Ok(match (kind, number) {

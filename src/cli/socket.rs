@@ -46,6 +46,11 @@ impl Socket {
         Ok(BufReader::with_capacity(64 << 10, socket))
     }
 
+    /// A handle by which another thread can close the connection.
+    pub fn handle(&self) -> io::Result<std::net::TcpStream> {
+        self.0.socket().try_clone()
+    }
+
     pub fn send(&self, bytes: &[u8]) -> io::Result<()> {
         self.0.say(bytes)
     }

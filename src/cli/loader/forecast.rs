@@ -280,6 +280,8 @@ pub struct Forecast<'a> {
     is_known: bool,
     /// Whether the load leaves existing keys as they are.
     pub keeps_existing: bool,
+    /// Whether a key that the user may not write is an error.
+    pub checks_rights: bool,
 }
 
 impl<'a> Forecast<'a> {
@@ -295,6 +297,7 @@ impl<'a> Forecast<'a> {
             changes: Default::default(),
             is_known: true,
             keeps_existing: false,
+            checks_rights: false,
         }
     }
 
@@ -309,7 +312,7 @@ impl<'a> Forecast<'a> {
             footprint.bytes -= footprint.overhead;
         }
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
-        if !self.is_known || self.seen.contains(&hash) {
+        if !(self.is_known || self.checks_rights) || self.seen.contains(&hash) {
             return Ok(());
         }
         if self.seen.len() < MAX_REMEMBERED {
@@ -344,7 +347,26 @@ impl<'a> Forecast<'a> {
         }
     }
 
+    /// `SETRANGE` with an empty string needs the right to write, but changes and creates nothing.
+    fn check_rights(&self) -> Result<(), Error> {
+        let jobs = self.batch.iter().map(|(key, _)| {
+            let words = vec!["setrange".into(), key.name.clone(), "0".into(), "".into()];
+            transaction(key.database, [words])
+        });
+        let results = match self.clerk.redis(jobs.collect()) {
+            Err(Error::No { .. }) => return Ok(()),
+            results => results?,
+        };
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors
+            .find(|it| matches!(it, Error::Denied { .. }))
+            .map_or(Ok(()), Err)
+    }
+
     fn look_up(&mut self) -> Result<(), Failure> {
+        if self.checks_rights {
+            self.check_rights()?;
+        }
         let batch = mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let jobs = batch.iter().map(|(key, _)| {

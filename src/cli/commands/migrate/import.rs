@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::sync::{Arc, Weak};
+use std::thread;
 use std::time::Duration;
 
 use super::etcd_copy::{self, Copy};
@@ -12,15 +14,17 @@ use super::import_args::Source;
 pub use super::import_args::{Args, SPEC};
 use super::imported::Imported;
 use super::rdb::{self, Selection};
+use super::redis_server::Server;
 use super::sink::{Report, Sink};
 use super::spool::{Appender, Spool};
 use super::{etcd, etcd_gateway, etcd_server, lines, redis};
+use super::{redis_checks, retry};
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
 use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::size;
-use crate::client::{Clerk, Error};
+use crate::client::{Canceller, Clerk, Error};
 use crate::input;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::rdb::file::is_rdb;
@@ -48,7 +52,39 @@ pub fn run(
     stdin_is_free: bool,
     interrupt: &Interrupt,
 ) -> Result<Imported, Failure> {
+    if matches!(args.source, Source::File(_)) {
+        return run_with(clerk, clerk, args, stdin_is_free, interrupt);
+    }
+    let patient = retry::patient(clerk)?;
+    thread::scope(|scope| {
+        let canceller = Arc::new(patient.canceller());
+        // With `--follow`, a signal asks for the switch instead.
+        if args.follow.is_none() {
+            let canceller = Arc::downgrade(&canceller);
+            scope.spawn(move || pass_on(interrupt, &canceller));
+        }
+        run_with(clerk, &patient, args, stdin_is_free, interrupt)
+    })
+}
+
+/// Cancels the calls of a Clerk that the signal handler does not know, while `canceller` exists.
+fn pass_on(interrupt: &Interrupt, canceller: &Weak<Canceller>) {
+    while let Some(canceller) = canceller.upgrade() {
+        if interrupt.wait(Duration::from_millis(20)) {
+            return canceller.cancel();
+        }
+    }
+}
+
+fn run_with(
+    first_contact: &Clerk,
+    clerk: &Clerk,
+    args: &Args,
+    stdin_is_free: bool,
+    interrupt: &Interrupt,
+) -> Result<Imported, Failure> {
     let mut import = Import {
+        first_contact,
         clerk,
         args,
         interrupt,
@@ -57,7 +93,6 @@ pub fn run(
         is_online: false,
     };
     match &args.source {
-        Source::Redis(url) if let Some(until) = args.follow => import.follow_redis(url, until),
         Source::Redis(url) => import.redis(url),
         Source::Etcd(url) => import.etcd(url),
         Source::File(None) if stdin_is_free => import.pipe("standard input", &mut io::stdin()),
@@ -81,6 +116,8 @@ pub fn run(
 
 /// Reads a source twice if it may not fit the quota: first to check it, then to load it.
 struct Import<'a> {
+    /// Has the timeout of the command line, while `clerk` outlasts an outage if a server is read.
+    first_contact: &'a Clerk,
     clerk: &'a Clerk,
     args: &'a Args,
     interrupt: &'a Interrupt,
@@ -92,15 +129,39 @@ struct Import<'a> {
 
 impl Import<'_> {
     fn redis(&mut self, url: &redis::Url) -> Result<Imported, Failure> {
-        let timeout = self.timeout();
-        let read = |sink: &mut Sink| redis::read(url, timeout, sink);
-        if let Some(capacity) = self.connect()? {
-            let bytes = redis::used_memory(url, timeout)?.unwrap_or(u64::MAX);
-            if !capacity.has_room_for(bytes.saturating_mul(REDIS_EXPANSION)) {
-                self.check_quota(read)?;
+        let args = self.args;
+        let failed = |error: io::Error| redis::unreadable(url, &error);
+        redis::target(url, args.database)?;
+        let capacity = self.connect()?;
+        let mut server = Server::open(url, self.timeout()).map_err(failed)?;
+        server.interrupt = Some(self.interrupt);
+        let follows = args.follow.is_some();
+        let report = Report::new();
+        redis_checks::note_surroundings(&server, follows, &report);
+        if follows
+            && self
+                .version
+                .is_some_and(|it| it < cluster_version::DATABASES)
+        {
+            return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
+        }
+        if follows || args.is_dry_run && !server.info.is_raftkv() {
+            match redis_checks::obstacle_to_following(&mut server, &report).map_err(failed)? {
+                Some(why) if follows => return Err(failed(io::Error::other(why))),
+                Some(why) => report.note(&format!("warning: {why}")),
+                None => {}
             }
         }
-        self.load(read)
+        report.bar.finish_and_clear();
+        if let Some(until) = args.follow.filter(|_| !args.is_dry_run) {
+            drop(server);
+            return self.follow_redis(url, until);
+        }
+        let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
+        if capacity.is_some_and(|it| !it.has_room_for(bytes.saturating_mul(REDIS_EXPANSION))) {
+            self.check_quota(|sink| redis::read(&mut server, sink))?;
+        }
+        self.load(|sink| redis::read(&mut server, sink))
     }
 
     fn follow_redis(&mut self, url: &redis::Url, until: Until) -> Result<Imported, Failure> {
@@ -113,10 +174,6 @@ impl Import<'_> {
         {
             return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
         }
-        let source = redis::connect(url, self.timeout());
-        let noted =
-            source.and_then(|mut it| redis::note_other_keys(&mut it, url.database, &report));
-        noted.map_err(|error| redis::unreadable(url, &error))?;
         let target = (self.clerk, database);
         let (file, mut replica) = follow::redis::start(url, target, self.interrupt, &report)?;
         let selection = Selection {
@@ -154,7 +211,7 @@ impl Import<'_> {
     }
 
     fn timeout(&self) -> Duration {
-        self.clerk.options().deadline
+        self.first_contact.options().deadline
     }
 
     fn etcd(&mut self, url: &etcd_gateway::Url) -> Result<Imported, Failure> {
@@ -282,7 +339,12 @@ impl Import<'_> {
 
     /// Reads the quota. Returns it if it needs a pass of its own, which a dry run does not.
     fn connect(&mut self) -> Result<Option<Capacity>, Failure> {
-        match leader_status(self.clerk) {
+        let clerk = if self.is_online {
+            self.clerk
+        } else {
+            self.first_contact
+        };
+        match leader_status(clerk) {
             Ok(status) => {
                 self.is_online = true;
                 self.capacity = status.as_ref().and_then(Capacity::of);
@@ -309,14 +371,20 @@ impl Import<'_> {
             database: args.database,
             version: self.version,
             origins: may_merge.then(HashMap::new),
-            forecast: (loader.is_none() && self.is_online)
-                .then(|| Forecast::new(self.clerk, self.version)),
+            forecast: (loader.is_none() && self.is_online).then(|| self.forecast()),
             loader,
             max_collection_bytes: (self.capacity.and_then(|it| it.quota))
                 .unwrap_or(MAX_COLLECTION_BYTES),
             accepted: 0,
             open: None,
         }
+    }
+
+    fn forecast(&self) -> Forecast<'_> {
+        let mut forecast = Forecast::new(self.clerk, self.version);
+        // Only an administrator may ask for the first revision, and may write all keys.
+        forecast.checks_rights = self.args.is_dry_run && self.clerk.first_revision().is_err();
+        forecast
     }
 
     fn check_quota(

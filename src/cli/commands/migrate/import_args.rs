@@ -35,7 +35,7 @@ pub const SPEC: Spec = Spec {
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "write all keys to this database"),
-        Opt::flag("--dry-run", "read and check, but write nothing"),
+        Opt::flag("--dry-run", "check keys and rights, but write nothing"),
         Opt::flag("--follow", "keep up with a URL until Ctrl-C"),
         Opt::taking(
             "--until-idle",
@@ -139,7 +139,6 @@ impl Args {
             (_, None) if idle.is_some() => Err("--until-idle needs --follow".into()),
             (_, None) => Ok(args),
             (Source::File(_), _) => Err("--follow needs the URL of a running server".into()),
-            _ if args.is_dry_run => Err("--follow and --dry-run cannot be used together".into()),
             (Source::Redis(_), _) if !args.prefix.is_empty() => Err(
                 "--follow takes no --prefix for Redis, whose commands can name keys of any prefix"
                     .into(),

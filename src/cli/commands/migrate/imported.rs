@@ -13,16 +13,21 @@ pub struct Imported {
     pub(super) is_dry_run: bool,
     /// The existing keys that a dry run would overwrite, if that is known.
     pub(super) overwritten: Option<u64>,
-    /// Whether the source is known to have changed during a copy that is no snapshot.
+    /// Whether the source has changed during a copy that is no snapshot, or may be out of date.
     pub(super) is_inconsistent: bool,
     pub(super) followed: Option<Followed>,
 }
 
+impl Imported {
+    fn is_equal(&self) -> bool {
+        !self.is_inconsistent && self.followed.as_ref().is_none_or(Followed::is_equal)
+    }
+}
+
 impl Forms for Imported {
     fn code(&self) -> u8 {
-        let is_equal = self.followed.as_ref().is_none_or(Followed::is_equal);
         match self.skipped {
-            0 if is_equal && !self.is_inconsistent => exit::DONE,
+            0 if self.is_equal() => exit::DONE,
             _ => exit::NO,
         }
     }
@@ -31,7 +36,7 @@ impl Forms for Imported {
         let name = if self.is_dry_run { "valid" } else { "imported" };
         let mut line = format!("{name}={} skipped={}", self.keys, self.skipped);
         if let Some(it) = &self.followed {
-            let (changes, differing, is_equal) = (it.changes, it.differing, it.is_equal());
+            let (changes, differing, is_equal) = (it.changes, it.differing, self.is_equal());
             line += &format!(" changes={changes} differing={differing} equal={is_equal}");
         }
         vec![line]
@@ -49,7 +54,7 @@ impl Forms for Imported {
         if let Some(it) = &self.followed {
             fields["follow"] = json!({
                 "changes": it.changes, "catch_up_ms": it.catch_up.as_millis() as u64,
-                "compared": it.compared, "differing": it.differing, "equal": it.is_equal(),
+                "compared": it.compared, "differing": it.differing, "equal": self.is_equal(),
             });
         }
         fields
@@ -66,7 +71,8 @@ impl Forms for Imported {
             let (changes, compared, differing) = (it.changes, it.compared, it.differing);
             text += &format!("; {changes} later changes applied\n");
             text += &match differing {
-                0 if it.is_equal() => format!("both sides are equal: {compared} keys compared"),
+                0 if self.is_equal() => format!("both sides are equal: {compared} keys compared"),
+                0 if self.is_inconsistent => "the source may NOT have the latest writes".into(),
                 _ => format!("the sides are NOT equal: {differing} of {compared} keys differ"),
             };
         }

@@ -1,26 +1,31 @@
-//! Reads a database of a running Redis with `SCAN`. Strings are fetched a page at a time. That is
-//! no snapshot, so the import reports if the source has changed meanwhile.
+//! Copies a database of a running Redis with `SCAN`. That is no snapshot, so the import reports if
+//! the source has changed meanwhile.
 
+use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::redis_collections::Reader;
+use super::redis_replies::{is_temporary, temporary};
+use super::redis_server::{Cursor, Server};
+use super::redis_values::{self, Fetched, Small, Value};
 use super::sink::{Report, Sink};
+use super::{libraries, redis_role};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
 use crate::dial;
 use crate::kv::Expiry;
-use crate::kv::collection::rows::RowType;
 use crate::kv::redis::request::DATABASES;
-use crate::tls::{Credentials, Settings};
+use crate::tls::Settings;
 
-/// The keys per `SCAN`. Redis buffers their values until they are read.
-const COUNT: &[u8] = b"500";
+/// How often a copy starts over.
+const MAX_RESTARTS: u32 = 10;
 
 /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
 #[derive(Clone)]
@@ -67,6 +72,15 @@ impl Url {
             tls,
         })
     }
+
+    /// Another server, with the same credentials.
+    pub(super) fn at(&self, address: &str) -> Self {
+        Self {
+            address: address.into(),
+            database: 0,
+            ..self.clone()
+        }
+    }
 }
 
 /// Why reading ended early.
@@ -75,6 +89,16 @@ pub(super) enum Stop {
     Sink(Failure),
     /// Only the current key cannot be read, for this reason.
     Key(String),
+}
+
+impl Stop {
+    pub fn into_failure(self, url: &Url) -> Failure {
+        match self {
+            Self::Sink(failure) => failure,
+            Self::Key(why) => Failure::Input(why),
+            Self::Source(error) => unreadable(url, &error),
+        }
+    }
 }
 
 impl From<io::Error> for Stop {
@@ -94,42 +118,119 @@ pub fn target(url: &Url, chosen: Option<u8>) -> Result<u8, Failure> {
     })
 }
 
-pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
-    let database = target(url, sink.database)?;
-    let copied = connect(url, timeout).map_err(Stop::Source);
-    let copied = copied.and_then(|mut redis| {
-        let is_whole =
-            !note_other_keys(&mut redis, url.database, sink.report)? && sink.prefix.is_empty();
-        let before = Writes::of(&mut redis)?;
-        for code in super::libraries::of_redis(&mut redis, sink)? {
-            super::libraries::import(code, sink).map_err(Stop::Sink)?;
+pub fn read(server: &mut Server, sink: &mut Sink) -> Result<(), Failure> {
+    let database = target(server.url, sink.database)?;
+    copy(server, database, sink).map_err(|stop| stop.into_failure(server.url))
+}
+
+fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> {
+    // A replica that recovers during the copy replaces keys that were read already.
+    let doubt = redis_role::doubt(server)?;
+    let own = server.url.database;
+    let is_whole = sink.prefix.is_empty() && server.info.databases().all(|it| it.0 == own);
+    let mut before = Writes::of(server)?;
+    let mut restarts = 0;
+    let mut names = Vec::new();
+    let mut earlier_names = HashSet::new();
+    while !copy_until_restart(server, database, sink, &mut names)? {
+        earlier_names.extend(names.drain(..));
+        restarts += 1;
+        if restarts > MAX_RESTARTS {
+            return Err(io::Error::other("it keeps restarting").into());
         }
-        copy(&mut redis, database, sink)?;
-        report_writes(before.zip(Writes::of(&mut redis)?), is_whole, sink.report);
-        Ok(())
+        sink.report.note("the source has restarted; copying again");
+        sink.start_over().map_err(Stop::Sink)?;
+        before = Writes::of(server)?;
+    }
+    if let Some(why) = doubt {
+        redis_role::reject(&why, sink.report);
+    } else {
+        redis_role::confirm(server, sink.report)?;
+    }
+    report_writes(before.zip(Writes::of(server)?), is_whole, sink.report);
+    for name in &names {
+        earlier_names.remove(name);
+    }
+    if !earlier_names.is_empty() {
+        sink.report.is_inconsistent.set(true);
+        sink.report.note(&format!(
+            "{} keys that were copied before the restart are gone from the source. Check the \
+             source, empty the database, and import again",
+            earlier_names.len()
+        ));
+    }
+    Ok(())
+}
+
+/// Returns false if the source restarts, after which it may have other data. Adds a hash of each
+/// key to `names`.
+fn copy_until_restart(
+    server: &mut Server,
+    database: u8,
+    sink: &mut Sink,
+    names: &mut Vec<u64>,
+) -> Result<bool, Stop> {
+    let run_id = server.run_id();
+    for code in server.ask(|redis| libraries::of_redis(redis, sink))? {
+        libraries::import(code, sink).map_err(Stop::Sink)?;
+    }
+    let pattern = super::pattern(sink.prefix);
+    let mut cursor = Cursor::default();
+    while server.run_id() == run_id
+        && let Some(keys) = server.scan(&mut cursor, &pattern)?
+    {
+        sink.check_interrupt().map_err(Stop::Sink)?;
+        names.extend(keys.iter().map(|key| xxh3_64(key)));
+        copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?;
+    }
+    server.refresh()?;
+    Ok(server.run_id() == run_id)
+}
+
+/// Leaves out the keys that are gone.
+pub(super) fn copy_keys(
+    server: &mut Server,
+    database: u8,
+    keys: &[Bytes],
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    let copied = redis_values::read(server, keys, Small::Paged, |server, fetched| {
+        let name = keys[fetched.index].clone();
+        let key = Key { database, name };
+        match copy_key(server, &key, fetched, sink) {
+            Err(Stop::Key(why)) => {
+                sink.abandon();
+                sink.report.skip_key(&key, &why);
+                Ok(())
+            }
+            other => other,
+        }
     });
-    copied.map_err(|stop| match stop {
-        Stop::Sink(failure) => failure,
-        Stop::Key(why) => Failure::Input(why),
-        Stop::Source(error) => unreadable(url, &error),
-    })
+    copied.map_err(|stop| stop.into_failure(server.url))
 }
 
-/// The memory that the server uses; `None` if it does not say.
-pub fn used_memory(url: &Url, timeout: Duration) -> Result<Option<u64>, Failure> {
-    let bytes =
-        connect(url, timeout).and_then(|mut redis| info(&mut redis, "memory", "used_memory"));
-    bytes.map_err(|error| unreadable(url, &error))
-}
-
-/// A number in `INFO`; `None` if the server does not say, or the user may not ask.
-pub(super) fn info(redis: &mut Client, section: &str, field: &str) -> io::Result<Option<u64>> {
-    let info = text(redis.call(&[b"INFO", section.as_bytes()])?).unwrap_or_default();
-    let info = String::from_utf8_lossy(&info);
-    let value = info
-        .lines()
-        .find_map(|it| it.strip_prefix(field)?.strip_prefix(':'));
-    Ok(value.and_then(|value| value.parse().ok()))
+fn copy_key(server: &mut Server, key: &Key, fetched: Fetched, sink: &mut Sink) -> Result<(), Stop> {
+    let expiry = fetched.ttl.left_ms().map_or(Expiry::Never, Expiry::In);
+    let collection = match fetched.value {
+        Value::String(value) => return sink.put(key.clone(), value, expiry).map_err(Stop::Sink),
+        Value::Collection(collection) => collection,
+        Value::Unreadable(why) => return Err(Stop::Key(why)),
+        Value::Dump(_) => unreachable!("a copy reads collections in pages"),
+    };
+    sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
+    let read = Reader {
+        server,
+        key: &key.name,
+        ttl_command: b"HPTTL",
+        on_row: &mut |row_type, row| sink.row(row_type, row).map_err(Stop::Sink),
+    }
+    .read(collection);
+    match read {
+        // The key has expired meanwhile, so rows may be missing.
+        Ok(()) | Err(Stop::Key(_)) if fetched.ttl.left_ms() == Some(0) => sink.abandon(),
+        read => read?,
+    }
+    sink.finish().map_err(Stop::Sink)
 }
 
 /// What a server tells about its writes so far.
@@ -143,15 +244,17 @@ enum Writes {
 }
 
 impl Writes {
-    fn of(redis: &mut Client) -> io::Result<Option<Self>> {
-        if info(redis, "raft", "raft_last_write")?.is_some() {
+    fn of(server: &mut Server) -> io::Result<Option<Self>> {
+        if server.info.is_raftkv() {
             // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
-            redis.call(&[b"DBSIZE"])?;
-            let last = info(redis, "raft", "raft_last_write")?;
-            return Ok(last.map(Self::Last));
+            server.call(&[b"DBSIZE"]).map(drop)?;
         }
-        let since = info(redis, "persistence", "rdb_changes_since_last_save")?;
-        let saved_at = info(redis, "persistence", "rdb_last_save_time")?;
+        server.refresh()?;
+        if let Some(last) = server.info.number("raft_last_write") {
+            return Ok(Some(Self::Last(last)));
+        }
+        let since = server.info.number("rdb_changes_since_last_save");
+        let saved_at = server.info.number("rdb_last_save_time");
         Ok(saved_at
             .zip(since)
             .map(|(saved_at, since)| Self::Counted { saved_at, since }))
@@ -200,9 +303,7 @@ pub(super) fn unreadable(url: &Url, error: &io::Error) -> Failure {
 }
 
 pub(super) fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
-    let tls = url.tls.clone().map(Credentials::read);
-    let tls = tls.transpose().map_err(io::Error::other)?;
-    let mut redis = Client::connect(&url.address, tls.as_ref(), timeout)?;
+    let mut redis = Client::connect_to_source(&url.address, url.tls.as_ref(), timeout)?;
     if !url.login.is_empty() {
         let login = url.login.iter().map(Vec::as_slice);
         let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
@@ -223,163 +324,8 @@ fn text(reply: Reply) -> io::Result<Vec<u8>> {
 
 pub(super) fn unexpected(reply: Reply) -> io::Error {
     match reply {
+        Reply::Error(why) if is_temporary(&why) => temporary(why),
         Reply::Error(why) => io::Error::other(why),
         _ => io::Error::other("unexpected reply"),
     }
-}
-
-/// Points out keys that are not in this database, and returns whether the server has any. A user
-/// may lack the right to `INFO`.
-pub(super) fn note_other_keys(
-    redis: &mut Client,
-    database: u32,
-    report: &Report,
-) -> io::Result<bool> {
-    let mut has_others = false;
-    let info = text(redis.call(&[b"INFO"])?).unwrap_or_default();
-    for line in String::from_utf8_lossy(&info).lines() {
-        let other = line
-            .strip_prefix("db")
-            .and_then(|it| it.split_once(":keys="));
-        if let Some(Ok(other)) = other.map(|(number, _)| number.parse::<u32>())
-            && other != database
-        {
-            let note = format!("database {other} has keys too: end the URL in /{other} for them");
-            report.note(&note);
-            has_others = true;
-        } else if line == "cluster_enabled:1" {
-            let note = "this is one node of a Redis Cluster: import each primary";
-            report.note(note);
-        }
-    }
-    Ok(has_others)
-}
-
-/// A page of the keys that match a pattern, and the next cursor.
-pub(super) fn scan(
-    redis: &mut Client,
-    cursor: &[u8],
-    pattern: &[u8],
-) -> io::Result<(Vec<u8>, Vec<Bytes>)> {
-    let next = match redis.call(&[b"SCAN", cursor, b"MATCH", pattern, b"COUNT", COUNT])? {
-        Reply::Array(2) => text(redis.read()?)?,
-        other => return Err(unexpected(other)),
-    };
-    let keys = match redis.read()? {
-        Reply::Array(count) => (0..count).map(|_| text(redis.read()?).map(Bytes::from)),
-        other => return Err(unexpected(other)),
-    };
-    Ok((next, keys.collect::<io::Result<_>>()?))
-}
-
-fn copy(redis: &mut Client, database: u8, sink: &mut Sink) -> Result<(), Stop> {
-    let pattern = super::pattern(sink.prefix);
-    let (mut cursor, mut has_field_ttls) = (b"0".to_vec(), true);
-    loop {
-        let names;
-        (cursor, names) = scan(redis, &cursor, &pattern)?;
-        let keys = names
-            .into_iter()
-            .map(|name| Key { database, name })
-            .collect();
-        let collections = copy_strings(redis, keys, sink)?;
-        copy_collections(redis, collections, &mut has_field_ttls, sink)?;
-        if cursor == b"0" {
-            return Ok(());
-        }
-        if sink.interrupt.is_set() {
-            return Err(Stop::Sink(Failure::Interrupted));
-        }
-    }
-}
-
-fn expiry(ttl: i64) -> Expiry {
-    u64::try_from(ttl).map_or(Expiry::Never, Expiry::In)
-}
-
-/// Returns the keys of other types.
-fn copy_strings(
-    redis: &mut Client,
-    keys: Vec<Key>,
-    sink: &mut Sink,
-) -> Result<Vec<(Key, Expiry)>, Stop> {
-    for key in &keys {
-        redis.queue(&[b"PTTL", &key.name]);
-        redis.queue(&[b"GET", &key.name]);
-    }
-    let mut other_types = Vec::new();
-    for key in keys {
-        match (redis.read()?, redis.read()?) {
-            // Deleted or expired since the scan.
-            (_, Reply::Null) | (Reply::Integer(-2), _) => {}
-            (Reply::Integer(ttl), Reply::Text(value)) => {
-                sink.put(key, value.into(), expiry(ttl))
-                    .map_err(Stop::Sink)?;
-            }
-            (Reply::Integer(ttl), Reply::Error(why)) if why.starts_with("WRONGTYPE") => {
-                other_types.push((key, expiry(ttl)));
-            }
-            (Reply::Error(why), _) | (_, Reply::Error(why)) => sink.report.skip_key(&key, &why),
-            (_, Reply::TooLong(len)) => {
-                let why = format!("the value has {len} bytes, more than any cluster takes");
-                sink.report.skip_key(&key, &why);
-            }
-            (_, other) => return Err(unexpected(other).into()),
-        }
-    }
-    Ok(other_types)
-}
-
-fn copy_collections(
-    redis: &mut Client,
-    keys: Vec<(Key, Expiry)>,
-    has_field_ttls: &mut bool,
-    sink: &mut Sink,
-) -> Result<(), Stop> {
-    for (key, _) in &keys {
-        redis.queue(&[b"TYPE", &key.name]);
-    }
-    let types = keys.iter().map(|_| redis.read());
-    let types = types.collect::<io::Result<Vec<_>>>()?;
-    for ((key, expiry), reply) in keys.into_iter().zip(types) {
-        let copied = match text(reply) {
-            // Deleted or expired since the scan.
-            Ok(name) if name == b"none" => Ok(()),
-            Ok(name) => copy_collection(redis, (&key, expiry), &name, has_field_ttls, sink),
-            Err(why) => Err(Stop::Key(why.to_string())),
-        };
-        match copied {
-            Err(Stop::Key(why)) => {
-                sink.abandon();
-                sink.report.skip_key(&key, &why);
-            }
-            other => other?,
-        }
-    }
-    Ok(())
-}
-
-fn copy_collection(
-    redis: &mut Client,
-    (key, expiry): (&Key, Expiry),
-    type_name: &[u8],
-    has_field_ttls: &mut bool,
-    sink: &mut Sink,
-) -> Result<(), Stop> {
-    let row_type = RowType::named(type_name).ok_or_else(|| {
-        Stop::Key(match type_name {
-            b"string" => "it was replaced while it was being read: import it again".into(),
-            _ => format!("the type {} is not supported", type_name.escape_ascii()),
-        })
-    })?;
-    sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
-    let key = &key.name;
-    let mut reader = Reader {
-        redis,
-        sink,
-        key,
-        has_field_ttls,
-    };
-    reader.copy(row_type)?;
-    sink.finish().map_err(Stop::Sink)
 }

@@ -1,69 +1,22 @@
 //! Reads one collection of a running Redis in pages, as rows.
 
-use std::io;
+use std::collections::HashSet;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::redis::{Stop, unexpected};
-use super::sink::Sink;
-use crate::cli::resp::{Client, Reply};
+use super::redis_pages::{Extent, Pages, reply_bytes};
+use super::redis_replies::{Tree, count};
+use super::redis_server::Server;
+use crate::cli::resp::Reply;
 use crate::kv::collection::rows::{self, RowType};
 
-/// The elements per request.
-const PAGE: usize = 500;
-/// No reply that is read here is nested deeper.
-const MAX_DEPTH: usize = 8;
-
-/// A whole reply. Numbers are in decimal, and null is an empty word.
-enum Tree {
-    Word(Bytes),
-    List(Vec<Tree>),
-}
-
-impl Tree {
-    /// Reads to the end of the reply even after an error in it, which goes to `problem`.
-    fn read(redis: &mut Client, depth: usize, problem: &mut Option<String>) -> io::Result<Self> {
-        let why = match redis.read()? {
-            Reply::Text(text) => return Ok(Self::Word(text.into())),
-            Reply::Integer(number) => return Ok(Self::Word(number.to_string().into())),
-            Reply::Null => return Ok(Self::Word(Bytes::new())),
-            Reply::Array(len) if depth < MAX_DEPTH => {
-                let items = (0..len).map(|_| Self::read(redis, depth + 1, problem));
-                return items.collect::<io::Result<_>>().map(Self::List);
-            }
-            Reply::Error(why) => why,
-            Reply::TooLong(len) => {
-                format!("an element has {len} bytes, more than any cluster takes")
-            }
-            other => return Err(unexpected(other)),
-        };
-        problem.get_or_insert(why);
-        Ok(Self::Word(Bytes::new()))
-    }
-
-    fn items(&self) -> &[Tree] {
-        match self {
-            Self::List(items) => items,
-            Self::Word(_) => &[],
-        }
-    }
-
-    /// All words, at any depth.
-    fn words(&self) -> Vec<Bytes> {
-        match self {
-            Self::Word(word) => vec![word.clone()],
-            Self::List(items) => items.iter().flat_map(Self::words).collect(),
-        }
-    }
-
-    /// A value of a map. Versions before 7.0 lack some, which get the default.
-    fn field(&self, name: &str, default: &'static str) -> Bytes {
-        let found = self.items().chunks(2).find_map(|pair| match pair {
-            [Self::Word(key), Self::Word(value)] if key == name => Some(value.clone()),
-            _ => None,
-        });
-        found.unwrap_or(default.into())
-    }
+#[derive(Clone, Copy)]
+pub struct Collection {
+    pub row_type: RowType,
+    /// Its memory at the source, if that is known.
+    pub bytes: Option<u64>,
 }
 
 fn number(word: &[u8]) -> u64 {
@@ -71,80 +24,126 @@ fn number(word: &[u8]) -> u64 {
     number.unwrap_or(0)
 }
 
-/// Passes the rows of a key to a sink, in which the collection has begun.
+/// Passes each row of a key to `on_row`, once.
 pub struct Reader<'a, 'b> {
-    pub redis: &'a mut Client,
-    pub sink: &'a mut Sink<'b>,
+    pub server: &'a mut Server<'b>,
     pub key: &'a [u8],
-    /// Cleared once the source turns out not to have `HPTTL`.
-    pub has_field_ttls: &'a mut bool,
+    /// Gives the third word of a hash field with a TTL: `HPTTL` or `HPEXPIRETIME`.
+    pub ttl_command: &'static [u8],
+    pub on_row: &'a mut dyn FnMut(RowType, Vec<Bytes>) -> Result<(), Stop>,
 }
 
 impl Reader<'_, '_> {
-    pub fn copy(&mut self, row_type: RowType) -> Result<(), Stop> {
+    pub fn read(&mut self, collection: Collection) -> Result<(), Stop> {
+        let pages = self.pages(collection)?;
+        let row_type = collection.row_type;
         match row_type {
-            RowType::List => self.by_rank(row_type, b"LRANGE", &[]),
-            RowType::SortedSet => self.by_rank(row_type, b"ZRANGE", &[b"WITHSCORES"]),
-            RowType::Set => self.by_cursor(row_type, b"SSCAN", 1),
-            RowType::Hash => self.by_cursor(row_type, b"HSCAN", 2),
-            _ => self.stream(),
+            RowType::List => self.by_rank(row_type, b"LRANGE", &[], pages),
+            RowType::SortedSet => self.by_rank(row_type, b"ZRANGE", &[b"WITHSCORES"], pages),
+            RowType::Set => self.by_cursor(row_type, b"SSCAN", 1, pages),
+            RowType::Hash => self.by_cursor(row_type, b"HSCAN", 2, pages),
+            _ => self.stream(pages),
         }
     }
 
+    fn pages(&mut self, collection: Collection) -> Result<Pages, Stop> {
+        let extent = match collection.bytes {
+            Some(bytes) if bytes <= reply_bytes(&self.server.info) => return Ok(Pages::of_small()),
+            Some(bytes) => {
+                let name = match collection.row_type {
+                    RowType::List => "LLEN",
+                    RowType::SortedSet => "ZCARD",
+                    RowType::Set => "SCARD",
+                    RowType::Hash => "HLEN",
+                    _ => "XLEN",
+                };
+                let elements = count(self.server.call(&[name.as_bytes(), self.key])?);
+                elements.map(|elements| Extent { bytes, elements })
+            }
+            None => None,
+        };
+        Ok(Pages::of_large(extent, &self.server.info))
+    }
+
     fn call(&mut self, words: &[&[u8]]) -> Result<Tree, Stop> {
-        self.redis.queue(words);
-        let mut problem = None;
-        let tree = Tree::read(self.redis, 0, &mut problem)?;
-        problem.map_or(Ok(tree), |why| Err(Stop::Key(why)))
+        self.server.call(words)?.map_err(Stop::Key)
     }
 
     fn row(&mut self, row_type: RowType, row: Vec<Bytes>) -> Result<(), Stop> {
         let words: Vec<&[u8]> = row.iter().map(|word| &word[..]).collect();
         row_type.parse(&words).map_err(Stop::Key)?;
-        self.sink.row(row_type, row).map_err(Stop::Sink)
+        (self.on_row)(row_type, row)
     }
 
-    fn by_rank(&mut self, row_type: RowType, name: &[u8], options: &[&[u8]]) -> Result<(), Stop> {
+    fn by_rank(
+        &mut self,
+        row_type: RowType,
+        name: &[u8],
+        options: &[&[u8]],
+        mut pages: Pages,
+    ) -> Result<(), Stop> {
         let width = 1 + options.len();
-        for start in (0..).step_by(PAGE) {
-            let [first, last] = [start, start + PAGE - 1].map(|rank| rank.to_string());
+        let mut start = 0;
+        loop {
+            let count = pages.count(reply_bytes(&self.server.info));
+            let [first, last] = [start, start + count - 1].map(|rank: usize| rank.to_string());
             let command = [name, self.key, first.as_bytes(), last.as_bytes()];
             let words = self.call(&[&command, options].concat())?.words();
+            pages.record(words.chunks(width));
             for row in words.chunks(width) {
                 self.row(row_type, row.to_vec())?;
             }
-            if words.len() < PAGE * width {
-                break;
+            if words.len() < count * width {
+                return Ok(());
             }
+            start += count;
         }
-        Ok(())
     }
 
-    fn by_cursor(&mut self, row_type: RowType, name: &[u8], width: usize) -> Result<(), Stop> {
-        let (mut cursor, count) = (Bytes::from("0"), PAGE.to_string());
+    fn by_cursor(
+        &mut self,
+        row_type: RowType,
+        name: &[u8],
+        width: usize,
+        mut pages: Pages,
+    ) -> Result<(), Stop> {
+        let mut cursor = Bytes::from("0");
+        // A scan repeats elements if the table shrinks, or if it starts over.
+        let mut seen = HashSet::new();
         loop {
+            let count = pages.count(reply_bytes(&self.server.info)).to_string();
+            let run_id = self.server.run_id();
             let page = self.call(&[name, self.key, &cursor, b"COUNT", count.as_bytes()])?;
             let [Tree::Word(next), found] = page.items() else {
                 return Err(unexpected(Reply::Null).into());
             };
-            let mut rows: Vec<_> = found.words().chunks(width).map(<[_]>::to_vec).collect();
-            if row_type == RowType::Hash && *self.has_field_ttls && !rows.is_empty() {
+            let words = found.words();
+            pages.record(words.chunks(width));
+            let new = words
+                .chunks(width)
+                .filter(|row| seen.insert(xxh3_128(&row[0])));
+            let mut rows: Vec<_> = new.map(<[_]>::to_vec).collect();
+            if row_type == RowType::Hash && self.server.has_field_ttls && !rows.is_empty() {
                 rows = self.with_ttls(rows)?;
             }
             for row in rows {
                 self.row(row_type, row)?;
             }
-            if next == "0" {
+            if self.server.run_id() != run_id {
+                // A cursor is valid only in the process that has issued it.
+                cursor = "0".into();
+            } else if next == "0" {
                 return Ok(());
+            } else {
+                cursor = next.clone();
             }
-            cursor = next.clone();
         }
     }
 
     /// Adds to the rows of a hash the TTLs of their fields, and drops fields that are gone by now.
     fn with_ttls(&mut self, rows: Vec<Vec<Bytes>>) -> Result<Vec<Vec<Bytes>>, Stop> {
         let count = rows.len().to_string();
-        let mut command = vec![&b"HPTTL"[..], self.key, b"FIELDS", count.as_bytes()];
+        let mut command = vec![self.ttl_command, self.key, b"FIELDS", count.as_bytes()];
         command.extend(rows.iter().map(|row| &row[0][..]));
         let ttls = match self.call(&command) {
             // Redis before 7.4, or a cluster that is not upgraded.
@@ -152,7 +151,7 @@ impl Reader<'_, '_> {
                 if why.starts_with("ERR unknown command")
                     || why.starts_with("ERR this command needs cluster version") =>
             {
-                *self.has_field_ttls = false;
+                self.server.has_field_ttls = false;
                 return Ok(rows);
             }
             reply => reply?.words(),
@@ -172,19 +171,25 @@ impl Reader<'_, '_> {
         Ok(rows.collect())
     }
 
-    /// Calls `each` with the words of every item of `command START + [COUNT] PAGE`.
+    /// Calls `each` with the words of every item of `command START + [COUNT] N`.
     fn by_id(
         &mut self,
-        (command, count_option): (&[&[u8]], &[&[u8]]),
+        command: &[&[u8]],
+        count_option: &[&[u8]],
+        mut pages: Pages,
         mut each: impl FnMut(&mut Self, Vec<Bytes>) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
-        let (mut start, count) = (Some("0-0".to_string()), PAGE.to_string());
+        let mut start = Some("0-0".to_string());
         while let Some(from) = start.take() {
+            let count = pages.count(reply_bytes(&self.server.info));
+            let limit = count.to_string();
             let range = [from.as_bytes(), b"+"];
-            let page = self.call(&[command, &range, count_option, &[count.as_bytes()]].concat())?;
-            for words in page.items().iter().map(Tree::words) {
+            let page = self.call(&[command, &range, count_option, &[limit.as_bytes()]].concat())?;
+            let items = Vec::from_iter(page.items().iter().map(Tree::words));
+            pages.record(items.iter().map(Vec::as_slice));
+            for words in items {
                 let id = rows::id(words.first().map_or(&[], |id| id)).map_err(Stop::Key)?;
-                let next = id.next().filter(|_| page.items().len() == PAGE);
+                let next = id.next().filter(|_| page.items().len() == count);
                 start = next.map(|id| id.to_string());
                 each(self, words)?;
             }
@@ -192,9 +197,9 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    fn stream(&mut self) -> Result<(), Stop> {
+    fn stream(&mut self, pages: Pages) -> Result<(), Stop> {
         let key = self.key;
-        self.by_id((&[b"XRANGE", key], &[b"COUNT"]), |this, entry| {
+        self.by_id(&[b"XRANGE", key], &[b"COUNT"], pages, |this, entry| {
             this.row(RowType::Stream, entry)
         })?;
         let info = self.call(&[b"XINFO", b"STREAM", key])?;
@@ -224,12 +229,17 @@ impl Reader<'_, '_> {
             let row = vec![group.clone(), consumer.field("name", ""), seen];
             self.row(RowType::Consumer, row)?;
         }
-        self.by_id((&[b"XPENDING", key, &group], &[]), |this, mut row| {
-            if let [_id, _consumer, idle, _deliveries] = &mut row[..] {
-                *idle = time(idle);
-            }
-            row.insert(0, group.clone());
-            this.row(RowType::Pending, row)
-        })
+        self.by_id(
+            &[b"XPENDING", key, &group],
+            &[],
+            Pages::default(),
+            |this, mut row| {
+                if let [_id, _consumer, idle, _deliveries] = &mut row[..] {
+                    *idle = time(idle);
+                }
+                row.insert(0, group.clone());
+                this.row(RowType::Pending, row)
+            },
+        )
     }
 }

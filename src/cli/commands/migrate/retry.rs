@@ -22,16 +22,21 @@ pub trait Transient {
 
 impl Transient for io::Error {
     fn is_transient(&self) -> bool {
-        // The final kinds are listed, because a failed name lookup has no kind that can be named.
-        !matches!(
-            self.kind(),
-            ErrorKind::Other
-                | ErrorKind::InvalidData
-                | ErrorKind::InvalidInput
-                | ErrorKind::PermissionDenied
-                | ErrorKind::StorageFull
-                | ErrorKind::Unsupported
-        )
+        match self.kind() {
+            // A proxy closes the connection during the TLS handshake while its server is down.
+            ErrorKind::Other => self.to_string() == crate::tls::HUNG_UP,
+            ErrorKind::InvalidData
+            | ErrorKind::InvalidInput
+            | ErrorKind::NotFound
+            | ErrorKind::PermissionDenied
+            | ErrorKind::ReadOnlyFilesystem
+            | ErrorKind::StorageFull
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::FileTooLarge
+            | ErrorKind::Unsupported => false,
+            // This includes a failed name lookup, whose kind cannot be named.
+            _ => true,
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where the sources of an import put their keys: filters, counts, reports and writes them.
 
-use std::cell::Cell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::io;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub struct Report {
     pub skipped: Cell<u64>,
     /// Set once the import is known not to be a true copy, although no key was skipped.
     pub is_inconsistent: Cell<bool>,
+    noted_once: RefCell<HashSet<String>>,
     is_quiet: bool,
 }
 
@@ -38,6 +39,7 @@ impl Report {
             bar: progress_bar("importing {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
             is_inconsistent: Cell::new(false),
+            noted_once: RefCell::default(),
             is_quiet: false,
         }
     }
@@ -48,6 +50,7 @@ impl Report {
             bar: progress_bar("checking the quota {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
             is_inconsistent: Cell::new(false),
+            noted_once: RefCell::default(),
             is_quiet: true,
         }
     }
@@ -55,6 +58,12 @@ impl Report {
     pub fn note(&self, text: &str) {
         if !self.is_quiet {
             self.bar.suspend(|| write_line(&mut io::stderr(), text));
+        }
+    }
+
+    pub fn note_once(&self, text: &str) {
+        if self.noted_once.borrow_mut().insert(text.into()) {
+            self.note(text);
         }
     }
 
@@ -246,6 +255,17 @@ impl Sink<'_> {
     pub fn abandon(&mut self) {
         self.open = None;
         self.loader.iter_mut().for_each(Loader::abandon);
+    }
+
+    /// Resets the counts, because the source is read again from its start.
+    pub fn start_over(&mut self) -> Result<(), Failure> {
+        if let Some(loader) = &mut self.loader {
+            loader.flush()?;
+            loader.written = 0;
+        }
+        self.accepted = 0;
+        self.report.skipped.set(0);
+        Ok(())
     }
 
     pub fn check_interrupt(&self) -> Result<(), Failure> {

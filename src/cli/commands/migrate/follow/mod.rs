@@ -12,6 +12,7 @@ mod redis_commands;
 mod redis_comparison;
 mod redis_forms;
 mod replication;
+mod withdrawal;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

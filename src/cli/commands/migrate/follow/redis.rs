@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::redis_commands::{Command, Translator};
 use super::replication::{self, Stream};
 use super::{Comparison, Followed, MAX_OUTAGE, POLL, Progress, Source, Until, redis_comparison};
-use crate::cli::commands::migrate::redis::{Url, connect, info, unreadable};
+use crate::cli::commands::migrate::redis::{Url, connect, unreadable};
+use crate::cli::commands::migrate::redis_replies::Info;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
@@ -86,7 +87,7 @@ pub fn start<'a>(
 }
 
 fn head(redis: &mut Client) -> io::Result<u64> {
-    let offset = info(redis, "replication", "master_repl_offset")?;
+    let offset = Info::read(redis)?.offset();
     offset.ok_or_else(|| {
         io::Error::other("it does not tell its offset. --follow needs the right to INFO")
     })
@@ -252,7 +253,6 @@ impl Source for Following<'_, '_> {
             .into_iter()
             .try_for_each(|batch| self.apply(batch))?;
         self.0.progress.position = self.0.stream.offset;
-        self.0.stream.acknowledge();
         Ok(())
     }
 

@@ -11,7 +11,8 @@ use super::redis::{Following, Replica};
 use super::redis_commands::Command;
 use super::{Comparison, DIFFERENT, EXTRA, MISSING, Source};
 use crate::cli::commands::migrate::rdb::unix_ms;
-use crate::cli::commands::migrate::redis::{scan, unexpected};
+use crate::cli::commands::migrate::redis::{unexpected, unreadable};
+use crate::cli::commands::migrate::redis_server::{Cursor, Server};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
@@ -197,10 +198,11 @@ fn exact_ttls(key: &Bytes, summary: Summary) -> impl Iterator<Item = Command> + 
 
 pub(super) fn run(source: &mut Following, comparison: &mut Comparison) -> Result<(), Failure> {
     let (database, writes) = (source.0.database, source.progress().writes);
-    let mut cursor = b"0".to_vec();
-    loop {
-        let keys;
-        (cursor, keys) = source.0.ask(|redis| scan(redis, &cursor, b"*"))?;
+    let url = source.0.url;
+    let failed = |error: io::Error| unreadable(url, &error);
+    let mut server = Server::open(url, super::MAX_OUTAGE).map_err(failed)?;
+    let mut cursor = Cursor::default();
+    while let Some(keys) = server.scan(&mut cursor, b"*").map_err(failed)? {
         comparison.count(keys.len());
         let mut differing = source.0.compare(keys)?;
         for _ in 1..ATTEMPTS {
@@ -214,9 +216,6 @@ pub(super) fn run(source: &mut Following, comparison: &mut Comparison) -> Result
         }
         for (name, how) in differing {
             comparison.differs(&Key { database, name }, &how);
-        }
-        if cursor == b"0" {
-            break;
         }
     }
     find_extra_keys(source, comparison)

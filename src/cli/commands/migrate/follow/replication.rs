@@ -1,25 +1,34 @@
 //! Connects to Redis as a replica: receives its RDB file, and then its stream of commands.
+//!
+//! The import cannot take over from the source, so it never acknowledges an offset that the source
+//! has reached. `FAILOVER` therefore does not choose it, and `WAIT` does not count it. It announces
+//! no port, so Sentinel cannot promote it. [`withdrawal`] covers the other uses of replicas.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::MAX_OUTAGE;
 use super::backlog::Backlog;
+use super::withdrawal::{self, Phase};
 use crate::cli::commands::migrate::redis::{Url, connect};
+use crate::cli::commands::migrate::redis_replies::{Info, is_temporary, temporary};
+use crate::cli::commands::migrate::retry::{self, MAX_OUTAGE};
 use crate::cli::commands::migrate::spool::Appender;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::resp::encode;
+use crate::cli::resp::{Client, closed, encode};
 use crate::cli::socket::Socket;
 
 /// Redis starts the stream only after an acknowledgement that follows the end of its fork.
 const ACK_INTERVAL: Duration = Duration::from_millis(100);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A connection that is silent for this long is replaced. By default, Redis pings every 10 seconds.
+const MAX_SILENCE: Duration = Duration::from_secs(25);
+const LOST: &str = "the source no longer has the changes since the connection was lost";
 const MAX_LINE: u64 = 4096;
 
 /// The commands that follow the RDB file.
@@ -36,7 +45,20 @@ pub struct Stream {
 #[derive(Default)]
 struct Shared {
     backlog: Backlog,
-    applied: AtomicU64,
+    /// The replication ids that the stream has had. It gets a new one when a replica takes over.
+    histories: Mutex<Vec<String>>,
+    reconnects: AtomicU64,
+}
+
+/// Whether an error of a [`Stream`] means that the source must be copied again.
+pub fn is_position_lost(error: &io::Error) -> bool {
+    error.to_string() == LOST
+}
+
+/// The offset to acknowledge to a source that is at `offset`. It is neither that nor a later one,
+/// since every command has several bytes.
+fn acknowledgement(offset: u64) -> u64 {
+    u64::from(offset == 0)
 }
 
 fn send(socket: &Socket, words: &[&[u8]]) -> io::Result<()> {
@@ -48,8 +70,9 @@ fn send(socket: &Socket, words: &[&[u8]]) -> io::Result<()> {
 /// The next line. Redis sends empty ones while it prepares the file.
 fn line(input: &mut impl BufRead) -> io::Result<String> {
     let mut line = Vec::new();
-    if input.take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
-        return Err(io::Error::other("the server closed the connection"));
+    input.take(MAX_LINE).read_until(b'\n', &mut line)?;
+    if !line.ends_with(b"\n") {
+        return Err(closed());
     }
     Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
 }
@@ -61,45 +84,84 @@ fn text_line(input: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
             line => return Ok(line),
         }
     }
-    Err(io::ErrorKind::Interrupted.into())
+    Err(ErrorKind::Interrupted.into())
 }
 
-/// Asks for the stream of the history `id` from `offset` on, and returns the reply.
-fn ask(
-    url: &Url,
-    (id, offset): (&str, &str),
-    is_wanted: &dyn Fn() -> bool,
-) -> io::Result<(BufReader<Socket>, String)> {
-    let mut redis = connect(url, MAX_OUTAGE)?;
-    // With `eof`, the source sends its file without writing it to its disk. A refusal is harmless.
-    redis.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
-    // Valkey sends the TTLs of fields only to a replica of this version.
-    redis.call(&[b"REPLCONF", b"version", b"9.0.0"])?;
-    let mut socket = redis.into_socket();
-    send(
-        socket.get_ref(),
-        &[b"PSYNC", id.as_bytes(), offset.as_bytes()],
-    )?;
-    let reply = text_line(&mut socket, is_wanted)?;
-    Ok((socket, reply))
+/// A connection on which `PSYNC` was sent.
+struct Link {
+    socket: BufReader<Socket>,
+    is_streaming: Arc<AtomicBool>,
+}
+
+impl Link {
+    fn open(
+        url: &Url,
+        mut redis: Client,
+        psync: &[&[u8]],
+        shared: Weak<Shared>,
+    ) -> io::Result<Self> {
+        // With `eof`, the source does not write the file to its disk. A refusal is harmless.
+        redis.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+        // Valkey sends the TTLs of fields only to a replica of this version.
+        redis.call(&[b"REPLCONF", b"version", b"9.0.0"])?;
+        let socket = redis.into_socket();
+        send(socket.get_ref(), psync)?;
+        let is_streaming = Arc::new(AtomicBool::new(false));
+        let watched = Arc::downgrade(&is_streaming);
+        withdrawal::watch(url.clone(), socket.get_ref().handle()?, move || {
+            shared.upgrade()?;
+            let is_streaming = watched.upgrade()?.load(Ordering::SeqCst);
+            Some(if is_streaming {
+                Phase::Streaming
+            } else {
+                Phase::Copying
+            })
+        })?;
+        Ok(Self {
+            socket,
+            is_streaming,
+        })
+    }
+}
+
+fn refusal(reply: &str) -> io::Error {
+    let why = reply.trim_start_matches('-').escape_debug().to_string();
+    if is_temporary(&why) {
+        return temporary(why);
+    }
+    io::Error::other(format!(
+        "it refuses a replica: {why}. --follow needs the rights to PSYNC and REPLCONF"
+    ))
 }
 
 /// Downloads the RDB file, and starts to read the stream.
 pub fn start(url: &Url, interrupt: &Interrupt) -> io::Result<(File, Stream)> {
-    let is_wanted = || !interrupt.is_set();
-    let (mut socket, reply) = ask(url, ("?", "-1"), &is_wanted)?;
+    let is_wanted = &|| !interrupt.is_set();
+    retry::run(is_wanted, || start_once(url, is_wanted))
+}
+
+fn start_once(url: &Url, is_wanted: &dyn Fn() -> bool) -> io::Result<(File, Stream)> {
+    let mut redis = connect(url, MAX_OUTAGE)?;
+    let info = Info::read(&mut redis)?;
+    if let Some(why) = withdrawal::reason(&mut redis, &info, Phase::Copying)? {
+        return Err(temporary(why));
+    }
+    let shared = Arc::new(Shared::default());
+    let mut link = Link::open(
+        url,
+        redis,
+        &[b"PSYNC", b"?", b"-1"],
+        Arc::downgrade(&shared),
+    )?;
+    let reply = text_line(&mut link.socket, is_wanted)?;
     let start = reply
         .strip_prefix("+FULLRESYNC ")
         .and_then(|it| it.split_once(' '));
     let Some((id, Ok(offset))) = start.map(|(id, offset)| (id.to_string(), offset.parse())) else {
-        return Err(io::Error::other(format!(
-            "it refuses a replica: {}. --follow needs the rights to PSYNC and REPLCONF",
-            reply.trim_start_matches('-').escape_debug()
-        )));
+        return Err(refusal(&reply));
     };
-    let file = download(&mut socket, &is_wanted)?;
-    let shared = Arc::new(Shared::default());
-    shared.applied.store(offset, Ordering::SeqCst);
+    let file = download(&mut link.socket, is_wanted)?;
+    shared.histories.lock().push(id.clone());
     let mut receiver = Receiver {
         url: url.clone(),
         id,
@@ -109,15 +171,14 @@ pub fn start(url: &Url, interrupt: &Interrupt) -> io::Result<(File, Stream)> {
     thread::Builder::new()
         .name("replica".into())
         .spawn(move || {
-            if let (Err(error), Some(shared)) = (receiver.run(socket), receiver.shared.upgrade()) {
+            if let (Err(error), Some(shared)) = (receiver.run(link), receiver.shared.upgrade()) {
                 shared.backlog.end(error.to_string());
             }
         })?;
-    let (piece, used) = (Vec::new(), 0);
     let stream = Stream {
         shared,
-        piece,
-        used,
+        piece: Vec::new(),
+        used: 0,
         offset,
     };
     Ok((file, stream))
@@ -136,10 +197,14 @@ fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
     let len = len.ok_or_else(|| io::Error::other(header.escape_debug().to_string()))?;
     let (mut saved, mut tail) = (Appender::new()?, Vec::new());
     while saved.len < len && mark != Some(&tail) {
-        let bytes = socket.fill_buf()?;
+        let bytes = match socket.fill_buf() {
+            // Only a part of a TLS record has arrived.
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            bytes => bytes?,
+        };
         let bytes = &bytes[..(len - saved.len).min(bytes.len() as u64) as usize];
         if bytes.is_empty() || !is_wanted() {
-            return Err(io::Error::other("the transfer of its RDB file ended early"));
+            return Err(temporary("the transfer of its RDB file ended early"));
         }
         saved.write_all(bytes)?;
         let kept = mark.map_or(0, <[u8]>::len);
@@ -157,72 +222,109 @@ struct Receiver {
     id: String,
     /// The source's offset after the last byte that was received.
     offset: u64,
-    shared: std::sync::Weak<Shared>,
+    shared: Weak<Shared>,
 }
 
 impl Receiver {
-    fn run(&mut self, mut socket: BufReader<Socket>) -> io::Result<()> {
+    fn run(&mut self, mut link: Link) -> io::Result<()> {
+        let shared = self.shared.clone();
         loop {
-            self.receive(socket)?;
-            socket = self.reconnect()?;
+            self.receive(link)?;
+            link = loop {
+                self.shared()?.reconnects.fetch_add(1, Ordering::SeqCst);
+                match retry::run(&|| shared.strong_count() > 0, || self.reconnect())? {
+                    Some(link) => break link,
+                    None => thread::sleep(ACK_INTERVAL),
+                }
+            };
         }
     }
 
+    /// Fails once the stream is dropped.
+    fn shared(&self) -> io::Result<Arc<Shared>> {
+        self.shared.upgrade().ok_or_else(closed)
+    }
+
     /// Returns without an error when the connection is lost.
-    fn receive(&mut self, socket: BufReader<Socket>) -> io::Result<()> {
-        self.keep(socket.buffer())?;
-        let socket = Arc::new(socket.into_inner());
-        let (sender, shared) = (Arc::downgrade(&socket), self.shared.clone());
+    fn receive(&mut self, link: Link) -> io::Result<()> {
+        link.is_streaming.store(true, Ordering::SeqCst);
+        self.keep(link.socket.buffer())?;
+        let socket = Arc::new(link.socket.into_inner());
+        socket.handle()?.set_read_timeout(Some(MAX_SILENCE))?;
+        let sender = Arc::downgrade(&socket);
+        let offset = acknowledgement(self.offset).to_string();
         thread::Builder::new()
             .name("acknowledge".into())
             .spawn(move || {
-                while let Some((socket, shared)) = sender.upgrade().zip(shared.upgrade()) {
-                    let applied = shared.applied.load(Ordering::SeqCst).to_string();
+                while let Some(socket) = sender.upgrade() {
                     // The receiver notices a lost connection.
-                    let _ = send(&socket, &[b"REPLCONF", b"ACK", applied.as_bytes()]);
+                    let _ = send(&socket, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
                     thread::sleep(ACK_INTERVAL);
                 }
             })?;
         let mut buffer = vec![0; 64 << 10];
-        while let Ok(len @ 1..) = (&*socket).read(&mut buffer) {
-            self.keep(&buffer[..len])?;
+        loop {
+            match (&*socket).read(&mut buffer) {
+                Ok(len @ 1..) => self.keep(&buffer[..len])?,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                _ => return Ok(()),
+            }
         }
-        Ok(())
     }
 
     fn keep(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let shared = self.shared.upgrade().ok_or(io::ErrorKind::Interrupted)?;
         self.offset += bytes.len() as u64;
-        shared.backlog.push(bytes)
+        self.shared()?.backlog.push(bytes)
     }
 
-    fn reconnect(&mut self) -> io::Result<BufReader<Socket>> {
-        let (next, lost) = ((self.offset + 1).to_string(), Instant::now());
-        let is_wanted = || self.shared.strong_count() > 0;
-        loop {
-            let error = match ask(&self.url, (&self.id, &next), &is_wanted) {
-                Ok((socket, reply)) if reply.starts_with("+CONTINUE") => {
-                    // The history gets a new id when a replica takes over.
-                    if let Some((_, id)) = reply.split_once(' ') {
-                        self.id = id.into();
-                    }
-                    return Ok(socket);
-                }
-                Ok((_, reply)) if reply.starts_with("+FULLRESYNC") => {
-                    return Err(io::Error::other(
-                        "the connection was lost, and the server no longer has the changes since. \
-                         Raise its repl-backlog-size, empty the target database, and import again",
-                    ));
-                }
-                Ok((_, reply)) => io::Error::other(reply.escape_debug().to_string()),
-                Err(error) => error,
-            };
-            if lost.elapsed() > MAX_OUTAGE || !is_wanted() {
-                return Err(error);
-            }
-            thread::sleep(RETRY_DELAY);
+    /// Returns `None` if the import must stay disconnected, and misses nothing by that.
+    fn reconnect(&mut self) -> io::Result<Option<Link>> {
+        let mut redis = connect(&self.url, MAX_SILENCE)?;
+        let info = Info::read(&mut redis)?;
+        if info.is_link_down() {
+            return Err(temporary("it is a replica without a link to its primary"));
         }
+        // A `PSYNC` that cannot continue would make the source fork for a file that nobody reads.
+        if !may_continue(&info, &self.id, self.offset + 1) {
+            return Err(io::Error::other(LOST));
+        }
+        if let Some(why) = withdrawal::reason(&mut redis, &info, Phase::Reconnecting)? {
+            let has_all = info.history() == self.id && info.offset() == Some(self.offset);
+            return if has_all {
+                Ok(None)
+            } else {
+                Err(temporary(why))
+            };
+        }
+        let next = (self.offset + 1).to_string();
+        let psync = [&b"PSYNC"[..], self.id.as_bytes(), next.as_bytes()];
+        let mut link = Link::open(&self.url, redis, &psync, self.shared.clone())?;
+        let reply = text_line(&mut link.socket, &|| self.shared.strong_count() > 0)?;
+        if reply.starts_with("+FULLRESYNC") {
+            return Err(io::Error::other(LOST));
+        }
+        let id = reply
+            .strip_prefix("+CONTINUE")
+            .ok_or_else(|| refusal(&reply))?
+            .trim();
+        if !id.is_empty() && id != self.id {
+            self.id = id.into();
+            self.shared()?.histories.lock().push(id.into());
+        }
+        Ok(Some(link))
     }
+}
+
+/// False if the server is known to lack the history `id` from the offset `next` on.
+fn may_continue(info: &Info, id: &str, next: u64) -> bool {
+    let Some(first) = info.number("repl_backlog_first_byte_offset") else {
+        return true;
+    };
+    let is_inherited =
+        info.field("master_replid2") == id && info.number("second_repl_offset") >= Some(next);
+    (info.history() == id || is_inherited)
+        && info.field("repl_backlog_active") == "1"
+        && first <= next
 }
 
 impl Stream {
@@ -251,9 +353,14 @@ impl Stream {
         length.ok_or_else(|| io::Error::other("its replication stream is malformed"))
     }
 
-    /// Lets the source know that all commands so far are applied.
-    pub fn acknowledge(&self) {
-        self.shared.applied.store(self.offset, Ordering::SeqCst);
+    /// Whether offsets of this history are offsets of the stream. If not, the stream will either
+    /// adopt the history or lose its position.
+    pub fn is_current(&self, history: &str) -> bool {
+        history.is_empty() || self.shared.histories.lock().iter().any(|it| it == history)
+    }
+
+    pub fn reconnects(&self) -> u64 {
+        self.shared.reconnects.load(Ordering::SeqCst)
     }
 }
 
@@ -300,7 +407,34 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_that_were_read_are_acknowledged() {
+    fn no_offset_that_the_source_can_have_is_acknowledged() {
+        for offset in [0, 1, 14, u64::MAX] {
+            let acknowledged = acknowledgement(offset);
+            assert!(
+                acknowledged != offset && acknowledged <= 1,
+                "the import could be promoted"
+            );
+        }
+    }
+
+    #[test]
+    fn a_stream_continues_only_within_the_backlog_of_its_history() {
+        let fields = "master_replid:new master_replid2:old second_repl_offset:20 \
+                      repl_backlog_active:1 repl_backlog_first_byte_offset:10";
+        let info = Info(fields.replace(' ', "\n"));
+        for (id, next, expected) in [
+            ("new", 9, false),
+            ("new", 10, true),
+            ("old", 20, true),
+            ("old", 21, false),
+            ("other", 15, false),
+        ] {
+            assert_eq!(may_continue(&info, id, next), expected, "{id} {next}");
+        }
+    }
+
+    #[test]
+    fn the_offset_follows_the_commands_that_were_read() {
         let mut stream = Stream {
             shared: Arc::default(),
             piece: Vec::new(),
@@ -314,9 +448,7 @@ mod tests {
             .unwrap();
         stream.shared.backlog.end("closed".into());
         assert_eq!(stream.command().unwrap(), ["\r\n"]);
-        assert_eq!(stream.shared.applied.load(Ordering::SeqCst), 0);
-        stream.acknowledge();
-        assert_eq!(stream.shared.applied.load(Ordering::SeqCst), 112);
+        assert_eq!(stream.offset, 112);
         assert!(stream.command().is_err());
     }
 }

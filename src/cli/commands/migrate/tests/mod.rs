@@ -96,7 +96,7 @@ fn any_doubt_about_the_copy_makes_the_exit_code_1() {
 fn following_is_refused_with_an_option_that_it_would_not_obey() {
     for (arguments, is_valid) in [
         ("redis://127.0.0.1 --db 1", true),
-        ("redis://127.0.0.1 --dry-run", false),
+        ("redis://127.0.0.1 --dry-run", true),
         ("redis://127.0.0.1 --prefix a", false),
         ("etcd://127.0.0.1 --prefix a --db 0", true),
         ("etcd://127.0.0.1 --db 1", false),

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::{AT_ONCE, LONG, load, serve};
 use crate::cli::commands::migrate::follow::{self, Followed};
 use crate::cli::commands::migrate::redis::{Url, read};
+use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
@@ -261,7 +262,7 @@ fn a_copy_is_inconsistent_only_if_its_keys_were_certainly_written() {
         source.on_scan = Some(Box::new(|source| source.info = after));
         let report = load(&store(""), |sink| {
             sink.prefix = prefix.as_bytes();
-            read(&source.start(), LONG, sink).unwrap();
+            read(&mut Server::open(&source.start(), LONG).unwrap(), sink).unwrap();
         });
         assert_eq!(
             report.is_inconsistent.get(),
