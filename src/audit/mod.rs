@@ -6,6 +6,7 @@
 //! to the process. `docs/operate/audit.md` defines the format.
 
 mod limiter;
+pub(crate) mod steps;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use crate::users::name::is_plain_name;
 use crate::users::{Principal, Users};
 use limiter::Limiter;
+use steps::Step;
 
 /// The log target of audit records. Refusals have the level `warn`, all others `info`.
 pub const TARGET: &str = "raftkv::audit";
@@ -51,10 +53,11 @@ pub(crate) enum Event {
     Compact,
     Leader,
     Restore,
+    Function,
 }
 
 impl Event {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Login,
         Self::User,
         Self::Member,
@@ -65,6 +68,7 @@ impl Event {
         Self::Compact,
         Self::Leader,
         Self::Restore,
+        Self::Function,
     ];
 
     fn name(self) -> &'static str {
@@ -79,6 +83,7 @@ impl Event {
             Self::Compact => "compact",
             Self::Leader => "leader",
             Self::Restore => "restore",
+            Self::Function => "function",
         }
     }
 }
@@ -124,6 +129,8 @@ pub struct Record {
     details: Vec<(&'static str, Vec<u8>)>,
     /// Whether a front end records this request itself, if it has sent it.
     pub(crate) is_left_to_front_end: bool,
+    /// Set if the request may be one of several that make up a deletion.
+    pub(crate) step: Option<Step>,
 }
 
 impl Record {
@@ -137,6 +144,7 @@ impl Record {
             protocol: None,
             details: Vec::new(),
             is_left_to_front_end: false,
+            step: None,
         }
     }
 
@@ -189,6 +197,15 @@ impl Record {
         let value = &value[..value.len().min(MAX_VALUE)];
         self.details.push((name, value.into()));
         self
+    }
+
+    /// Names a log entry. Indexes repeat after a restore, so the record also has the lineage, as
+    /// the names of backups do. It is 0 while a cluster is being founded.
+    pub(crate) fn at_entry(mut self, short_lineage: u64, index: u64) -> Self {
+        if short_lineage != 0 {
+            self = self.with("lineage", format_args!("{short_lineage:013x}"));
+        }
+        self.with("index", index)
     }
 
     pub(crate) fn started(mut self) -> Self {

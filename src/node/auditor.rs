@@ -11,13 +11,15 @@ use parking_lot::Mutex;
 
 use super::outcome::{AnswerCallback, Waiter};
 use super::shared::Shared;
+use crate::audit::steps::Unfinished;
 use crate::audit::{Event, NATIVE, Outcome, Record};
 use crate::machine::StateMachine;
 use crate::net::ReplyTo;
-use crate::raft::{EntryId, Index, MemberRole, RoleName};
+use crate::raft::{Entry, EntryId, Index, MemberRole, RoleName};
 use crate::users::{ConnectionIdentity, Principal};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
+use crate::wire::replica::gauge;
 
 /// How many unfinished downloads are remembered. A forgotten one is recorded as started again.
 const MAX_DOWNLOADS: usize = 64;
@@ -30,22 +32,44 @@ pub(crate) struct Auditor {
     /// The end of the log that the node found at its start.
     found: EntryId,
     downloads: Arc<Downloads>,
+    deletions: Mutex<Unfinished>,
 }
 
 impl Auditor {
     pub fn new(found: EntryId) -> Self {
-        let downloads = Arc::default();
-        Self { found, downloads }
+        Self {
+            found,
+            downloads: Arc::default(),
+            deletions: Mutex::default(),
+        }
+    }
+
+    /// Pairs each record that is due with the first entry of its command.
+    fn locate(&self, entry: &Entry, records: Vec<Record>) -> Vec<(Record, Index)> {
+        let mut deletions = self.deletions.lock();
+        let located = records.into_iter().filter_map(|record| {
+            let index = match record.step {
+                Some(step) => deletions.follow(step, entry.id.index, entry.time_ms)?,
+                None => entry.id.index,
+            };
+            Some((record, index))
+        });
+        located.collect()
     }
 }
 
 /// Writes the records of the entry that was just applied, unless that is another node's task.
 pub(super) fn applied<S: StateMachine>(
     shared: &Shared<S>,
-    entry: EntryId,
+    entry: &Entry,
     waiter: Option<&Waiter<S::Reply>>,
     records: Vec<Record>,
 ) {
+    let records = shared.auditor.locate(entry, records);
+    if records.is_empty() {
+        return;
+    }
+    let entry = entry.id;
     let found = shared.auditor.found;
     let is_replayed = entry.index <= found.index && entry.term <= found.term;
     let (role, term) = shared.with_raft(|raft| (raft.role(), raft.term()));
@@ -57,13 +81,14 @@ pub(super) fn applied<S: StateMachine>(
         Some(Waiter::Remote(to)) if to.who() != ConnectionIdentity::Node => to.address(),
         _ => None,
     };
-    for mut record in records {
+    let lineage = gauge::shorten(shared.with_raft(|raft| shared.history.lineage(raft)));
+    for (mut record, index) in records {
         match address {
             Some(address) => record = record.client(address, NATIVE),
             None if record.is_left_to_front_end => continue,
             None => {}
         }
-        record = record.with("index", entry.index);
+        record = record.at_entry(lineage, index);
         // The former leader may have recorded it, too.
         if waiter.is_none() && entry.term < term {
             record = record.with("inherited", true);

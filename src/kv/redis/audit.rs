@@ -30,6 +30,9 @@ impl Records {
     pub fn note(&mut self, cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) {
         let record = match spec.name {
             "flushall" | "flushdb" | "flushsome" | "swapdb" => flush(cx, spec, words, result),
+            "deletelibrary" | "flushlibraries" | "putlibraries" => {
+                libraries(cx, spec, words, result)
+            }
             "setmemory" => Some(setting(cx, words, result)),
             _ if spec.group == "native" => native(cx, words, result),
             _ => None,
@@ -46,7 +49,7 @@ impl Records {
             }
             return;
         }
-        if record.event == Event::Flush {
+        if matches!(record.event, Event::Flush | Event::Function) {
             // A script may flush in a loop.
             let omits_repeats = caller == Caller::Script || self.changes.len() >= MAX_REPEATED;
             let earlier = self.flushes.get(&record);
@@ -106,6 +109,20 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
         Ok(Value::Int(1..)) => record.started(),
         result => concluded(record, result),
     })
+}
+
+/// `None` unless the command may remove or replace a function library.
+fn libraries(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option<Record> {
+    let record = by_redis_client(cx, Event::Function);
+    let record = match (spec.name, words) {
+        ("flushlibraries", _) => record.with("action", "flush"),
+        ("deletelibrary", [_, name]) => record.with("action", "delete").with_bytes("name", name),
+        (_, [_, _, policy]) if !policy.eq_ignore_ascii_case(b"append") => {
+            record.with("action", "replace")
+        }
+        _ => return None,
+    };
+    Some(concluded(record, result))
 }
 
 fn setting(cx: &Context, words: &[&[u8]], result: &Outcome) -> Record {

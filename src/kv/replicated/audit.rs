@@ -2,10 +2,15 @@
 //!
 //! A record is made where a command takes effect, so a retry that its session answers has none.
 
+use std::hash::{Hash, Hasher};
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::audit::steps::Step;
 use crate::audit::{Event, Outcome, Record};
 use crate::kv::Revision;
 use crate::kv::api::administration::DatabaseOp;
-use crate::kv::api::command::{OpOf, Reply};
+use crate::kv::api::command::{OpOf, Reply, SessionId};
 use crate::kv::api::transaction::{self, StepOf, TransactionOf};
 use crate::kv::etcd::request::Keys;
 use crate::kv::etcd::response::Refusal;
@@ -47,7 +52,7 @@ pub(in crate::kv) fn operation(
         let OpOf::Transact(asked) = op else {
             return None;
         };
-        return range_deleted(record, asked, reply);
+        return range_deleted(record, database, asked, reply);
     };
     let record = user_change(Record::new(Event::User, principal, users), change);
     Some(match reply {
@@ -59,9 +64,10 @@ pub(in crate::kv) fn operation(
     })
 }
 
-/// `None` unless the transaction has deleted a range with keys, or was to delete all keys.
+/// `None` unless the transaction has deleted a range, or was to delete all keys.
 fn range_deleted(
     record: impl Fn(Event) -> Record,
+    database: u8,
     asked: &TransactionOf<&[u8]>,
     reply: &Reply,
 ) -> Option<Record> {
@@ -80,28 +86,42 @@ fn range_deleted(
         ) => Some((deletes_all(step), *deleted, *more, (*start, *end))),
         _ => None,
     });
+    let mut hasher = Xxh3::new();
+    let mut any_has_more = false;
+    for (_, _, has_more, range) in ranges.clone() {
+        (database, range).hash(&mut hasher);
+        any_has_more |= has_more;
+    }
     let (is_flush, count, has_more, range) = ranges.max_by_key(|it| (it.0, !it.0 && it.1 > 0))?;
-    let record = match is_flush {
-        true => record(Event::Flush),
-        false => with_range(record(Event::Delete), range, count)?,
+    let mut record = if is_flush {
+        record(Event::Flush)
+    } else {
+        with_range(record(Event::Delete), range, count)
     };
+    record.step = Some(Step {
+        session: 0,
+        ranges: hasher.finish(),
+        has_more: any_has_more,
+        is_empty: !is_flush && count == 0,
+    });
     Some(if has_more { record.started() } else { record })
 }
 
-/// `None` if the range had no keys.
-fn with_range(record: Record, (start, end): (&[u8], Option<&[u8]>), keys: u64) -> Option<Record> {
+/// Completes the records of a request with its session, which tells two deletions apart.
+pub(super) fn set_session(records: &mut [Record], session: SessionId) {
+    for step in records.iter_mut().filter_map(|it| it.step.as_mut()) {
+        step.session = session;
+    }
+}
+
+fn with_range(record: Record, (start, end): (&[u8], Option<&[u8]>), keys: u64) -> Record {
     let record = record.with_bytes("start", start);
     let record = end.iter().fold(record, |it, end| it.with_bytes("end", end));
-    (keys > 0).then(|| record.with("keys", keys))
+    record.with("keys", keys)
 }
 
 /// The record of an etcd request that has deleted a range other than that of all keys.
-pub(super) fn etcd_delete(
-    principal: Principal,
-    users: &Users,
-    keys: &Keys,
-    count: u64,
-) -> Option<Record> {
+pub(super) fn etcd_delete(principal: Principal, users: &Users, keys: &Keys, count: u64) -> Record {
     let record = Record::new(Event::Delete, principal, users).with("action", "delete-range");
     with_range(record.with("db", 0), (&keys.key, keys.upper_bound()), count)
 }

@@ -86,7 +86,7 @@ impl Kv {
             } else if let (Request::Op(op), Ok(outcome)) = (&request, &result)
                 && let Some((keys, count)) = deleted_range(op, outcome)
             {
-                (self.audited).extend(audit::etcd_delete(principal, users, keys, count));
+                (self.audited).push(audit::etcd_delete(principal, users, keys, count));
             }
             let revision = at.index;
             response::encode(&result.map(|outcome| Response { revision, outcome }))

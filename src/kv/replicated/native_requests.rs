@@ -68,6 +68,7 @@ impl Kv {
                     let reply = execute(keyspace, users, (at, principal), (command, op), bounds);
                     if let Some((op, users)) = before {
                         audited.extend(audit::operation(&op, 0, principal, &users, &reply));
+                        audit::set_session(audited, session);
                     }
                     reply
                 };

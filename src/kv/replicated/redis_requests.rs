@@ -153,6 +153,7 @@ impl Kv {
             let executor = Executor::new(&mut self.keyspace, state, setting);
             let is_evaluated = envelope.evaluated_ms.is_some();
             let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.audited);
+            super::audit::set_session(&mut self.audited, envelope.numbers.session);
             match notices {
                 Some(notices) => self.feed.push(at.index, &notices, limits.history_bytes),
                 None => self.feed = Feed::after(at.index),

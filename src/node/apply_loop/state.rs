@@ -189,7 +189,7 @@ impl<S: StateMachine> Machine<S> {
             if let Some(result) = result {
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
-                    auditor::applied(shared, entry.id, waiter.as_ref(), records);
+                    auditor::applied(shared, &entry, waiter.as_ref(), records);
                 }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
                     self.answers.add::<S>((waiter, command), result);

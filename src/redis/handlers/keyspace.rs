@@ -19,6 +19,7 @@ use crate::redis::server::Server;
 use crate::resp::value::Strings;
 use crate::resp::{SYNTAX, Value};
 use crate::users::Principal;
+use crate::wire::replica::gauge;
 
 /// Byte limit on a `KEYS` reply.
 const MAX_ANSWER: usize = 64 << 20;
@@ -153,7 +154,8 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
         if let Some(revision) = revision.filter(|_| !has_started) {
             record = record.clone().with("revision", revision);
             if let Some(index) = server.notifier.log_index(revision) {
-                record = record.clone().with("index", index);
+                let lineage = gauge::shorten(server.notifier.lineage());
+                record = record.clone().at_entry(lineage, index);
             }
         }
         match left {

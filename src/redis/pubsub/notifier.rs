@@ -122,6 +122,12 @@ impl Notifier {
         (self.node.get()?.log_index)(revision)
     }
 
+    /// The cluster's lineage; 0 if it is unknown.
+    pub fn lineage(&self) -> u64 {
+        let identity = self.node.get().and_then(|node| (node.identity)());
+        identity.map_or(0, |(_, _, lineage)| lineage)
+    }
+
     /// Numbers blocking commands in the order of their arrival.
     pub fn next_wait_id(&self) -> u64 {
         self.last_wait_id.fetch_add(1, Ordering::Relaxed) + 1

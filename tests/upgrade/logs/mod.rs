@@ -168,7 +168,15 @@ impl Effects {
         let newer = ["event=delete", "event=compact", "event=restore"];
         let is_newer =
             |it: &String| store.level() < 7 && newer.iter().any(|event| it.starts_with(event));
-        let records = records.iter().map(ToString::to_string);
+        // Nor did 0.5.0 audit function libraries, or a range without keys.
+        let is_newest = |it: &String| {
+            it.starts_with("event=function")
+                || it.starts_with("event=delete") && it.contains(" keys=0 ")
+        };
+        let records = records
+            .iter()
+            .map(ToString::to_string)
+            .filter(|it| !is_newest(it));
         Self {
             required_version: Kv::level_of(&entry.command),
             digest: (gauge("used_bytes") <= MAX_DIGESTED).then(|| store.digest()),
