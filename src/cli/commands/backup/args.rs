@@ -42,7 +42,8 @@ pub const RESTORE: Spec = Spec {
               database or only in that of --db. At a terminal it asks before it overwrites keys. \
               If no key matches, or the keys do not fit the memory quota, nothing is written and \
               the exit code is 1. Keys not in the backup are unchanged. Restored keys get a new \
-              revision and the TTL they had left. Leased and expired keys are skipped. Keys over \
+              revision and the TTL they had left. Expired keys are skipped, and without \
+              --leased so are keys with a lease, because they may be released locks. Keys over \
               the cluster's size limits are listed at the end, with exit code 1. Without KEY, \
               --prefix, --db and --missing, the function libraries are restored too. An \
               interrupted restore is safe to repeat.",
@@ -55,6 +56,7 @@ pub const RESTORE: Spec = Spec {
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "only keys of this database; default: all"),
         Opt::flag("--missing", "only keys that the cluster does not have"),
+        Opt::flag("--leased", "also keys whose lease still exists"),
         Opt::flag("--dry-run", "count and check, but write nothing"),
         Opt::flag("--yes", "overwrite keys without asking"),
     ],
@@ -62,9 +64,14 @@ pub const RESTORE: Spec = Spec {
     required: 1,
     build: |arguments| {
         let args = RestoreArgs::parse(arguments)?;
-        if args.database.is_some() || args.is_dry_run || args.is_missing_only {
+        if args.database.is_some()
+            || args.is_dry_run
+            || args.is_missing_only
+            || args.includes_leased
+        {
             return Err(
-                "a Request cannot represent --db, --missing or --dry-run: use cli::batch::run"
+                "a Request cannot represent --db, --missing, --leased or --dry-run: use \
+                 cli::batch::run"
                     .into(),
             );
         }
@@ -84,6 +91,7 @@ pub(crate) struct RestoreArgs {
     /// `None`: every database.
     pub database: Option<u8>,
     pub is_missing_only: bool,
+    pub includes_leased: bool,
     pub is_dry_run: bool,
     pub is_confirmed: bool,
 }
@@ -109,6 +117,7 @@ impl RestoreArgs {
             end,
             database: arguments.take("--db").map(|it| database(&it)).transpose()?,
             is_missing_only: arguments.flag("--missing"),
+            includes_leased: arguments.flag("--leased"),
             is_dry_run: arguments.flag("--dry-run"),
             is_confirmed: arguments.flag("--yes"),
         })

@@ -138,6 +138,7 @@ mod tests {
             backup: &backup,
             clerk: &clerk,
             status: None,
+            leases: Default::default(),
             args: &RestoreArgs::default(),
             interrupt: &Interrupt::that_ends(),
         }

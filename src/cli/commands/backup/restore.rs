@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::args::RestoreArgs;
@@ -12,12 +13,12 @@ use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
-use crate::cli::loader::{FIELD_TTL_VERSION, Key, Loader, unsupported_row};
+use crate::cli::loader::{FIELD_TTL_VERSION, Key, Loader, is_about_keys, unsupported_row};
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
-use crate::kv::{Content, DATABASES_VERSION, Expiry, Life};
+use crate::kv::{Condition, Content, DATABASES_VERSION, Expiry, LeaseId, Life};
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
@@ -146,10 +147,15 @@ pub(crate) fn run(
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
     let backup = Contents::open(&args.file).map_err(Failure::Input)?;
+    let mut leases = BTreeSet::new();
+    if args.includes_leased {
+        leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
+    }
     let restore = Restore {
         backup: &backup,
         clerk,
         status: leader_status(clerk)?,
+        leases,
         args,
         interrupt,
     };
@@ -187,6 +193,8 @@ pub(super) struct Restore<'a> {
     pub clerk: &'a Clerk,
     /// The leader's, if the user may read it.
     pub status: Option<Status>,
+    /// The leases whose keys are restored.
+    pub leases: BTreeSet<LeaseId>,
     pub args: &'a RestoreArgs,
     pub interrupt: &'a Interrupt,
 }
@@ -322,7 +330,7 @@ impl Restore<'_> {
     }
 
     /// Visits and counts the keys in the range, with the TTL they had left in the backup. Skips
-    /// expired keys, and leased keys because nothing would renew their lease.
+    /// expired keys, and those of other leases than [`leases`](Self::leases).
     fn select(
         &self,
         database: Option<u8>,
@@ -343,6 +351,12 @@ impl Restore<'_> {
                     return Ok(());
                 }
                 Expiry::In(ms) => Life::For(ms),
+                Expiry::Lease(id)
+                    if self.leases.contains(&id)
+                        && matches!(record.content, Content::String(_)) =>
+                {
+                    Life::Lease(id)
+                }
                 Expiry::Lease(_) => {
                     restored.leased += 1;
                     return Ok(());
@@ -371,9 +385,12 @@ impl Restore<'_> {
         loader.existing = self.args.is_missing_only.then_some(0);
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
-            match self.unsupported(&content) {
-                Some(why) => loader.refuse(key, why),
-                None => write(&mut loader, key, content, life),
+            match (self.unsupported(&content), content) {
+                (Some(why), _) => loader.refuse(key, why),
+                (None, Content::String(value)) if matches!(life, Life::Lease(_)) => {
+                    self.put_leased(&mut loader, key, value, life)
+                }
+                (None, content) => write(&mut loader, key, content, life),
             }
         })?;
         loader.flush()?;
@@ -382,6 +399,33 @@ impl Restore<'_> {
         drop(loader);
         restored.refused = refusals.refused;
         Ok(restored)
+    }
+
+    /// Writes the key itself, because the loader's Redis commands cannot attach a lease.
+    fn put_leased(
+        &self,
+        loader: &mut Loader,
+        key: Key,
+        value: Bytes,
+        life: Life,
+    ) -> Result<(), Failure> {
+        if self.interrupt.is_set() {
+            return Err(Failure::Interrupted);
+        }
+        let mut txn = self.clerk.txn();
+        if self.args.is_missing_only {
+            txn = txn.when(Condition::missing(key.name.clone()));
+        }
+        match txn.put_with(&key.name, value, life).commit() {
+            Ok(done) if done.held => loader.written += 1,
+            Ok(_) => *loader.existing.get_or_insert(0) += 1,
+            Err(error) if is_about_keys(&error) => loader.refuse(key, &error.to_string())?,
+            Err(error) => {
+                let done = format!("{} keys were restored before the error", loader.written);
+                return Err(Failure::Partly { done, error });
+            }
+        }
+        Ok(())
     }
 }
 
