@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::commands::backup::contents::Contents;
+use super::commands::backup::uses_stream;
 use super::commands::{database, help};
 use super::dispatch::{Backend, Session};
 use super::error::{UsageError, exit, write_line};
@@ -52,7 +53,7 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", value_parser = database_number)]
     db: Option<u8>,
 
-    /// Read from this backup file instead of a cluster
+    /// Read from this backup file instead of a cluster; - is standard input
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
 
@@ -156,6 +157,10 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     // Local commands need no password and no certificates, which may not exist yet.
     let is_local = request.as_ref().is_some_and(Invocation::is_local);
     let options = args.options(!is_local && args.backup.is_none())?;
+    if let Some(file) = &args.backup {
+        uses_stream(file, io::stdin(), request.is_some())
+            .map_err(|it| UsageError(it.to_string()))?;
+    }
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
     let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());

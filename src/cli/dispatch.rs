@@ -23,7 +23,9 @@ use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
 use super::parse::invocation::{Action, Invocation, Target};
 use super::parse::lexer;
-use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range, Request};
+use super::parse::request::{
+    BackupCommand, Command, Extent, Format, Input, LeaseCommand, Range, Request,
+};
 use super::{confirm, defaults};
 use crate::client::{CasOutcome, Clerk, Error};
 use crate::kv::{Life, Scan};
@@ -178,6 +180,7 @@ impl Session {
                 print(imported, printer)
             }
             Action::Restore(args) => {
+                backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
                 let restored =
                     backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt);
                 print(restored, printer)
@@ -223,6 +226,14 @@ impl Session {
             Command::Watch(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
                 return watch::run(&self.clerk, args, &self.interrupt, printer);
+            }
+            Command::Backup(BackupCommand::Make { file, .. })
+                if backup::uses_stream(file, io::stdout(), printer.is_single())? =>
+            {
+                let answer = self.ask(command, printer)?;
+                let style = Style::Single { terminal: false };
+                Printer::new(&mut io::stderr(), style, printer.format).answer(&answer)?;
+                return Ok(Outcome::default());
             }
             Command::Top => top::run(&self.clerk, &self.interrupt, printer)?,
             Command::Hold(args) => {

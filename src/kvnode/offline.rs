@@ -20,11 +20,10 @@ use super::stop_point::{StopPoint, describe_cut};
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::raft::{Configuration, LoggedConfiguration, NodeId};
-use crate::storage::archive::Base;
-use crate::storage::{ApplyMark, StoredState};
+use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{Identity, UnixMs, check_restorable, restore_state};
-use crate::storage::{back_up, check_absent, inspect_with, origin_of, quarantine_of, restore};
+use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
 #[derive(Parser)]
@@ -40,7 +39,8 @@ pub enum Command {
     /// holds a command that cannot be executed.
     #[command(verbatim_doc_comment)]
     Inspect {
-        /// A data directory, a backup directory or a backup file.
+        /// A data directory, a backup directory or a backup file; - reads a backup from standard
+        /// input.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         #[command(flatten)]
@@ -54,7 +54,7 @@ pub enum Command {
         /// A data directory, or a backup directory with its log archive.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// The backup file, which must not exist yet.
+        /// The backup file, which must not exist yet; a pipe; or - for standard output.
         file: PathBuf,
         #[command(flatten)]
         stop: StopPoint,
@@ -62,8 +62,8 @@ pub enum Command {
     /// Create the data directory of a new cluster's node from a backup. Restore every node from the
     /// same file, or from the same directory and point, before starting any of them.
     Restore {
-        /// A backup file, or a --backup-dir, whose log archive is replayed to its end or to
-        /// --before-time or --before-index.
+        /// A backup file; a pipe; - for standard input; or a --backup-dir, whose log archive is
+        /// replayed to its end or to --before-time or --before-index.
         file: PathBuf,
         /// The node's data directory, as in its settings: empty, a fresh volume, or missing.
         #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
@@ -148,7 +148,7 @@ pub fn run(command: Command) -> Exit {
 }
 
 fn run_inspect(path: &Path, selection: &Selection) -> Done {
-    if path.is_file() {
+    if is_one_backup(path)? {
         return match selection.is_given() {
             true => Err(has_no_log(path)),
             false => inspect_backup(path),
@@ -162,6 +162,10 @@ fn run_inspect(path: &Path, selection: &Selection) -> Done {
     }
 }
 
+fn is_one_backup(path: &Path) -> Result<bool, (Exit, String)> {
+    Ok(Pipe::source(path).map_err(failed)?.is_some() || path.is_file())
+}
+
 fn has_no_log(file: &Path) -> (Exit, String) {
     let advice = "Name the directory of the scheduled backups, which has the log archive";
     (
@@ -171,26 +175,22 @@ fn has_no_log(file: &Path) -> (Exit, String) {
 }
 
 fn inspect_backup(file: &Path) -> Done {
-    let base = Base::open(file).map_err(failed)?;
-    base.verify().map_err(failed)?;
-    let Identity {
-        cluster, machine, ..
-    } = &base.identity;
-    let (info, written) = (Described(&base.info), UnixMs(base.info.created_ms));
-    let mut text = format!(
-        "backup     of cluster {cluster:?}: {info}\nmachine    {machine}\nwritten    {written}\n"
-    );
-    if let Some(store) = Kv::of_identity(machine) {
-        let mut reader = base.read().map_err(failed)?;
-        let counts = describe_keys(&mut reader, &store);
-        let unreadable = |error| {
-            (
-                Exit::Folder,
-                format!("cannot read {}: {error}", file.display()),
-            )
-        };
-        text += &counts.map_err(unreadable)?;
-    }
+    let text = open_verified(file, |identity, state| {
+        let Identity {
+            cluster, machine, ..
+        } = identity;
+        let info = Described(state.info());
+        let written = UnixMs(state.info().created_ms);
+        let mut text = format!(
+            "backup     of cluster {cluster:?}: {info}\nmachine    {machine}\n\
+             written    {written}\n"
+        );
+        if let Some(store) = Kv::of_identity(machine) {
+            text += &describe_keys(state, &store)?;
+        }
+        Ok(text)
+    });
+    let text = text.map_err(failed)?;
     say(&(text + "sound: all checksums hold\n"));
     Ok(Exit::Stopped)
 }
@@ -230,8 +230,17 @@ fn validator(machine: &str) -> CommandValidator {
     }
 }
 
+/// Prints what a backup holds, on standard error if standard output has the backup itself.
+fn report(file: &Path, text: &str) {
+    if names_stream(file, io::stdout()) {
+        eprint!("{text}");
+    } else {
+        say(text);
+    }
+}
+
 fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
-    check_absent(file).map_err(failed)?;
+    check_target(file).map_err(failed)?;
     if let Some(archived) = Archived::open(folder)? {
         return back_up_archived(&archived, file, stop);
     }
@@ -265,17 +274,23 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     let info = written.map_err(failed)?;
     let last = stored.last().index;
     let committed = committed.min(last);
-    say(&format!("{}: {}\n", file.display(), Described(&info)));
+    report(file, &format!("{}: {}\n", file.display(), Described(&info)));
     if let Some(index) = stop {
-        say(&describe_cut(folder, index, end));
+        report(file, &describe_cut(folder, index, end));
     }
-    say(&format!("known to be committed: up to entry {committed}\n"));
+    report(
+        file,
+        &format!("known to be committed: up to entry {committed}\n"),
+    );
     if committed < last {
-        say(&format!(
-            "also included: entries {} to {last}, which may contain writes that were never \
+        report(
+            file,
+            &format!(
+                "also included: entries {} to {last}, which may contain writes that were never \
              acknowledged\n",
-            committed + 1
-        ));
+                committed + 1
+            ),
+        );
     }
     for damage in stored.damage() {
         eprintln!("kvnode: warning: {damage}");
@@ -296,12 +311,15 @@ fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done 
         .base
         .write_later(file, replayed.meta.clone(), write)
         .map_err(failed)?;
-    say(&format!(
-        "{}: {}\n{}",
-        file.display(),
-        Described(&info),
-        replayed.report
-    ));
+    report(
+        file,
+        &format!(
+            "{}: {}\n{}",
+            file.display(),
+            Described(&info),
+            replayed.report
+        ),
+    );
     Ok(Exit::Stopped)
 }
 
@@ -312,7 +330,7 @@ fn copy_snapshot(folder: &Path, file: &Path) -> Done {
         eprintln!("kvnode: a newer snapshot was skipped: {error}");
     }
     let info = Described(&backup.info);
-    say(&format!("{}: {info}\n", file.display()));
+    report(file, &format!("{}: {info}\n", file.display()));
     Ok(Exit::Stopped)
 }
 
@@ -350,7 +368,7 @@ fn run_restore(
                 format!("{} has no scheduled backups. {advice}", from.display()),
             ));
         }
-        None if stop.is_given() && from.exists() => return Err(has_no_log(from)),
+        None if stop.is_given() && is_one_backup(from)? => return Err(has_no_log(from)),
         None => restore(from, data, name, id, founding),
     };
     let info = restored.map_err(failed)?;

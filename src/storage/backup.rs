@@ -1,5 +1,5 @@
 //! Backups: copies of a snapshot's file outside of any data directory, and new data directories
-//! made from them.
+//! made from them. The path of a backup may also be `-` or a [pipe](super::pipe).
 //!
 //! A restored directory looks like that of a node that has a snapshot and has lost its log: the
 //! vote file holds the snapshot's term and no vote, and the log is empty. At the node's first
@@ -14,7 +14,7 @@
 //!   like the data directory and `.new`, which [`layout::check_not_half_restored`] looks for.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ use crate::raft::{Configuration, HardState, LoggedConfiguration, NodeId, Snapsho
 
 use super::disk::{Disk, Folder, NamedFile, Owner, ReadOnlyDisk, RealDisk, unfinished};
 use super::error::{StorageError, at};
+use super::pipe::Pipe;
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader};
 use super::voter::identity;
@@ -37,6 +38,8 @@ const ATTEMPTS: usize = 3;
 
 /// How many bytes a backup copies at a time.
 const COPIED_BYTES: u64 = 1 << 20;
+
+const ANOTHER_BACKUP: &str = "Use another backup, and look for the cause";
 
 /// What a backup has copied, and what it could not use.
 #[derive(Debug)]
@@ -56,7 +59,7 @@ pub struct Backup {
 /// [`StorageError::Io`] if copying fails; as [`inspect`](super::inspect) if the directory cannot be
 /// read; [`StorageError::WrongFolder`] if it is quarantined as diverged.
 pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
-    check_absent(to)?;
+    check_target(to)?;
     let source = Folder::new(Arc::new(ReadOnlyDisk::new(folder)));
     // List the directory before reading any file in it: if the directory is missing, the error then
     // names the directory and not a file.
@@ -97,8 +100,30 @@ pub fn gather<E: From<StorageError>>(
     to: &Path,
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
+    publish(to, Owner::default(), |folder, name| {
+        gather_into(folder, name, next)
+    })
+}
+
+/// Lets `write` create and verify a backup, which ends up in the file or the pipe `to`.
+fn publish<T, E: From<StorageError>>(
+    to: &Path,
+    owner: Owner,
+    write: impl FnOnce(&Folder, &str) -> Result<T, E>,
+) -> Result<T, E> {
+    if let Some(pipe) = Pipe::target(to)? {
+        return pipe.send(write);
+    }
     check_absent(to)?;
-    gather_into(&beside(to, Owner::default())?, file_name(to)?, next)
+    write(&beside(to, owner)?, file_name(to)?)
+}
+
+/// Refuses a path that no backup can be written to, before the work of making one.
+pub(crate) fn check_target(to: &Path) -> Result<(), StorageError> {
+    match Pipe::target(to)? {
+        Some(_) => Ok(()),
+        None => check_absent(to),
+    }
 }
 
 /// Checks that a new backup would not overwrite a file.
@@ -115,11 +140,10 @@ pub fn check_absent(to: &Path) -> Result<(), StorageError> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
-    copy_into(
-        &open_file(from)?,
-        &beside(to, Owner::of(parent(from)))?,
-        file_name(to)?,
-    )
+    let source = open_file(from)?;
+    publish(to, Owner::of(parent(from)), |folder, name| {
+        copy_into(&source, folder, name)
+    })
 }
 
 /// Writes a backup of the state that `write_state` writes.
@@ -130,11 +154,11 @@ pub(super) fn write(
     meta: SnapshotMeta,
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    check_absent(to)?;
-    let (folder, name) = (beside(to, owner)?, file_name(to)?);
-    check_no_leftover(&folder, &unfinished(name))?;
-    snapshot::export(&folder, name, identity.into(), meta, |writer| {
-        write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
+    publish(to, owner, |folder, name| {
+        check_no_leftover(folder, &unfinished(name))?;
+        snapshot::export(folder, name, identity.into(), meta, |writer| {
+            write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
+        })
     })
 }
 
@@ -229,6 +253,34 @@ pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError
     Ok((owner.machine, reader))
 }
 
+/// Opens a backup, lets `read` look at its state, and verifies all of it in the same pass, since a
+/// pipe can be read only once. The identity's node is 0.
+#[cfg(feature = "cli")]
+pub(crate) fn open_verified<T>(
+    file: &Path,
+    read: impl FnOnce(&Identity, &mut SnapshotReader) -> io::Result<T>,
+) -> Result<T, StorageError> {
+    let (owner, mut reader) = open(file)?;
+    let identity = Identity {
+        cluster: owner.cluster,
+        node: 0,
+        machine: owner.machine,
+    };
+    let found = read(&identity, &mut reader).map_err(|error| {
+        error
+            .downcast()
+            .unwrap_or_else(|error: io::Error| StorageError::Damaged {
+                path: file.into(),
+                offset: 0,
+                problem: format!("its state cannot be read: {error}"),
+                advice: ANOTHER_BACKUP,
+            })
+    });
+    found
+        .and_then(|found| reader.verify().map(|_| found))
+        .map_err(for_backup)
+}
+
 /// The name of the cluster that wrote a backup.
 #[cfg(feature = "cli")]
 pub(crate) fn cluster_of_backup(file: &Path) -> Result<String, StorageError> {
@@ -256,11 +308,17 @@ pub fn restore(
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
-    open(from)?;
-    let (source, file) = (Arc::new(ReadOnlyDisk::new(parent(from))), file_name(from)?);
-    let options = Options::default();
+    let (owner, reader) = open(from)?;
+    let identity = Identity {
+        cluster: cluster.into(),
+        node,
+        machine: owner.machine,
+    };
     create(folder, |to| {
-        restore_in(source, file, to, cluster, node, members, options)
+        check_empty(&Folder::new(to.clone()))?;
+        in_place::replace(to, None, |new| {
+            fill(new, Options::default(), &identity, reader, members)
+        })
     })
 }
 
@@ -398,14 +456,23 @@ fn fill_with(
 /// Opens a snapshot's file, which may lie anywhere, and returns the cluster and the state machine
 /// that it belongs to.
 pub(super) fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotReader), StorageError> {
-    snapshot::open_any(open_file(path)?).map_err(|error| {
-        let mut head = Vec::new();
-        let _ = fs::File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
+    const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh"];
+    let file = open_file(path)?;
+    let name = file.path().to_path_buf();
+    let mut head = vec![0; file.len()?.min(32) as usize];
+    file.read(&mut head, 0)?;
+    snapshot::open_any(file).map_err(|error| {
+        let path = name.as_path();
         match foreign_snapshot(&head) {
             Some((problem, advice)) => unusable(path, problem, advice),
             None if head.starts_with(b"{\"") => {
                 unusable(path, "it is JSON, not a backup", "Use kvcli import")
             }
+            None if COMPRESSED.iter().any(|magic| head.starts_with(magic)) => unusable(
+                path,
+                "it is compressed",
+                "Decompress it into a pipe, and name the file -",
+            ),
             None => for_backup(error),
         }
     })
@@ -426,6 +493,9 @@ pub(crate) fn foreign_snapshot(head: &[u8]) -> Option<(&'static str, &'static st
 }
 
 fn open_file(path: &Path) -> Result<NamedFile, StorageError> {
+    if let Some(pipe) = Pipe::source(path)? {
+        return pipe.receive();
+    }
     Folder::new(Arc::new(ReadOnlyDisk::new(parent(path)))).open(file_name(path)?)
 }
 
@@ -449,13 +519,17 @@ pub(super) fn for_backup(error: StorageError) -> StorageError {
             path,
             offset,
             problem,
-            advice: "Use another backup, and look for the cause",
+            advice: ANOTHER_BACKUP,
         },
         other => other,
     }
 }
 
-fn unusable(path: &Path, problem: impl Into<String>, advice: &'static str) -> StorageError {
+pub(super) fn unusable(
+    path: &Path,
+    problem: impl Into<String>,
+    advice: &'static str,
+) -> StorageError {
     StorageError::Unusable {
         path: path.to_path_buf(),
         problem: problem.into(),

@@ -12,6 +12,7 @@
 //! | `store.rs` | opens the directory and orders its writes | |
 //! | `recovery.rs` | chooses the snapshot to start from, and fits the log to it | |
 //! | `backup.rs` | makes backups, and data directories from backups | |
+//! | `pipe.rs` | sends and receives backups through pipes | |
 //! | `archive/` | writes and reads the log archive in a backup directory | `archive` |
 //! | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
 //! | `log_reader.rs` | lists the log, and finds the state before an entry | |
@@ -91,6 +92,7 @@ mod log;
 #[cfg(feature = "cli")]
 mod log_reader;
 mod options;
+mod pipe;
 mod recovery;
 mod repair;
 mod scrub;
@@ -106,13 +108,19 @@ pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 pub(crate) use backup::write_backup;
 #[cfg(feature = "cli")]
 pub(crate) use backup::{check_restorable, cluster_of_backup, foreign_snapshot, restore_state};
+#[cfg(feature = "cli")]
+pub(crate) use backup::{check_target, open_verified};
 pub(crate) use clean_stop::CleanStop;
+#[cfg(feature = "cli")]
+pub(crate) use disk::temporary::{check_space, unlinked_file};
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub(crate) use layout::HeldIdentity;
 pub(crate) use log::OldEntries;
 #[cfg(feature = "cli")]
 pub(crate) use log_reader::LogReader;
+#[cfg(feature = "cli")]
+pub(crate) use pipe::{Pipe, names_stream};
 #[cfg(feature = "cli")]
 pub(crate) use snapshot::padding::padding;
 pub use voter::QuarantineCause;

@@ -2,6 +2,7 @@
 
 mod archive;
 mod offline;
+mod pipes;
 mod scheduled;
 
 use std::fs;

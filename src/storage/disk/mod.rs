@@ -9,6 +9,7 @@
 //! | [`folder`] | adds the file's name to errors, and creates files as a whole |
 //! | [`ownership`] | the owners and modes of real files |
 //! | [`prefixed`] | a second set of files in one directory |
+//! | [`temporary`] | a file without a name, for data from or to a pipe |
 //! | [`parent`] | the parent directory, for replacing a data directory |
 //!
 //! # Assumptions
@@ -36,6 +37,7 @@ pub(super) mod read_only_disk;
 pub(super) mod real_disk;
 mod real_file;
 mod sim;
+pub(super) mod temporary;
 
 use std::io;
 use std::path::Path;

@@ -55,7 +55,7 @@ pub struct SnapshotInfo {
 /// The length of a piece's header, in bytes; the piece's bytes follow.
 pub(super) const PIECE_HEADER: usize = 12;
 
-const HEADER_MAGIC: &[u8; 8] = b"rkvsnap\n";
+pub(in crate::storage) const HEADER_MAGIC: &[u8; 8] = b"rkvsnap\n";
 const FOOTER_MAGIC: &[u8; 8] = b"rkvsend\n";
 const PREFIX: &str = "snapshot-";
 

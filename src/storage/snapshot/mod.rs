@@ -52,6 +52,7 @@ use crate::storage::options::{Options, PIECE};
 
 use loans::Loans;
 
+pub(super) use format::HEADER_MAGIC;
 pub use format::SnapshotInfo;
 pub use incoming::Incoming;
 pub use reader::SnapshotReader;

@@ -19,7 +19,8 @@ pub const BACKUP: Spec = Spec {
     details: "The backup is verified and includes every write acknowledged before the command. It \
               is taken online from a follower, or from --node. Read it with kvcli --backup FILE \
               get KEY. kvcli restore writes its keys to a running cluster; kvnode restore creates \
-              a new cluster from it.",
+              a new cluster from it. FILE may be a pipe, or - for standard output; the backup is \
+              then verified in TMPDIR first.",
     examples: &["backup monday.backup", "backup monday.backup --node 2"],
     options: &[Opt::taking("--node", "ID", "back up from this node")],
     operands: &[Operand::Value],
@@ -46,7 +47,7 @@ pub const RESTORE: Spec = Spec {
               --leased so are keys with a lease, because they may be released locks. Keys over \
               the cluster's size limits are listed at the end, with exit code 1. Without KEY, \
               --prefix, --db and --missing, the function libraries are restored too. An \
-              interrupted restore is safe to repeat.",
+              interrupted restore is safe to repeat. FILE may be a pipe, or - for standard input.",
     examples: &[
         "restore monday.backup --prefix config/",
         "restore monday.backup --missing",
@@ -134,8 +135,5 @@ impl RestoreArgs {
 
 fn file(arguments: &mut Arguments) -> Result<PathBuf, String> {
     let name = arguments.required("FILE")?;
-    if name == "-" {
-        return Err("a backup is verified in its file, and cannot use a pipe: name a file".into());
-    }
     Ok(OsStr::from_bytes(&name).into())
 }

@@ -5,6 +5,7 @@ pub mod args;
 pub mod contents;
 pub(crate) mod restore;
 
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::rc::Rc;
 use std::thread;
@@ -21,7 +22,7 @@ use crate::cli::parse::request::BackupCommand;
 use crate::client::{Clerk, Piece};
 use crate::kv::{Revision, Transaction};
 use crate::raft::{NodeId, RoleName};
-use crate::storage::{check_absent, gather};
+use crate::storage::{check_target, gather, names_stream};
 use crate::wire::client::Status;
 use args::RestoreArgs;
 
@@ -46,6 +47,23 @@ pub fn execute(
             Rc::new(restore::run(clerk, &args, false, interrupt)?)
         }
     }))
+}
+
+/// Whether FILE is this standard stream. In the shell and in a script, commands and answers use it.
+pub(crate) fn uses_stream(
+    file: &Path,
+    stream: impl AsFd,
+    is_single: bool,
+) -> Result<bool, Failure> {
+    let is_used = names_stream(file, stream);
+    if is_used && !is_single {
+        return Err(Failure::Input(
+            "a backup cannot share standard input or output with other commands: name a file, or \
+             give one command on the command line"
+                .into(),
+        ));
+    }
+    Ok(is_used)
 }
 
 /// The answer to `backup`: a file that is complete and verified.
@@ -79,15 +97,15 @@ impl Forms for BackupFile {
     }
 }
 
-/// Downloads a snapshot to a new file, from `node` or preferably from a follower. It includes every
-/// write acknowledged before this call. A failure leaves no file.
+/// Downloads a snapshot to a new file or a pipe, from `node` or preferably from a follower. It
+/// includes every write acknowledged before this call. A failure leaves no file.
 pub(super) fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,
     interrupt: &Interrupt,
 ) -> Result<BackupFile, Failure> {
-    check_absent(file)?;
+    check_target(file)?;
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
     let sources = await_sources(clerk, node, revision, interrupt)?;

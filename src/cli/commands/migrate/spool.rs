@@ -1,11 +1,11 @@
 //! Saves input in `TMPDIR`, so that it can be checked or sorted before it is imported.
 
-use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
+use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
 
 use crate::cli::interrupt::Interrupt;
+pub(super) use crate::storage::check_space;
+use crate::storage::unlinked_file;
 
 /// An input of less than this needs no file.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -73,15 +73,6 @@ impl Spool {
     }
 }
 
-/// Lets a file of this size take at most half of the space, because a node may share its disk.
-pub fn check_space(file: &File, bytes: u64) -> io::Result<()> {
-    let system = rustix::fs::fstatvfs(file)?;
-    if system.f_blocks > 0 && system.f_bavail.saturating_mul(system.f_frsize) < bytes {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    Ok(())
-}
-
 /// Appends to an [unlinked file](unlinked_file), within [its space](check_space).
 pub struct Appender {
     pub file: File,
@@ -112,15 +103,4 @@ impl Write for Appender {
 
 fn unsaved(error: io::Error) -> io::Error {
     io::Error::other(format!("its data cannot be saved in TMPDIR: {error}"))
-}
-
-/// A private file that disappears when it is closed.
-fn unlinked_file() -> io::Result<File> {
-    let name = format!("kvcli-import-{:x}", RandomState::new().hash_one(0));
-    let path = std::env::temp_dir().join(name);
-    let mut options = File::options();
-    options.read(true).write(true).create_new(true).mode(0o600);
-    let file = options.open(&path)?;
-    fs::remove_file(&path)?;
-    Ok(file)
 }
