@@ -10,11 +10,12 @@ use super::entries::Log;
 use super::exit::{Done, Exit, failed};
 use super::output::say;
 use super::recover;
+use super::stop_point::search::Interval;
 use super::stop_point::{StopPoint, describe_cut_in};
 use crate::kv::Kv;
 use crate::raft::{Entry, Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::storage::UnixMs;
-use crate::storage::archive::{self, Archive, Base, Span, merged};
+use crate::storage::archive::{Archive, Base, Span, merged};
 
 type Failure = (Exit, String);
 
@@ -35,26 +36,7 @@ pub(super) struct Replayed<'a> {
 }
 
 impl Archived {
-    /// Opens a backup directory, or the one that holds this archive directory. `None` for any other
-    /// path.
-    pub fn open(path: &Path) -> Result<Option<Self>, Failure> {
-        let Some(real) = path
-            .canonicalize()
-            .ok()
-            .filter(|it| !it.join("identity").exists())
-        else {
-            return Ok(None);
-        };
-        let number = Lineage::of_archive(&real);
-        let directory = number.as_ref().and(real.parent()).unwrap_or(path);
-        let mut all = Lineage::all_in(directory);
-        all.retain(|it, _| number.as_ref().is_none_or(|wanted| wanted == it));
-        if all.len() > 1 {
-            return Err(ambiguous(directory, &all));
-        }
-        let Some(lineage) = all.into_values().next() else {
-            return Ok(None);
-        };
+    pub fn open(directory: &Path, lineage: &Lineage) -> Result<Self, Failure> {
         let archive = Archive::open(&lineage.backups, lineage.disks());
         if archive.bases().is_empty() {
             let mut problems = vec!["it has no backup of this cluster".to_string()];
@@ -64,12 +46,33 @@ impl Archived {
             return Err((Exit::Folder, format!("{directory}: {problems}. {advice}")));
         }
         let directory = directory.into();
-        Ok(Some(Self { directory, archive }))
+        Ok(Self { directory, archive })
     }
 
-    /// The backup directory that a node has last used, if it is still there.
-    pub fn of_node(data: &Path) -> Option<Self> {
-        Self::open(&archive::location(data)?).ok()?
+    /// The backup with the highest index.
+    pub fn newest(&self) -> &Base {
+        let bases = self.archive.bases();
+        &bases[bases.len() - 1]
+    }
+
+    /// The addresses of the members in the newest backup.
+    pub fn addresses(&self) -> Vec<&str> {
+        let members = self
+            .newest()
+            .info
+            .meta
+            .configuration
+            .configuration
+            .members();
+        members.iter().map(|it| it.address.as_str()).collect()
+    }
+
+    /// Whether the files' names promise the state before this entry.
+    pub fn has_state_before(&self, index: Index) -> bool {
+        let windows = Self::windows(self.archive.bases().iter(), &self.archive.spans());
+        windows
+            .iter()
+            .any(|it| it.contains(&index.saturating_sub(1)))
     }
 
     /// The entries after which the state can be rebuilt from these backups and entries.
@@ -203,6 +206,7 @@ impl Archived {
             writeln!(text, "{name:<10} {value}").expect("writing into a string does not fail");
         };
         line("cluster", format!("{:?}", bases[0].identity.cluster));
+        line("members", self.addresses().join(", "));
         let (mut intact, mut damage) = (Vec::new(), Vec::new());
         for base in bases {
             let path = base
@@ -223,7 +227,14 @@ impl Archived {
         let created = |it: &Base| (it.index(), UnixMs(it.info.created_ms));
         let mut times = BTreeMap::from_iter(bases.iter().map(created));
         let (mut logged, mut ends) = (Vec::<Span>::new(), Vec::new());
+        let mut previous = None;
         let listed = Log::Archived(self).for_each(0, |listed| {
+            if let Some(to) = listed.point()
+                && let Some(interval) = previous.replace(to).map(|from| Interval { from, to })
+                && interval.is_setback()
+            {
+                line("clock", format!("set back {}", interval.describe()));
+            }
             let index = listed.entry.id.index;
             let run = logged.pop_if(|run| run.end() + 1 == index);
             ends.truncate(logged.len());
@@ -263,31 +274,4 @@ impl Archived {
         say(&(text + verdict));
         Ok(exit)
     }
-}
-
-/// Choosing the newest lineage would be wrong just when it matters: empty nodes may have founded
-/// it after the data was lost.
-fn ambiguous(directory: &Path, all: &BTreeMap<String, Lineage>) -> Failure {
-    let mut message = format!(
-        "{} has the files of several clusters, or of one before and after a restore. Name one of \
-         these instead:",
-        directory.display()
-    );
-    for lineage in all.values() {
-        let bases = lineage.backups.iter().filter_map(|it| Base::open(it).ok());
-        let newest = bases.max_by_key(Base::index);
-        let path = lineage
-            .archives
-            .first()
-            .or(newest.as_ref().map(|it| &it.path));
-        let Some(path) = path.or(lineage.backups.last()) else {
-            continue;
-        };
-        message += &format!("\n  {}", path.display());
-        if let Some(base) = &newest {
-            let (time, bytes) = (UnixMs(base.info.created_ms), base.info.bytes);
-            message += &format!(" (last backup {time}, {bytes} bytes)");
-        }
-    }
-    (Exit::Usage, message)
 }

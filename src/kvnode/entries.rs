@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::archived::Archived;
 use super::exit::{Done, Exit, failed};
 use super::stop_point::parse_time;
+use super::stop_point::search::Point;
 use crate::kv::Kv;
 use crate::kv::describe::{self, LogContext};
 use crate::machine::At;
@@ -180,6 +181,14 @@ impl<'a> Log<'a> {
 }
 
 impl Listed<'_> {
+    pub fn point(&self) -> Option<Point> {
+        Some(Point {
+            index: self.entry.id.index,
+            time: self.time?,
+            cluster_ms: self.entry.time_ms,
+        })
+    }
+
     fn time(&self) -> String {
         self.time.map_or("unknown".into(), |time| time.to_string())
     }

@@ -15,6 +15,7 @@ mod dev;
 mod entries;
 mod exit;
 pub(crate) mod front_ends;
+mod lineages;
 mod logging;
 mod offline;
 mod output;

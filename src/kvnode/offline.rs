@@ -14,6 +14,7 @@ use super::archived::Archived;
 use super::args::members;
 use super::entries::{self, Log, Selection};
 use super::exit::{Done, Exit, failed};
+use super::lineages::Lineages;
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::recover;
 use super::stop_point::{StopPoint, describe_cut};
@@ -154,9 +155,12 @@ fn run_inspect(path: &Path, selection: &Selection) -> Done {
             false => inspect_backup(path),
         };
     }
-    match (Archived::open(path)?, selection.is_given()) {
-        (Some(archived), true) => entries::list(&Log::Archived(&archived), selection),
-        (Some(archived), false) => archived.inspect(),
+    match (Lineages::open(path), selection.is_given()) {
+        (Some(lineages), true) => {
+            let archived = lineages.choose(&StopPoint::default())?;
+            entries::list(&Log::Archived(&archived), selection)
+        }
+        (Some(lineages), false) => lineages.inspect(),
         (None, true) => entries::list(&Log::open(path).map_err(failed)?, selection),
         (None, false) => inspect_data(path),
     }
@@ -241,8 +245,8 @@ fn report(file: &Path, text: &str) {
 
 fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     check_target(file).map_err(failed)?;
-    if let Some(archived) = Archived::open(folder)? {
-        return back_up_archived(&archived, file, stop);
+    if let Some(lineages) = Lineages::open(folder) {
+        return back_up_archived(&lineages.choose(stop)?, file, stop);
     }
     let mut stored = StoredState::read(Arc::new(ReadOnlyDisk::new(folder))).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
@@ -255,9 +259,13 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         Ok(index) => index,
         Err((exit, message)) => {
             drop(stored);
-            let archived = Archived::of_node(folder).ok_or((exit, message.clone()))?;
+            let archived = Lineages::of_node(folder).ok_or((exit, message.clone()))?;
             let done = back_up_archived(&archived, file, stop);
-            return done.map_err(|(exit, more)| (exit, format!("{message}\nkvnode: {more}")));
+            return done.map_err(|(exit, more)| {
+                let mut lines = vec![message, more];
+                lines.extend(Lineages::beside_node(folder, stop));
+                (exit, lines.join("\nkvnode: "))
+            });
         }
     };
     let snapshot = stored.take_snapshot();
@@ -343,10 +351,11 @@ fn run_restore(
 ) -> Done {
     let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
     let founding = Configuration::founding(members);
-    let restored = match Archived::open(from)? {
-        Some(archived) => {
+    let restored = match Lineages::open(from) {
+        Some(lineages) => {
             // The replay may take long.
             check_restorable(data).map_err(failed)?;
+            let archived = lineages.choose(stop)?;
             let mut replayed = archived.replay(stop)?;
             say(&replayed.report);
             replayed.meta.configuration = LoggedConfiguration::founding(founding);

@@ -1,17 +1,24 @@
 //! `--before-index` and `--before-time`: where `recover`, `backup` and `restore` stop in the log.
 
+pub(super) mod search;
+
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::archived::Archived;
 use super::entries::Log;
 use super::exit::{Exit, failed};
+use crate::kv::Kv;
+use crate::kv::describe::LogContext;
+use crate::machine::At;
 use crate::raft::{Index, Payload};
 use crate::storage::archive::Base;
 use crate::storage::{ApplyMark, ReadOnlyDisk, UnixMs};
+use search::{Obstacle, Place, Point, Search};
 
 /// The first entry to leave out.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 #[group(multiple = false)]
 pub struct StopPoint {
     /// Leave out the log entry with this index and all later ones. kvnode inspect --entries lists
@@ -38,12 +45,27 @@ pub(super) fn parse_time(text: &str) -> Result<UnixMs, String> {
     })
 }
 
-/// By how much a backup's own time, from one node's clock, may precede that of its last entry.
-const MAX_SKEW_MS: u64 = 3_600_000;
-
 impl StopPoint {
     pub(super) fn is_given(&self) -> bool {
         self.before_index.is_some() || self.before_time.is_some()
+    }
+
+    /// Where the point is in this lineage; `None` if no point is given.
+    pub(super) fn place_in(&self, archived: &Archived) -> Option<Place> {
+        let place = match self.before_time {
+            Some(time) => search_in(&Log::Archived(archived), time).ok()?.place(),
+            None => Place::Entry(self.before_index?),
+        };
+        Some(match place {
+            Place::Entry(index) if index <= archived.archive.bases()[0].index() => {
+                Place::BeforeStart
+            }
+            // An index after the end may be that of an entry that is not archived yet.
+            Place::Entry(index) if !archived.has_state_before(index) => {
+                Place::Unknown(Obstacle::Gap)
+            }
+            other => other,
+        })
     }
 
     /// As [`index`](Self::index), in any log.
@@ -73,66 +95,87 @@ impl StopPoint {
     }
 }
 
-/// The first entry at or after `time`. Fails unless the commands before it are known to be earlier.
-fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
-    let (earliest, from) = match log {
-        Log::Node(_, reader, _) => (reader.earliest_stop().map_err(failed)?.unwrap_or(0), 0),
-        Log::Archived(it) => {
-            let is_earlier = |it: &&Base| it.info.created_ms.saturating_add(MAX_SKEW_MS) < time.0;
-            let bases = it.archive.bases();
-            (
-                bases[0].index() + 1,
-                bases.iter().rfind(is_earlier).map_or(0, Base::index),
-            )
-        }
+/// Reads the whole log, because any later entry may show that the clock was wrong.
+pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, (Exit, String)> {
+    let bases: &[Base] = match log {
+        Log::Node(..) => &[],
+        Log::Archived(it) => it.archive.bases(),
     };
-    // The last entry before `time`, the first command of unknown time after it, and the result.
-    let (mut earlier, mut unknown, mut found) = (None, None, None);
-    let (mut earliest_time, mut next) = (None, 0);
-    let read = log.for_each(from, |listed| {
+    let earliest = match log {
+        Log::Node(_, reader, _) => reader.earliest_stop().map_err(failed)?.unwrap_or(0),
+        Log::Archived(_) => bases[0].index() + 1,
+    };
+    let mut search = Search::new(time, earliest);
+    let mut backups = bases.iter().filter_map(last_point).peekable();
+    let read = log.for_each(0, |listed| {
         let index = listed.entry.id.index;
-        // An entry in a gap may be the first from `time` on.
-        if std::mem::replace(&mut next, index + 1) != index && found.is_none() {
-            (earlier, unknown) = (None, None);
+        while let Some(point) = backups.next_if(|it| it.index < index) {
+            search.add(point);
         }
-        if index == earliest {
-            earliest_time = listed.time;
-        }
-        match listed.time {
-            _ if found.is_some() && index >= earliest => return ControlFlow::Break(()),
-            _ if found.is_some() => {}
-            Some(at) if at >= time => found = Some(index),
-            Some(at) => (earlier, unknown) = (Some((index, at)), None),
-            None if matches!(listed.entry.payload, Payload::Command(_)) => {
-                unknown.get_or_insert(index);
-            }
-            None => {}
+        match listed.point() {
+            Some(point) => search.add(point),
+            None => search.add_undated(index, matches!(listed.entry.payload, Payload::Command(_))),
         }
         ControlFlow::Continue(())
     });
-    read.map_err(failed)?;
-    let problem = match (earlier, unknown, found) {
-        (Some(_), None, Some(index)) if index >= earliest => return Ok(index),
-        (None, _, Some(_)) | (None, None, _) | (Some(_), None, Some(_))
-            if let Log::Archived(it) = log =>
-        {
-            format!("it does not have the state at {time}: {}", it.choices())
+    backups.for_each(|point| search.add(point));
+    // The state before an entry does not need the log after it.
+    if !matches!(search.place(), Place::Entry(_)) {
+        read.map_err(failed)?;
+    }
+    Ok(search)
+}
+
+/// The last entry of a backup, by the cluster's clock. The archive may begin only after it.
+fn last_point(base: &Base) -> Option<Point> {
+    let store = Kv::of_identity(&base.identity.machine)?;
+    let context = LogContext::of(&mut base.read().ok()?, store.limits()).ok()?;
+    let at = At {
+        index: base.index(),
+        time_ms: base.info.meta.time_ms,
+    };
+    Some(Point {
+        index: at.index,
+        time: UnixMs(context.unix_ms(at)?),
+        cluster_ms: at.time_ms,
+    })
+}
+
+/// The first entry at or after `time`. Fails unless the commands before it are known to be earlier.
+fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
+    let search = search_in(log, time)?;
+    if let Some(setback) = search.setback() {
+        eprintln!(
+            "kvnode: warning: the cluster's clock was set back {}, so entries before or after that \
+             have wrong times",
+            setback.describe()
+        );
+    }
+    let problem = match (search.place(), log) {
+        (Place::Entry(index), _) => return Ok(index),
+        (Place::Ambiguous(indexes), _) => {
+            let indexes = Vec::from_iter(indexes.iter().map(Index::to_string));
+            format!(
+                "{time} is ambiguous, because the clock was wrong: it passed that time at entry {}",
+                indexes.join(" and at entry ")
+            )
         }
-        (_, Some(index), _) => format!(
+        (Place::Unknown(Obstacle::Undated(index)), _) => format!(
             "the time of entry {index} is unknown, because this node did not record its clock in \
              that term"
         ),
-        (Some((index, at)), None, None) => {
+        (Place::AfterEnd(last), _) => format!(
+            "no entry is from {time} or later: entry {} at the end is from {}. To keep all \
+             entries, omit --before-time",
+            last.index, last.time
+        ),
+        (_, Log::Archived(it)) => format!("it does not have the state at {time}: {}", it.choices()),
+        (_, Log::Node(..)) => {
+            let after = search.first.map(|it| format!(", or after {}", it.time));
             format!(
-                "no entry is from {time} or later: entry {index} at the end is from {at}. To keep \
-                 all entries, omit --before-time"
-            )
-        }
-        _ => {
-            let at = earliest_time.map_or(String::new(), |at| format!(", which is from {at}"));
-            format!(
-                "it does not have the state at {time}: the earliest point is before entry \
-                 {earliest}{at}"
+                "it does not have the state at {time}: the earliest point is before entry {}{}",
+                search.earliest,
+                after.unwrap_or_default()
             )
         }
     };

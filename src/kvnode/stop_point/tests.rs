@@ -1,4 +1,5 @@
 mod archived;
+mod moments;
 
 use super::*;
 use crate::raft::{Entry, EntryId, HardState, Term, Write};

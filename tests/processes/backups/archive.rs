@@ -165,6 +165,12 @@ fn after_all_nodes_are_lost_the_backup_directory_restores_any_moment() {
     let mut states = Vec::from_iter(named.map(|it| keys_before(it.as_ref(), &[]).unwrap()));
     states.sort();
     assert_eq!(states, ["k1 k2 ", "k1 k2 k3 "]);
+    assert_eq!(
+        keys_before(&directory, &["--before-time", &time]).unwrap(),
+        "k1 k2 "
+    );
+    let shown = inspect(&directory).output().unwrap();
+    assert_eq!(text(&shown.stdout).matches("\nwindow ").count(), 2);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::kv::{Command, Kv, Limits};
-use crate::kvnode::archived::Archived;
+use crate::kvnode::lineages::Lineages;
 use crate::machine::{At, StateMachine};
 use crate::raft::{Configuration, LoggedConfiguration, SnapshotMeta};
 use crate::storage::archive::{Archive, ArchiveWriter, Span};
@@ -90,6 +90,13 @@ impl Backups {
     }
 }
 
+fn open(path: &Path) -> Option<Archived> {
+    Lineages::open(path)
+        .unwrap()
+        .choose(&StopPoint::default())
+        .ok()
+}
+
 /// Checks the restored state, and returns its last entry. `None` if the restore is refused.
 fn restore(
     from: &Archived,
@@ -139,8 +146,9 @@ fn a_restore_to_a_time_needs_the_entries_on_both_sides_of_it() {
     let backups = Backups::new();
     let archived = backups.with(log_of(TERM, &[1..=6, 10..=12]));
     for index in 1..=13 {
-        // The backup up to entry 9 may have writes from after a time in the gap.
-        let expected = [4, 5, 6, 11, 12].contains(&index).then_some(index - 1);
+        // The backup up to entry 9 may have writes from after a time in the gap, but dates
+        // its own last entry.
+        let expected = [4, 5, 6, 10, 11, 12].contains(&index).then_some(index - 1);
         for early_ms in [0, 9] {
             let time = UnixMs(START_MS + 10 * index - early_ms);
             assert_eq!(
@@ -200,10 +208,7 @@ fn a_restore_needs_a_stop_point_if_an_archive_cannot_be_listed() {
         "no directory",
     )
     .unwrap();
-    let archived = Archived::open(backups.directory.path())
-        .ok()
-        .flatten()
-        .unwrap();
+    let archived = open(backups.directory.path()).unwrap();
     assert_eq!(restore(&archived, None, None), None);
     assert_eq!(restore(&archived, Some(10), None), Some(9));
 }
@@ -217,11 +222,11 @@ fn a_restore_does_not_choose_between_two_lineages() {
         directory.join("c-9-node1-0000000000008.backup"),
     )
     .unwrap();
-    assert!(Archived::open(directory).is_err());
+    assert!(open(directory).is_none());
     for (lineage, last) in [(7, 3), (8, 9)] {
         let named = directory.join(format!("c-node1-{lineage:013}.archive"));
         fs::create_dir(&named).unwrap();
-        let archived = Archived::open(&named).ok().flatten().unwrap();
+        let archived = open(&named).unwrap();
         assert_eq!(restore(&archived, None, None), Some(last));
     }
 }

@@ -1,0 +1,182 @@
+//! Chooses among the lineages in a backup directory.
+//!
+//! The newest would be wrong just when it matters: a drill may have founded it, or empty nodes
+//! after the data was lost. So a lineage is chosen only for a point that no other can have meant.
+
+use std::path::{Path, PathBuf};
+
+use super::archived::Archived;
+use super::backups::Lineage;
+use super::entries::Log;
+use super::exit::{Done, Exit};
+use super::output::say;
+use super::stop_point::search::Place;
+use super::stop_point::{StopPoint, search_in};
+use crate::storage::{UnixMs, archive};
+
+type Failure = (Exit, String);
+
+/// What a path selects in a backup directory; at least one lineage.
+pub(super) struct Lineages {
+    directory: PathBuf,
+    all: Vec<Candidate>,
+}
+
+struct Candidate {
+    number: String,
+    /// What the operator names to get this lineage: an archive, or else the last backup.
+    path: PathBuf,
+    archived: Result<Archived, Failure>,
+}
+
+impl Lineages {
+    /// Opens a backup directory, or the lineage of this archive directory. `None` for any other
+    /// path.
+    pub fn open(path: &Path) -> Option<Self> {
+        let real = path
+            .canonicalize()
+            .ok()
+            .filter(|it| !it.join("identity").exists())?;
+        let wanted = Lineage::of_archive(&real);
+        let directory = wanted.as_ref().and(real.parent()).unwrap_or(path);
+        let mut all = Vec::new();
+        for (number, lineage) in Lineage::all_in(directory) {
+            if wanted.as_ref().is_some_and(|it| *it != number) {
+                continue;
+            }
+            let archived = Archived::open(directory, &lineage);
+            let newest = archived.as_ref().ok().map(|it| &it.newest().path);
+            let path = lineage
+                .archives
+                .first()
+                .or(newest)
+                .or(lineage.backups.last())?
+                .clone();
+            all.push(Candidate {
+                number,
+                path,
+                archived,
+            });
+        }
+        let directory = directory.into();
+        (!all.is_empty()).then_some(Self { directory, all })
+    }
+
+    /// The archive that a node has last used, if it is still there.
+    pub fn of_node(data: &Path) -> Option<Archived> {
+        let mut own = Self::open(&archive::location(data)?)?;
+        own.all.pop()?.archived.ok()
+    }
+
+    /// Lists the lineages in a node's backup directory, if its own is not the only one.
+    pub fn beside_node(data: &Path, stop: &StopPoint) -> Option<String> {
+        let found = Self::open(archive::location(data)?.parent()?)?;
+        (found.all.len() > 1).then(|| found.list(stop))
+    }
+
+    pub fn choose(mut self, stop: &StopPoint) -> Result<Archived, Failure> {
+        if self.all.len() == 1 {
+            return self.all.remove(0).archived;
+        }
+        let Some(position) = self.only_holder(stop) else {
+            return Err((Exit::Usage, self.list(stop)));
+        };
+        let chosen = self.all.remove(position);
+        eprintln!(
+            "kvnode: warning: {} has several lineages, and only {} has that point. Check with \
+             kvnode inspect that it is the one you want",
+            self.directory.display(),
+            chosen.path.display()
+        );
+        chosen.archived
+    }
+
+    /// The position of the lineage that has the point, unless another may have had it too.
+    fn only_holder(&self, stop: &StopPoint) -> Option<usize> {
+        let mut places = Vec::new();
+        for candidate in &self.all {
+            let archived = candidate.archived.as_ref().ok()?;
+            places.push((archived, stop.place_in(archived)?));
+        }
+        let position = places
+            .iter()
+            .position(|(_, it)| matches!(it, Place::Entry(_)))?;
+        let (holder, _) = places.remove(position);
+        let is_excluded = |(other, place): &(&Archived, Place)| {
+            let is_namesake = other.newest().identity.cluster == holder.newest().identity.cluster;
+            // A cluster whose log ends earlier may have been idle, unless another had its address.
+            let was_replaced = other
+                .addresses()
+                .iter()
+                .any(|it| holder.addresses().contains(it));
+            match place {
+                Place::BeforeStart => is_namesake,
+                Place::AfterEnd(_) => is_namesake && was_replaced,
+                _ => false,
+            }
+        };
+        places.iter().all(is_excluded).then_some(position)
+    }
+
+    fn list(&self, stop: &StopPoint) -> String {
+        let mut message = format!(
+            "{} has the files of several clusters, or of one before and after a restore. Name one \
+             of these instead:",
+            self.directory.display()
+        );
+        for candidate in &self.all {
+            let contents = match &candidate.archived {
+                Ok(archived) => summary(archived, stop),
+                Err(_) => "no intact backup".into(),
+            };
+            message += &format!("\n  {} ({contents})", candidate.path.display());
+        }
+        message
+    }
+
+    /// Verifies and describes each lineage.
+    pub fn inspect(mut self) -> Done {
+        if self.all.len() == 1 {
+            return self.all.remove(0).archived?.inspect();
+        }
+        let mut worst = Exit::Stopped;
+        for candidate in self.all {
+            say(&format!(
+                "lineage    {}: {}\n",
+                candidate.number,
+                candidate.path.display()
+            ));
+            let done = candidate.archived.and_then(|it| it.inspect());
+            let exit = done.unwrap_or_else(|(exit, message)| {
+                say(&format!("damage     {message}\n"));
+                exit
+            });
+            worst = std::cmp::max_by_key(worst, exit, |it| *it as u8);
+            say("\n");
+        }
+        Ok(worst)
+    }
+}
+
+fn summary(archived: &Archived, stop: &StopPoint) -> String {
+    let mut text = format!(
+        "members {}; entries {} to {}",
+        archived.addresses().join(", "),
+        archived.archive.bases()[0].index(),
+        archived.archive.last()
+    );
+    let search = search_in(&Log::Archived(archived), UnixMs(0)).ok();
+    if let Some((first, last)) = search.and_then(|it| it.first.zip(it.last)) {
+        text += &format!(", from {} to {}", first.time, last.time);
+    }
+    let info = &archived.newest().info;
+    text += &format!(
+        "; last backup {}, {} bytes",
+        UnixMs(info.created_ms),
+        info.bytes
+    );
+    if matches!(stop.place_in(archived), Some(Place::Entry(_))) {
+        text += "; has that point";
+    }
+    text
+}

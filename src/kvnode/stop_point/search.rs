@@ -1,0 +1,195 @@
+//! Finds the place of a time in a log whose clock may have been wrong.
+//!
+//! An entry's Unix time is its cluster time, which never goes back, plus an offset. The offset
+//! rises after an outage, and rises or falls when a clock is set. So the log may pass a time more
+//! than once: its clock may run through that time, or jump over it.
+//!
+//! A time has a place if the clock has run through it exactly once. If it never has, a jump counts
+//! as an outage, unless a setback shows that the clock was wrong on one side of the jump.
+
+use crate::raft::Index;
+use crate::storage::UnixMs;
+
+/// A smaller change of the offset is noise: requests carry their own times. A leader sets the clock
+/// back only by a second or more.
+const NOISE_MS: i128 = 500;
+
+/// An entry whose time is known.
+#[derive(Clone, Copy)]
+pub(in crate::kvnode) struct Point {
+    pub index: Index,
+    pub time: UnixMs,
+    pub cluster_ms: u64,
+}
+
+impl Point {
+    fn offset_ms(self) -> i128 {
+        i128::from(self.time.0) - i128::from(self.cluster_ms)
+    }
+}
+
+/// Two successive points.
+#[derive(Clone, Copy)]
+pub(in crate::kvnode) struct Interval {
+    pub from: Point,
+    pub to: Point,
+}
+
+impl Interval {
+    pub fn is_setback(&self) -> bool {
+        self.to.offset_ms() < self.from.offset_ms() - NOISE_MS
+    }
+
+    pub fn describe(&self) -> String {
+        format!(
+            "at entry {}, from {} to {}",
+            self.to.index, self.from.time, self.to.time
+        )
+    }
+
+    fn jumps_over(&self, time: UnixMs) -> bool {
+        let reached = self.from.offset_ms() + i128::from(self.to.cluster_ms);
+        self.to.offset_ms() > self.from.offset_ms() + NOISE_MS && reached < i128::from(time.0)
+    }
+
+    /// Whether this setback takes back a part of an earlier jump, or a later jump makes up for it.
+    fn cancels(&self, jump: &Self) -> bool {
+        if self.to.index > jump.to.index {
+            return self.to.offset_ms() < jump.to.offset_ms() - NOISE_MS;
+        }
+        (jump.from.offset_ms()..jump.to.offset_ms()).contains(&(self.from.offset_ms() - NOISE_MS))
+    }
+}
+
+/// Why a time between two points cannot be assigned to an entry.
+#[derive(Clone, Copy)]
+pub(in crate::kvnode) enum Obstacle {
+    Gap,
+    /// The first command whose time is unknown.
+    Undated(Index),
+}
+
+pub(in crate::kvnode) enum Place {
+    /// The first entry from that time on.
+    Entry(Index),
+    BeforeStart,
+    /// The log's last point is earlier.
+    AfterEnd(Point),
+    Unknown(Obstacle),
+    /// The first entries after each place where the log passes the time.
+    Ambiguous(Vec<Index>),
+}
+
+/// An interval in which the log passes the time.
+struct Crossing {
+    interval: Interval,
+    obstacle: Option<Obstacle>,
+}
+
+pub(in crate::kvnode) struct Search {
+    time: UnixMs,
+    /// The state before this entry is the earliest that can be restored.
+    pub earliest: Index,
+    /// The index after that of the last entry.
+    next: Index,
+    pub first: Option<Point>,
+    pub last: Option<Point>,
+    /// What follows `last`.
+    obstacle: Option<Obstacle>,
+    /// Whether the log has reached the time since the last setback.
+    has_passed: bool,
+    crossings: Vec<Crossing>,
+    setbacks: Vec<Interval>,
+}
+
+impl Search {
+    pub fn new(time: UnixMs, earliest: Index) -> Self {
+        Self {
+            time,
+            earliest,
+            next: 0,
+            first: None,
+            last: None,
+            obstacle: None,
+            has_passed: false,
+            crossings: Vec::new(),
+            setbacks: Vec::new(),
+        }
+    }
+
+    /// Takes the next entry, if its time is unknown.
+    pub fn add_undated(&mut self, index: Index, is_command: bool) {
+        self.advance(index);
+        if is_command {
+            self.obstacle.get_or_insert(Obstacle::Undated(index));
+        }
+    }
+
+    /// Takes the next entry, or the last entry of a backup. Ignores one that it has had.
+    pub fn add(&mut self, to: Point) {
+        if self.last.is_some_and(|last| to.index <= last.index) {
+            return;
+        }
+        if to.index < self.earliest {
+            *self = Self::new(self.time, self.earliest);
+        }
+        self.advance(to.index);
+        self.first.get_or_insert(to);
+        let obstacle = self.obstacle.take();
+        let is_reached = to.time >= self.time;
+        let from = self.last.replace(to);
+        let interval = Interval {
+            from: from.unwrap_or(to),
+            to,
+        };
+        if is_reached && !self.has_passed && (from.is_some() || obstacle.is_some()) {
+            self.crossings.push(Crossing { interval, obstacle });
+        }
+        if interval.is_setback() {
+            self.setbacks.push(interval);
+            self.has_passed = false;
+        }
+        self.has_passed |= is_reached;
+    }
+
+    fn advance(&mut self, index: Index) {
+        if self.last.is_some() && index > self.next {
+            self.obstacle = Some(Obstacle::Gap);
+        }
+        self.next = index + 1;
+    }
+
+    /// The first setback that leaves doubt about the time.
+    pub fn setback(&self) -> Option<&Interval> {
+        self.setbacks.iter().find(|setback| {
+            let is_cancelled =
+                |it: &Crossing| it.interval.jumps_over(self.time) && setback.cancels(&it.interval);
+            setback.to.time < self.time && self.time <= setback.from.time
+                || self.crossings.iter().any(is_cancelled)
+        })
+    }
+
+    pub fn place(&self) -> Place {
+        let runs = self
+            .crossings
+            .iter()
+            .filter(|it| !it.interval.jumps_over(self.time));
+        let crossing = match (&Vec::from_iter(runs)[..], &self.crossings[..]) {
+            ([only], _) => *only,
+            ([], [outage]) if self.setback().is_none() => outage,
+            (_, []) => {
+                return match (self.obstacle, self.last) {
+                    _ if self.has_passed => Place::BeforeStart,
+                    (Some(obstacle), _) => Place::Unknown(obstacle),
+                    (None, Some(last)) => Place::AfterEnd(last),
+                    (None, None) => Place::Unknown(Obstacle::Gap),
+                };
+            }
+            (_, all) => {
+                return Place::Ambiguous(all.iter().map(|it| it.interval.to.index).collect());
+            }
+        };
+        let found = Place::Entry(crossing.interval.to.index);
+        crossing.obstacle.map_or(found, Place::Unknown)
+    }
+}
