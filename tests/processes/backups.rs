@@ -4,6 +4,7 @@ mod archive;
 mod offline;
 mod pipes;
 mod scheduled;
+mod undo;
 
 use std::fs;
 use std::process::{Command, Output};

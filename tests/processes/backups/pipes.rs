@@ -25,7 +25,8 @@ fn started() -> Cluster {
     cluster
 }
 
-fn shell(cluster: &Cluster, line: &str) -> Command {
+/// Runs a line of bash in the cluster's directory. `$DATA` is the data directory of node 1.
+pub(super) fn shell(cluster: &Cluster, line: &str) -> Command {
     let programs = r#"kvcli() { "$KVCLI" -c "$NODE" -t 60s "$@"; }; kvnode() { "$KVNODE" "$@"; }"#;
     let mut command = Command::new("bash");
     command.args(["-o", "pipefail", "-c", &format!("{programs}; {line}")]);

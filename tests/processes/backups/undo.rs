@@ -1,0 +1,266 @@
+//! Every destructive command is undone by the steps of docs/operate/recovery.md. A seed draws the
+//! keys and the order of the mistakes. What a Redis client reads must be the same afterwards.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use raftkv::kv::{Life, MAX_DELETED};
+use raftkv::testkit::scaled;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+
+use super::pipes::shell;
+use super::said;
+use crate::common::processes::Cluster;
+use crate::common::{http, resp};
+
+const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
+
+/// The rows of the page's table.
+const DELETED: &str = "keys were deleted";
+const CHANGED: &str = "keys were swapped or overwritten";
+const LIBRARIES: &str = "libraries were deleted or replaced";
+
+#[derive(Clone, Copy, Debug)]
+enum Mistake {
+    Shell(&'static str),
+    /// Commands, separated by `;`.
+    Redis(&'static str),
+    /// A request and its body.
+    Http(&'static str, &'static str),
+    Library,
+}
+
+use Mistake::{Http, Library, Redis, Shell};
+
+/// In etcd's JSON, `YS8=` is `a/`, `YTA=` is `a0`, and `AA==` is a zero byte.
+#[rustfmt::skip]
+const MISTAKES: &[(Mistake, &str)] = &[
+    (Redis("FUNCTION FLUSH"), LIBRARIES),
+    (Redis("SWAPDB 0 1"), CHANGED),
+    (Http("POST /v3/kv/deleterange", r#"{"key":"YS8=","range_end":"YTA="}"#), DELETED),
+    (Http("DELETE /keys/a/0", ""), DELETED),
+    (Shell("kvcli delete --prefix ''"), DELETED),
+    (Shell("kvcli --db 1 delete --prefix a/"), DELETED),
+    (Shell("kvcli txn clear b/ and clear a/"), DELETED),
+    (Shell("kvcli delete a/0 a/1 a/2"), DELETED),
+    (Shell("kvcli restore first.backup"), CHANGED),
+    (Library, DELETED),
+    (Redis("SELECT 1;FLUSHDB ASYNC"), DELETED),
+    (Redis("UNLINK a/0 a/1"), DELETED),
+    (Redis("MULTI;SET new v;FLUSHALL;SET a/1 v;EXEC"), CHANGED),
+    (Redis("EVAL redis.call('FLUSHDB') 0"), DELETED),
+    (Redis("FCALL wipe 0"), DELETED),
+    (Redis("FUNCTION DELETE tools"), LIBRARIES),
+    (Redis("FUNCTION LOAD REPLACE #!lua\tname=tools\nredis.register_function('f',function()end)"),
+        LIBRARIES),
+    (Http("POST /v3/kv/deleterange", r#"{"key":"AA==","range_end":"AA=="}"#), DELETED),
+    (Http("POST /v3/kv/txn",
+        r#"{"success":[{"request_delete_range":{"key":"YS8=","range_end":"AA=="}}]}"#), DELETED),
+];
+
+/// Mistakes that take several log entries, and the database that has enough keys for that.
+const LARGE_MISTAKES: [(Mistake, u8); 3] = [
+    (Shell("kvcli delete --prefix a/"), 0),
+    (Shell("kvcli --db 1 delete --prefix ''"), 1),
+    (Redis("FLUSHALL"), 1),
+];
+
+const BULK: &str = "a/bulk/";
+
+fn write_bulk(cluster: &Cluster, database: u8, count: usize) {
+    for keys in Vec::from_iter(0..count).chunks(500) {
+        let pairs = String::from_iter(keys.iter().map(|key| format!(" {BULK}{key} v")));
+        redis(cluster, &format!("SELECT {database};MSET{pairs}"));
+    }
+}
+
+fn redis(cluster: &Cluster, commands: &str) {
+    let mut client = cluster.redis(1);
+    for command in commands.split(';') {
+        let words = Vec::from_iter(command.split(' ').map(|it| it.replace('\t', " ")));
+        let reply = client.call(&words);
+        assert!(!reply.starts_with('-'), "{command:.80}: {reply}");
+    }
+}
+
+/// Writes keys of several types, some with a TTL.
+fn write(cluster: &Cluster, random: &mut ChaCha8Rng) {
+    let mut commands = String::from("MULTI");
+    for database in 0..2 {
+        commands += &format!(";SELECT {database}");
+        for key in 0..7 {
+            commands += &format!(";SET a/{key} {}", random.next_u64());
+        }
+        let kinds = ["HSET", "RPUSH", "SADD", "ZADD"];
+        let kind = kinds[random.next_u32() as usize % kinds.len()];
+        let key = format!("{}/{kind}", ["a", "b"][random.next_u32() as usize % 2]);
+        commands += &format!(";{kind} {key} 1 m{}", random.next_u32());
+        commands += &format!(";EXPIRE a/{} 9000", random.next_u32() % 7);
+    }
+    redis(cluster, &(commands + ";EXEC"));
+}
+
+fn contents(cluster: &Cluster) -> BTreeMap<String, Vec<u8>> {
+    let mut client = cluster.redis(1);
+    let mut all = BTreeMap::new();
+    all.insert(
+        "libraries".into(),
+        client.ask("FUNCTION LIST WITHCODE").into_bytes(),
+    );
+    for database in 0..2 {
+        client.ask(&format!("SELECT {database}"));
+        let keys = resp::strings(&client.ask("KEYS *"));
+        all.insert(format!("{database} has {} keys", keys.len()), Vec::new());
+        for key in keys.iter().filter(|key| !key.starts_with(BULK)) {
+            let expires = client.ask(&format!("TTL {key}")) != ":-1\r\n";
+            client.send(&format!("DUMP {key}"));
+            all.insert(
+                format!("{database} {key} expires={expires}"),
+                client.read().unwrap(),
+            );
+        }
+    }
+    all
+}
+
+/// The `index` of each audit record of a destructive command in this part of a node's log.
+fn indexes(log: &str) -> Vec<u64> {
+    let events = [
+        "event=flush",
+        "event=delete",
+        "event=function",
+        "event=restore",
+    ];
+    let records = log
+        .lines()
+        .filter(|line| events.iter().any(|it| line.contains(it)));
+    let fields = records.flat_map(|line| line.split(' '));
+    fields
+        .filter_map(|it| it.strip_prefix("index=")?.parse().ok())
+        .collect()
+}
+
+/// The log of node 1. It is written in order, so a record of our own shows that it is complete.
+fn log(cluster: &Cluster) -> String {
+    let read = || fs::read_to_string(cluster.log(1)).unwrap();
+    let bytes = (64 << 20) + read().len();
+    redis(cluster, &format!("CONFIG SET maxmemory {bytes}"));
+    cluster.await_that("the record", || {
+        read().contains(&format!("maxmemory={bytes}"))
+    });
+    read()
+}
+
+/// Makes the mistake, and finds its entry as the page says.
+fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
+    let known = indexes(&log(cluster)).len();
+    match mistake {
+        Shell(line) => drop(said(&mut shell(cluster, line))),
+        Redis(commands) => redis(cluster, commands),
+        Http(request, body) => {
+            let answer = http::ask(cluster.address(1), request, &[], body);
+            assert!(answer.status < 300, "{}", answer.text());
+        }
+        Library => assert!(cluster.clerk().delete_prefix("a/").unwrap() > 0),
+    }
+    if format!("{mistake:?}").contains("a/0") {
+        let listed = said(&mut shell(
+            cluster,
+            "kvnode inspect \"$DATA\" --key a/0 | tail -n 1",
+        ));
+        return listed.split(' ').next().unwrap().parse().unwrap();
+    }
+    let mut named = indexes(&log(cluster)).split_off(known);
+    named.dedup();
+    assert_eq!(named.len(), 1, "the records of {mistake:?} name {named:?}");
+    named[0]
+}
+
+fn undo(cluster: &Cluster, index: u64, row: &str) {
+    let row = PAGE
+        .lines()
+        .find(|it| it.starts_with(&format!("| {row} |")))
+        .unwrap();
+    let mut script = format!("kvnode backup \"$DATA\" earlier.backup --before-index {index}");
+    for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
+        if step.contains("$db") {
+            script += &format!(" && for db in 0 1; do {step}; done");
+        } else {
+            script += &format!(" && {step}");
+        }
+    }
+    said(&mut shell(cluster, &(script + " && rm earlier.backup")));
+}
+
+#[test]
+fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
+    let seed = std::env::var("RAFTKV_SEED").map_or(1, |it| it.parse().unwrap());
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    let lease = clerk.grant(std::time::Duration::from_secs(9000)).unwrap();
+    write(&cluster, &mut random);
+    redis(&cluster, "SET obsolete v");
+    cluster.back_up("first.backup");
+    let wipe = "redis.register_function('wipe',function()redis.call('FLUSHALL')end)";
+    redis(
+        &cluster,
+        &format!("DEL obsolete;FUNCTION LOAD #!lua\tname=tools\n{wipe}"),
+    );
+    let mut mistakes = MISTAKES[..scaled(4, MISTAKES.len())].to_vec();
+    mistakes.sort_by_cached_key(|_| random.next_u64());
+    let mut check = |mistake: Mistake, row: &str| {
+        write(&cluster, &mut random);
+        // SWAPDB refuses to move a key with a lease.
+        let life = match mistake {
+            Redis("SWAPDB 0 1") => Life::UntilDeleted,
+            _ => Life::Lease(lease),
+        };
+        clerk.put_with("a/leased", "v", life).unwrap();
+        let leased = clerk.lease_keys(lease).unwrap();
+        let before = contents(&cluster);
+        let index = commit(&cluster, mistake);
+        assert!(contents(&cluster) != before, "{mistake:?} has no effect");
+        undo(&cluster, index, row);
+        let after = contents(&cluster);
+        assert!(
+            after == before,
+            "seed {seed}: {mistake:?} leaves {:?} of {:?}",
+            after.keys(),
+            before.keys()
+        );
+        assert_eq!(clerk.lease_keys(lease).unwrap(), leased);
+    };
+    for (mistake, row) in mistakes {
+        check(mistake, row);
+    }
+    for (mistake, database) in &LARGE_MISTAKES[..scaled(1, LARGE_MISTAKES.len())] {
+        write_bulk(&cluster, *database, MAX_DELETED);
+        check(*mistake, DELETED);
+    }
+}
+
+#[test]
+fn a_new_leader_names_the_first_entry_of_a_deletion_and_not_that_of_an_abandoned_one() {
+    let mut cluster = Cluster::start_newest(3, &[]);
+    write_bulk(&cluster, 0, 2 * MAX_DELETED + 1);
+    let clerks = [cluster.clerk(), cluster.clerk()];
+    for clerk in &clerks {
+        let (_, has_more) = clerk.delete_some("a/".into(), Some("a0".into())).unwrap();
+        assert!(has_more);
+    }
+    let logs = |cluster: &Cluster| {
+        String::from_iter((1..=3).map(|id| fs::read_to_string(cluster.log(id)).unwrap()))
+    };
+    cluster.await_that("both records", || indexes(&logs(&cluster)).len() >= 2);
+    let first = indexes(&logs(&cluster)).into_iter().max().unwrap();
+    let leader = cluster.leader();
+    cluster.kill([leader]).unwrap();
+    clerks[1].delete_prefix("a/").unwrap();
+    let done = "event=delete outcome=ok";
+    cluster.await_that("the last record", || logs(&cluster).contains(done));
+    let all = logs(&cluster);
+    let record = all.lines().find(|it| it.contains(done)).unwrap();
+    assert_eq!(indexes(record), [first]);
+}
