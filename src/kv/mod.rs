@@ -64,6 +64,8 @@ pub use crate::lua::isolate_script_compiler;
 pub(crate) use api::administration::{
     Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
 };
+#[cfg(feature = "cli")]
+pub(crate) use api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub use api::maintenance::Maintenance;
 pub(crate) use api::numbers::Numbers;

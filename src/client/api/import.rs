@@ -1,11 +1,14 @@
-//! The requests of an [import from etcd](crate::kv::etcd::import).
+//! The requests of `kvcli import`.
 
 use bytes::Bytes;
 
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::etcd::import::{self, Step};
-use crate::kv::{Administration, FIRST_REVISION_QUERY, Numbers, Reply, Revision};
+use crate::kv::{
+    Administration, CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery, FIRST_REVISION_QUERY,
+    Numbers, Position, Reply, Revision,
+};
 use crate::wire::codec;
 
 impl Clerk {
@@ -19,6 +22,22 @@ impl Clerk {
             _ => None,
         };
         revision.ok_or_else(|| Error::bad_answer(&reply, "the first revision"))
+    }
+
+    /// A page of the keys that any client has changed. A leader before 0.6.0 refuses.
+    pub(crate) fn changed_keys(
+        &self,
+        database: u8,
+        from: Option<Position>,
+    ) -> Result<ChangedKeys, Error> {
+        let mut query = CHANGED_KEYS_QUERY.to_vec();
+        codec::encode(&ChangedKeysQuery { database, from }, &mut query);
+        let reply = self.shared.query(query.into())?;
+        let page = match &reply {
+            Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
+            _ => None,
+        };
+        page.ok_or_else(|| Error::bad_answer(&reply, "the query for changed keys"))
     }
 
     /// Executes the steps atomically and exactly once.

@@ -1,6 +1,7 @@
 //! The commands and queries of the store and their replies, as clients and the log see them.
 
 pub(super) mod administration;
+pub(super) mod changed_keys;
 pub(super) mod command;
 pub(in crate::kv) mod logged;
 pub(super) mod maintenance;

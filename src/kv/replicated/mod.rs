@@ -20,6 +20,7 @@ use super::redis::table::{GROW, SCRIPT, SLOW};
 use crate::kv::api::administration::{
     Administration, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
 };
+use crate::kv::api::changed_keys::CHANGED_KEYS_QUERY;
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
 use crate::kv::api::logged::{Logged, user_command};
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
@@ -47,6 +48,7 @@ use native_requests::logged_users;
 
 mod administration;
 pub(super) mod audit;
+mod changed_keys;
 mod database_gauges;
 mod early_renewals;
 mod etcd_requests;
@@ -584,6 +586,9 @@ impl StateMachine for Kv {
             Ok((principal, GRANTS_QUERY)) => Some(self.list_database_grants(principal)),
             Ok((principal, ROLES_QUERY)) => Some(self.list_roles(principal)),
             Ok((principal, FIRST_REVISION_QUERY)) => Some(self.first_revision(principal)),
+            Ok((principal, query)) if let Some(body) = query.strip_prefix(CHANGED_KEYS_QUERY) => {
+                self.changed_keys(principal, body, room)
+            }
             _ => self.query_native(now_ms, query, room),
         }
     }

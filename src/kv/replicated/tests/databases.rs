@@ -2,6 +2,7 @@
 
 use super::client::*;
 use crate::kv::api::administration::{Administration, DatabaseOp};
+use crate::kv::api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeysQuery};
 use crate::kv::etcd::request::{Op, Request};
 use crate::kv::etcd::response::Refusal;
 use crate::kv::keyspace::eviction::Policy;
@@ -11,6 +12,7 @@ use crate::kv::{Command, Maintenance, Query, Quota, Reply};
 use crate::machine::StateMachine;
 use crate::users::channels::Subscriber;
 use crate::users::{Change, Grant, Principal, Right};
+use crate::wire::codec;
 
 const KIB: u64 = 1 << 10;
 const ADMIN: Principal = Principal::NodeFor(1);
@@ -77,6 +79,24 @@ fn limited_user() -> Client {
     assert_eq!(client.administer(2, grant), Reply::Done);
     client.restart();
     client.copy_as(user)
+}
+
+#[test]
+fn only_a_reader_of_a_database_may_list_its_changed_keys() {
+    let client = limited_user();
+    for (database, expected) in [(0, "Denied"), (2, "Value"), (3, "Denied"), (16, "Refused")] {
+        let mut query = CHANGED_KEYS_QUERY.to_vec();
+        codec::encode(
+            &ChangedKeysQuery {
+                database,
+                from: None,
+            },
+            &mut query,
+        );
+        let query = client.principal.with_header(&bytes::Bytes::from(query));
+        let reply = format!("{:?}", client.replica.kv.query(0, &query));
+        assert!(reply.starts_with(expected), "{database}: {reply}");
+    }
 }
 
 #[test]
