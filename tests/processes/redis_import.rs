@@ -114,7 +114,7 @@ fn a_raftkv_source_has_changed_only_if_a_client_has_written() {
 pub struct Follower(Child, PathBuf);
 
 impl Follower {
-    /// Returns once the copy is complete.
+    /// Returns once the copy is compared.
     pub fn start(cluster: &Cluster, url: &str) -> Self {
         let (mut command, log) = (cluster.cli(), cluster.folder().join("import.log"));
         command
@@ -126,7 +126,7 @@ impl Follower {
             .unwrap();
         let follower = Self(child, log);
         wait_for(|| match follower.messages() {
-            messages if messages.contains("changes applied") => Ok(()),
+            messages if messages.contains("ready to switch") => Ok(()),
             messages => Err(messages),
         });
         follower
@@ -226,4 +226,21 @@ fn following_redis_names_the_keys_that_differ() {
     ] {
         assert!(output.contains(line), "{output}");
     }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_switch_from_redis_reads_only_the_keys_that_have_changed() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let server = Redis::start();
+    let mut source = Client::connect(server.address);
+    source.ask("CONFIG SET repl-diskless-sync-delay 0");
+    source.eval("for i = 1, 1000 do redis.call('set', i, i) end", "0");
+    let follower = Follower::start(&cluster, &format!("redis://{}", server.address));
+    source.ask("CONFIG RESETSTAT");
+    source.ask("SET 7 changed");
+    let (code, output) = follower.finish();
+    assert_eq!(code, 0, "{output}");
+    let calls = source.ask("INFO commandstats");
+    assert!(calls.contains("cmdstat_get:calls=1,"), "{calls}");
 }

@@ -23,6 +23,9 @@ const WORD_BYTES: usize = 8;
 /// A string that one message could not hold is sent in parts of this size.
 pub const STRING_PART: usize = 4 << 20;
 
+/// Follows the name of a key while that is built, before eight random digits.
+const STAGING: &str = "~load-";
+
 /// The collection that is being loaded.
 pub(super) struct Open {
     key: Key,
@@ -183,6 +186,10 @@ impl Loader<'_> {
 
 /// Begins with the key, so that the same permissions apply.
 fn staging_key(key: &[u8]) -> Bytes {
-    let suffix = format!("~load-{:08x}", RandomState::new().hash_one(0) as u32);
+    let suffix = format!("{STAGING}{:08x}", RandomState::new().hash_one(0) as u32);
     [key, suffix.as_bytes()].concat().into()
+}
+
+pub fn is_staging_key(key: &[u8]) -> bool {
+    key[..key.len().saturating_sub(8)].ends_with(STAGING.as_bytes())
 }

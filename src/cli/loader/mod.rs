@@ -19,7 +19,7 @@ use crate::kv::collection::rows::RowType;
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
 use crate::resp::Value;
-pub use collections::STRING_PART;
+pub use collections::{STRING_PART, is_staging_key};
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
 const BATCH_BYTES: usize = 256 << 10;

@@ -22,7 +22,7 @@ pub(crate) mod rdb;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod scripts;
-mod sketch;
+pub(crate) mod sketch;
 pub(crate) mod spool;
 pub(crate) mod state;
 pub(crate) mod table;

@@ -44,7 +44,7 @@ const SEARCH_WORK: usize = 150;
 const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
 
-pub(super) enum Sketch {
+pub(crate) enum Sketch {
     /// The registers that are not zero, by ascending index.
     Sparse(Vec<Register>),
     /// The packed registers, and a spare byte so that each can be read as two bytes.
@@ -52,7 +52,7 @@ pub(super) enum Sketch {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Register {
+pub(crate) struct Register {
     pub index: u16,
     pub rank: u8,
 }

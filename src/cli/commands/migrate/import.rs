@@ -1,5 +1,6 @@
 //! `kvcli import`: recognises the source, and loads its keys.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
@@ -154,8 +155,7 @@ impl Import<'_> {
         }
         report.bar.finish_and_clear();
         if let Some(until) = args.follow.filter(|_| !args.is_dry_run) {
-            drop(server);
-            return self.follow_redis(url, until);
+            return self.follow_redis(server, until);
         }
         let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
         if capacity.is_some_and(|it| !it.has_room_for(bytes.saturating_mul(REDIS_EXPANSION))) {
@@ -164,30 +164,32 @@ impl Import<'_> {
         self.load(|sink| redis::read(&mut server, sink))
     }
 
-    fn follow_redis(&mut self, url: &redis::Url, until: Until) -> Result<Imported, Failure> {
+    fn follow_redis(&self, server: Server, until: Until) -> Result<Imported, Failure> {
         const NAME: &str = "the RDB file of the source";
-        let (database, report) = (redis::target(url, self.args.database)?, Report::new());
-        self.connect()?;
-        if self
-            .version
-            .is_some_and(|it| it < cluster_version::DATABASES)
-        {
-            return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
-        }
-        let target = (self.clerk, database);
-        let (file, mut replica) = follow::redis::start(url, target, self.interrupt, &report)?;
-        let selection = Selection {
-            database: Some(url.database.into()),
-            grace: follow::redis::GRACE,
+        let target = follow::redis::Target {
+            clerk: self.clerk,
+            database: redis::target(server.url, self.args.database)?,
         };
-        let (mut imported, selected) = self.rdb(NAME, &file, selection)?;
-        drop(file);
-        replica.select(selected);
-        let followed = replica.follow(until, self.interrupt, &report);
+        let keys = Cell::new(0);
+        let report = Report::new();
+        let load = |file: &File, selection: Selection, interrupt: &Interrupt| {
+            let mut import = Import { interrupt, ..*self };
+            let (imported, selected) = import.rdb(NAME, file, selection)?;
+            // A new copy replaces all that was imported or skipped before.
+            keys.set(imported.keys);
+            report.skipped.set(imported.skipped);
+            Ok::<_, Failure>(selected)
+        };
+        let followed = follow::redis::follow(server, target, &load, until, self.interrupt, &report);
         report.bar.finish_and_clear();
-        imported.followed = Some(followed?);
-        imported.skipped += report.skipped.get();
-        Ok(imported)
+        Ok(Imported {
+            keys: keys.get(),
+            skipped: report.skipped.get(),
+            is_dry_run: false,
+            overwritten: None,
+            is_inconsistent: report.is_inconsistent.get(),
+            followed: Some(followed?),
+        })
     }
 
     /// Also returns the result of [`rdb::verify`].
@@ -256,7 +258,7 @@ impl Import<'_> {
             leased_ttl: self.args.leased_ttl,
             first_revision,
         };
-        let patient = self.args.follow.map(|_| follow::patient(self.clerk));
+        let patient = self.args.follow.map(|_| retry::patient(self.clerk));
         let (patient, report) = (patient.transpose()?, Report::new());
         let mut copy = Copy::new(settings, patient.as_ref().unwrap_or(self.clerk), &report)?;
         let mut run = || {

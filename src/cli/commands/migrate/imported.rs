@@ -54,6 +54,7 @@ impl Forms for Imported {
         if let Some(it) = &self.followed {
             fields["follow"] = json!({
                 "changes": it.changes, "catch_up_ms": it.catch_up.as_millis() as u64,
+                "switch_ms": it.switch.as_millis() as u64, "copies": it.copies,
                 "compared": it.compared, "differing": it.differing, "equal": self.is_equal(),
             });
         }

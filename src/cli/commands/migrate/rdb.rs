@@ -1,7 +1,7 @@
 //! Reads an RDB file of Redis or Valkey.
 
 use std::io::{BufReader, Read};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -22,8 +22,8 @@ use crate::kv::redis::request::DATABASES;
 pub struct Selection {
     /// `None`: all databases.
     pub database: Option<u64>,
-    /// Is added to every TTL.
-    pub grace: Duration,
+    /// How far the clock of the file's server is ahead of this host's.
+    pub clock_ahead_ms: i64,
 }
 
 pub fn unix_ms() -> i64 {
@@ -131,7 +131,7 @@ impl<'a, 'b> Value<'a, 'b> {
         (database, name): (u64, Bytes),
         end_ms: Option<i64>,
     ) -> Self {
-        let now_ms = unix_ms() - selection.grace.as_millis() as i64;
+        let now_ms = unix_ms() + selection.clock_ahead_ms;
         let is_selected = selection.database.is_none_or(|it| it == database)
             && end_ms.is_none_or(|end| end > now_ms)
             && name.starts_with(sink.prefix);

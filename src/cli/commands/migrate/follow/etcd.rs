@@ -7,7 +7,9 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 
 use super::etcd_watch::{self, Change};
-use super::{Comparison, DIFFERENT, EXTRA, Followed, MISSING, POLL, Progress, Source, Until};
+use super::{
+    Compared, Comparison, DIFFERENT, EXTRA, Followed, MISSING, Progress, Source, Stop, Until,
+};
 use crate::cli::commands::migrate::etcd_copy::Copy;
 use crate::cli::commands::migrate::etcd_gateway::Error;
 use crate::cli::commands::migrate::sink::Report;
@@ -73,12 +75,12 @@ impl Source for Following<'_, '_> {
         self.progress
     }
 
-    fn head(&mut self) -> Result<u64, Failure> {
-        self.copy.head()
+    fn head(&mut self) -> Result<u64, Stop> {
+        Ok(self.copy.head()?)
     }
 
-    fn step(&mut self) -> Result<(), Failure> {
-        let (end, mut wait) = (self.progress.position + MAX_STEPS as u64, POLL);
+    fn step(&mut self, mut wait: Duration) -> Result<(), Stop> {
+        let end = self.progress.position + MAX_STEPS as u64;
         while self.progress.position < end
             && let Ok(changes) = self.responses.recv_timeout(wait)
         {
@@ -86,11 +88,23 @@ impl Source for Following<'_, '_> {
             changes.into_iter().try_for_each(|it| self.apply(it))?;
             wait = Duration::ZERO;
         }
-        self.copy.flush()
+        Ok(self.copy.flush()?)
+    }
+
+    fn copy_again(&mut self) -> Result<(), Stop> {
+        Err(Failure::Input("empty the database, and import again".into()).into())
+    }
+
+    fn compare_some(&mut self) -> Result<Compared, Stop> {
+        Ok(Compared::Fully)
+    }
+
+    fn doubt(&mut self) -> Result<Option<String>, Stop> {
+        Ok(None)
     }
 
     /// Compares the keys and values at the revision that was applied last.
-    fn compare(&mut self, comparison: &mut Comparison) -> Result<(), Failure> {
+    fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
         // First, because the operator may cut the comparison short.
         self.copy.compact()?;
         let (mut reader, clerk) = (self.copy.reader(self.progress.position)?, self.copy.clerk);

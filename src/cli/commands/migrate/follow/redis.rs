@@ -1,262 +1,266 @@
 //! Follows one database of Redis as its replica.
+//!
+//! The copies have their true TTLs from the start, so neither the switch nor an abandoned import
+//! leaves anything to undo. In return, a key can expire in raftkv while the command that extends it
+//! is in flight. The [comparison](super::redis_comparison) covers every key that the source writes,
+//! and [copies it again](super::redis_repair) if it differs.
 
+use std::cell::Cell;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
-use std::io;
-use std::time::Duration;
+use std::io::{self, BufReader, Seek};
+use std::mem;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::redis_commands::{Command, Translator};
+use super::redis_clocks::{self, Clocks, ahead_ms};
+use super::redis_commands::Translator;
+use super::redis_keys::{Keys, hash};
+pub use super::redis_target::Target;
+use super::redis_target::command;
 use super::replication::{self, Stream};
-use super::{Comparison, Followed, MAX_OUTAGE, POLL, Progress, Source, Until, redis_comparison};
-use crate::cli::commands::migrate::redis::{Url, connect, unreadable};
-use crate::cli::commands::migrate::redis_replies::Info;
+use super::{
+    Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Stop, Until, redis_comparison,
+};
+use crate::cli::commands::migrate::rdb::{Selection, unix_ms};
+use crate::cli::commands::migrate::redis::{Url, unreadable};
+use crate::cli::commands::migrate::redis_role;
+use crate::cli::commands::migrate::redis_server::Server;
+use crate::cli::commands::migrate::retry::MAX_OUTAGE;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::{STRING_PART, is_about_keys};
-use crate::cli::resp::Client;
-use crate::client::{Clerk, Error, Kind, transaction};
-use crate::kv::MAX_MESSAGE;
-use crate::kv::redis::request::{Call, Job};
+use crate::cli::loader::Key;
+use crate::kv::redis::rdb::{self, file::Record};
+use crate::kv::redis::state::libraries::Library;
 use crate::resp::Value;
 
-pub use super::redis_commands::GRACE;
+/// How many [remarks](Replica::remark) are printed.
+const MAX_REMARKS: u64 = 20;
 
-/// The limits of one request.
-const BATCH_JOBS: usize = 2000;
-const BATCH_BYTES: usize = 512 << 10;
-/// A transaction with more bytes or commands is split.
-const JOB_BYTES: usize = 2 * STRING_PART;
-const JOB_COMMANDS: usize = 50_000;
+/// Loads the source's RDB file. Returns the database that the file names as selected: a source
+/// that is a replica itself does not select it again in its stream.
+pub type Load<'a> = &'a dyn Fn(&File, Selection, &Interrupt) -> Result<i64, Failure>;
 
-/// A replica that has received the source's RDB file.
-pub struct Replica<'a> {
-    pub(super) url: &'a Url,
-    pub clerk: Clerk,
-    /// The target database.
-    pub(super) database: u8,
-    stream: Stream,
-    translator: Translator,
-    /// For questions to the source. It may close an idle connection.
-    control: Option<Client>,
-    progress: Progress,
+pub(super) struct Replica<'a> {
+    load: Load<'a>,
+    pub server: Server<'a>,
+    pub stream: Stream,
+    pub translator: Translator,
+    pub target: Target<'a>,
+    pub clocks: Clocks,
+    pub keys: Keys,
+    /// The names of the source's function libraries.
+    pub libraries: BTreeSet<Bytes>,
+    pub comparison: redis_comparison::State,
+    pub progress: Progress,
+    pub report: &'a Report,
+    remarks: Cell<u64>,
 }
 
-/// Returns the RDB file too, which the caller loads with [`GRACE`].
-pub fn start<'a>(
-    url: &'a Url,
-    (clerk, database): (&Clerk, u8),
+/// Copies the source, and follows it until the switch.
+pub fn follow<'a>(
+    mut server: Server<'a>,
+    target: Target<'a>,
+    load: Load<'a>,
+    until: Until,
     interrupt: &Interrupt,
-    report: &Report,
-) -> Result<(File, Replica<'a>), Failure> {
-    let size = clerk.redis(vec![transaction(database, [vec!["dbsize".into()]])])?;
-    let owns_target = size.into_iter().collect::<Result<Vec<_>, _>>()? == [[Value::Int(0)]];
-    if !owns_target {
+    report: &'a Report,
+) -> Result<Followed, Failure> {
+    let url = server.url;
+    // From here on, Ctrl-C asks for the switch, which needs the source.
+    server.interrupt = None;
+    if !server.is_shard() && target.run_one(vec!["dbsize".into()])? != Value::Int(0) {
         report.note(&format!(
-            "warning: database {database} is not empty. Keys that the source lacks stay, and count \
-             as differences"
+            "warning: database {} is not empty. Keys that the source lacks stay, and count as \
+             differences",
+            target.database
         ));
     }
-    // Fails early if the user may not ask for the lag.
-    head(&mut connect(url, MAX_OUTAGE).map_err(|it| unreadable(url, &it))?)
-        .map_err(|it| unreadable(url, &it))?;
-    report.note("waiting for the RDB file of the source");
-    let (file, stream) =
-        replication::start(url, interrupt).map_err(|error| match interrupt.is_set() {
-            true => Failure::Interrupted,
-            false => unreadable(url, &error),
-        })?;
-    let replica = Replica {
-        url,
-        clerk: super::patient(clerk)?,
-        database,
-        progress: Progress {
-            position: stream.offset,
-            ..Progress::default()
-        },
+    let (file, stream) = download(url, interrupt, report)?;
+    let mut replica = Replica {
+        load,
+        server,
         stream,
         translator: Translator {
             database: url.database.into(),
             selected: 0,
-            owns_target,
+            shift_ms: 0,
         },
-        control: None,
+        target,
+        clocks: Clocks::default(),
+        keys: Keys::default(),
+        libraries: BTreeSet::new(),
+        comparison: redis_comparison::State::default(),
+        progress: Progress::default(),
+        report,
+        remarks: Cell::new(0),
     };
-    Ok((file, replica))
+    replica.copy(file, interrupt)?;
+    super::run(&mut replica, until, interrupt, report)
 }
 
-fn head(redis: &mut Client) -> io::Result<u64> {
-    let offset = Info::read(redis)?.offset();
-    offset.ok_or_else(|| {
-        io::Error::other("it does not tell its offset. --follow needs the right to INFO")
-    })
+fn download(url: &Url, interrupt: &Interrupt, report: &Report) -> Result<(File, Stream), Failure> {
+    report.note("waiting for the RDB file of the source");
+    match replication::start(url, interrupt) {
+        Err(_) if interrupt.is_set() => Err(Failure::Interrupted),
+        started => started.map_err(|error| unreadable(url, &error)),
+    }
+}
+
+/// What is selected of an RDB file.
+#[derive(Default)]
+struct Names {
+    key_hashes: HashSet<u64>,
+    libraries: BTreeSet<Bytes>,
+}
+
+impl Names {
+    fn read(mut file: &File, selection: Selection) -> Result<Self, rdb::Error> {
+        file.rewind().map_err(rdb::Error::Io)?;
+        let mut file = rdb::file::File::open(BufReader::new(file))?;
+        let mut names = Self::default();
+        let now_ms = unix_ms() + selection.clock_ahead_ms;
+        while let Some(record) = file.next_record()? {
+            match record {
+                Record::Key {
+                    database,
+                    name,
+                    end_ms,
+                } => {
+                    if selection.database == Some(database) && end_ms.is_none_or(|it| it > now_ms) {
+                        names.key_hashes.insert(hash(&name));
+                    }
+                    file.skip_value()?;
+                }
+                Record::Library(code) => {
+                    names
+                        .libraries
+                        .extend(Library::name_in(&code).map(Bytes::copy_from_slice));
+                }
+                Record::Property(..) => {}
+            }
+        }
+        Ok(names)
+    }
 }
 
 impl Replica<'_> {
-    /// Sets the database that the RDB file names as selected. A source that is a replica itself
-    /// does not select it again in its stream.
-    pub fn select(&mut self, database: i64) {
-        self.translator.selected = database;
-    }
-
-    pub fn follow(
-        self,
-        until: Until,
-        interrupt: &Interrupt,
-        report: &Report,
-    ) -> Result<Followed, Failure> {
-        super::run(&mut Following(self, report), until, interrupt, report)
-    }
-
-    /// Runs an exchange that is safe to repeat, on a new connection if the old one has failed.
-    pub(super) fn ask<T>(
-        &mut self,
-        mut exchange: impl FnMut(&mut Client) -> io::Result<T>,
-    ) -> Result<T, Failure> {
-        let mut on = |mut redis| exchange(&mut redis).map(|result| (redis, result));
-        let result = match self.control.take().map(&mut on) {
-            Some(Ok(result)) => Ok(result),
-            _ => connect(self.url, MAX_OUTAGE).and_then(on),
+    /// Replaces all that the import has written with the RDB file that precedes the stream.
+    fn copy(&mut self, file: File, interrupt: &Interrupt) -> Result<(), Failure> {
+        let url = self.server.url;
+        let source = self
+            .server
+            .ask(|redis| ahead_ms(|| redis_clocks::of_source(redis)));
+        self.clocks = Clocks {
+            source_ahead_ms: source.map_err(|error| unreadable(url, &error))?,
+            target_ahead_ms: ahead_ms(|| self.target.clock())?,
         };
-        let (redis, result) = result.map_err(|error| unreadable(self.url, &error))?;
-        self.control = Some(redis);
-        Ok(result)
-    }
-
-    /// Reads one command, or all of a transaction.
-    fn read_unit(&mut self) -> io::Result<Vec<Command>> {
-        let (mut commands, mut is_open) = (Vec::new(), false);
-        loop {
-            let words = self.stream.command()?;
-            let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
-            if is("multi") || is("exec") {
-                is_open = is("multi");
-            } else {
-                let translated = self.translator.translate(words);
-                commands.extend(
-                    translated.map_err(|why| io::Error::other(format!("{why}. Import again")))?,
-                );
-            }
-            if !is_open {
-                return Ok(commands);
-            }
-        }
-    }
-}
-
-pub(super) struct Following<'a, 'b>(pub Replica<'a>, &'b Report);
-
-/// A command's name and first argument.
-fn describe(words: &[Bytes]) -> String {
-    let shown = words
-        .iter()
-        .take(2)
-        .map(|it| crate::resp::shown(it).escape_ascii().to_string());
-    shown.collect::<Vec<_>>().join(" ")
-}
-
-impl Following<'_, '_> {
-    /// Adds the commands as one transaction, or as several if they are too large.
-    fn queue(&mut self, commands: Vec<Command>, jobs: &mut Vec<Job>) {
-        let (
-            Replica {
-                progress, database, ..
-            },
-            mut calls,
-            mut bytes,
-        ) = (&mut self.0, Vec::new(), 0);
-        for words in commands {
-            let call = Call {
-                database: *database,
-                words,
-            };
-            let is = |name: &&str| call.words[0].eq_ignore_ascii_case(name.as_bytes());
-            progress.changes += 1;
-            progress.writes += u64::from(!["del", "unlink", "hdel"].iter().any(is));
-            if call.flags().is_none() {
-                self.1
-                    .skip(&describe(&call.words), "the command is not supported");
-                continue;
-            } else if call.size() > MAX_MESSAGE {
-                self.1
-                    .skip(&describe(&call.words), "the command is too large");
-                continue;
-            }
-            if !calls.is_empty() && (bytes + call.size() > JOB_BYTES || calls.len() == JOB_COMMANDS)
-            {
-                jobs.push(transaction(*database, std::mem::take(&mut calls)));
-                bytes = 0;
-            }
-            bytes += call.size();
-            calls.push(call.words);
-        }
-        jobs.extend((!calls.is_empty()).then(|| transaction(*database, calls)));
-    }
-
-    fn apply(&self, jobs: &[Job]) -> Result<(), Failure> {
-        let results = match self.0.clerk.redis(jobs.to_vec()) {
-            // Nothing of a refused request was applied, and a large job is sent alone.
-            Err(error) if jobs.len() == 1 && error.kind() == Kind::Usage => vec![Err(error)],
-            results => results.map_err(|error| self.failure(error))?,
+        // An outage during the copy prolongs TTLs too.
+        self.notice_target_changes()?;
+        let selection = Selection {
+            database: Some(url.database.into()),
+            clock_ahead_ms: self.clocks.source_ahead_ms,
         };
-        for (job, result) in jobs.iter().zip(results) {
-            match result {
-                Ok(_) => {}
-                Err(error) if is_about_keys(&error) || error.kind() == Kind::Usage => {
-                    let what = match &job.calls().collect::<Vec<_>>()[..] {
-                        [only] => describe(&only.words),
-                        all => {
-                            format!("a part of the transaction with {}", describe(&all[0].words))
-                        }
-                    };
-                    self.1.skip(&what, &error.to_string());
-                }
-                Err(error) => return Err(self.failure(error)),
-            }
+        let names = Names::read(&file, selection).map_err(|error| {
+            let why = format!("its RDB file is unusable: {error}. Import without --follow");
+            unreadable(url, &io::Error::other(why))
+        })?;
+        // Deleting comes first, because it makes room for the copy.
+        let gone = self.keys.replace(names.key_hashes);
+        if !gone.is_empty() {
+            let count = gone.len();
+            self.report.note(&format!(
+                "deleting {count} keys that the source no longer has"
+            ));
         }
+        self.target.delete(&gone)?;
+        let former = mem::replace(&mut self.libraries, names.libraries);
+        let gone = former.difference(&self.libraries);
+        self.target
+            .run(gone.map(|name| vec![command("deletelibrary", name)]))?;
+        self.translator.selected = (self.load)(&file, selection, interrupt)?;
+        self.translator.shift_ms = self.clocks.target_ahead_ms - self.clocks.source_ahead_ms;
+        self.progress.position = self.stream.offset;
         Ok(())
     }
 
-    fn failure(&self, error: Error) -> Failure {
-        let done = "the copy is incomplete, and its keys expire an hour late".into();
-        Failure::Partly { done, error }
+    pub fn key(&self, name: &Bytes) -> Key {
+        Key {
+            database: self.target.database,
+            name: name.clone(),
+        }
+    }
+
+    /// Mentions a problem that does not decide the result, because its keys are compared again.
+    pub fn remark(&self, text: &str) {
+        match self.remarks.replace(self.remarks.get() + 1) {
+            ..MAX_REMARKS => self.report.note(text),
+            MAX_REMARKS => self
+                .report
+                .note("further keys are copied again without a message"),
+            _ => {}
+        }
+    }
+
+    pub fn source_failed(&self, error: &io::Error) -> Stop {
+        if replication::is_position_lost(error) {
+            return Stop::Lost(
+                "the source has restarted, or its repl-backlog-size was exceeded".into(),
+            );
+        }
+        unreadable(self.server.url, error).into()
     }
 }
 
-impl Source for Following<'_, '_> {
+impl Source for Replica<'_> {
     const UNIT: &'static str = "bytes";
 
     fn progress(&self) -> Progress {
-        self.0.progress
-    }
-
-    fn head(&mut self) -> Result<u64, Failure> {
-        self.0.ask(head)
-    }
-
-    fn step(&mut self) -> Result<(), Failure> {
-        let (url, start) = (self.0.url, self.0.stream.offset);
-        let failed = |error| unreadable(url, &error);
-        let (mut jobs, mut wait) = (Vec::new(), POLL);
-        while jobs.len() < BATCH_JOBS
-            && self.0.stream.offset - start < BATCH_BYTES as u64
-            && self.0.stream.has_command(wait).map_err(failed)?
-        {
-            let commands = self.0.read_unit().map_err(failed)?;
-            self.queue(commands, &mut jobs);
-            wait = Duration::ZERO;
+        Progress {
+            outages: self.server.reconnects() + self.stream.reconnects(),
+            ..self.progress
         }
-        let is_small = |job: &Job| job.size() <= BATCH_BYTES;
-        let batches = jobs.chunk_by(|one, next| is_small(one) && is_small(next));
-        batches
-            .into_iter()
-            .try_for_each(|batch| self.apply(batch))?;
-        self.0.progress.position = self.0.stream.offset;
-        Ok(())
     }
 
-    fn compare(&mut self, comparison: &mut Comparison) -> Result<(), Failure> {
-        redis_comparison::run(self, comparison)
+    /// Offsets of two histories cannot be compared, so this waits until the stream has reconnected.
+    fn head(&mut self) -> Result<u64, Stop> {
+        let began = Instant::now();
+        loop {
+            let head = self.server.head();
+            let head = head.map_err(|error| self.source_failed(&error))?;
+            if self.stream.is_current(self.server.history()) {
+                return Ok(head);
+            } else if began.elapsed() > MAX_OUTAGE {
+                return Err(Stop::Lost(STALLED.into()));
+            }
+            self.step(POLL)?;
+        }
+    }
+
+    fn step(&mut self, wait: Duration) -> Result<(), Stop> {
+        self.apply_batch(wait)
+    }
+
+    fn copy_again(&mut self) -> Result<(), Stop> {
+        let never = Interrupt::that_ends();
+        let (file, stream) = download(self.server.url, &never, self.report)?;
+        self.stream = stream;
+        Ok(self.copy(file, &never)?)
+    }
+
+    fn compare_some(&mut self) -> Result<Compared, Stop> {
+        self.compare_before_switch()
+    }
+
+    fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
+        self.compare_at_switch(comparison)
+    }
+
+    fn doubt(&mut self) -> Result<Option<String>, Stop> {
+        let is_current = redis_role::confirm(&mut self.server, self.report);
+        let is_current = is_current.map_err(|error| self.source_failed(&error))?;
+        Ok((!is_current).then(|| "do not start the application on this copy".into()))
     }
 }

@@ -1,7 +1,5 @@
 //! Translates the commands of Redis's replication stream into those for the target database.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::redis_forms;
@@ -9,11 +7,7 @@ use crate::cli::loader::STRING_PART;
 use crate::kv::redis::Unit;
 use crate::resp::number::integer;
 
-/// Is added to every TTL until the final comparison. A key must not expire here while the command
-/// that extends it is still on its way. The source sends a deletion when it expires there.
-pub const GRACE: Duration = Duration::from_secs(3600);
-
-/// Times from this Unix millisecond on get no [`GRACE`], which could exceed the TTL limit.
+/// Times from this Unix millisecond on are not shifted, which could exceed the TTL limit.
 const FAR_MS: i64 = 1 << 45;
 
 pub type Command = Vec<Bytes>;
@@ -22,29 +16,41 @@ pub struct Translator {
     /// The source's database that is followed.
     pub database: i64,
     pub selected: i64,
-    /// Whether the target database holds only imported keys.
-    pub owns_target: bool,
+    /// How far the target's clock is ahead of the source's.
+    pub shift_ms: i64,
 }
 
 pub(super) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// Adds the grace to the time at this place, which counts in units of `unit_ms`.
-fn extend(words: &mut [Bytes], place: usize, unit_ms: i64) {
-    let is_near = |time: &i64| *time < FAR_MS / unit_ms;
-    if let Some(time) = words.get(place).and_then(|it| integer(it)).filter(is_near) {
-        let later = time.saturating_add(GRACE.as_millis() as i64 / unit_ms);
-        words[place] = later.to_string().into();
+/// Converts the Unix time in a command, if it has one, to the target's clock.
+fn shifted(mut words: Command, shift_ms: i64) -> Command {
+    let found = match &words[0].to_ascii_lowercase()[..] {
+        b"set" => time_option(&words, 3),
+        b"getex" | b"hgetex" | b"hsetex" => time_option(&words, 2),
+        b"expireat" | b"hexpireat" => Some((2, 1000)),
+        b"pexpireat" | b"hpexpireat" => Some((2, 1)),
+        b"restore" if words.iter().skip(4).any(|it| is(it, "absttl")) => Some((2, 1)),
+        _ => None,
+    };
+    if let Some((place, unit_ms)) = found
+        && let Some(time) = words.get(place).and_then(|it| integer(it))
+        && (1..FAR_MS / unit_ms).contains(&time)
+    {
+        words[place] = (time + shift_ms / unit_ms).max(1).to_string().into();
     }
+    words
 }
 
-/// Extends the time behind `EX`, `PX`, `EXAT` or `PXAT` among the options from `place` on.
-fn extend_option(words: &mut [Bytes], mut place: usize) {
-    while let [option, value, ..] = words.get(place..).unwrap_or_default() {
+/// The place and the unit, in milliseconds, of the time behind `EXAT` or `PXAT` among the options
+/// from `place` on.
+fn time_option(words: &[Bytes], mut place: usize) -> Option<(usize, i64)> {
+    while let [option, value, ..] = words.get(place..)? {
         match Unit::of_option(option) {
-            Some(Unit::Seconds | Unit::AtSeconds) => return extend(words, place + 1, 1000),
-            Some(Unit::Millis | Unit::AtMillis) => return extend(words, place + 1, 1),
+            Some(Unit::AtSeconds) => return Some((place + 1, 1000)),
+            Some(Unit::AtMillis) => return Some((place + 1, 1)),
+            Some(Unit::Seconds | Unit::Millis) => break,
             None if is(option, "fields") => {
                 let pairs = integer(value).and_then(|it| usize::try_from(it).ok());
                 place += 2 + 2 * pairs.unwrap_or(0).min(words.len());
@@ -53,11 +59,11 @@ fn extend_option(words: &mut [Bytes], mut place: usize) {
             None => place += 1,
         }
     }
+    None
 }
 
 /// A `SET`, in several commands if one message could not hold its value.
 fn set(mut words: Command) -> Vec<Command> {
-    extend_option(&mut words, 3);
     let Some(value) = words.get_mut(2).filter(|it| it.len() > 2 * STRING_PART) else {
         return vec![words];
     };
@@ -129,9 +135,7 @@ impl Translator {
             // The caller skips a flush, which could remove others' libraries.
             b"function" => return Ok(vec![words]),
             b"flushall" | b"flushdb" if is_selected || name == b"flushall" => {
-                let why = "it was flushed, which would also delete the target's own keys";
-                let flush = vec![vec!["flushdb".into()]];
-                return self.owns_target.then_some(flush).ok_or(why.into());
+                return Ok(vec![vec!["flushdb".into()]]);
             }
             b"swapdb" if number(1) != number(2) && (number(1) == own || number(2) == own) => {
                 return Err(from_elsewhere());
@@ -153,15 +157,18 @@ impl Translator {
             b"eval" | b"evalsha" => {
                 return Err("it replicates scripts instead of their effects".into());
             }
-            _ if is_selected => return Ok(extended(&name, words)),
+            _ if is_selected => {
+                let parts = for_target(&name, words).into_iter();
+                return Ok(parts.map(|it| shifted(it, self.shift_ms)).collect());
+            }
             _ => {}
         }
         Ok(Vec::new())
     }
 }
 
-/// The command with the grace added to any TTL that it sets, in parts if it is large.
-fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
+/// The command without conditions that the source has checked, and in parts if it is large.
+fn for_target(name: &[u8], mut words: Command) -> Vec<Command> {
     match name {
         b"set" => return set(words),
         b"msetex" => return msetex(&words).unwrap_or_else(|| vec![words]),
@@ -185,19 +192,7 @@ fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
             let options = words.iter().skip(2).take_while(is_option).count();
             return in_parts(words, 2 + options, 2);
         }
-        b"getex" | b"hgetex" | b"hsetex" => extend_option(&mut words, 2),
-        b"setex" | b"expire" | b"expireat" | b"hexpire" | b"hexpireat" => {
-            extend(&mut words, 2, 1000)
-        }
-        b"psetex" | b"pexpire" | b"pexpireat" | b"hpexpire" | b"hpexpireat" => {
-            extend(&mut words, 2, 1)
-        }
-        b"restore" | b"restore-asking" => {
-            words[0] = "restore".into();
-            if words.get(2).is_some_and(|ttl| ttl != "0") {
-                extend(&mut words, 2, 1);
-            }
-        }
+        b"restore-asking" => words[0] = "restore".into(),
         _ => {}
     }
     // The source has checked conditions such as `GT`, against times that it did not have to round.
@@ -211,11 +206,11 @@ fn extended(name: &[u8], mut words: Command) -> Vec<Command> {
 mod tests {
     use super::*;
 
-    fn translated(owns_target: bool, commands: &str) -> Result<String, String> {
+    fn translated(commands: &str) -> Result<String, String> {
         let mut translator = Translator {
             database: 2,
             selected: 2,
-            owns_target,
+            shift_ms: 3_600_000,
         };
         let mut all = Vec::new();
         for command in commands.split("; ") {
@@ -226,18 +221,19 @@ mod tests {
     }
 
     #[test]
-    fn every_ttl_gets_the_grace_and_no_value_does() {
+    fn unix_times_are_shifted_and_values_and_ttls_are_not() {
         for (command, expected) in [
             ("SET px 5 PXAT 7", "SET px 5 PXAT 3600007"),
-            ("SET k v IFEQ ex EX 7", "SET k v IFEQ ex EX 3607"),
+            ("SET k v IFEQ ex EXAT 7", "SET k v IFEQ ex EXAT 3607"),
+            ("SET k v EX 7; PEXPIRE k 7", "SET k v EX 7; PEXPIRE k 7"),
             ("PEXPIREAT k 7 GT", "PEXPIREAT k 3600007"),
             (
-                "HSETEX k FIELDS 1 px 5 PX 7",
-                "HSETEX k FIELDS 1 px 5 PX 3600007",
+                "HSETEX k FIELDS 1 px 5 PXAT 7",
+                "HSETEX k FIELDS 1 px 5 PXAT 3600007",
             ),
             (
-                "RESTORE k 0 x; RESTORE k 7 x",
-                "restore k 0 x; restore k 3600007 x",
+                "RESTORE k 0 x ABSTTL; RESTORE k 7 x; RESTORE-ASKING k 7 x ABSTTL",
+                "RESTORE k 0 x ABSTTL; RESTORE k 7 x; restore k 3600007 x ABSTTL",
             ),
             ("PEXPIREAT k 70368744177663", "PEXPIREAT k 70368744177663"),
             (
@@ -247,14 +243,14 @@ mod tests {
             ("XADD s KEEPREF IDMPAUTO p * f v", ""),
             ("MSETEX 1 k v NX PXAT 7", "set k v PXAT 3600007"),
         ] {
-            assert_eq!(translated(true, command).unwrap(), expected);
+            assert_eq!(translated(command).unwrap(), expected);
         }
     }
 
     #[test]
     fn a_large_command_is_split_between_its_items() {
         let long = "v".repeat(STRING_PART - 100);
-        let parts = translated(true, &format!("ZADD z NX 1 {long} 2 b 3 {long}")).unwrap();
+        let parts = translated(&format!("ZADD z NX 1 {long} 2 b 3 {long}")).unwrap();
         assert_eq!(
             parts.replace(&long, "L"),
             "ZADD z NX 1 L 2 b; ZADD z NX 3 L"
@@ -266,30 +262,27 @@ mod tests {
         let commands = "SELECT 1; DEL a; FLUSHDB; SWAPDB 0 1; FLUSHALL; SELECT 2; MOVE b 1; \
                         COPY c d DB 1; COPY c e DB 2";
         let expected = "flushdb; del b; COPY c e replace";
-        assert_eq!(translated(true, commands).unwrap(), expected);
+        assert_eq!(translated(commands).unwrap(), expected);
         for commands in [
             "SWAPDB 2 0",
             "SELECT 0; MOVE k 2",
             "SELECT 0; COPY a b DB 2",
         ] {
-            assert!(translated(true, commands).is_err(), "{commands}");
+            assert!(translated(commands).is_err(), "{commands}");
         }
-        assert!(translated(false, "FLUSHALL").is_err());
     }
 
     #[test]
-    fn each_command_gets_the_grace_in_its_own_unit_up_to_the_far_future() {
-        let in_seconds = "SETEX k # v; EXPIRE k #; EXPIREAT k #; HEXPIRE k # FIELDS 1 f; \
-                          HEXPIREAT k # FIELDS 1 f; SET k v EXAT #; GETEX k EX #";
-        let in_ms = "PSETEX k # v; PEXPIRE k #; PEXPIREAT k #; HPEXPIRE k # FIELDS 1 f; \
-                     HPEXPIREAT k # FIELDS 1 f; SET k v NX PX #; HGETEX k PXAT # FIELDS 1 f";
-        for (commands, far, grace) in [
+    fn each_time_is_shifted_in_its_own_unit_up_to_the_far_future() {
+        let in_seconds = "EXPIREAT k #; HEXPIREAT k # FIELDS 1 f; SET k v EXAT #; GETEX k EXAT #";
+        let in_ms = "PEXPIREAT k #; HPEXPIREAT k # FIELDS 1 f; HGETEX k PXAT # FIELDS 1 f";
+        for (commands, far, shift) in [
             (in_seconds, FAR_MS / 1000, 3600),
             (in_ms, FAR_MS, 3_600_000),
         ] {
             let at = |time: i64| commands.replace('#', &time.to_string());
-            assert_eq!(translated(true, &at(far - 1)), Ok(at(far - 1 + grace)));
-            assert_eq!(translated(true, &at(far)), Ok(at(far)));
+            assert_eq!(translated(&at(far - 1)), Ok(at(far - 1 + shift)));
+            assert_eq!(translated(&at(far)), Ok(at(far)));
         }
     }
 
@@ -316,7 +309,7 @@ mod tests {
         let long = Bytes::from(vec![0; STRING_PART]);
         for (name, expected) in [("del", &[2; 5][..]), ("rpush", &[3; 4]), ("hset", &[4; 2])] {
             let words = [vec![name.into(), "k".into()], vec![long.clone(); 4]].concat();
-            let parts = extended(name.as_bytes(), words);
+            let parts = for_target(name.as_bytes(), words);
             assert_eq!(
                 Vec::from_iter(parts.iter().map(Vec::len)),
                 expected,
@@ -327,18 +320,12 @@ mod tests {
 
     #[test]
     fn a_command_ends_the_import_only_if_its_effect_cannot_be_repeated() {
-        for commands in [
-            "SWAPDB 0 2",
-            "FLUSHDB",
-            "SELECT 1; FLUSHALL",
-            "EVAL x 0",
-            "EVALSHA x 0",
-        ] {
-            assert!(translated(false, commands).is_err(), "{commands}");
+        for commands in ["SWAPDB 0 2", "EVAL x 0", "EVALSHA x 0"] {
+            assert!(translated(commands).is_err(), "{commands}");
         }
         let elsewhere = "SWAPDB 2 2; PUBLISH c m; SELECT 1; FLUSHDB; MOVE k 3; COPY a b";
-        assert_eq!(translated(false, elsewhere).unwrap(), "");
-        let unconditional = translated(false, "MSETNX a 1 b 2; COPY a b").unwrap();
+        assert_eq!(translated(elsewhere).unwrap(), "");
+        let unconditional = translated("MSETNX a 1 b 2; COPY a b").unwrap();
         assert_eq!(unconditional, "set a 1; set b 2; COPY a b replace");
     }
 }

@@ -81,11 +81,9 @@ fn any_doubt_about_the_copy_makes_the_exit_code_1() {
             overwritten: None,
             is_inconsistent: doubt == "inconsistent",
             followed: Some(Followed {
-                changes: 1,
-                catch_up: Duration::ZERO,
-                compared: 1,
                 differing: (doubt == "differing").into(),
                 is_source_busy: doubt == "busy",
+                ..Followed::default()
             }),
         };
         assert_eq!(imported.code(), u8::from(doubt != "none"), "{doubt}");

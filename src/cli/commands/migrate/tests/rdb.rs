@@ -1,9 +1,6 @@
 //! Which keys of an RDB file are imported, and with which TTLs.
 
-use std::time::Duration;
-
 use super::load;
-use crate::cli::commands::migrate::follow::redis::GRACE;
 use crate::cli::commands::migrate::rdb::{Selection, read, unix_ms, verify};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::tests::{run, store};
@@ -27,15 +24,15 @@ fn expiring_at(end_ms: i64) -> Vec<u8> {
 }
 
 #[test]
-fn keys_and_fields_expire_at_their_time_plus_the_grace() {
-    for grace in [Duration::ZERO, GRACE] {
+fn keys_and_fields_expire_at_their_time_on_the_clock_of_their_server() {
+    for clock_ahead_ms in [0, -3_600_000] {
         for left_ms in [0, 600_000] {
             let clerk = store("");
             let began = unix_ms();
-            let file = expiring_at(began + left_ms - grace.as_millis() as i64);
+            let file = expiring_at(began + left_ms + clock_ahead_ms);
             let selection = Selection {
                 database: None,
-                grace,
+                clock_ahead_ms,
             };
             load(&clerk, |sink| read("", &file[..], selection, sink).unwrap());
             let expected = match left_ms {

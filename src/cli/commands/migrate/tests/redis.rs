@@ -1,12 +1,18 @@
 //! Copies, follows and compares a Redis that writes at chosen moments.
 
-use std::io::{BufRead, Write};
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::File;
+use std::io::{BufRead, Seek, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::{AT_ONCE, LONG, load, serve};
-use crate::cli::commands::migrate::follow::{self, Followed};
+use crate::cli::commands::migrate::follow::{self, Followed, Until};
+use crate::cli::commands::migrate::rdb::{self, Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, read};
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
@@ -17,51 +23,71 @@ use crate::cli::resp::encode;
 use crate::client::Clerk;
 use crate::kv::Limits;
 use crate::machine::StateMachine;
-use crate::testkit::RedisNode;
+use crate::testkit::{RedisNode, scaled};
 
-/// The replication offset of the RDB file.
+/// The replication offset at which the stream begins.
 const START: usize = 100;
 
 type Event = Box<dyn FnOnce(&mut Redis) + Send>;
 
 struct Redis {
     keys: Clerk,
-    /// The replication stream after the RDB file.
+    /// The RDB file, and the bytes of the stream that precede it.
+    file: Vec<u8>,
+    file_at: usize,
     stream: Vec<u8>,
     replica: Option<TcpStream>,
     /// The first connection of the replica is lost after this many bytes of the stream.
     cut: Option<usize>,
+    /// Whether the next request to continue the stream is granted.
     has_backlog: bool,
     /// Further lines of `INFO`.
     info: String,
-    /// Runs before the first `SCAN`.
-    on_scan: Option<Event>,
+    /// One of these runs before each `SCAN`, which returns one key.
+    on_scan: VecDeque<Event>,
+}
+
+/// Has no TTLs and no checksum.
+fn rdb_file(keys: &Clerk) -> Vec<u8> {
+    let mut file = b"REDIS0012".to_vec();
+    for key in run(keys, "KEYS *").split_whitespace() {
+        let dump = reply(keys, &format!("DUMP {key}"));
+        let payload = dump.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
+        file.extend([payload[0], key.len() as u8]);
+        file.extend(key.bytes());
+        file.extend(&payload[1..payload.len() - 12]);
+    }
+    [&file[..], b"\xff", &[0; 8]].concat()
 }
 
 impl Redis {
     fn with(commands: &str) -> Self {
+        let keys = store(commands);
         Self {
-            keys: store(commands),
+            file: rdb_file(&keys),
+            file_at: 0,
+            keys,
             stream: Vec::new(),
             replica: None,
             cut: None,
             has_backlog: true,
             info: String::new(),
-            on_scan: None,
+            on_scan: VecDeque::new(),
         }
     }
 
     /// Adds commands to the stream without running them.
     fn send(&mut self, commands: &str) {
         let sent = self.stream.len();
-        for command in commands.split("; ") {
+        for command in commands.split_terminator("; ") {
             encode(
                 &Vec::from_iter(command.split(' ').map(str::as_bytes)),
                 &mut self.stream,
             );
         }
         if let Some(replica) = &mut self.replica {
-            replica.write_all(&self.stream[sent..]).unwrap();
+            // The replica may have left for a new copy.
+            let _ = replica.write_all(&self.stream[sent..]);
         }
     }
 
@@ -74,6 +100,7 @@ impl Redis {
         let bytes = match Vec::from_iter(command.split(' '))[..] {
             ["REPLCONF", "ACK", _] => Vec::new(),
             ["REPLCONF", ..] => b"+OK\r\n".to_vec(),
+            ["TIME"] => b"-NOPERM\r\n".to_vec(),
             ["FUNCTION", ..] => b"*0\r\n".to_vec(),
             ["INFO", ..] => {
                 let offset = START + self.stream.len();
@@ -86,15 +113,18 @@ impl Redis {
                 [b"+CONTINUE\r\n", &self.stream[received..]].concat()
             }
             ["PSYNC", ..] => {
-                let head = format!("+FULLRESYNC history {START}\r\n\n$3\r\nRDB");
-                [
-                    head.as_bytes(),
-                    &self.stream[..self.cut.unwrap_or(self.stream.len())],
-                ]
-                .concat()
+                if command.contains("history") {
+                    self.file = rdb_file(&self.keys);
+                    self.file_at = self.stream.len();
+                    self.has_backlog = true;
+                }
+                let offset = START + self.file_at;
+                let head = format!("+FULLRESYNC history {offset}\r\n\n${}\r\n", self.file.len());
+                let stream = &self.stream[self.file_at..self.cut.unwrap_or(self.stream.len())];
+                [head.as_bytes(), &self.file, stream].concat()
             }
             ["SCAN", cursor, ..] => {
-                if let Some(event) = self.on_scan.take() {
+                if let Some(event) = self.on_scan.pop_front() {
                     event(self);
                 }
                 reply(&self.keys, &format!("SCAN {cursor} COUNT 1"))
@@ -122,18 +152,97 @@ impl Redis {
         Url::parse(&format!("redis://:@{address}"), None).unwrap()
     }
 
-    /// Also returns how many commands were skipped.
-    fn follow_into(self, target: &Clerk) -> Result<(Followed, u64), Failure> {
+    /// Runs `after_copy` in the target. Also returns how many commands were skipped.
+    fn follow_into(self, target: &Clerk, after_copy: &str) -> (Followed, u64) {
+        self.follow_until(target, after_copy, AT_ONCE, &Interrupt::that_ends())
+    }
+
+    fn follow_until(
+        self,
+        clerk: &Clerk,
+        after_copy: &str,
+        until: Until,
+        interrupt: &Interrupt,
+    ) -> (Followed, u64) {
         let url = self.start();
-        let interrupt = Interrupt::that_ends();
         let report = Report::quiet();
-        let (file, mut replica) = follow::redis::start(&url, (target, 0), &interrupt, &report)?;
-        assert_eq!(file.metadata().unwrap().len(), 3);
-        replica.clerk = target.sibling();
-        Ok((
-            replica.follow(AT_ONCE, &interrupt, &report)?,
-            report.skipped.get(),
-        ))
+        let copy = |mut file: &File, selection: Selection, _: &Interrupt| {
+            file.rewind().unwrap();
+            load(clerk, |sink| rdb::read("", file, selection, sink).unwrap());
+            run(clerk, after_copy);
+            Ok::<_, Failure>(0)
+        };
+        let target = follow::redis::Target { clerk, database: 0 };
+        let server = Server::open(&url, LONG).unwrap();
+        let followed = follow::redis::follow(server, target, &copy, until, interrupt, &report);
+        (followed.unwrap(), report.skipped.get())
+    }
+}
+
+/// Both sides are written while the keys are compared, before and behind the scan.
+#[test]
+fn exactly_the_keys_that_others_have_changed_in_the_target_differ() {
+    for seed in 0..scaled(6, 30) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let keys = (0..10).map(|it| format!("SADD a{it} x; SADD b{it} x; SADD c{it} x; "));
+        let mut redis = Redis::with(&String::from_iter(keys));
+        let source = redis.keys.sibling();
+        let target = Arc::new(store(""));
+        let mut foreign = BTreeSet::new();
+        for step in 0..16 {
+            let [kind, one, other] = [(); 3].map(|()| random.next_u32() % 10);
+            let (in_target, in_source) = match kind {
+                0 => (format!("SADD a{one} y"), String::new()),
+                1 => (format!("DEL a{one}"), String::new()),
+                2 => (format!("EXPIRE a{one} 900"), String::new()),
+                3 => (format!("SADD a{one}{other} y"), String::new()),
+                // The copy has expired before the command that builds on it.
+                4 | 5 => (format!("DEL b{one}"), format!("SADD b{one} {step}")),
+                6 => (
+                    format!("DEL b{one}"),
+                    format!("SADD b{one} z; RENAME b{one} b{other}"),
+                ),
+                7 => (
+                    String::new(),
+                    format!("SUNIONSTORE b{one} b{other} a{one}{other}"),
+                ),
+                8 => (String::new(), format!("DEL b{one} a{one}{other}")),
+                _ => (String::new(), format!("SMOVE b{one} b{other} x")),
+            };
+            if in_source.is_empty() {
+                foreign.extend(in_target.split(' ').nth(1).map(String::from));
+            }
+            let target = target.clone();
+            redis.on_scan.push_back(Box::new(move |redis| {
+                run(&target, &in_target);
+                redis.write(&in_source);
+            }));
+        }
+        let interrupt = Arc::new(Interrupt::that_ends());
+        let _busy = interrupt.begin();
+        let pressed = interrupt.clone();
+        redis.on_scan.push_back(Box::new(move |_| pressed.press()));
+        let (followed, skipped) = redis.follow_until(&target, "", Until { idle: None }, &interrupt);
+        let names = format!("{} {}", run(&source, "KEYS *"), run(&target, "KEYS *"));
+        let differing = names.split(' ').map(String::from).filter(|key| {
+            let read = format!("SORT {key} ALPHA; PTTL {key}");
+            run(&source, &read) != run(&target, &read)
+        });
+        assert_eq!(
+            BTreeSet::from_iter(differing),
+            foreign,
+            "seed {seed}: the copy is wrong"
+        );
+        assert_eq!(
+            followed.differing,
+            foreign.len() as u64,
+            "seed {seed}: differences are miscounted"
+        );
+        assert_eq!(
+            (skipped, followed.is_source_busy),
+            (0, false),
+            "seed {seed}"
+        );
     }
 }
 
@@ -147,7 +256,7 @@ fn the_comparison_finds_each_kind_of_difference() {
         ("SET a 1", "SET b 1", 2),
         ("SET a 1", "SET a 1 PX 1", 1),
         // The comparison gives the copy its TTL.
-        ("SET a 1 PX 1", "SET a 1", 0),
+        ("SET a 1 EX 900", "SET a 1", 0),
         ("RPUSH a 1 2", "RPUSH a 2 1", 1),
         ("RPUSH a 1", "SADD a 1", 1),
         ("ZADD a 1 m", "ZADD a 2 m", 1),
@@ -156,38 +265,60 @@ fn the_comparison_finds_each_kind_of_difference() {
         // The cached count is outdated on both sides.
         ("PFADD a x", "PFADD a x; SETRANGE a 8 7", 0),
     ] {
-        let (followed, _) = Redis::with(source).follow_into(&store(copy)).unwrap();
+        let after_copy = format!("FLUSHDB; {copy}");
+        let (followed, _) = Redis::with(source).follow_into(&store(""), &after_copy);
         assert_eq!(followed.differing, differing, "{source} against {copy}");
     }
 }
 
 #[test]
-fn the_comparison_takes_the_grace_out_of_the_ttls() {
+fn ttls_are_true_before_the_comparison_whatever_the_clocks_say() {
+    // The source's clock is a day ahead, and the target's is at 0.
+    let now_ms = unix_ms() + 86_400_000;
     let mut redis = Redis::with("");
-    redis.write("SET a 1 PX 1; SET b 2 EX 5; SET c 3");
+    redis.info = format!("server_time_usec:{now_ms}000");
+    run(&redis.keys, "SET a 1 EX 900; SET b 2 EX 900");
+    redis.send(&format!(
+        "SET a 1 EX 900; SET b 2 PXAT {}",
+        now_ms + 900_000
+    ));
     let target = store("");
-    let (followed, _) = redis.follow_into(&target).unwrap();
+    let reader = target.sibling();
+    let (sender, ttls) = crossbeam::channel::bounded(1);
+    redis.on_scan.push_back(Box::new(move |_| {
+        sender.send(run(&reader, "TTL a; TTL b")).unwrap()
+    }));
+    let (followed, _) = redis.follow_into(&target, "");
     assert!(followed.is_equal());
-    assert_eq!((followed.changes, followed.compared), (3, 3));
-    assert_eq!(run(&target, "PTTL a; PTTL b; PTTL c"), ":1 :5000 :-1");
+    assert_eq!((followed.changes, followed.compared), (2, 2));
+    for ttl in ttls.recv().unwrap().split(' ') {
+        assert!(
+            ttl[1..].parse::<u64>().unwrap().abs_diff(900) < LONG.as_secs(),
+            "{ttl}"
+        );
+    }
 }
 
 #[test]
-fn during_the_comparison_an_expiry_is_harmless_and_a_single_write_is_not() {
-    const KEYS: &str = "SET a 1; HSET h f 1 g 2";
-    for (command, is_busy) in [
-        ("DEL a", false),
-        ("UNLINK a", false),
-        ("HDEL h f", false),
-        ("SET a 1", true),
+fn during_the_switch_an_expiry_is_harmless_and_a_single_write_is_not() {
+    for (ttl, command, is_busy) in [
+        ("PEXPIRE a 1", "DEL a", false),
+        ("DEL a", "UNLINK a", false),
+        ("HPEXPIRE h 1 FIELDS 1 f", "HDEL h f", false),
+        ("EXPIRE a 900", "DEL a", true),
+        ("", "DEL a", true),
+        ("", "HDEL h f", true),
+        ("", "SET a 1", true),
     ] {
-        let mut redis = Redis::with(KEYS);
-        redis.on_scan = Some(Box::new(move |redis| redis.write(command)));
-        let (followed, _) = redis.follow_into(&store(KEYS)).unwrap();
+        let mut redis = Redis::with("SET a 1; HSET h f 1 g 2");
+        redis
+            .on_scan
+            .push_back(Box::new(move |redis| redis.write(command)));
+        let (followed, _) = redis.follow_into(&store(""), ttl);
         assert_eq!(
             (followed.differing, followed.is_source_busy),
             (0, is_busy),
-            "{command}"
+            "{ttl}; {command}"
         );
     }
 }
@@ -196,45 +327,83 @@ fn during_the_comparison_an_expiry_is_harmless_and_a_single_write_is_not() {
 fn a_stream_that_is_cut_anywhere_is_applied_exactly_once() {
     // Before and within a command, between two commands, and within a transaction.
     for cut in [0, 1, 20, 21, 57] {
-        let mut redis = Redis::with("SET n 3");
+        let mut redis = Redis::with("");
+        run(&redis.keys, "SET n 3");
         redis.send("INCR n; MULTI; INCR n; INCR n; EXEC");
         redis.cut = Some(cut);
-        let (followed, skipped) = redis.follow_into(&store("")).unwrap();
+        let (followed, skipped) = redis.follow_into(&store(""), "");
         assert!(followed.is_equal(), "{cut}");
-        assert_eq!((followed.changes, skipped), (3, 0));
+        assert_eq!((followed.changes, followed.copies, skipped), (3, 1, 0));
     }
 }
 
 #[test]
-fn a_lost_position_fails_the_import_and_applies_no_half_of_a_transaction() {
-    let mut redis = Redis::with("");
-    redis.send("MULTI; INCR n");
-    redis.cut = Some(redis.stream.len());
-    redis.send("INCR n; EXEC");
-    redis.has_backlog = false;
+fn a_new_copy_deletes_what_the_source_has_lost_and_nothing_else() {
+    let mut redis = Redis::with("MSET copied 1 kept 1");
+    redis.write("SET followed 1");
+    redis.on_scan.push_back(Box::new(|redis| {
+        redis.send("MULTI; INCR half");
+        redis
+            .replica
+            .take()
+            .unwrap()
+            .shutdown(Shutdown::Both)
+            .unwrap();
+        redis.has_backlog = false;
+        redis.write("DEL copied followed; SET later 1");
+    }));
+    let target = store("SET own 1");
+    let (followed, _) = redis.follow_into(&target, "");
+    assert_eq!(
+        run(&target, "KEYS *"),
+        "kept later own",
+        "wrong keys remain"
+    );
+    assert_eq!((followed.copies, followed.differing), (2, 1));
+}
+
+#[test]
+fn an_unknown_command_is_skipped_and_the_keys_of_a_refused_one_are_copied() {
+    let mut redis = Redis::with("SET a x");
+    run(&redis.keys, "SET a y");
+    redis.send("NOSUCH b; SET a y NEWOPTION");
     let target = store("");
-    let error = redis.follow_into(&target).unwrap_err().to_string();
-    assert!(error.contains("no longer has the changes"), "{error}");
-    assert_eq!(run(&target, "DBSIZE"), ":0");
+    let (followed, skipped) = redis.follow_into(&target, "");
+    assert_eq!((followed.differing, skipped), (0, 1));
+    assert_eq!(run(&target, "GET a"), "y");
 }
 
 #[test]
-fn unknown_and_refused_commands_count_as_skipped() {
-    let mut redis = Redis::with("SET a xy");
-    redis.send("SET a x; NOSUCH a; INCR a; APPEND a y");
-    let (followed, skipped) = redis.follow_into(&store("")).unwrap();
-    assert_eq!((followed.differing, skipped), (0, 2));
+fn a_flush_of_the_source_deletes_only_its_own_keys() {
+    let mut redis = Redis::with("SET a 1");
+    redis.write("SET b 1; FLUSHDB; SET c 1");
+    let target = store("SET before 1");
+    redis.follow_into(&target, "SET after 1");
+    assert_eq!(run(&target, "KEYS *"), "after before c");
 }
 
 #[test]
-fn a_flush_of_the_source_never_deletes_a_key_that_the_target_had_before() {
-    for (own, left) in [("", ":0"), ("SET own 1", ":1")] {
-        let mut redis = Redis::with("");
-        redis.send("FLUSHDB");
-        let target = store(own);
-        assert_eq!(redis.follow_into(&target).is_ok(), own.is_empty());
-        assert_eq!(run(&target, "DBSIZE"), left);
+fn changed_keys_come_in_pages_until_they_are_forgotten() {
+    let clerk = store("");
+    let names = Vec::from_iter((0..200).map(|it| format!("{it:0900}")));
+    let write = format!("MSET {} 1", names.join(" 1 "));
+    let start = clerk.changed_keys(0, None).unwrap().next;
+    run(&clerk, &write);
+    let mut listed = Vec::new();
+    let mut from = start;
+    for has_more in [true, true, false] {
+        let page = clerk.changed_keys(0, Some(from)).unwrap();
+        assert_eq!(page.has_more, has_more);
+        listed.extend(page.keys.unwrap());
+        from = page.next;
     }
+    assert_eq!(listed, names);
+    assert_eq!(
+        clerk.changed_keys(1, Some(start)).unwrap().keys,
+        Some(Vec::new())
+    );
+    (0..30).for_each(|_| drop(run(&clerk, &write)));
+    assert_eq!(clerk.changed_keys(0, Some(start)).unwrap().keys, None);
 }
 
 #[test]
@@ -259,7 +428,9 @@ fn a_copy_is_inconsistent_only_if_its_keys_were_certainly_written() {
         let case = format!("from {before:?} to {after:?}");
         let mut source = Redis::with("SET a 1");
         source.info = before;
-        source.on_scan = Some(Box::new(|source| source.info = after));
+        source
+            .on_scan
+            .push_back(Box::new(|source| source.info = after));
         let report = load(&store(""), |sink| {
             sink.prefix = prefix.as_bytes();
             read(&mut Server::open(&source.start(), LONG).unwrap(), sink).unwrap();
