@@ -23,7 +23,8 @@ the loads and columns.
 TOTALS = ("failures", "elections", "unrecovered", "crashes", "retries", "slow_rounds")
 COLUMNS = {
     "after_election_ms": "resumed after the election, ms",
-    "catch_up_ms": "last catch-up, ms",
+    "ready_ms": "copy and comparison, ms",
+    "downtime_ms": "downtime, ms",
     "cpu_ms": "CPU per node, ms",
     "cpu_percent": "CPU, %",
     "cpu_us": "CPU of all nodes, µs",

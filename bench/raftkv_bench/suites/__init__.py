@@ -71,7 +71,10 @@ SUITES = {
     ),
     "verify": Suite("Replica verification", state.verify, ("verify",)),
     "migration": Suite(
-        "Import and export", capacity.migration, ("import", "redis", "etcd"), default=False
+        "Import and export",
+        capacity.migration,
+        ("import", "redis", "switch", "etcd"),
+        default=False,
     ),
     "machine": Suite("Disk and network latency", speed.machine, ("floor",)),
     "cost": Suite(

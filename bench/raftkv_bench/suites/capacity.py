@@ -24,6 +24,7 @@ from .speed import against_redis
 from .state import restarts_against_redis
 
 FOLLOWED_RATES = (5_000, 50_000)
+SWITCH = ("throughput", "ready_ms", "downtime_ms")
 # Value size, clients in each closed loop, and clients in the open loop.
 SIZES = {
     "128B": (128, (64, 256), 1024),
@@ -107,13 +108,16 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
 def migration(run: Run) -> None:
     """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
     with 128-byte values in random key order. Pipelined SETs of the same keys show the cluster's own
-    rate. With `--follow`, the source is offered writes at a fixed rate from the end of the copy
-    until the import is told to finish. On the shared CPUs it may complete fewer.
+    rate. With `--follow`, the source is offered writes at a fixed rate once the import is ready to
+    switch. On the shared CPUs it may complete fewer. The downtime runs from the last write until
+    the import has exited with 0, when the application may start. Redis's keys have TTLs.
     """
     if run.wants("import"):
         import_and_export(run)
     if run.wants("redis"):
         import_from_redis(run)
+    if run.wants("switch"):
+        switch_from_redis(run)
     if run.wants("etcd"):
         import_from_etcd(run)
 
@@ -135,7 +139,6 @@ def import_and_export(run: Run) -> None:
 
 def import_from_redis(run: Run) -> None:
     keys, rates = run.options.keys, run.table("keys_per_second")
-    delays = run.table("throughput", "catch_up_ms", "duration_ms")
     for source in run.turns(run.redis("--appendonly", "no", "--repl-diskless-sync-delay", 0)):
         with run.started(source, keys):
             resp.pipeline(source.port(1), [b"SAVE\r\n"])
@@ -147,6 +150,17 @@ def import_from_redis(run: Run) -> None:
                 target.fill(keys)
                 rate = keys / (time.monotonic() - began)
             rates.add("the same as pipelined SETs", "", {"keys_per_second": rate})
+
+
+def switch_from_redis(run: Run) -> None:
+    keys, delays = run.options.keys, run.table(*SWITCH)
+    for source in run.turns(run.redis("--appendonly", "no", "--repl-diskless-sync-delay", 0)):
+        with run.started(source, keys):
+            for start in range(0, keys, resp.BATCH):
+                batch = range(start, min(keys, start + resp.BATCH))
+                commands = [b"EXPIRE key:%012d 86400\r\n" % key for key in batch]
+                if {reply.strip() for reply in resp.exchange(source.port(1), commands)} != {b":1"}:
+                    raise RunError("a key did not get its TTL")
             for offered in FOLLOWED_RATES:
                 with run.started(Raftkv()) as target:
                     figures = follow(source, target, Load(rate=offered), run.options.seconds)
@@ -154,7 +168,7 @@ def import_from_redis(run: Run) -> None:
 
 
 def import_from_etcd(run: Run) -> None:
-    keys, delays = run.options.keys, run.table("throughput", "catch_up_ms", "duration_ms")
+    keys, delays = run.options.keys, run.table(*SWITCH)
     load = Load(clients=64, rate=FOLLOWED_RATES[0])
     for source in run.turns(run.etcd()):
         source.size = 1
@@ -164,18 +178,18 @@ def import_from_etcd(run: Run) -> None:
 
 
 def follow(source: System, target: Raftkv, load: Load, seconds: float) -> Figures:
-    """The duration runs from the end of the writes until the comparison has succeeded."""
     scheme = "etcd" if isinstance(source, Etcd) else "redis"
     command = target.kvcli("import", f"{scheme}://{source.address(1)}", "--follow")
+    began = time.monotonic()
     with spawn(command, errors=subprocess.PIPE) as cli:
-        if not any("changes applied" in line for line in cli.stderr or ()):
-            raise RunError("the import has ended before it followed")
-        figures, began = source.offer(load, seconds), time.monotonic()
+        if not any("ready to switch" in line for line in cli.stderr or ()):
+            raise RunError("the import has ended before it was ready")
+        ready_ms = (time.monotonic() - began) * 1000
+        figures = source.offer(load, seconds)
+        last_write = time.monotonic()
         cli.terminate()
-        lines = [line for line in cli.stderr or () if line.startswith("caught up in ")]
         finish(cli)
-    catch_up_ms = float(lines[0].split()[3]) * 1000
-    return figures | {"catch_up_ms": catch_up_ms, "duration_ms": (time.monotonic() - began) * 1000}
+    return figures | {"ready_ms": ready_ms, "downtime_ms": (time.monotonic() - last_write) * 1000}
 
 
 def timed(system: Raftkv, *args: object) -> float:
