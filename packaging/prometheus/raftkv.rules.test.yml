@@ -38,6 +38,22 @@ tests:
               summary: "The log archive of n1 is behind"
               action: "The node's log says why. Check its backup directory for space and permissions."
 
+  - name: Two nodes lose their backups, and one writes a new one.
+    interval: 5m
+    input_series:
+      - series: 'raftkv_archive_window_seconds{job="raftkv",instance="n1"}'
+        values: "900 0x10"
+      - series: 'raftkv_archive_window_seconds{job="raftkv",instance="n2"}'
+        values: "900 0+300x10"
+    alert_rule_test:
+      - alertname: RaftkvArchiveUnusable
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftkv, instance: n1}
+            exp_annotations:
+              summary: "The log archive of n1 cannot be restored"
+              action: "A backup or a part of the log is missing. Check the backup directory for space and permissions."
+
   - name: One node has never written a backup, and the other stops after a while.
     interval: 5m
     input_series:

@@ -211,6 +211,15 @@ groups:
           summary: "The log archive of {{ $labels.instance }} is behind"
           action: "The node's log says why. Check its backup directory for space and permissions."
 
+      - alert: RaftkvArchiveUnusable
+        expr: raftkv_archive_window_seconds == 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log archive of {{ $labels.instance }} cannot be restored"
+          action: "A backup or a part of the log is missing. Check the backup directory for space and permissions."
+
       - alert: RaftkvNoRecentBackup
         expr: min by (job) (raftkv_backup_age_seconds / raftkv_backup_interval_seconds) > 2
         for: 30m
