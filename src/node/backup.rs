@@ -7,7 +7,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use super::Handle;
@@ -40,8 +40,10 @@ pub(crate) enum BackupError {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BackupStatus {
     pub interval_ms: u64,
-    /// The Unix time of the newest backup.
-    pub newest_ms: Option<u64>,
+    /// See [`gauge::BACKUP_AGE_MS`].
+    pub age: Option<Age>,
+    /// Whether the directory had backups of this node, and has none now.
+    pub are_lost: bool,
     pub failures: u64,
     /// See [`gauge::EARLIER_BACKUPS`].
     pub earlier: u64,
@@ -49,35 +51,77 @@ pub(crate) struct BackupStatus {
     pub archive: Option<ArchiveStatus>,
 }
 
-/// What a node's status reports about its log archive. Times are Unix times.
-#[derive(Clone, Copy, Debug, Default)]
+/// An age that grows with the monotonic clock, even if the thread that measured it hangs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Age {
+    measured: Duration,
+    at: Instant,
+}
+
+impl Age {
+    pub fn of(measured: Duration) -> Self {
+        Self {
+            measured,
+            at: Instant::now(),
+        }
+    }
+
+    pub fn now(self) -> Duration {
+        self.measured + self.at.elapsed()
+    }
+}
+
+/// What a node's status reports about its log archive.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct ArchiveStatus {
-    /// The time of the oldest backup from which the log is complete.
-    pub since_ms: Option<u64>,
+    /// See [`gauge::ARCHIVE_WINDOW_MS`].
+    pub window_ms: u64,
     /// When the archive last held all entries that the node knew to be committed.
-    pub until_ms: u64,
+    pub reached_at: Instant,
     pub gaps: u64,
+    /// See [`gauge::ARCHIVE_TRIMMED`].
+    pub is_trimmed: bool,
+    /// Whether there are backups, but none leads to the end of the archive.
+    pub needs_backup: bool,
     pub bytes: u64,
+    /// Whether the archive has files on the data directory's disk, which it deletes for the node.
+    pub can_free_space: bool,
+}
+
+impl ArchiveStatus {
+    pub fn empty(reached_at: Instant) -> Self {
+        Self {
+            window_ms: 0,
+            reached_at,
+            gaps: 0,
+            is_trimmed: false,
+            needs_backup: false,
+            bytes: 0,
+            can_free_space: false,
+        }
+    }
 }
 
 impl BackupStatus {
-    pub(super) fn gauges(self, now_ms: u64) -> Vec<(&'static str, u64)> {
+    pub(super) fn gauges(self) -> Vec<(&'static str, u64)> {
         let mut gauges = vec![
             (gauge::BACKUP_INTERVAL_MS, self.interval_ms),
             (gauge::BACKUP_FAILURES, self.failures),
         ];
         gauges.extend((self.earlier > 0).then_some((gauge::EARLIER_BACKUPS, self.earlier)));
-        if let Some(newest_ms) = self.newest_ms {
-            gauges.push((gauge::BACKUP_AGE_MS, now_ms.saturating_sub(newest_ms)));
+        gauges.extend(
+            self.age
+                .map(|it| (gauge::BACKUP_AGE_MS, it.now().as_millis() as u64)),
+        );
+        if self.are_lost || self.archive.is_some_and(|it| it.needs_backup) {
+            gauges.push((gauge::BACKUP_NEEDED, 1));
         }
         if let Some(archive) = self.archive {
-            let window = (archive.since_ms).map_or(0, |it| archive.until_ms.saturating_sub(it));
+            let lag_ms = archive.reached_at.elapsed().as_millis() as u64;
+            gauges.extend(archive.is_trimmed.then_some((gauge::ARCHIVE_TRIMMED, 1)));
             gauges.extend([
-                (gauge::ARCHIVE_WINDOW_MS, window),
-                (
-                    gauge::ARCHIVE_LAG_MS,
-                    now_ms.saturating_sub(archive.until_ms),
-                ),
+                (gauge::ARCHIVE_WINDOW_MS, archive.window_ms),
+                (gauge::ARCHIVE_LAG_MS, lag_ms),
                 (gauge::ARCHIVE_GAPS, archive.gaps),
                 (gauge::ARCHIVE_BYTES, archive.bytes),
             ]);
@@ -190,10 +234,15 @@ impl<S: StateMachine> Handle<S> {
         free.is_some_and(|free| free < needed)
     }
 
-    /// The node's disk reserve if this directory is on the data directory's disk, and else 0.
+    /// What the node needs free if this directory is on the data directory's disk, and else 0.
     pub(crate) fn reserve_beside(&self, directory: &Path) -> u64 {
+        let files = &self.shared.files;
         let is_on_data_disk = device(directory) == device(&self.shared.config.data);
-        self.shared.files.reserve_bytes() * u64::from(is_on_data_disk)
+        // A snapshot in progress has already taken its part of the reserve.
+        let reserve = files
+            .reserve_bytes()
+            .saturating_sub(files.snapshots.unfinished_bytes());
+        reserve * u64::from(is_on_data_disk)
     }
 
     /// A reader of the log on disk.
@@ -208,6 +257,11 @@ impl<S: StateMachine> Handle<S> {
 
     pub(crate) fn update_backup_status(&self, update: impl FnOnce(&mut BackupStatus)) {
         update(self.shared.backup_status.lock().get_or_insert_default());
+    }
+
+    /// The cluster time, which no wall clock affects.
+    pub(crate) fn cluster_ms(&self) -> u64 {
+        self.shared.with_raft(Raft::time_ms)
     }
 
     /// The wall clock, in Unix milliseconds.

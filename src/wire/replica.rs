@@ -62,12 +62,17 @@ pub mod gauge {
     pub const CLOCK_SKEW_NODE: &str = "clock_skew_node";
     /// The interval of scheduled backups. Absent, like the next two, if none are scheduled.
     pub const BACKUP_INTERVAL_MS: &str = "backup_interval_ms";
-    /// The age of this node's newest scheduled backup; absent if it has none.
+    /// The age of this node's newest scheduled backup, or of the one that replaces it if it was
+    /// moved away; absent if the directory has none.
     pub const BACKUP_AGE_MS: &str = "backup_age_ms";
     /// How many attempts at a scheduled backup have failed since the node's start.
     pub const BACKUP_FAILURES: &str = "backup_failures";
     /// How many backups in the directory are of an earlier cluster, if this one started empty.
     pub(crate) const EARLIER_BACKUPS: &str = "earlier_backups";
+    /// 1 if the directory has lost the backup or the log that the latest state needs; else absent.
+    pub(crate) const BACKUP_NEEDED: &str = "backup_needed";
+    /// 1 if one of the archive's gaps is its oldest log, deleted to save space; else absent.
+    pub(crate) const ARCHIVE_TRIMMED: &str = "archive_trimmed";
     /// The time that the log archive covers without a gap. Absent, like the next three, if the log
     /// is not archived.
     pub(crate) const ARCHIVE_WINDOW_MS: &str = "archive_window_ms";

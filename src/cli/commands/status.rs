@@ -60,6 +60,8 @@ fn has_row(name: &str) -> bool {
     let others = [
         gauge::ORIGIN,
         gauge::EARLIER_BACKUPS,
+        gauge::BACKUP_NEEDED,
+        gauge::ARCHIVE_TRIMMED,
         gauge::LINEAGE,
         gauge::INDEX_OFFSET,
         gauge::FORK_OFFSET,

@@ -1,135 +1,83 @@
 //! The `archive` thread: copies committed entries from the log on disk to the
-//! [log archive](crate::storage::archive), and keeps that within its bounds.
+//! [log archive](crate::storage::archive), carries out the [plan](super::space) for its space, and
+//! reports what the files can restore.
 //!
-//! The node never waits for the archiver, so a slow backup directory cannot stop writes. If the
-//! node compacts entries that are not archived yet, the archive has a gap. A replay cannot cross a
-//! gap, so the archiver then requests an extra backup from which later entries can be replayed.
+//! The node never waits for entries to be archived, so a slow backup directory cannot stop writes.
+//! If the node compacts entries that are not archived yet, the archive has a gap. A replay cannot
+//! cross a gap, so the archiver then requests an extra backup.
 
-use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 
-use super::series::{Lineage, Series};
-use super::{MIN_RETRY, Schedule, Worker, describe};
+use super::catalog::{Backup, Catalog};
+use super::series::{Series, delete, written_bytes};
+use super::space::{self, MIN_FILE_BYTES, NextBackup, Plan, Volume};
+use super::{Link, MIN_RETRY, Schedule, Writing, describe, lacks_room, survey_pause};
 use crate::kv::Kv;
 use crate::node::Handle;
-use crate::node::backup::ArchiveStatus;
+use crate::node::backup::{ArchiveStatus, BackupError};
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::archive::{self, Archive, ArchiveWriter, Span, merged, shared_disk};
-use crate::storage::{OldEntries, SnapshotInfo, StorageError};
+use crate::storage::{OldEntries, StorageError};
 
 /// Far shorter than the time in which a node can write and compact 64 MiB of log.
 const POLL: Duration = Duration::from_millis(100);
-/// Entries are written when they have this weight, or have waited this long. A sync for every poll
-/// would delay the log's own syncs on a shared disk.
-const FRAME_BYTES: usize = 2 << 20;
+/// Entries are written when they have half this weight, or have waited this long. A sync for every
+/// poll would delay the log's own syncs on a shared disk.
+const FRAME_BYTES: u64 = 2 << 20;
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// A reader holds one file in memory.
-const MAX_FILE_BYTES: u64 = 16 << 20;
-/// How often the directories are read for changes by others.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a backup or the node must lack space before the archive shrinks.
-pub(super) const LASTING: Duration = Duration::from_secs(7);
-
-/// One of this node's backups.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Backup {
-    /// Its last entry.
-    pub index: Index,
-    pub time_ms: u64,
-    bytes: u64,
-    /// False for an extra one.
-    is_scheduled: bool,
-}
-
-impl Backup {
-    pub fn path_in(&self, series: &Series) -> PathBuf {
-        match self.is_scheduled {
-            true => series.path(self.time_ms),
-            false => series.of_archive().path(self.time_ms),
-        }
-    }
-
-    pub fn of(time_ms: u64, info: &SnapshotInfo, is_scheduled: bool) -> Self {
-        Self {
-            index: info.meta.last.index,
-            time_ms,
-            bytes: info.bytes,
-            is_scheduled,
-        }
-    }
-}
-
-/// What the `backup` thread tells the archiver.
-#[derive(Default)]
-pub(super) struct Link {
-    /// Ascending by index. Empty until the directory was read, or if all were moved away.
-    pub backups: Mutex<Vec<Backup>>,
-    /// The size of the backup that keeps failing for lack of space. The archive must not take the
-    /// room again that it has made for it.
-    pub failed_backup_bytes: Mutex<Option<u64>>,
-    /// Set after each backup that fails for lack of space, once that is [lasting](LASTING).
-    pub backup_lacks_room: AtomicBool,
-}
-
-/// The bytes that are free on the archive's disk, and those that others need there.
-#[derive(Clone, Copy)]
-struct Space {
-    free: u64,
-    /// The estimated size of the next backup.
-    backup: u64,
-    /// The node's reserve if its data directory is on the same disk.
-    reserve: u64,
-}
-
-impl Space {
-    /// Below this much free space the archiver pauses, or the next backup would fail: a backup
-    /// stops before it leaves the node less than 1.5 reserves.
-    fn least(self) -> u64 {
-        self.backup + self.reserve * 3 / 2
-    }
-
-    /// Below this much free space, the archiver deletes old log and requests no extra backup. Three
-    /// nodes may share the directory and write their backups at once, which would otherwise fail.
-    fn comfortable(self) -> u64 {
-        3 * self.backup + 2 * self.reserve
-    }
-}
+/// A frame may need a file header and the rest of a block.
+const FRAME_OVERHEAD: u64 = 8 << 10;
+/// How often the archives of other nodes are read while this one has a gap.
+const OTHERS_INTERVAL: Duration = Duration::from_secs(10);
+/// From this duration on, a shortage of space counts as lasting.
+const LASTING: Duration = Duration::from_secs(5);
 
 pub(super) struct Archiver {
     schedule: Schedule,
     node: Arc<Handle<Kv>>,
-    link: Arc<Link>,
-    requests: Sender<Index>,
+    link: Arc<Mutex<Link>>,
     log: OldEntries,
-    status: ArchiveStatus,
+    catalog: Catalog,
+    /// The last entry that the node had committed when the archive was last up to date, and when.
+    reached: Index,
+    reached_at: Instant,
     /// The last entry that was deleted for lack of space.
     dropped: Index,
-    has_spare_room: bool,
-    /// Since when the free space is not [comfortable](Space::comfortable).
-    tight_since: Option<Instant>,
-    /// Since when the data directory on the same disk is close to its reserve.
+    /// Since when the plan would delete more in a lasting shortage.
     short_since: Option<Instant>,
+    /// Whether a write that should have fitted has failed. The free space does not show a user's
+    /// disk quota, so the volume then counts as full until something is deleted or written.
+    is_full: bool,
+    /// The last failure of a backup that `is_full` accounts for.
+    seen_failure: Option<Instant>,
 }
 
-/// The archive while it can be written.
+/// The archive while its files are as the writer has left them.
 struct Open {
     series: Series,
     writer: ArchiveWriter,
     /// Consecutive entries that wait for their frame, and their weight.
     pending: Vec<Entry>,
-    pending_bytes: usize,
-    written: Instant,
-    /// The backups as of the last check of the bounds.
-    backups: Vec<Backup>,
+    pending_bytes: u64,
+    frame_bytes: u64,
+    next_survey: Instant,
+    /// The backup in progress and the number of other nodes, as of the last survey.
+    writing: Option<Writing>,
+    other_nodes: u64,
     /// The entries in the archives of all nodes, if this node's has a gap, and when they were read.
     others: Vec<Span>,
-    surveyed: Option<Instant>,
+    others_read: Option<Instant>,
+}
+
+enum Progress {
+    UpToDate,
+    /// Entries wait for their frame or for a backup, or the node has no cluster yet.
+    Waiting,
+    NoRoom,
 }
 
 fn failed(error: StorageError) -> String {
@@ -137,75 +85,70 @@ fn failed(error: StorageError) -> String {
 }
 
 impl Archiver {
-    pub fn new(worker: &Worker) -> Self {
+    pub fn new(schedule: Schedule, node: Arc<Handle<Kv>>, link: Arc<Mutex<Link>>) -> Self {
         Self {
-            schedule: worker.schedule.clone(),
-            node: worker.node.clone(),
-            link: worker.link.clone(),
-            requests: worker.requests.0.clone(),
-            log: worker.node.log_reader(),
-            status: ArchiveStatus {
-                until_ms: worker.node.now_ms(),
-                ..ArchiveStatus::default()
-            },
+            schedule,
+            log: node.log_reader(),
+            node,
+            link,
+            catalog: Catalog::default(),
+            reached: 0,
+            reached_at: Instant::now(),
             dropped: 0,
-            has_spare_room: false,
-            tight_since: None,
             short_since: None,
+            is_full: false,
+            seen_failure: None,
         }
     }
 
     /// After the stop, it still archives what the node has committed.
     pub fn run(mut self, stopped: &Receiver<()>) {
-        let (mut open, mut is_failing, mut is_last) = (None, false, false);
+        let mut open = None;
+        let mut is_failing = false;
+        let mut is_last = false;
         loop {
             let result = self.step(&mut open, is_last);
             match &result {
+                Ok(Progress::UpToDate) if is_failing => log::info!("the log is archived again"),
+                Ok(Progress::NoRoom) if !is_failing => log::error!(
+                    "the log is not archived: {} has no room for it. Free some space, or turn the \
+                     archive off with --backup-archive-size 0",
+                    self.schedule.directory.display()
+                ),
                 Err(error) if !is_failing => log::error!("the log is not archived: {error}"),
-                Ok(true) if is_failing => log::info!("the log is archived again"),
                 _ => {}
             }
-            is_failing = result.as_ref().map_or(true, |wrote| is_failing && !wrote);
-            self.report();
-            let wait = if result.is_ok() { POLL } else { MIN_RETRY };
+            if !matches!(result, Ok(Progress::Waiting)) {
+                is_failing = !matches!(result, Ok(Progress::UpToDate));
+            }
+            self.report(open.as_ref());
             if is_last {
                 return;
             }
+            let wait = if result.is_ok() { POLL } else { MIN_RETRY };
             is_last = stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout);
         }
     }
 
-    fn report(&self) {
-        (self.node).update_backup_status(|status| status.archive = Some(self.status));
-    }
-
-    /// Archives the entries that are committed by now. Returns whether all of them are written. An
-    /// error closes the archive, so the next step finds out from the files what it holds.
-    fn step(&mut self, slot: &mut Option<Open>, is_last: bool) -> Result<bool, String> {
-        let now_ms = self.node.now_ms();
+    /// An error closes the archive, so the next step finds out from the files what it holds.
+    fn step(&mut self, slot: &mut Option<Open>, is_last: bool) -> Result<Progress, String> {
         let mut open = match slot.take() {
             Some(open) => open,
             None => match self.schedule.series(&self.node) {
                 Some(series) => self.open(series)?,
                 None => {
-                    self.status.until_ms = now_ms;
-                    return Ok(false);
+                    self.reached_at = Instant::now();
+                    return Ok(Progress::Waiting);
                 }
             },
         };
-        if let Some(last) = self.node.durable_commit() {
-            while self.read(&mut open, last)? {}
-        }
-        let is_due = is_last || open.written.elapsed() >= MAX_DELAY;
-        if is_due {
-            self.write(&mut open)?;
-            self.status.until_ms = now_ms;
-        }
+        let progress = self.catch_up(&mut open, is_last)?;
         *slot = Some(open);
-        Ok(is_due)
+        Ok(progress)
     }
 
     fn open(&self, series: Series) -> Result<Open, String> {
+        self.link.lock().wants_backup = false;
         self.schedule.check_links()?;
         let own = series.of_archive();
         series.create_directory()?;
@@ -219,212 +162,287 @@ impl Archiver {
             writer: writer.map_err(failed)?,
             pending: Vec::new(),
             pending_bytes: 0,
-            written: Instant::now(),
-            backups: Vec::new(),
+            frame_bytes: MIN_FILE_BYTES,
+            next_survey: Instant::now(),
+            writing: None,
+            other_nodes: 0,
             others: Vec::new(),
-            surveyed: None,
+            others_read: None,
         })
     }
 
-    /// Reads the next entries up to `last`, and writes a frame if it is full. Returns whether there
-    /// were any.
-    fn read(&mut self, open: &mut Open, last: EntryId) -> Result<bool, String> {
-        let known = open
-            .pending
-            .last()
-            .map_or(open.writer.last(), |it| it.id.index);
-        let room = FRAME_BYTES - open.pending_bytes;
-        let entries = self.log.read_committed(known + 1, last, room)?;
-        let Some(first) = entries.first().map(|it| it.id.index) else {
-            return Ok(false);
-        };
-        if first > known + 1 && known > 0 {
-            self.write(open)?;
-            log::warn!(
-                "the log archive lacks the entries {} to {}, which this node's log no longer has",
-                known + 1,
-                first - 1
-            );
+    /// Archives the entries that are committed by now, a frame at a time.
+    fn catch_up(&mut self, open: &mut Open, is_last: bool) -> Result<Progress, String> {
+        let started = Instant::now();
+        let last = self.node.durable_commit().unwrap_or(EntryId::ZERO);
+        let is_due = is_last || self.reached_at.elapsed() >= MAX_DELAY;
+        loop {
+            let link = self.link.lock().clone();
+            if is_last || Instant::now() >= open.next_survey || link.writing != open.writing {
+                self.survey(open)?;
+                open.writing.clone_from(&link.writing);
+            }
+            let has_more = self.read(open, last)?;
+            let plan = self.make_room(open, &link)?;
+            if !has_more && !is_due {
+                return Ok(Progress::Waiting);
+            }
+            if !open.pending.is_empty() && !plan.may_append {
+                let awaits_backup = plan.wants_backup || link.writing.is_some();
+                return Ok(if awaits_backup {
+                    Progress::Waiting
+                } else {
+                    Progress::NoRoom
+                });
+            }
+            self.append(open, plan.file_bytes)?;
+            if !has_more {
+                self.reached = self.reached.max(last.index);
+                self.reached_at = started;
+                return Ok(Progress::UpToDate);
+            }
+            self.report(Some(open));
         }
-        open.pending_bytes += entries.iter().map(Entry::weight).sum::<usize>();
-        open.pending.extend(entries);
-        if open.pending_bytes >= FRAME_BYTES / 2 {
-            self.write(open)?;
+    }
+
+    /// Reads entries up to `last` into the next frame. Returns true if the frame can take no more.
+    fn read(&mut self, open: &mut Open, last: EntryId) -> Result<bool, String> {
+        while open.pending_bytes < open.frame_bytes / 2 {
+            let written = open.writer.last().max(self.dropped);
+            let known = open.pending.last().map_or(written, |it| it.id.index);
+            if known >= last.index {
+                return Ok(false);
+            }
+            let room = (open.frame_bytes - open.pending_bytes) as usize;
+            let entries = self.log.read_committed(known + 1, last, room)?;
+            let Some(first) = entries.first().map(|it| it.id.index) else {
+                return Ok(false);
+            };
+            if first > known + 1 && known > 0 {
+                if !open.pending.is_empty() {
+                    break;
+                }
+                log::warn!(
+                    "the log archive lacks the entries {} to {}, which this node's log no longer \
+                     has",
+                    known + 1,
+                    first - 1
+                );
+            }
+            open.pending_bytes += entries.iter().map(Entry::weight).sum::<usize>() as u64;
+            open.pending.extend(entries);
         }
         Ok(true)
     }
 
-    /// Writes the pending entries, within the bounds.
-    fn write(&mut self, open: &mut Open) -> Result<(), String> {
-        self.follow_backups(open).map_err(failed)?;
-        let made = self.make_room(open);
-        self.survey(open).map_err(failed)?;
-        made?;
-        let file_bytes = MAX_FILE_BYTES.min(self.schedule.archive_bytes / 8);
-        (open.writer.append(&open.pending, file_bytes)).map_err(failed)?;
-        (open.pending, open.pending_bytes) = Default::default();
-        open.written = Instant::now();
-        self.request_backup(open);
-        self.survey(open).map_err(failed)
+    fn append(&mut self, open: &mut Open, file_bytes: u64) -> Result<(), String> {
+        let entries = std::mem::take(&mut open.pending);
+        open.pending_bytes = 0;
+        let result = open
+            .writer
+            .append(&entries, file_bytes)
+            .map_err(BackupError::from);
+        self.is_full = result.as_ref().is_err_and(lacks_room);
+        result.map_err(describe)
     }
 
-    /// Deletes the log before the oldest backup.
-    fn follow_backups(&self, open: &mut Open) -> Result<(), StorageError> {
-        let backups = self.link.backups.lock().clone();
-        if backups != open.backups {
+    /// Reads the directory, which others may have changed or replaced, and deletes the log before
+    /// the oldest backup.
+    fn survey(&mut self, open: &mut Open) -> Result<(), String> {
+        let started = Instant::now();
+        if !open.writer.is_unchanged() {
+            *open = self.open(open.series.clone())?;
+        }
+        let newest = self.catalog.backups.last().cloned();
+        self.catalog.refresh(&open.series, self.node.now_ms())?;
+        let lineage = open.series.lineage();
+        open.other_nodes = lineage.archives.len().saturating_sub(1) as u64;
+        open.next_survey = Instant::now() + survey_pause(started.elapsed());
+        if self.catalog.backups.last() != newest.as_ref() {
             // Otherwise a quiet cluster would keep deleted data in one file for ever.
-            open.writer.complete_file()?;
-            let oldest = backups.first().map_or(0, |it| it.index);
+            open.writer.complete_file().map_err(failed)?;
+        }
+        if let Some(oldest) = self
+            .catalog
+            .backups
+            .first()
+            .filter(|_| !self.catalog.is_partial)
+        {
             // The backup's own last entry stays, for the time of the earliest point.
-            open.writer.delete_while(|span, _| *span.end() < oldest)?;
-            open.backups = backups;
+            open.writer.delete_before(oldest.index).map_err(failed)?;
+        }
+        if merged(open.writer.spans()).len() <= 1 {
+            open.others.clear();
+        } else if open
+            .others_read
+            .is_none_or(|at| at.elapsed() >= OTHERS_INTERVAL)
+        {
+            open.others = Archive::open(&[], lineage.disks()).spans();
+            open.others_read = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Keeps the archive within its size, and fails if the pending entries would take the room of
-    /// the next backup or of the node.
-    fn make_room(&mut self, open: &mut Open) -> Result<(), String> {
-        let space = self.space(open);
-        let (held, more) = (open.writer.bytes_after(0), open.pending_bytes as u64);
-        let excess = (held + more).saturating_sub(self.schedule.archive_bytes);
-        self.delete_oldest(open, excess, Index::MAX)
-            .map_err(failed)?;
-        self.give_way(open, space).map_err(failed)?;
-        self.has_spare_room = space.free >= space.comfortable();
-        if space.free < space.least() + more {
-            return Err(format!(
-                "{} has {} bytes free, and new entries, the next backup and the node need about \
-                 {}. Make room, or turn the archive off with --backup-archive-size 0",
-                open.series.directory().display(),
-                space.free,
-                space.least() + more
-            ));
-        }
-        Ok(())
+    /// Whether a replay of `runs` leads from this backup to the last entry that was archived.
+    fn leads_to_end(&self, backup: &Backup, runs: &[Span], open: &Open) -> bool {
+        let end = open.writer.last().max(self.reached);
+        let covers = |run: &Span| *run.start() <= backup.index + 1 && *run.end() >= end;
+        backup.index >= end || runs.iter().any(covers)
     }
 
-    fn space(&self, open: &Open) -> Space {
-        let last = open.backups.last().map_or(0, |it| it.bytes);
-        Space {
-            free: open.writer.free_bytes().unwrap_or(u64::MAX / 2),
-            backup: self.link.failed_backup_bytes.lock().unwrap_or(last),
+    /// The bytes of the log files and the extra backups.
+    fn held_bytes(&self, open: &Open) -> u64 {
+        open.writer.bytes_after(0) + self.catalog.extra().map(|it| it.bytes).sum::<u64>()
+    }
+
+    fn measure(&self, open: &Open, link: &Link) -> Volume {
+        let runs = merged(open.writer.spans());
+        let newest = self.catalog.backups.last();
+        let base = newest.filter(|it| self.leads_to_end(it, &runs, open));
+        // Without a base, the backup in progress becomes one if the log after it is kept.
+        let from = base
+            .map(|it| it.index)
+            .or(link.writing.as_ref().map(|it| it.index));
+        let current = from.map_or(0, |it| open.writer.bytes_after(it.saturating_sub(1)))
+            + base.filter(|it| !it.is_scheduled).map_or(0, |it| it.bytes);
+        let free = open
+            .writer
+            .free_bytes()
+            .unwrap_or(u64::MAX)
+            .min(u64::MAX / 2);
+        let backup = link
+            .measured_backup
+            .or(newest.map(|it| it.bytes))
+            .unwrap_or(0);
+        let written = link
+            .writing
+            .as_ref()
+            .map_or(0, |it| written_bytes(&it.path));
+        Volume {
+            free,
             reserve: self.node.reserve_beside(open.series.directory()),
+            other_nodes: open.other_nodes,
+            backup: backup.saturating_sub(written),
+            next_backup: match link.shortage {
+                Some(it) if it.last - it.since >= LASTING => NextBackup::Blocked,
+                None if link.writing.is_none() => NextBackup::NotDue,
+                _ => NextBackup::Due,
+            },
+            limit: self.schedule.archive_bytes,
+            log: open.writer.bytes_after(0),
+            tail: base.map_or(0, |it| open.writer.bytes_after(it.index)),
+            current,
+            history: self.held_bytes(open) - current,
+            pending: open.pending_bytes + FRAME_OVERHEAD * u64::from(open.pending_bytes > 0),
+            has_gap: newest.is_some() && base.is_none(),
         }
     }
 
-    /// Frees space during a lasting shortage. A brief shortage deletes nothing, because the node
-    /// may have compacted the same entries, and could not archive them again.
-    fn give_way(&mut self, open: &mut Open, space: Space) -> Result<(), StorageError> {
-        let lasts = |since: &mut Option<Instant>, is_short: bool| {
-            *since = is_short.then(|| since.unwrap_or_else(Instant::now));
-            since.is_some_and(|since| since.elapsed() >= LASTING)
-        };
-        let is_tight = lasts(&mut self.tight_since, space.free < space.comfortable());
-        let is_node_short = lasts(&mut self.short_since, space.free < space.reserve * 3 / 2);
-        let extra = Vec::from_iter(open.backups.iter().filter(|it| !it.is_scheduled).copied());
-        let own = open.writer.bytes_after(0) + extra.iter().map(|it| it.bytes).sum::<u64>();
-        let has_failed = self.link.backup_lacks_room.swap(false, Ordering::Relaxed);
-        let mut lacking = if is_node_short {
-            2 * space.reserve - space.free
-        } else if has_failed && space.free + own >= space.least() {
-            // The free space does not show a user's disk quota, so each failure frees something.
-            space.least().saturating_sub(space.free).max(1)
-        } else if is_tight {
-            // The entries after the newest backup stay, or no later entry could be restored.
-            let newest = open.backups.last().map_or(0, |it| it.index);
-            return self.delete_oldest(open, space.comfortable() - space.free, newest);
-        } else {
-            return Ok(());
-        };
-        for it in extra {
-            let path = it.path_in(&open.series);
-            if lacking > 0 && fs::remove_file(&path).is_ok() {
-                log::warn!("{} was deleted for lack of space", path.display());
-                self.link.backups.lock().retain(|other| *other != it);
-                lacking = lacking.saturating_sub(it.bytes);
-            }
+    /// Deletes what the plan says, and passes on its request for a backup.
+    fn make_room(&mut self, open: &mut Open, link: &Link) -> Result<Plan, String> {
+        let mut volume = self.measure(open, link);
+        let plan = space::plan(volume);
+        let failure = link.shortage.map(|it| it.last);
+        if std::mem::replace(&mut self.seen_failure, failure) < failure {
+            self.is_full |= volume.reserve == 0 && volume.free >= volume.backup;
         }
-        open.writer.complete_file()?;
-        self.delete_oldest(open, lacking, Index::MAX)
+        if self.is_full {
+            volume.free = 0;
+            volume.reserve = 0;
+        }
+        let deletion = space::plan(volume);
+        // A backup in progress frees the space of an older one when it ends.
+        let is_short = deletion.delete_if_lasting > deletion.delete && link.writing.is_none();
+        self.short_since = is_short.then(|| self.short_since.unwrap_or_else(Instant::now));
+        let bytes = match self.short_since.take_if(|it| it.elapsed() >= LASTING) {
+            Some(_) => deletion.delete_if_lasting,
+            None => deletion.delete,
+        };
+        let kept = volume.current + volume.history - bytes.max(plan.delete);
+        let log = volume.log.saturating_sub(plan.excess_log);
+        while open.writer.bytes_after(0) > log {
+            self.delete_oldest_log(open)?;
+        }
+        while self.held_bytes(open) > kept {
+            self.delete_oldest(open)?;
+            self.is_full = false;
+        }
+        self.link.lock().wants_backup = plan.wants_backup;
+        open.frame_bytes = plan.file_bytes.min(FRAME_BYTES);
+        Ok(plan)
     }
 
-    /// Deletes files of at least `bytes` together, of those that end before the entry `kept`.
-    fn delete_oldest(
-        &mut self,
-        open: &mut Open,
-        bytes: u64,
-        kept: Index,
-    ) -> Result<(), StorageError> {
-        let mut freed = 0;
-        let deleted = open.writer.delete_while(|span, size| {
-            freed += size;
-            freed - size < bytes && *span.end() < kept
-        });
-        if let Some(last) = deleted? {
-            let newest = open.backups.iter().rfind(|it| it.is_scheduled);
-            if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
-                log::warn!(
-                    "the log archive no longer reaches back to the newest scheduled backup. Raise \
-                     --backup-archive-size, make room on its disk, or shorten --backup-interval"
-                );
-            }
-            self.dropped = last;
+    /// Deletes the log file or the extra backup that ends first.
+    fn delete_oldest(&mut self, open: &mut Open) -> Result<(), String> {
+        let log_end = open
+            .writer
+            .spans()
+            .next()
+            .map_or(Index::MAX, |it| *it.end());
+        let is_older = |it: &Backup| !it.is_scheduled && it.index <= log_end;
+        match self.catalog.backups.iter().position(is_older) {
+            Some(place) => delete(&self.catalog.backups.remove(place).path),
+            None => self.delete_oldest_log(open),
         }
+    }
+
+    fn delete_oldest_log(&mut self, open: &mut Open) -> Result<(), String> {
+        let last = open.writer.spans().next().map_or(0, |it| *it.end());
+        open.writer.delete_before(last + 1).map_err(failed)?;
+        let newest = self.catalog.scheduled().next_back();
+        if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
+            log::warn!(
+                "the log archive no longer reaches back to the newest scheduled backup. Raise \
+                 --backup-archive-size, make room on its disk, or shorten --backup-interval"
+            );
+        }
+        self.dropped = self.dropped.max(last);
         Ok(())
     }
 
-    /// Asks for a backup if none leads to the end of the log, or the size will soon cut that path.
-    fn request_backup(&self, open: &Open) {
-        // On a disk that is short of space, an extra backup would take the room of a scheduled one.
-        let Some(newest) = open.backups.last().filter(|_| self.has_spare_room) else {
-            return;
-        };
-        let run = merged(open.writer.spans()).pop();
-        let needed = run.map_or(self.dropped, |run| run.start() - 1);
-        let is_long = open.writer.bytes_after(newest.index) > self.schedule.archive_bytes / 2;
-        if is_long || newest.index < needed {
-            // If the channel is full, the next write asks again.
-            let _ = self.requests.try_send(needed.max(newest.index + 1));
+    /// An archive that is closed after an error promises nothing.
+    fn report(&self, open: Option<&Open>) {
+        let status = open.map_or(ArchiveStatus::empty(self.reached_at), |it| self.status(it));
+        self.node
+            .update_backup_status(|all| all.archive = Some(status));
+    }
+
+    /// Another node's archive in the same directory fills a gap.
+    fn status(&self, open: &Open) -> ArchiveStatus {
+        let start = open
+            .writer
+            .spans()
+            .next()
+            .map_or(Index::MAX, |it| *it.start());
+        let mut runs = merged(open.writer.spans().chain(open.others.iter().cloned()));
+        runs.retain(|run| *run.end() >= start && *run.start() <= open.writer.last());
+        let backups = &self.catalog.backups;
+        let oldest = backups.iter().find(|it| self.leads_to_end(it, &runs, open));
+        let scheduled = self.catalog.scheduled().next_back();
+        let is_trimmed = scheduled.is_some_and(|it| it.index < self.dropped.min(start - 1));
+        let holds_space = self.held_bytes(open) > 0 || open.writing.is_some();
+        ArchiveStatus {
+            window_ms: oldest.map_or(0, |it| self.window_ms(it)),
+            reached_at: self.reached_at,
+            gaps: runs.len().saturating_sub(1) as u64 + u64::from(is_trimmed),
+            is_trimmed,
+            needs_backup: oldest.is_none() && !backups.is_empty(),
+            bytes: open.writer.bytes_after(0),
+            can_free_space: holds_space && self.node.reserve_beside(open.series.directory()) > 0,
         }
     }
 
-    /// Updates the window and the gaps. Another node's archive in the same directory fills a gap.
-    fn survey(&mut self, open: &mut Open) -> Result<(), StorageError> {
-        let is_due = (open.surveyed).is_none_or(|at| at.elapsed() >= SURVEY_INTERVAL);
-        if is_due {
-            open.writer.refresh()?;
-        }
-        let own = merged(open.writer.spans());
-        if is_due || own.len() > 1 && open.others.is_empty() {
-            open.others = if own.len() > 1 {
-                all_spans(&open.series)
-            } else {
-                Vec::new()
-            };
-            open.surveyed = Some(Instant::now());
-        }
-        let ends = own.first().zip(own.last());
-        let (start, end) = ends.map_or((0, 0), |(first, last)| (*first.start(), *last.end()));
-        let mut runs = merged(own.iter().chain(&open.others).cloned());
-        runs.retain(|run| *run.end() >= start && *run.start() <= end);
-        let leads_to_end =
-            |it: &&Backup| runs.last().is_some_and(|run| it.index + 1 >= *run.start());
-        let scheduled = open.backups.iter().rfind(|it| it.is_scheduled);
-        let is_cut = scheduled
-            .is_some_and(|it| it.index < self.dropped && (start == 0 || it.index + 1 < start));
-        self.status.since_ms = open.backups.iter().find(leads_to_end).map(|it| it.time_ms);
-        self.status.gaps = runs.len().saturating_sub(1) as u64 + u64::from(is_cut);
-        self.status.bytes = open.writer.bytes_after(0);
-        Ok(())
+    /// The time from this backup to the end of the archive, and at least 1. Cluster time never runs
+    /// ahead of real time, so a wrong clock cannot lengthen the result.
+    fn window_ms(&self, oldest: &Backup) -> u64 {
+        let by_log = self.node.cluster_ms().saturating_sub(oldest.cluster_ms);
+        let by_name = self.node.now_ms().checked_sub(oldest.time_ms);
+        let lag_ms = self.reached_at.elapsed().as_millis() as u64;
+        by_name
+            .map_or(by_log, |it| it.min(by_log))
+            .saturating_sub(lag_ms)
+            .max(1)
     }
-}
-
-/// The entries in the archives of all nodes of this cluster that use the directory.
-fn all_spans(series: &Series) -> Vec<Span> {
-    let number = Lineage::of_archive(series.of_archive().directory());
-    let lineage = number.and_then(|it| Lineage::all_in(series.directory()).remove(&it));
-    Archive::open(&[], lineage.unwrap_or_default().disks()).spans()
 }
 
 #[cfg(test)]

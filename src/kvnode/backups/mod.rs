@@ -1,31 +1,40 @@
-//! Scheduled backups: the options, and the `backup` thread. [`archiver`] archives the log beside
-//! them.
+//! Scheduled backups and the log archive: their options, and what their two threads share.
 //!
-//! The files are the only state. The schedule and the reported age follow from the newest one, so a
-//! restart changes neither. Old files are deleted only after a new one is verified.
+//! | file | job |
+//! | --- | --- |
+//! | `series` | the names of a node's files |
+//! | `catalog` | which backups exist, and which are obsolete |
+//! | `scheduler` | the `backup` thread |
+//! | `archiver` | the `archive` thread |
+//! | `space` | how much of the volume the archive may use |
+//!
+//! Each thread reads the directory about once a second, and reports only what it finds there. A
+//! scheduled backup is deleted only after a new one is verified.
 
 mod archiver;
+mod catalog;
+mod scheduler;
 mod series;
+mod space;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, never, select};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 
 use super::args::{bytes, seconds};
-use crate::audit::{Event, Record};
 use crate::kv::Kv;
 use crate::node::Handle;
 use crate::node::backup::{ArchiveStatus, BackupError};
 use crate::raft::Index;
-use crate::storage::{SnapshotInfo, StorageError};
-use crate::users::{Principal, Users};
+use crate::storage::StorageError;
 use crate::wire::replica::gauge;
-use archiver::{Archiver, Backup, LASTING, Link};
+use archiver::Archiver;
+use scheduler::Scheduler;
 pub(super) use series::Lineage;
 use series::{Series, failure};
 
@@ -35,18 +44,8 @@ const DEFAULT_ARCHIVE_BYTES: usize = 10 << 30;
 /// A smaller size has probably lost its unit.
 const MIN_ARCHIVE_BYTES: usize = 1 << 20;
 
-/// How many extra backups the archive keeps. One is written when no backup leads to the end of the
-/// archived log. They are kept apart, so that repeated gaps cannot displace the scheduled backups.
-const EXTRA_BACKUPS: usize = 2;
-/// After an extra backup, the next one waits for this many times its duration.
-const EXTRA_PAUSE: u32 = 10;
-
-/// The delay after a failure doubles from the first to the second.
+/// The first delay after a failure.
 const MIN_RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY: Duration = Duration::from_secs(300);
-
-/// The longest wait between two readings of the wall clock, which may jump.
-const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// How long a shutdown waits for the thread. A network file system can block it indefinitely.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -176,27 +175,13 @@ impl Schedule {
         let (stop, stopped) = bounded(0);
         let (running, ended) = bounded(0);
         // Before the directory is touched, so that the alerts also fire if that hangs.
-        let until_ms = node.now_ms();
         node.update_backup_status(|status| {
             status.interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
-            status.archive = (self.archive_bytes > 0).then(|| ArchiveStatus {
-                until_ms,
-                ..ArchiveStatus::default()
-            });
+            status.archive = (self.archive_bytes > 0).then(|| ArchiveStatus::empty(Instant::now()));
         });
-        let worker = Worker {
-            schedule: self,
-            node,
-            newest_ms: None,
-            earlier: 0,
-            link: Arc::default(),
-            requests: bounded(1),
-            wanted: 0,
-            next_extra: Instant::now(),
-            full_since: None,
-        };
-        if worker.schedule.archive_bytes > 0 {
-            let archiver = Archiver::new(&worker);
+        let link = Arc::new(Mutex::new(Link::default()));
+        if self.archive_bytes > 0 {
+            let archiver = Archiver::new(self.clone(), node.clone(), link.clone());
             let (stopped, running) = (stopped.clone(), running.clone());
             thread::Builder::new()
                 .name("archive".into())
@@ -208,7 +193,7 @@ impl Schedule {
         thread::Builder::new()
             .name("backup".into())
             .spawn(move || {
-                worker.run(&stopped);
+                Scheduler::new(self, node, link).run(&stopped);
                 drop(running);
             })?;
         Ok(BackupThread { stop, ended })
@@ -234,188 +219,35 @@ impl BackupThread {
     }
 }
 
-struct Worker {
-    schedule: Schedule,
-    node: Arc<Handle<Kv>>,
-    /// The Unix time of the newest scheduled backup.
-    newest_ms: Option<u64>,
-    /// See [`gauge::EARLIER_BACKUPS`].
-    earlier: u64,
-    link: Arc<Link>,
-    /// The archiver asks for a backup that reaches this index.
-    requests: (Sender<Index>, Receiver<Index>),
-    wanted: Index,
-    next_extra: Instant,
-    /// Since when backups fail for lack of space.
-    full_since: Option<Instant>,
+/// What the two threads tell each other.
+#[derive(Clone, Default)]
+struct Link {
+    /// Whether the archiver asks for an extra backup. The scheduler sets the other fields.
+    wants_backup: bool,
+    writing: Option<Writing>,
+    shortage: Option<Shortage>,
+    /// The size of the last backup, if it did not fit.
+    measured_backup: Option<u64>,
 }
 
-impl Worker {
-    fn run(mut self, stopped: &Receiver<()>) {
-        let mut retry = MIN_RETRY;
-        loop {
-            let wait = match self.back_up_if_due() {
-                Ok(wait) => {
-                    retry = MIN_RETRY;
-                    wait.min(MAX_WAIT)
-                }
-                Err(_) if self.node.is_stopping() => return,
-                Err(error) => {
-                    let wait = retry.min(self.schedule.interval);
-                    retry = (2 * retry).min(MAX_RETRY);
-                    self.node
-                        .update_backup_status(|status| status.failures += 1);
-                    log::error!("the scheduled backup failed: {error}. Next attempt in {wait:?}");
-                    wait
-                }
-            };
-            // A request must not cut the delay after a failure short.
-            let requests = Some(&self.requests.1).filter(|_| retry == MIN_RETRY);
-            select! {
-                recv(stopped) -> _ => return,
-                recv(requests.unwrap_or(&never())) -> index => self.wanted = index.unwrap_or(0),
-                default(wait) => {}
-            }
-        }
-    }
+/// A backup in progress.
+#[derive(Clone, PartialEq, Eq)]
+struct Writing {
+    path: PathBuf,
+    /// The backup reaches at least this entry.
+    index: Index,
+}
 
-    /// Returns how long to wait before the next call.
-    fn back_up_if_due(&mut self) -> Result<Duration, String> {
-        let Some(series) = self.schedule.series(&self.node) else {
-            return Ok(MIN_RETRY);
-        };
-        let now_ms = self.node.now_ms();
-        if self.newest_ms.is_none() || self.earlier > 0 {
-            self.look_for_earlier(&series)?;
-        }
-        // The directory is not read again while the newest backup is known, so that another
-        // program may move the files away.
-        if self.newest_ms.is_none_or(|newest| newest > now_ms) {
-            self.set_newest(series.list(now_ms)?.last().map(|(time, _)| *time));
-            self.publish(&series);
-        }
-        let is_gone = |it: &Backup| !it.path_in(&series).exists();
-        let known = self.link.backups.lock().clone();
-        if self.schedule.archive_bytes > 0 && known.iter().any(is_gone) {
-            self.publish(&series);
-        }
-        let age = (self.newest_ms).map(|newest| Duration::from_millis(now_ms - newest));
-        if let Some(age) = age.filter(|age| *age < self.schedule.interval) {
-            return Ok(self
-                .write_extra_if_wanted(&series)?
-                .min(self.schedule.interval - age));
-        }
-        let time_ms = self.write(&series)?;
-        self.set_newest(Some(time_ms));
-        if let Err(error) = series.delete_oldest(self.schedule.keep, time_ms) {
-            log::warn!("old backups were not deleted: {error}");
-        }
-        self.publish(&series);
-        Ok(Duration::ZERO)
-    }
+/// The first and the last time that a backup which is still due has failed for lack of space.
+#[derive(Clone, Copy)]
+struct Shortage {
+    since: Instant,
+    last: Instant,
+}
 
-    /// Returns how long to wait before the next call.
-    fn write_extra_if_wanted(&mut self, series: &Series) -> Result<Duration, String> {
-        let newest = self.link.backups.lock().last().map_or(0, |it| it.index);
-        let started = Instant::now();
-        if newest >= self.wanted {
-            return Ok(MAX_WAIT);
-        } else if started < self.next_extra {
-            return Ok(self.next_extra - started);
-        }
-        let written = self.write(&series.of_archive());
-        // Two backups within a second would have the same name.
-        self.next_extra = Instant::now() + MIN_RETRY + EXTRA_PAUSE * started.elapsed();
-        written?;
-        // Once, even if another program removes the file.
-        self.wanted = 0;
-        self.publish(series);
-        Ok(Duration::ZERO)
-    }
-
-    /// Returns the time in the backup's name.
-    fn write(&mut self, series: &Series) -> Result<u64, String> {
-        // File names have whole seconds.
-        let time_ms = self.node.now_ms() / 1000 * 1000;
-        self.schedule.check_links()?;
-        series.prepare()?;
-        let file = series.path(time_ms);
-        let written = self.node.back_up(&file);
-        let is_full = written.as_ref().is_err_and(lacks_room);
-        self.full_since = is_full.then(|| self.full_since.unwrap_or_else(Instant::now));
-        let lasts = self
-            .full_since
-            .is_some_and(|since| since.elapsed() >= LASTING);
-        // Neither the last backup nor the store's usage tells how well this one compresses.
-        let measured = lasts.then(|| self.node.measure_backup()).flatten();
-        *self.link.failed_backup_bytes.lock() = measured;
-        self.link
-            .backup_lacks_room
-            .store(measured.is_some(), Ordering::Relaxed);
-        let info = written.map_err(describe)?;
-        self.audit(&file, &info);
-        Ok(time_ms)
-    }
-
-    /// Deletes the extra backups that are not needed, and tells the archiver which backups exist.
-    fn publish(&self, series: &Series) {
-        let (extra, now_ms) = (series.of_archive(), self.node.now_ms());
-        let list = |series: &Series, is_scheduled| {
-            let all = series.list(now_ms).unwrap_or_default().into_iter();
-            Vec::from_iter(all.map(|(time, base)| Backup::of(time, &base.info, is_scheduled)))
-        };
-        let mut backups = list(series, true);
-        let oldest = backups.first().map_or(0, |it| it.index);
-        let needed = list(&extra, false)
-            .into_iter()
-            .filter(|it| it.index > oldest);
-        let needed = Vec::from_iter(needed.rev().take(EXTRA_BACKUPS));
-        if let Err(error) = extra.delete_oldest(needed.len(), now_ms) {
-            log::warn!("old backups were not deleted: {error}");
-        }
-        backups.extend(needed);
-        backups.sort_by_key(|it| it.index);
-        *self.link.backups.lock() = backups;
-    }
-
-    /// Nodes whose volumes are not mounted found a new cluster, which looks healthy. Only the
-    /// backups of the lost one show that data is missing.
-    fn look_for_earlier(&mut self, series: &Series) -> Result<(), String> {
-        let status = self.node.status();
-        let is_restored = status.gauge(gauge::ORIGIN) > Some(0) || status.fork_offset() > 0;
-        let count = if is_restored {
-            0
-        } else {
-            series.count_earlier(&status.cluster)?
-        };
-        if std::mem::replace(&mut self.earlier, count) == 0 && count > 0 {
-            let directory = self.schedule.directory.display();
-            log::warn!(
-                "this cluster started empty, but {directory} has backups of an earlier one with \
-                 its name. If that is not intended, see kvcli doctor"
-            );
-        }
-        self.node
-            .update_backup_status(|status| status.earlier = count);
-        Ok(())
-    }
-
-    fn audit(&self, file: &Path, info: &SnapshotInfo) {
-        let offset = self.node.status().gauge(gauge::INDEX_OFFSET).unwrap_or(0);
-        Record::new(Event::Backup, Principal::Node, &Users::default())
-            .with("action", "scheduled")
-            .with("file", file.display())
-            .with("bytes", info.bytes)
-            .with("revision", info.meta.last.index + offset)
-            .with("index", info.meta.last.index)
-            .write();
-    }
-
-    fn set_newest(&mut self, time_ms: Option<u64>) {
-        self.newest_ms = time_ms;
-        self.node
-            .update_backup_status(|status| status.newest_ms = time_ms);
-    }
+/// The pause after reading the directory has taken this long. A large one is read less often.
+fn survey_pause(took: Duration) -> Duration {
+    (20 * took).clamp(Duration::from_secs(1), Duration::from_secs(10))
 }
 
 fn lacks_room(error: &BackupError) -> bool {

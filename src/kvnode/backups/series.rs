@@ -16,7 +16,6 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::raft::NodeId;
-use crate::storage::archive::Base;
 use crate::storage::{Disk, ReadOnlyDisk, cluster_of_backup};
 
 /// The suffix of a file until it is complete and verified.
@@ -99,28 +98,27 @@ impl Series {
         Ok(names)
     }
 
-    /// The backups up to `until_ms` with their times, oldest first. A later time comes from a wrong
-    /// clock. Such a file, or a truncated one, must not delay or displace a good backup.
-    pub fn list(&self, until_ms: u64) -> Result<Vec<(u64, Base)>, String> {
-        let names = self.names()?;
-        let mut times: Vec<u64> = names.iter().filter_map(|it| self.time_of(it)).collect();
-        times.retain(|time| *time <= until_ms);
-        times.sort_unstable();
-        let open = |time| {
-            let base = Base::open(&self.path(time));
-            let warn = |error: &_| log::warn!("a file does not count as a backup: {error}");
-            Some((time, base.inspect_err(warn).ok()?))
-        };
-        Ok(times.into_iter().filter_map(open).collect())
+    /// The files that are named like a backup, with the times in their names.
+    pub fn files(&self) -> Result<Vec<(u64, PathBuf)>, String> {
+        let file = |name: &String| Some((self.time_of(name)?, self.directory.join(name)));
+        Ok(self.names()?.iter().filter_map(file).collect())
     }
 
-    /// How many backups are of another cluster with this name.
-    pub fn count_earlier(&self, cluster: &str) -> Result<u64, String> {
+    /// The files of all nodes of this cluster.
+    pub fn lineage(&self) -> Lineage {
+        let number = Lineage::of_archive(self.of_archive().directory());
+        let lineage = number.and_then(|it| Lineage::all_in(&self.directory).remove(&it));
+        lineage.unwrap_or_default()
+    }
+
+    /// How many backups another cluster with this name had written when this one was founded. Later
+    /// ones are of a copy, such as a restore drill.
+    pub fn count_earlier(&self, cluster: &str, founded_ms: u64) -> Result<u64, String> {
         let lineage = |name: &str| Some(name.rsplit_once('-')?.1.to_owned());
         let is_earlier = |name: &&String| {
             let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
             let time = rest.split_once("-node").map(|it| it.0.parse::<Timestamp>());
-            time.is_some_and(|it| it.is_ok())
+            time.is_some_and(|it| it.is_ok_and(|time| time.as_millisecond() <= founded_ms as i64))
                 && name.ends_with(BACKUP)
                 && lineage(name) != lineage(&self.suffix)
                 // Different names can have the same prefix.
@@ -142,6 +140,17 @@ impl Series {
     /// Creates the directory, and deletes what an interrupted backup has left.
     pub fn prepare(&self) -> Result<(), String> {
         self.create_directory()?;
+        self.delete_unfinished()
+    }
+
+    /// Deletes this node's unfinished backups, scheduled and extra.
+    pub fn delete_unfinished(&self) -> Result<(), String> {
+        // A scheduled backup does not depend on the archive's directory.
+        let _ = self.of_archive().delete_unfinished_here();
+        self.delete_unfinished_here()
+    }
+
+    fn delete_unfinished_here(&self) -> Result<(), String> {
         for name in self.names()? {
             let finished = name.strip_suffix(UNFINISHED);
             if finished.and_then(|name| self.time_of(name)).is_some() {
@@ -149,17 +158,6 @@ impl Series {
             }
         }
         Ok(())
-    }
-
-    /// Keeps the last `keep` backups up to the one of `newest_ms`.
-    pub fn delete_oldest(&self, keep: usize, newest_ms: u64) -> Result<(), String> {
-        let times = self.list(newest_ms)?;
-        let mut result = Ok(());
-        for (time, _) in &times[..times.len().saturating_sub(keep)] {
-            // One file that cannot be deleted must not make the others pile up.
-            result = result.and(delete(&self.path(*time)));
-        }
-        result
     }
 }
 
@@ -213,8 +211,20 @@ impl Lineage {
     }
 }
 
-fn delete(file: &Path) -> Result<(), String> {
-    fs::remove_file(file).map_err(|error| failure("delete", file, &error))
+/// Succeeds if the file is gone already: both threads delete extra backups.
+pub(super) fn delete(file: &Path) -> Result<(), String> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failure("delete", file, &error)),
+        _ => Ok(()),
+    }
+}
+
+/// The size so far of a backup in progress.
+pub(super) fn written_bytes(file: &Path) -> u64 {
+    let mut unfinished = file.as_os_str().to_owned();
+    unfinished.push(UNFINISHED);
+    let metadata = fs::metadata(unfinished).or_else(|_| fs::metadata(file));
+    metadata.map_or(0, |it| it.len())
 }
 
 pub(super) fn failure(action: &str, path: &Path, error: &io::Error) -> String {
@@ -229,6 +239,3 @@ pub(super) fn failure(action: &str, path: &Path, error: &io::Error) -> String {
     };
     format!("cannot {action} {}: {error}{advice}", path.display())
 }
-
-#[cfg(test)]
-mod tests;

@@ -2,8 +2,8 @@
 //! filled its disk can still be backed up and emptied.
 //!
 //! While the reserve is not free, growing commands are refused and the I/O worker compacts: it
-//! removes spare segments, then the older snapshot with its log, then older snapshots that are
-//! being sent, and then asks for a new snapshot.
+//! removes spare segments, waits for a log archive on the same disk to shrink, removes the older
+//! snapshot with its log, then older snapshots that are being sent, and then asks for a new one.
 
 use crate::machine::StateMachine;
 use crate::node::nudge::Task;
@@ -17,6 +17,8 @@ const LOG_RESERVE: u64 = 256 << 20;
 /// Compares the free space with the reserve, and takes the next step of compaction.
 pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
     let files = &shared.files;
+    // Read before the free space, which then includes whatever an empty archive has freed.
+    let archive = shared.backup_status.lock().and_then(|it| it.archive);
     files.note_free_bytes();
     let outlook = shared.replica().snapshot_outlook();
     let (Some(free), Some(outlook)) = (files.free_bytes(), outlook) else {
@@ -42,7 +44,8 @@ pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
         return;
     }
     let is_worthwhile = outlook.frees >= for_log / 4 && free >= outlook.bytes;
-    let goes_on = files.is_cutting()
+    let goes_on = archive.is_some_and(|it| it.can_free_space)
+        || files.is_cutting()
         || give_up_fallback(shared)
         || shared.replica().snapshot_pending()
         || is_worthwhile && shared.update(|replica| replica.want_snapshot());

@@ -28,7 +28,7 @@ pub(crate) fn leader_elsewhere<S: StateMachine>(shared: &Shared<S>) -> Option<St
 pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     let mut gauges = shared.execution.gauges();
     if let Some(backups) = *shared.backup_status.lock() {
-        gauges.extend(backups.gauges(shared.files.snapshots.now_ms()));
+        gauges.extend(backups.gauges());
     }
     let stages = shared.stages.recent();
     let (history, verification) = (&shared.history, shared.verification.gauges());

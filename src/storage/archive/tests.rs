@@ -108,14 +108,14 @@ fn damage_in_the_open_file_is_not_taken_for_its_end() {
 }
 
 #[test]
-fn deleting_keeps_the_open_file_and_the_position() {
+fn deleting_keeps_later_files_and_the_position() {
     let mut writer = ArchiveWriter::open(disk_with(&[1..=30])).unwrap();
     writer.append(&entries(31..=31), FILE_BYTES).unwrap();
-    assert_eq!(writer.delete_while(|_, _| true).unwrap(), Some(30));
-    writer.refresh().unwrap();
+    writer.delete_before(31).unwrap();
+    assert!(writer.is_unchanged());
     assert!(writer.spans().eq([31..=31]));
-    writer.complete_file().unwrap();
-    assert_eq!(writer.delete_while(|_, _| true).unwrap(), Some(31));
+    writer.delete_before(32).unwrap();
+    assert!(writer.is_unchanged());
     assert_eq!((writer.last(), writer.bytes_after(0)), (31, 0));
 }
 

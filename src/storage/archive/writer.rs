@@ -39,31 +39,35 @@ impl ArchiveWriter {
                 }
             }
         }
-        let mut writer = Self {
+        let mut files = VecDeque::<(Span, u64)>::new();
+        for (first, last) in list(&folder)? {
+            let bytes = folder.open(&file_name(first, last))?.len()?;
+            files.extend(last.map(|last| (first..=last, bytes)));
+        }
+        let last = files.iter().map(|(span, _)| *span.end()).max().unwrap_or(0);
+        Ok(Self {
             folder,
-            files: VecDeque::new(),
+            files,
             open: None,
-            last: 0,
-        };
-        writer.refresh()?;
-        writer.last = writer.spans().map(|it| *it.end()).max().unwrap_or(0);
-        Ok(writer)
+            last,
+        })
     }
 
-    /// Lists the complete files again, some of which the operator may have deleted.
-    pub fn refresh(&mut self) -> Result<(), StorageError> {
-        let mut names = self.folder.list()?;
-        names.sort_unstable();
-        let open = self.files.pop_back().filter(|_| self.open.is_some());
-        self.files.clear();
-        for name in names {
-            if let Some((first, Some(last))) = parse_name(&name) {
-                let bytes = self.folder.open(&name)?.len()?;
-                self.files.push_back((first..=last, bytes));
+    /// Whether the directory has exactly the files that this writer knows. The operator may have
+    /// deleted some, or mounted another volume.
+    pub fn is_unchanged(&self) -> bool {
+        let mut known = Vec::from_iter(self.spans().map(|it| (*it.start(), Some(*it.end()))));
+        if let Some((first, last)) = known.last_mut().filter(|_| self.open.is_some()) {
+            *last = None;
+            let bytes = self
+                .folder
+                .open(&file_name(*first, None))
+                .and_then(|it| it.len());
+            if bytes.ok() != self.files.back().map(|(_, bytes)| *bytes) {
+                return false;
             }
         }
-        self.files.extend(open);
-        Ok(())
+        list(&self.folder).is_ok_and(|found| found == known)
     }
 
     /// 0 if the archive was empty.
@@ -136,19 +140,22 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    /// Deletes the oldest complete files for as long as `is_unwanted` holds, which gets a file's
-    /// entries and its size. Returns the last entry that was deleted.
-    pub fn delete_while(
-        &mut self,
-        mut is_unwanted: impl FnMut(&Span, u64) -> bool,
-    ) -> Result<Option<Index>, StorageError> {
-        let mut deleted = None;
-        while self.files.len() > usize::from(self.open.is_some())
-            && let Some((span, _)) = self.files.pop_front_if(|it| is_unwanted(&it.0, it.1))
-        {
-            deleted = Some(*span.end());
-            self.folder.remove(&file_name(*span.start(), deleted))?;
+    /// Deletes the files that end before the entry `index`.
+    pub fn delete_before(&mut self, index: Index) -> Result<(), StorageError> {
+        if self.last < index {
+            self.complete_file()?;
         }
-        Ok(deleted)
+        while let Some((span, _)) = self.files.pop_front_if(|(span, _)| *span.end() < index) {
+            self.folder
+                .remove(&file_name(*span.start(), Some(*span.end())))?;
+        }
+        Ok(())
     }
+}
+
+/// The first entry of each file, ascending, and the last one if the file is complete.
+fn list(folder: &Folder) -> Result<Vec<(Index, Option<Index>)>, StorageError> {
+    let mut files = Vec::from_iter(folder.list()?.iter().filter_map(|name| parse_name(name)));
+    files.sort_unstable();
+    Ok(files)
 }

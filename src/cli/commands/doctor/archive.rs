@@ -1,4 +1,4 @@
-//! Findings about the log archives, from which a point in time is restored.
+//! Findings about the scheduled backups and the log archives.
 
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
@@ -10,10 +10,21 @@ use crate::wire::replica::gauge;
 /// An archive is normally about a second behind.
 const MAX_LAG_MS: u64 = 60_000;
 
+/// An archive that is further behind does not have "any moment" up to now.
+const CURRENT_LAG_MS: u64 = 5000;
+
+/// How long a scheduled backup may take before it counts as overdue.
+const BACKUP_GRACE_MS: u64 = 600_000;
+
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(report.statuses().filter_map(stalled));
+    let of_node = |status: &Status| missing_backup(status).into_iter().chain(stalled(status));
+    let mut findings = Vec::from_iter(report.statuses().flat_map(of_node));
+    // An archive that deletes its oldest log at its size works as configured.
+    let gaps = |status: &Status| {
+        let trimmed = status.gauge(gauge::ARCHIVE_TRIMMED).unwrap_or(0);
+        Some(status.gauge(gauge::ARCHIVE_GAPS)?.saturating_sub(trimmed))
+    };
     // A node that was down often has a gap, which harms nothing while another has none.
-    let gaps = |status: &Status| status.gauge(gauge::ARCHIVE_GAPS);
     if report.statuses().filter_map(gaps).min() > Some(0) {
         findings.push(finding(
             Severity::Warning,
@@ -24,6 +35,30 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+fn missing_backup(status: &Status) -> Option<Finding> {
+    let (id, interval_ms) = (status.id, status.gauge(gauge::BACKUP_INTERVAL_MS)?);
+    let has_failed = status.gauge(gauge::BACKUP_FAILURES) > Some(0);
+    let what = match status.gauge(gauge::BACKUP_AGE_MS) {
+        _ if status.gauge(gauge::BACKUP_NEEDED).is_some() => {
+            format!("node {id} has no backup from which its latest state can be restored")
+        }
+        Some(age_ms) if age_ms.saturating_sub(interval_ms) >= BACKUP_GRACE_MS => {
+            let age = duration(age_ms);
+            format!("the scheduled backup of node {id} is overdue: its last one is {age} old")
+        }
+        None if has_failed || status.uptime_ms >= BACKUP_GRACE_MS => {
+            format!("node {id} has not written its first scheduled backup")
+        }
+        _ => return None,
+    };
+    Some(finding(
+        Severity::Warning,
+        what,
+        "a restore may lose more writes than planned",
+        "its log says why: check the space and the permissions of its backup directory",
+    ))
 }
 
 /// Without a backup, the finding about that says all.
@@ -39,10 +74,14 @@ fn stalled(status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Of the archives that are up to date.
+/// Of the archives that are up to date. A node that is cut off from the leader has archived all
+/// that it knows, but not the latest writes.
 pub(super) fn longest_window(report: &Report) -> Option<(NodeId, u64)> {
     let window = |status: &Status| Some((status.id, status.gauge(gauge::ARCHIVE_WINDOW_MS)?));
-    let current = report.statuses().filter(|it| stalled(it).is_none());
+    let current = report.statuses().filter(|it| {
+        let is_cut_off = report.leader.is_some() && it.leader != report.leader;
+        !is_cut_off && it.gauge(gauge::ARCHIVE_LAG_MS) < Some(CURRENT_LAG_MS)
+    });
     current
         .filter_map(window)
         .filter(|it| it.1 > 0)

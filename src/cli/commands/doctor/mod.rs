@@ -3,7 +3,7 @@
 //! | file | findings about |
 //! | --- | --- |
 //! | `quorum` | the cluster's health, and members that do not work |
-//! | `archive` | the log archives |
+//! | `archive` | the scheduled backups and the log archives |
 //! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
 //! | `membership` | blocked changes, and outdated addresses and member lists |

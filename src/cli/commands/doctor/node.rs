@@ -22,9 +22,6 @@ const MIN_FREE_BYTES: u64 = 128 << 20;
 /// The distance from the majority's clock from which a node's clock is reported.
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
-/// How long a scheduled backup may take before it counts as overdue.
-const BACKUP_GRACE_MS: u64 = 600_000;
-
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let of_this_history = report.statuses().filter(|it| !report.is_lost(it.id));
     let applied = of_this_history.map(applied_entries).max();
@@ -42,7 +39,6 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         findings.extend(many_clients(status));
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
-        findings.extend(overdue_backup(status));
     }
     findings
 }
@@ -190,25 +186,4 @@ fn insecure(status: &Status) -> Option<Finding> {
             "enable TLS and add an administrator: see kvcli help tls and kvcli help user",
         )
     })
-}
-
-fn overdue_backup(status: &Status) -> Option<Finding> {
-    let (id, interval_ms) = (status.id, status.gauge(gauge::BACKUP_INTERVAL_MS)?);
-    let has_failed = status.gauge(gauge::BACKUP_FAILURES) > Some(0);
-    let what = match status.gauge(gauge::BACKUP_AGE_MS) {
-        Some(age_ms) if age_ms.saturating_sub(interval_ms) >= BACKUP_GRACE_MS => {
-            let age = duration(age_ms);
-            format!("the scheduled backup of node {id} is overdue: its last one is {age} old")
-        }
-        None if has_failed || status.uptime_ms >= BACKUP_GRACE_MS => {
-            format!("node {id} has not written its first scheduled backup")
-        }
-        _ => return None,
-    };
-    Some(finding(
-        Severity::Warning,
-        what,
-        "a restore may lose more writes than planned",
-        "its log says why: check the space and the permissions of its backup directory",
-    ))
 }

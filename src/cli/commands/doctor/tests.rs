@@ -67,6 +67,11 @@ fn a_scheduled_backup_that_is_overdue_or_has_never_succeeded_is_reported() {
     let never = "node 1 has not written its first scheduled backup";
     let failed = reporting(gauge::BACKUP_FAILURES, 1);
     check(&failed, &[(Severity::Warning, never)]);
+    let lost = "node 1 has no backup from which its latest state can be restored";
+    check(
+        &reporting(gauge::BACKUP_NEEDED, 1),
+        &[(Severity::Warning, lost)],
+    );
     let late = reporting(gauge::BACKUP_AGE_MS, 7_200_000);
     assert!(late.0[0].what.contains("backup of node 1 is overdue"));
 }
@@ -100,6 +105,7 @@ fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
     let what = format!("the log archive of node 3 is {four} behind");
     check(&behind, &[(Severity::Warning, &what)]);
     assert_eq!(behind.json()["archive"]["node"], 2);
+    assert_eq!(reporting([0; 3], 30_000).json()["archive"]["node"], 2);
 }
 
 #[test]

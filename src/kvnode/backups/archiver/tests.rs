@@ -1,83 +1,68 @@
-use crossbeam::channel::bounded;
+use std::fs;
+
 use tempfile::TempDir;
 
 use super::*;
+use crate::kvnode::backups::catalog::tests::write;
 use crate::raft::Payload;
-use crate::storage::SimDisk;
 use crate::testkit::Cluster;
 
 /// An archiver without its thread.
 struct Fixture {
     archiver: Archiver,
-    requests: Receiver<Index>,
-    directory: TempDir,
+    open: Open,
+    _directory: TempDir,
     _cluster: Cluster<Kv>,
 }
 
 impl Fixture {
-    fn new() -> Self {
+    /// A directory with these log files, and with backups up to these entries.
+    fn new(files: &[Span], backups: &[Index]) -> Self {
         let cluster = Cluster::of_stores(1);
         let directory = tempfile::tempdir().unwrap();
-        let (sender, requests) = bounded(1);
-        let archiver = Archiver {
-            schedule: Schedule {
-                directory: directory.path().join("backups"),
-                data: directory.path().join("data"),
-                interval: Duration::MAX,
-                keep: 2,
-                archive_bytes: 1 << 20,
-            },
-            node: cluster.node(1),
-            link: Arc::default(),
-            requests: sender,
-            log: cluster.node(1).log_reader(),
-            status: ArchiveStatus::default(),
-            dropped: 0,
-            has_spare_room: false,
-            tight_since: None,
-            short_since: None,
+        let schedule = Schedule {
+            directory: directory.path().join("backups"),
+            data: directory.path().join("data"),
+            interval: Duration::MAX,
+            keep: 2,
+            archive_bytes: 1 << 20,
         };
-        Self {
-            archiver,
-            requests,
-            directory,
-            _cluster: cluster,
-        }
-    }
-
-    /// An archive with these files, after the archiver has learnt of backups up to these entries.
-    /// The time of a backup equals its index.
-    fn archive(&mut self, files: &[Span], backups: &[Index]) -> Open {
-        let mut writer = ArchiveWriter::open(Arc::new(SimDisk::new(1))).unwrap();
+        let series = Series::new(&schedule.directory, "c", 1, 7);
+        let mut archiver = Archiver::new(schedule, cluster.node(1), Arc::default());
+        let mut open = archiver.open(series).unwrap();
         let entry = |index| Entry {
             id: EntryId { term: 1, index },
             time_ms: 0,
             payload: Payload::Empty,
         };
         for file in files {
-            writer
+            open.writer
                 .append(&Vec::from_iter(file.clone().map(entry)), 0)
                 .unwrap();
         }
-        let backup = |&index: &Index| Backup {
-            index,
-            time_ms: index,
-            bytes: 1000,
-            is_scheduled: true,
-        };
-        *self.archiver.link.backups.lock() = backups.iter().map(backup).collect();
-        let mut open = Open {
-            series: Series::new(self.directory.path(), "c", 1, 7),
-            writer,
-            pending: Vec::new(),
-            pending_bytes: 0,
-            written: Instant::now(),
-            backups: Vec::new(),
-            others: Vec::new(),
-            surveyed: None,
-        };
-        self.archiver.write(&mut open).unwrap();
-        open
+        archiver.reached = open.writer.last();
+        for index in backups {
+            write(&open.series, *index, *index);
+        }
+        Self {
+            archiver,
+            open,
+            _directory: directory,
+            _cluster: cluster,
+        }
+    }
+
+    /// Lets the archiver read the directory and apply its bounds.
+    fn settle(&mut self) -> ArchiveStatus {
+        self.archiver.survey(&mut self.open).unwrap();
+        self.archiver
+            .make_room(&mut self.open, &Link::default())
+            .unwrap();
+        self.archiver.status(&self.open)
+    }
+
+    fn runs(&self) -> Vec<Span> {
+        merged(self.open.writer.spans())
     }
 }
 
@@ -85,50 +70,60 @@ const FILES: [Span; 3] = [1..=3, 4..=6, 7..=9];
 
 #[test]
 fn the_archive_keeps_the_log_from_the_last_entry_of_the_oldest_backup() {
-    let mut fixture = Fixture::new();
     for (backups, first) in [(&[][..], 1), (&[3, 9], 1), (&[4, 9], 4), (&[7], 7)] {
-        let open = fixture.archive(&FILES, backups);
-        assert_eq!(merged(open.writer.spans()), [first..=9], "{backups:?}");
+        let mut fixture = Fixture::new(&FILES, backups);
+        fixture.settle();
+        assert_eq!(fixture.runs(), [first..=9], "{backups:?}");
     }
 }
 
 #[test]
 fn a_gap_is_reported_and_needs_a_backup_that_covers_its_last_entry() {
-    let mut fixture = Fixture::new();
-    for (newest, since_ms, request) in [(5, None, Some(6)), (6, Some(6), None)] {
-        fixture.archive(&[1..=3, 7..=9], &[2, newest]);
-        assert_eq!(fixture.archiver.status.gaps, 1);
-        assert_eq!(fixture.archiver.status.since_ms, since_ms);
-        assert_eq!(fixture.requests.try_recv().ok(), request);
+    for (newest, is_needed) in [(5, true), (6, false)] {
+        let mut fixture = Fixture::new(&[1..=3, 7..=9], &[2, newest]);
+        let status = fixture.settle();
+        assert_eq!(status.gaps, 1);
+        assert_eq!(status.window_ms == 0, is_needed);
+        assert_eq!(status.needs_backup, is_needed);
+        assert_eq!(fixture.archiver.link.lock().wants_backup, is_needed);
+    }
+}
+
+#[test]
+fn the_window_ends_when_any_file_that_it_needs_is_removed() {
+    for place in 0..=FILES.len() {
+        let mut fixture = Fixture::new(&FILES, &[2]);
+        assert!(fixture.settle().window_ms > 0);
+        let series = &fixture.open.series;
+        let logs = fs::read_dir(series.of_archive().directory()).unwrap();
+        let mut files =
+            Vec::from_iter(logs.map(|it| it.unwrap().path()).chain([series.path(2000)]));
+        files.sort();
+        fs::remove_file(&files[place]).unwrap();
+        assert_eq!(fixture.settle().window_ms, 0, "a lost file is promised");
     }
 }
 
 #[test]
 fn an_archive_above_its_size_loses_only_its_oldest_file_and_reports_the_gap() {
-    let mut fixture = Fixture::new();
-    let bytes = fixture.archive(&FILES, &[2]).writer.bytes_after(0);
+    let mut fixture = Fixture::new(&FILES, &[2]);
+    let bytes = fixture.settle().bytes;
     for (excess, first) in [(0, 1), (1, 4)] {
         fixture.archiver.schedule.archive_bytes = bytes - excess;
-        let open = fixture.archive(&FILES, &[2]);
-        assert_eq!(merged(open.writer.spans()), [first..=9]);
-        assert_eq!(fixture.archiver.status.gaps, excess);
+        assert_eq!(fixture.settle().gaps, excess);
+        assert_eq!(fixture.runs(), [first..=9]);
     }
 }
 
 #[test]
 fn only_a_lasting_shortage_deletes_log_and_none_after_the_newest_backup() {
-    let mut fixture = Fixture::new();
-    let mut open = fixture.archive(&FILES, &[2, 5]);
-    let space = Space {
-        free: 2 << 20,
-        backup: 1 << 20,
-        reserve: 0,
-    };
+    let mut fixture = Fixture::new(&FILES, &[2, 5]);
     let now = Instant::now();
     // A start in the future keeps the shortage brief on a machine of any speed.
     for (since, first) in [(now + 1000 * LASTING, 1), (now - LASTING, 4)] {
-        fixture.archiver.tight_since = Some(since);
-        fixture.archiver.give_way(&mut open, space).unwrap();
-        assert_eq!(merged(open.writer.spans()), [first..=9]);
+        fixture.archiver.is_full = true;
+        fixture.archiver.short_since = Some(since);
+        fixture.settle();
+        assert_eq!(fixture.runs(), [first..=9]);
     }
 }
