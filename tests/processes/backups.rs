@@ -1,6 +1,7 @@
 //! Backups that kvcli makes of a running cluster, over the network.
 
 mod archive;
+mod check;
 mod offline;
 mod pipes;
 mod scheduled;
