@@ -4,10 +4,11 @@
 //! [`session`] is the protocol without I/O. It builds on [`frame`], [`hpack`], [`head`],
 //! [`message`] and [`response`]. [`connection`] feeds it from the event loop and calls the
 //! [`Service`], which answers through a [`Call`] from any thread. Both share the session through
-//! [`link`].
+//! [`link`]. `kvcli import` uses the same frames and messages as a [`client`].
 
 mod acceptor;
 mod call;
+pub(crate) mod client;
 mod connection;
 mod flood;
 mod frame;

@@ -22,21 +22,22 @@ struct Request {
 }
 
 impl Request {
-    fn read(input: &mut impl BufRead) -> Self {
+    /// `None` for the preface of HTTP/2.
+    fn read(input: &mut impl BufRead) -> Option<Self> {
         let lines = input.by_ref().lines().map(Result::unwrap);
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
-        let length: u64 = header("Content-Length: ").unwrap().parse().unwrap();
+        let length: u64 = header("Content-Length: ")?.parse().unwrap();
         let method = header("POST /v3/").unwrap().split(' ').next().unwrap();
-        Self {
+        Some(Self {
             method: method.to_string(),
             token: header("Authorization: ").map(str::to_string),
             body: serde_json::from_reader(Read::take(input, length)).unwrap(),
-        }
+        })
     }
 
     fn number(&self, field: &str) -> usize {
-        self.body[field].as_str().unwrap().parse().unwrap()
+        self.body[field].as_str().unwrap_or("0").parse().unwrap()
     }
 
     fn key(&self, field: &str) -> Vec<u8> {
@@ -51,7 +52,9 @@ fn mock(mut answer: impl FnMut(&Request) -> String + Send + 'static) -> String {
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
         for mut socket in listener.incoming().map(Result::unwrap) {
-            let request = Request::read(&mut BufReader::new(&socket));
+            let Some(request) = Request::read(&mut BufReader::new(&socket)) else {
+                continue;
+            };
             let response = match request.method.as_str() {
                 "maintenance/status" => refuse("etcdserver: permission denied"),
                 _ => answer(&request),
@@ -157,13 +160,13 @@ fn keys_are_read_in_pages_at_one_revision_and_keep_the_time_of_their_leases() {
 }
 
 #[test]
-fn a_large_page_is_halved_until_one_key_is_left_and_skipped() {
+fn a_value_that_is_too_large_to_read_is_skipped() {
     let cluster = Cluster::start_newest(1, &[]);
     let address = mock(|request| {
         let page = page(request);
         let large = BASE64_STANDARD.encode("k150");
         let mut entries = page["kvs"].as_array().into_iter().flatten();
-        if request.body["keys_only"] == false && entries.any(|it| it["key"] == large) {
+        if request.body["keys_only"] != true && entries.any(|it| it["key"] == large) {
             return "HTTP/1.1 200 OK\r\nContent-Length: 99000000\r\n\r\n".to_string();
         }
         respond(200, &page)
@@ -174,7 +177,7 @@ fn a_large_page_is_halved_until_one_key_is_left_and_skipped() {
 }
 
 #[test]
-fn a_compaction_during_the_import_ends_it_with_advice() {
+fn compactions_during_five_copies_end_the_import_with_advice() {
     let cluster = Cluster::start_newest(1, &[]);
     let address = mock(|request| {
         if request.body["revision"] == "7" {
@@ -183,7 +186,8 @@ fn a_compaction_during_the_import_ends_it_with_advice() {
         serve(request)
     });
     let output = cluster.run(&["import", &format!("etcd://{address}")]);
-    check(&output, 2, "", &["pause its compaction"]);
+    let errors = [&["copying again"; 4][..], &["pause its compaction"]].concat();
+    check(&output, 2, "", &errors);
 }
 
 #[test]

@@ -171,6 +171,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft::Configuration",
             "raft::Member",
             "raft::MemberRole",
+            // An import is a client of etcd.
+            "etcd::pb",
+            "grpc::client",
+            "grpc::Code",
             // Backups are files in the form of snapshots, and hold the state of the store.
             "storage",
             "machine",

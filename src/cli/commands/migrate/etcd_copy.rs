@@ -2,19 +2,21 @@
 //! takes them.
 //!
 //! etcd lists keys by name, and they must be written in the order of their last changes. So they
-//! are first saved in a file, with only their positions in memory.
+//! are first saved in a file, with only their positions in memory. A second copy, after a lost
+//! watch, writes only what differs from the inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::json;
 
-use super::etcd_gateway::{self, Gateway, Url};
-use super::etcd_server::{Header, Integer, KeyValue, Lease, Reader, TOO_LARGE, unreadable};
+use super::etcd_client::{Client, Error};
+use super::etcd_inventory::{Inventory, Summary, between};
+use super::etcd_pages::Pages;
+use super::etcd_server::{KeyValue, TOO_LARGE, unreadable};
 use super::sink::Report;
 use super::spool::Appender;
 use crate::cli::error::Failure;
@@ -26,6 +28,8 @@ use crate::kv::etcd::import::{self, Life, MAX_STEPS, Put, Step};
 use crate::wire::codec;
 
 const BATCH_BYTES: usize = 512 << 10;
+/// How often a copy begins, if etcd compacts the revision that is being read.
+const MAX_READS: u32 = 5;
 
 /// The shortest TTL of leases during the import, which renews them. Their holders still renew only
 /// those at the source.
@@ -38,30 +42,42 @@ const TIME_TO_RECONNECT: Duration = Duration::from_secs(60);
 const HEADROOM: Revision = 1_000_000;
 
 pub struct Settings<'a> {
-    pub url: &'a Url,
-    pub timeout: Duration,
     pub prefix: &'a [u8],
     pub leased_ttl: Option<Duration>,
     /// The lowest revision that a key can have in the cluster.
     pub first_revision: Revision,
+    pub is_followed: bool,
 }
 
 pub struct Copy<'a> {
     pub settings: Settings<'a>,
     pub clerk: &'a Clerk,
     report: &'a Report,
-    etcd: Gateway<'a>,
+    pub etcd: Client,
+    /// The source's revision that was copied or applied last.
+    pub revision: Revision,
+    /// The source's keys at that revision. Empty unless the copy is followed.
+    pub inventory: Inventory,
     steps: Vec<Step>,
     bytes: usize,
-    /// The source's lowest revisions of creation, ascending. They become `first_revision` and the
-    /// following ones, until the source's own are higher.
-    raised: Vec<Revision>,
     /// The highest revision of creation so far.
     last_created: Revision,
     /// The leases that were created here, each with its TTL during the import.
     held: BTreeMap<i64, Duration>,
     renewed: Instant,
     pub written: u64,
+}
+
+/// How a revision of the source differs from the inventory.
+struct Saved {
+    revision: Revision,
+    /// The new and changed keys.
+    file: File,
+    /// The revision of each one's last change, and its offset and length in the file.
+    places: Vec<(Revision, u64, usize)>,
+    /// The revisions that created the new keys.
+    created: Vec<Revision>,
+    deleted: Vec<Bytes>,
 }
 
 fn lease(id: i64, ttl: Duration, left: Duration) -> import::Lease {
@@ -74,98 +90,66 @@ fn lease(id: i64, ttl: Duration, left: Duration) -> import::Lease {
 }
 
 impl<'a> Copy<'a> {
-    pub fn new(
-        settings: Settings<'a>,
-        clerk: &'a Clerk,
-        report: &'a Report,
-    ) -> Result<Self, Failure> {
-        let etcd = Gateway::open(settings.url, settings.timeout);
-        Ok(Self {
-            etcd: etcd.map_err(|error| unreadable(settings.url, &error))?,
+    pub fn new(etcd: Client, settings: Settings<'a>, clerk: &'a Clerk, report: &'a Report) -> Self {
+        Self {
+            etcd,
+            revision: 0,
+            inventory: Inventory::new(),
             last_created: settings.first_revision.saturating_sub(1),
             settings,
             clerk,
             report,
             steps: Vec::new(),
             bytes: 0,
-            raised: Vec::new(),
             held: BTreeMap::new(),
             renewed: Instant::now(),
             written: 0,
-        })
+        }
     }
 
-    pub fn failed(&self, error: impl Into<etcd_gateway::Error>) -> Failure {
-        unreadable(self.settings.url, &error.into())
-    }
-
-    /// Reads the keys at this revision, or with 0 at the current one.
-    pub fn reader(&self, revision: Revision) -> Result<Reader<'a>, Failure> {
-        let etcd = Gateway::open(self.settings.url, self.settings.timeout);
-        let etcd = etcd.map_err(|error| self.failed(error))?;
-        Ok(Reader::new(etcd, self.settings.prefix, revision))
+    pub fn failed(&self, error: impl Into<Error>) -> Failure {
+        unreadable(&self.etcd.url, &error.into())
     }
 
     /// The source's current revision.
-    pub fn head(&mut self) -> Result<Revision, Failure> {
-        #[derive(Deserialize)]
-        struct Reply {
-            header: Header,
-        }
-
-        let key = base64::Engine::encode(
-            &base64::prelude::BASE64_STANDARD,
-            self.settings.prefix.max(b"\0"),
-        );
-        let reply = self
-            .etcd
-            .call("kv/range", &json!({"key": key, "count_only": true}));
-        let reply: Reply = reply.map_err(|error| self.failed(error))?;
-        Ok(reply.header.revision.0.unsigned_abs())
+    pub fn head(&mut self) -> Result<Revision, Error> {
+        self.etcd.head(self.settings.prefix, self.revision)
     }
 
-    /// Copies all keys, and returns the revision at which they were read.
-    pub fn copy_keys(&mut self, interrupt: &Interrupt) -> Result<Revision, Failure> {
-        let check = || {
-            (!interrupt.is_set())
-                .then_some(())
-                .ok_or(Failure::Interrupted)
-        };
-        let mut reader = self.reader(0)?;
-        let mut saved =
-            BufWriter::with_capacity(1 << 20, Appender::new().map_err(|it| self.failed(it))?);
-        let (mut places, mut created, mut offset) = (Vec::new(), Vec::new(), 0);
-        while let Some(page) = reader.next_page().map_err(|error| self.failed(error))? {
-            for found in page {
-                let bytes = codec::to_bytes(&found);
-                saved
-                    .write_all(&bytes)
-                    .map_err(|error| self.failed(error))?;
-                places.push((found.modified, offset, bytes.len()));
-                created.push(found.created);
-                offset += bytes.len() as u64;
+    /// Copies the source's current revision.
+    pub fn copy_keys(&mut self, interrupt: &Interrupt) -> Result<(), Failure> {
+        let mut reads = 1;
+        let mut saved = loop {
+            match self.save(interrupt)? {
+                Err(Error::Lost(why)) if reads < MAX_READS => {
+                    reads += 1;
+                    self.report.note(&format!("{why}; copying again"));
+                }
+                other => break other.map_err(|error| self.failed(error))?,
             }
-            self.report.bar.set_position(places.len() as u64);
-            check()?;
+        };
+        self.revision = saved.revision;
+        // Deletions come first, to make room. Their revisions are unknown.
+        for key in saved.deleted {
+            self.delete(key, 0)?;
         }
-        let file = saved
-            .into_inner()
-            .map_err(|it| self.failed(it.into_error()))?
-            .file;
-        self.plan_creation(created);
-        places.sort_unstable();
+        let first = self.last_created + 1;
+        let raised = self.plan_creation(saved.created);
+        saved.places.sort_unstable();
         let mut has_moved_lock = false;
-        for (_, offset, len) in places {
+        for (_, offset, len) in saved.places {
             let mut bytes = vec![0; len];
-            let read = file.read_exact_at(&mut bytes, offset);
+            let read = saved.file.read_exact_at(&mut bytes, offset);
             let read = read.and_then(|()| codec::decode(&bytes).map_err(io::Error::other));
             let found: KeyValue = read.map_err(|error| self.failed(error))?;
-            let place = self.raised.binary_search(&found.created);
-            let created =
-                place.map_or(found.created, |it| self.settings.first_revision + it as u64);
+            let place = raised.binary_search(&found.created);
+            let created = place.map_or(found.created, |it| first + it as u64);
             has_moved_lock |= found.lease != 0 && created != found.created;
-            self.put(found, Some(created))?;
-            check()?;
+            let is_new = self.is_new(&found);
+            self.put(found, is_new.then_some(created))?;
+            if interrupt.is_set() {
+                return Err(Failure::Interrupted);
+            }
         }
         if has_moved_lock {
             self.report.note(
@@ -173,20 +157,74 @@ impl<'a> Copy<'a> {
                  their create revisions have changed. Restart the clients that use locks",
             );
         }
-        self.flush().map(|()| reader.revision)
+        self.flush()
     }
 
-    fn plan_creation(&mut self, mut created: Vec<Revision>) {
+    /// Reads all keys at one revision. The inner error is the source's.
+    fn save(&mut self, interrupt: &Interrupt) -> Result<Result<Saved, Error>, Failure> {
+        let mut pages = Pages::new(self.settings.prefix);
+        let file = Appender::new().map_err(|error| self.failed(error))?;
+        let mut file = BufWriter::with_capacity(1 << 20, file);
+        let mut places = Vec::new();
+        let mut created = Vec::new();
+        let mut deleted = Vec::new();
+        let mut offset = 0;
+        while let Some(start) = pages.start.clone() {
+            let mut page = match pages.read(&mut self.etcd) {
+                Ok(page) => page.unwrap_or_default(),
+                Err(error) => return Ok(Err(error)),
+            };
+            for (key, _) in between(&self.inventory, start, pages.start.clone()) {
+                if page.binary_search_by(|it| it.key.cmp(key)).is_err() {
+                    deleted.push(key.clone());
+                }
+            }
+            page.retain(|it| self.inventory.get(&it.key) != Some(&Summary::of(it)));
+            for found in page {
+                let bytes = codec::to_bytes(&found);
+                file.write_all(&bytes).map_err(|error| self.failed(error))?;
+                places.push((found.modified, offset, bytes.len()));
+                created.extend(self.is_new(&found).then_some(found.created));
+                offset += bytes.len() as u64;
+            }
+            self.renew_leases()?;
+            self.report.bar.set_position(places.len() as u64);
+            if interrupt.is_set() {
+                return Err(Failure::Interrupted);
+            }
+        }
+        let file = file
+            .into_inner()
+            .map_err(|it| self.failed(it.into_error()))?;
+        Ok(Ok(Saved {
+            revision: pages.revision,
+            file: file.file,
+            places,
+            created,
+            deleted,
+        }))
+    }
+
+    fn is_new(&self, found: &KeyValue) -> bool {
+        (self.inventory.get(&found.key)).is_none_or(|it| it.created != found.created)
+    }
+
+    /// Returns the revisions of creation that are too low, ascending. They become those after
+    /// `last_created`, until the source's own are higher.
+    fn plan_creation(&mut self, mut created: Vec<Revision>) -> Vec<Revision> {
         created.sort_unstable();
         created.dedup();
-        let (first, last) = (self.settings.first_revision, created.last().copied());
-        let pairs = created.into_iter().zip(first..);
-        self.raised = pairs
-            .take_while(|(own, least)| own < least)
-            .map(|it| it.0)
-            .collect();
-        let last_raised = (first + self.raised.len() as u64).saturating_sub(1);
-        self.last_created = last_raised.max(last.unwrap_or(0));
+        let last = created.last().copied().unwrap_or(0);
+        let pairs = created.iter().zip(self.last_created + 1..);
+        let raised = pairs.take_while(|(own, least)| **own < *least).count();
+        created.truncate(raised);
+        self.last_created = last.max(self.last_created + raised as u64);
+        created
+    }
+
+    pub fn delete(&mut self, key: Bytes, revision: Revision) -> Result<(), Failure> {
+        self.inventory.remove(&key);
+        self.queue(Step::Delete { key, revision })
     }
 
     /// Queues a later change. `shares_revision`: its revision has created another key.
@@ -199,6 +237,10 @@ impl<'a> Copy<'a> {
     }
 
     fn put(&mut self, found: KeyValue, created: Option<Revision>) -> Result<(), Failure> {
+        if self.settings.is_followed {
+            // A shared name would keep its whole reply in memory.
+            (self.inventory).insert(Bytes::copy_from_slice(&found.key), Summary::of(&found));
+        }
         let Some(value) = found.value else {
             self.skip_key(&found.key, TOO_LARGE);
             return Ok(());
@@ -209,9 +251,8 @@ impl<'a> Copy<'a> {
             (id, None) => {
                 if !self.held.contains_key(&id) {
                     // A long lease must not end early if the import is interrupted.
-                    let ttl = self
-                        .look_up(id)?
-                        .map_or(HELD_TTL, |it| it.granted.max(HELD_TTL));
+                    let own = self.etcd.lease(id).map_err(|error| self.failed(error))?;
+                    let ttl = own.map_or(HELD_TTL, |it| it.granted.max(HELD_TTL));
                     self.held.insert(id, ttl);
                     self.queue(Step::Lease(lease(id, ttl, ttl)))?;
                 }
@@ -228,11 +269,7 @@ impl<'a> Copy<'a> {
         }))
     }
 
-    fn look_up(&mut self, id: i64) -> Result<Option<Lease>, Failure> {
-        Lease::look_up(&mut self.etcd, id).map_err(|error| self.failed(error))
-    }
-
-    pub fn queue(&mut self, step: Step) -> Result<(), Failure> {
+    fn queue(&mut self, step: Step) -> Result<(), Failure> {
         let bytes = codec::encoded_len(&step);
         if self.steps.len() == MAX_STEPS || self.bytes + bytes > BATCH_BYTES {
             self.flush()?;
@@ -248,18 +285,23 @@ impl<'a> Copy<'a> {
         self.bytes = 0;
         self.write(&steps)?;
         self.report.bar.set_position(self.written);
-        if self.renewed.elapsed() >= RENEWAL_INTERVAL {
-            self.renewed = Instant::now();
-            // A lease that has ended at the source gets its last renewal, which outlasts the lag.
-            let held = self.held.clone();
-            if let Some(existing) = self.leases_of_source() {
-                self.held.retain(|id, _| existing.contains(id));
-            }
-            for (id, ttl) in held {
-                self.queue(Step::Lease(lease(id, ttl, ttl)))?;
-            }
+        self.renew_leases()
+    }
+
+    fn renew_leases(&mut self) -> Result<(), Failure> {
+        if self.held.is_empty() || self.renewed.elapsed() < RENEWAL_INTERVAL {
+            return Ok(());
         }
-        Ok(())
+        self.renewed = Instant::now();
+        // A lease that has ended at the source gets its last renewal, which outlasts the lag.
+        let held = self.held.clone();
+        if let Some(existing) = self.leases_of_source()? {
+            self.held.retain(|id, _| existing.contains(id));
+        }
+        for (id, ttl) in held {
+            self.queue(Step::Lease(lease(id, ttl, ttl)))?;
+        }
+        self.flush()
     }
 
     /// A refused request is split, to isolate the steps at fault.
@@ -299,37 +341,26 @@ impl<'a> Copy<'a> {
     }
 
     /// `None` if the source does not list them, as it may for root only.
-    fn leases_of_source(&mut self) -> Option<BTreeSet<i64>> {
-        #[derive(Deserialize)]
-        struct Listed {
-            #[serde(rename = "ID")]
-            id: Integer,
-        }
-        #[derive(Deserialize)]
-        struct Reply {
-            #[serde(default)]
-            leases: Vec<Listed>,
-        }
-
-        let reply: Reply = self.etcd.call("lease/leases", &json!({})).ok()?;
-        Some(reply.leases.iter().map(|it| it.id.0).collect())
+    fn leases_of_source(&mut self) -> Result<Option<BTreeSet<i64>>, Failure> {
+        let listed = self.etcd.lease_ids(self.settings.prefix);
+        listed.map_err(|error| self.failed(error))
     }
 
-    /// Makes every watch that comes from the source list its keys again.
-    pub fn compact(&mut self) -> Result<(), Failure> {
-        let revision = self.head()?.saturating_add(HEADROOM);
-        self.queue(Step::Compact(revision))?;
-        self.flush()
-    }
-
-    /// Gives each lease its own TTL.
-    pub fn release_leases(&mut self) -> Result<(), Failure> {
+    /// Gives each lease its own TTL, and makes every watch that comes from the source list its keys
+    /// again. Returns the source's revision.
+    pub fn finish(&mut self) -> Result<Revision, Failure> {
         let held = BTreeSet::from_iter(std::mem::take(&mut self.held).into_keys());
         // A session has a lease before it has a key.
         let copies_all = self.settings.prefix.is_empty() && self.settings.leased_ttl.is_none();
-        let listed = copies_all.then(|| self.leases_of_source()).flatten();
-        for id in held.union(&listed.unwrap_or_default()) {
-            let found = self.look_up(*id)?;
+        let listed = copies_all.then(|| self.leases_of_source()).transpose()?;
+        let listed = listed.flatten().unwrap_or_default();
+        let ids = Vec::from_iter(held.union(&listed).copied());
+        let leases = self.etcd.leases(&ids).map_err(|error| self.failed(error))?;
+        // Afterwards, because a member that has just been cut off still answers those lookups.
+        let head = self.head().map_err(|error| self.failed(error))?;
+        self.queue(Step::Compact(head.saturating_add(HEADROOM)))?;
+        self.flush()?;
+        for (id, found) in ids.iter().zip(leases) {
             let own = found.map(|it| lease(*id, it.granted, it.left.max(TIME_TO_RECONNECT)));
             let ended = lease(*id, Duration::ZERO, Duration::ZERO);
             match own {
@@ -338,6 +369,6 @@ impl<'a> Copy<'a> {
                 None => {}
             }
         }
-        self.flush()
+        self.flush().map(|()| head)
     }
 }

@@ -1,183 +1,57 @@
-//! A blocking client of etcd's JSON gateway, over HTTP/1.1.
+//! Calls etcd through its JSON gateway, over HTTP/1.1.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::sync::Arc;
+use std::io::{BufRead, BufReader, Read};
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::etcd_client::{Error, MAX_REPLY, MAX_WATCH_RESPONSE, Url};
 use crate::cli::socket::Socket;
-use crate::dial;
-use crate::tls::{Credentials, Settings};
-
-/// The largest body that is read. It holds a value of 24 MiB in base64.
-pub const MAX_BODY: usize = 32 << 20;
-
-/// The longest line of a stream. A watch sends up to 1,000 revisions at once.
-const MAX_STREAM_LINE: usize = 1 << 30;
+use crate::etcd::pb::Json;
 
 /// The largest head of a response, or line between its chunks.
 const MAX_HEAD: usize = 64 << 10;
 
-/// `etcd://[USER:PASSWORD@]HOST[:PORT]`, or `etcds://` for TLS.
-#[derive(Clone)]
-pub struct Url {
-    pub address: String,
-    /// The user and the password.
-    login: Option<(String, String)>,
-    tls: Option<Settings>,
-}
-
-impl Url {
-    /// Errors do not quote the URL, which may hold a password.
-    pub fn parse(text: &str, tls: Option<Settings>) -> Result<Self, String> {
-        let rest = match (text.split_once("://"), &tls) {
-            (Some(("etcd", rest)), None) | (Some(("etcds", rest)), Some(_)) => rest,
-            _ => return Err("etcds:// and --etcd-ca FILE must be used together".into()),
-        };
-        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let host = host.strip_suffix('/').unwrap_or(host);
-        if host.contains(['/', '?', ',']) {
-            return Err("the URL must end in one HOST or HOST:PORT; see also --prefix".into());
-        }
-        let addresses = [host.to_string(), format!("{host}:2379")];
-        let address = addresses.into_iter().find(|it| dial::is_valid(it));
-        let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = match (login.split_once(':'), std::env::var("ETCDCTL_PASSWORD")) {
-            _ if login.is_empty() => None,
-            (Some((user, password)), _) => Some((decoded(user), decoded(password))),
-            (None, Ok(password)) => Some((decoded(login), password)),
-            (None, Err(_)) => {
-                return Err("give USER:PASSWORD in the URL, or set ETCDCTL_PASSWORD".into());
-            }
-        };
-        Ok(Self {
-            address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
-            login,
-            tls,
-        })
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("timed out")]
-    TimedOut,
-    #[error(transparent)]
-    Io(io::Error),
-    #[error("the reply is too large")]
-    TooLarge,
-    /// The server's message. Its gRPC codes are too coarse to act on.
-    #[error("{0}")]
-    Refused(String),
-    #[error("the reply is not that of etcd's JSON gateway. Check the port and the scheme")]
-    Malformed,
-    #[error(
-        "the server is raftkv, whose etcd API omits collections, TTLs and other databases. Use \
-         kvcli export there, and import its file"
-    )]
-    NotEtcd,
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => Self::TimedOut,
-            _ => Self::Io(error),
-        }
-    }
-}
-
-impl Error {
-    pub fn says(&self, text: &str) -> bool {
-        matches!(self, Self::Refused(message) if message.contains(text))
-    }
-
-    fn closed() -> Self {
-        Self::Io(io::Error::other("the server closed the connection"))
-    }
-}
-
-pub struct Gateway<'a> {
-    url: &'a Url,
-    tls: Option<Arc<Credentials>>,
+pub struct Gateway {
+    url: Url,
     timeout: Duration,
     /// Only between complete exchanges.
     connection: Option<BufReader<Socket>>,
-    token: Option<String>,
 }
 
-impl<'a> Gateway<'a> {
-    /// `timeout` applies to connecting, and to each read and write.
-    pub fn open(url: &'a Url, timeout: Duration) -> Result<Self, Error> {
-        let tls = url.tls.clone().map(Credentials::read);
-        let mut gateway = Self {
-            url,
-            tls: tls.transpose().map_err(io::Error::other)?,
+impl Gateway {
+    pub fn new(url: &Url, timeout: Duration) -> Self {
+        Self {
+            url: url.clone(),
             timeout,
             connection: None,
-            token: None,
-        };
-        gateway.log_in()?;
-        Ok(gateway)
+        }
     }
 
     /// Calls a method such as `kv/range`, which must be safe to repeat.
-    pub fn call<T: DeserializeOwned>(&mut self, method: &str, request: &Value) -> Result<T, Error> {
-        let is_stale = |it: &Error| it.says("invalid auth token") || it.says("auth store is old");
-        match self.post(method, request) {
-            // A token expires after five minutes by default, and when the users change.
-            Err(error) if self.token.is_some() && is_stale(&error) => {
-                self.log_in()?;
-                self.post(method, request)
-            }
-            other => other,
-        }
-    }
-
-    fn log_in(&mut self) -> Result<(), Error> {
-        #[derive(Deserialize)]
-        struct Login {
-            token: String,
-        }
-
-        let Some((name, password)) = &self.url.login else {
-            return Ok(());
-        };
-        self.token = None;
-        let request = json!({"name": name, "password": password});
-        match self.post("auth/authenticate", &request) {
-            Ok(Login { token }) if token.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                self.token = Some(token);
-                Ok(())
-            }
-            Ok(_) => Err(Error::Malformed),
-            // etcd's own clients continue too.
-            Err(error) if error.says("authentication is not enabled") => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    fn post<T: DeserializeOwned>(&mut self, method: &str, request: &Value) -> Result<T, Error> {
-        let request = self.request(method, request);
+    pub fn call<T: Json>(
+        &mut self,
+        method: &str,
+        token: Option<&str>,
+        request: &impl Json,
+    ) -> Result<T, Error> {
+        let request = self.request(method, token, request);
         let is_reused = self.connection.is_some();
         let (status, body) = match self.exchange(&request) {
-            // The server may have closed the connection since its last reply.
+            // In HTTP/1.1, closing the connection after a reply is no outage.
             Err(Error::Io(_)) if is_reused => self.exchange(&request)?,
             other => other?,
         };
         match status {
-            200 => serde_json::from_slice(&body).or(Err(Error::Malformed)),
+            200 => T::from_json(&parse(&body)?).or(Err(Error::Malformed)),
             _ => Err(refusal(status, &body)),
         }
     }
 
-    fn request(&self, method: &str, body: &Value) -> String {
-        let (host, body) = (&self.url.address, body.to_string());
-        let token = self.token.as_ref();
+    fn request(&self, method: &str, token: Option<&str>, message: &impl Json) -> String {
+        let host = &self.url.address;
+        let mut body = String::new();
+        message.write_json(&mut body);
         let token = token.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
         format!(
             "POST /v3/{method} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
@@ -186,18 +60,18 @@ impl<'a> Gateway<'a> {
         )
     }
 
-    /// Calls a method whose response is a stream, and passes each line to `each`. Returns when the
-    /// server ends the stream, or `each` returns false.
-    pub fn stream(
+    /// Passes the responses of a stream to `each`, until that fails or the stream ends.
+    pub fn stream<T: Json>(
         &self,
         method: &str,
-        request: &Value,
-        mut each: impl FnMut(&[u8]) -> Result<bool, Error>,
+        token: Option<&str>,
+        request: &impl Json,
+        each: &mut dyn FnMut(T) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut input = Socket::connect(&self.url.address, self.tls.as_ref(), self.timeout)?;
+        let mut input = self.url.connect(&[], self.timeout)?;
         input
             .get_ref()
-            .send(self.request(method, request).as_bytes())?;
+            .send(self.request(method, token, request).as_bytes())?;
         let head = Head::read(&mut input)?;
         if head.status != 200 || !head.is_chunked {
             return Err(refusal(head.status, &head.read_body(&mut input)?));
@@ -205,7 +79,7 @@ impl<'a> Gateway<'a> {
         let mut line = Vec::new();
         while let size @ 1.. = read_chunk_size(&mut input)? {
             let start = line.len();
-            read_more(&mut input, size, (&mut line, MAX_STREAM_LINE))?;
+            read_more(&mut input, size, (&mut line, MAX_WATCH_RESPONSE))?;
             read_line(&mut input)?;
             if let Some(end) = line[start..].iter().rposition(|byte| *byte == b'\n') {
                 let rest = line.split_off(start + end + 1);
@@ -213,9 +87,10 @@ impl<'a> Gateway<'a> {
                     .split(|byte| *byte == b'\n')
                     .filter(|it| !it.is_empty())
                 {
-                    if !each(complete)? {
-                        return Ok(());
-                    }
+                    let fields = parse(complete)?;
+                    let failed = || Error::Unavailable(fields["error"]["message"].to_string());
+                    let result = fields.get("result").ok_or_else(failed)?;
+                    each(T::from_json(result).or(Err(Error::Malformed))?)?;
                 }
                 line = rest;
             }
@@ -226,7 +101,7 @@ impl<'a> Gateway<'a> {
     fn exchange(&mut self, request: &str) -> Result<(u16, Vec<u8>), Error> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Socket::connect(&self.url.address, self.tls.as_ref(), self.timeout)?,
+            None => self.url.connect(&[], self.timeout)?,
         };
         connection.get_ref().send(request.as_bytes())?;
         let response = read_response(&mut connection)?;
@@ -235,22 +110,23 @@ impl<'a> Gateway<'a> {
     }
 }
 
+fn parse(json: &[u8]) -> Result<Value, Error> {
+    serde_json::from_slice(json).or(Err(Error::Malformed))
+}
+
 fn refusal(status: u16, body: &[u8]) -> Error {
-    let fields: Value = serde_json::from_slice(body).unwrap_or_default();
-    match fields["message"].as_str() {
-        // The gateway is a gRPC client itself, and may have a lower limit.
-        Some(message) if message.contains("message larger than max") => Error::TooLarge,
-        Some(message) => Error::Refused(message.into()),
-        None if status == 404 => Error::Refused(
-            "it has no JSON gateway at /v3. Use the client port of etcd 3.4 or later, with \
-             --enable-grpc-gateway"
-                .into(),
-        ),
+    let fields = parse(body).unwrap_or_default();
+    let message = match fields["message"].as_str() {
+        Some(message) => message.to_string(),
+        None if status == 404 => {
+            "it has neither gRPC nor a JSON gateway at /v3. Use etcd's client port".to_string()
+        }
         None => {
             let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
-            Error::Refused(format!("HTTP status {status}: {}", text.trim()))
+            format!("HTTP status {status}: {}", text.trim())
         }
-    }
+    };
+    Error::of_server(message, matches!(status, 408 | 429 | 499 | 500 | 502..=504))
 }
 
 /// Returns the status and the body.
@@ -291,14 +167,14 @@ impl Head {
         let mut body = Vec::new();
         if self.is_chunked {
             while let size @ 1.. = read_chunk_size(input)? {
-                read_more(input, size, (&mut body, MAX_BODY))?;
+                read_more(input, size, (&mut body, MAX_REPLY))?;
                 read_line(input)?;
             }
             // The trailers.
             read_section(input)?;
         } else if let Some(length) = self.length {
-            read_more(input, length, (&mut body, MAX_BODY))?;
-        } else if input.take(MAX_BODY as u64 + 1).read_to_end(&mut body)? > MAX_BODY {
+            read_more(input, length, (&mut body, MAX_REPLY))?;
+        } else if input.take(MAX_REPLY as u64 + 1).read_to_end(&mut body)? > MAX_REPLY {
             return Err(Error::TooLarge);
         }
         Ok(body)
@@ -352,29 +228,6 @@ fn read_line(input: &mut impl BufRead) -> Result<Vec<u8>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_url_has_a_default_port_and_an_encoded_login() {
-        let url = Url::parse("etcd://ann:p%2Fw@d@host/", None).unwrap();
-        assert_eq!(url.address, "host:2379");
-        assert_eq!(url.login, Some(("ann".into(), "p/w@d".into())));
-        let url = Url::parse("etcd://[::1]:5", None).unwrap();
-        assert_eq!((url.address.as_str(), url.login), ("[::1]:5", None));
-    }
-
-    #[test]
-    fn the_error_for_a_bad_url_does_not_quote_it() {
-        for url in [
-            "etcd://ann:secret",
-            "etcd://ann:secret@",
-            "etcd://ann:secret@host/prefix",
-            "etcd://ann:secret@one,two",
-            "etcds://ann:secret@host",
-        ] {
-            let error = Url::parse(url, None).err().expect(url);
-            assert!(!error.contains("secret"), "{error}");
-        }
-    }
 
     #[test]
     fn responses_are_read_to_their_end_in_each_framing() {

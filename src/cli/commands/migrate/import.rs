@@ -18,8 +18,7 @@ use super::rdb::{self, Selection};
 use super::redis_server::Server;
 use super::sink::{Report, Sink};
 use super::spool::{Appender, Spool};
-use super::{etcd, etcd_gateway, etcd_server, lines, redis};
-use super::{redis_checks, retry};
+use super::{etcd, etcd_client, etcd_server, lines, redis, redis_checks, retry};
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
@@ -216,17 +215,36 @@ impl Import<'_> {
         self.first_contact.options().deadline
     }
 
-    fn etcd(&mut self, url: &etcd_gateway::Url) -> Result<Imported, Failure> {
-        let timeout = self.timeout();
-        let read = |sink: &mut Sink| etcd_server::read(url, timeout, sink);
-        if let Some(capacity) = self.connect()? {
-            let bytes = etcd_server::database_bytes(url, timeout)?.unwrap_or(u64::MAX);
-            if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
-                self.check_quota(read)?;
+    fn etcd(&mut self, url: &etcd_client::Url) -> Result<Imported, Failure> {
+        let failed = |error| etcd_server::unreadable(url, &error);
+        let capacity = self.connect()?;
+        let mut etcd = etcd_client::Client::open(url, self.timeout()).map_err(failed)?;
+        if self.args.follow.is_some() || self.args.is_dry_run {
+            let why = "--follow must watch all keys, and this etcd user may not read them all";
+            match etcd.count(b"", 0) {
+                Err(error) if !error.says("permission denied") => return Err(failed(error)),
+                Err(_) if self.args.follow.is_some() => return Err(Failure::Input(why.into())),
+                Err(_) => warn(&format!("warning: {why}")),
+                Ok(_) => {}
             }
         }
-        if self.args.is_dry_run || self.args.database.is_some_and(|it| it != 0) {
-            return self.load(read);
+        let first_revision = self.first_revision()?;
+        if let Some(capacity) = capacity {
+            let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
+            if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
+                self.check_quota(|sink| etcd_server::read(&etcd, sink))?;
+            }
+        }
+        match first_revision {
+            Some(revision) if !self.args.is_dry_run => self.copy_etcd(etcd, revision),
+            _ => self.load(|sink| etcd_server::read(&etcd, sink)),
+        }
+    }
+
+    /// The lowest revision that a key can get; `None` if etcd's revisions cannot be kept.
+    fn first_revision(&self) -> Result<Option<u64>, Failure> {
+        if !self.is_online || self.args.database.is_some_and(|it| it != 0) {
+            return Ok(None);
         }
         let why = match self.clerk.first_revision() {
             _ if self
@@ -235,7 +253,7 @@ impl Import<'_> {
             {
                 NEEDS_V7
             }
-            Ok(revision) => return self.copy_etcd(url, revision),
+            Ok(revision) => return Ok(Some(revision)),
             Err(Error::Denied { .. }) => "needs an administrator",
             Err(Error::No { .. }) => NEEDS_V7,
             Err(error) => return Err(error.into()),
@@ -247,36 +265,31 @@ impl Import<'_> {
             "warning: revisions start anew, and leases become TTLs. Restart every client that \
              watches. Keeping them {why}"
         ));
-        self.load(read)
+        Ok(None)
     }
 
-    fn copy_etcd(&self, url: &etcd_gateway::Url, first_revision: u64) -> Result<Imported, Failure> {
+    fn copy_etcd(
+        &self,
+        etcd: etcd_client::Client,
+        first_revision: u64,
+    ) -> Result<Imported, Failure> {
         let settings = etcd_copy::Settings {
-            url,
-            timeout: self.timeout(),
             prefix: &self.args.prefix,
             leased_ttl: self.args.leased_ttl,
             first_revision,
+            is_followed: self.args.follow.is_some(),
         };
-        let patient = self.args.follow.map(|_| retry::patient(self.clerk));
-        let (patient, report) = (patient.transpose()?, Report::new());
-        let mut copy = Copy::new(settings, patient.as_ref().unwrap_or(self.clerk), &report)?;
-        let mut run = || {
-            let (revision, keys) = (copy.copy_keys(self.interrupt)?, copy.written);
-            let followed = match self.args.follow {
-                Some(until) => Some(follow::etcd::follow(
-                    &mut copy,
-                    (revision, until),
-                    self.interrupt,
-                    &report,
-                )?),
-                None => {
-                    etcd_server::warn_of_changes(revision, copy.head()?, &report);
-                    copy.compact()?;
-                    None
-                }
+        let report = Report::new();
+        let mut copy = Copy::new(etcd, settings, self.clerk, &report);
+        let mut run = || -> Result<_, Failure> {
+            copy.copy_keys(self.interrupt)?;
+            let keys = copy.written;
+            let Some(until) = self.args.follow else {
+                etcd_server::warn_of_changes(copy.revision, copy.finish()?, &report);
+                return Ok((keys, None));
             };
-            copy.release_leases().map(|()| (keys, followed))
+            let followed = follow::etcd::follow(&mut copy, until, self.interrupt, &report)?;
+            Ok((keys, Some(followed)))
         };
         let result = run();
         report.bar.finish_and_clear();

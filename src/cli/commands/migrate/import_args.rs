@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::follow::Until;
-use super::{etcd_gateway, path, redis};
+use super::{etcd_client, path, redis};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::database;
 use crate::input;
@@ -73,7 +73,7 @@ pub(super) enum Source {
     /// `None`: standard input.
     File(Option<PathBuf>),
     Redis(redis::Url),
-    Etcd(etcd_gateway::Url),
+    Etcd(etcd_client::Url),
 }
 
 impl Source {
@@ -86,7 +86,7 @@ impl Source {
             return Err("--redis-ca is for rediss:// only".into());
         }
         Ok(match url {
-            Some(url) if is_etcd => Self::Etcd(etcd_gateway::Url::parse(url, etcd_tls)?),
+            Some(url) if is_etcd => Self::Etcd(etcd_client::Url::parse(url, etcd_tls)?),
             _ if etcd_tls.is_some() => return Err("--etcd-ca is for etcds:// only".into()),
             Some(url) => Self::Redis(redis::Url::parse(url, redis_tls)?),
             None => Self::File(path(&word)),

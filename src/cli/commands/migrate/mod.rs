@@ -5,8 +5,11 @@
 //! applies a source's later changes.
 
 mod etcd;
+mod etcd_client;
 mod etcd_copy;
 mod etcd_gateway;
+mod etcd_inventory;
+mod etcd_pages;
 mod etcd_server;
 pub mod export;
 mod export_rdb;

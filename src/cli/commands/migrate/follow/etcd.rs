@@ -1,70 +1,160 @@
-//! Follows etcd with a watch.
+//! Follows etcd with a watch, and compares it with the inventory of the keys that were read.
+//!
+//! A watch resumes without an error on an etcd that was restored meanwhile and has reached the same
+//! revision again. So etcd is compared again after each outage, and copied again if it differs.
 
-use std::cmp::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use crossbeam::channel::Receiver;
+use crossbeam::channel::{Receiver, never};
 
-use super::etcd_watch::{self, Change};
-use super::{
-    Compared, Comparison, DIFFERENT, EXTRA, Followed, MISSING, Progress, Source, Stop, Until,
-};
+use super::etcd_target::Target;
+use super::etcd_watch::{self, Change, Changes};
+use super::{Compared, Comparison, Followed, Progress, Source, Stop, Until};
+use crate::cli::commands::migrate::etcd_client::{COMPACTED, Error, REPLACED};
 use crate::cli::commands::migrate::etcd_copy::Copy;
-use crate::cli::commands::migrate::etcd_gateway::Error;
+use crate::cli::commands::migrate::etcd_inventory::{Summary, between};
+use crate::cli::commands::migrate::etcd_pages::Pages;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::Key;
-use crate::kv::etcd::import::{MAX_STEPS, Step};
-use crate::kv::{Revision, Scan};
+use crate::kv::Revision;
+use crate::kv::etcd::import::MAX_STEPS;
 
 struct Following<'a, 'b> {
     copy: &'a mut Copy<'b>,
-    responses: Receiver<Result<Vec<Change>, Error>>,
-    progress: Progress,
+    responses: Receiver<Changes>,
+    changes: u64,
+    writes: u64,
     /// The last revision that created a key.
     last_creation: Revision,
+    /// The revision and the lease of the last expiry.
+    last_expiry: (Revision, i64),
+    /// The keys of etcd that are not compared yet.
+    pages: Pages,
+    /// The number of outages when that comparison began.
+    compared_outages: u64,
+    target: Target<'b>,
 }
 
-/// Follows the changes after the revision that was copied.
+/// Follows the changes after the revision that was copied, and finishes the copy.
 pub fn follow(
     copy: &mut Copy,
-    (revision, until): (Revision, Until),
+    until: Until,
     interrupt: &Interrupt,
     report: &Report,
 ) -> Result<Followed, Failure> {
-    let responses = etcd_watch::start(copy.settings.url, copy.settings.timeout, revision);
     let mut following = Following {
-        responses: responses.map_err(|error| copy.failed(error))?,
-        copy,
-        progress: Progress {
-            position: revision,
-            ..Progress::default()
-        },
+        responses: watch(copy)?,
+        changes: 0,
+        writes: 0,
         last_creation: 0,
+        last_expiry: (0, 0),
+        pages: Pages::new(copy.settings.prefix),
+        compared_outages: copy.etcd.outages(),
+        target: Target::new(copy.clerk, copy.settings.prefix)?,
+        copy,
     };
-    super::run(&mut following, until, interrupt, report)
+    let mut followed = super::run(&mut following, until, interrupt, report)?;
+    let compared = Instant::now();
+    following.copy.finish()?;
+    followed.switch += compared.elapsed();
+    Ok(followed)
+}
+
+fn watch(copy: &Copy) -> Result<Receiver<Changes>, Failure> {
+    etcd_watch::start(copy.etcd.fork(), copy.revision).map_err(|error| copy.failed(error))
 }
 
 impl Following<'_, '_> {
-    fn apply(&mut self, Change { is_deletion, found }: Change) -> Result<(), Failure> {
+    fn stop(&self, error: Error) -> Stop {
+        match error {
+            Error::Lost(why) => Stop::Lost(why.into()),
+            other => Stop::Failed(self.copy.failed(other)),
+        }
+    }
+
+    /// `is_active`: this batch has a write, so expiries need not be told from deletions.
+    fn apply(&mut self, change: Change, is_active: bool) -> Result<(), Stop> {
+        let Change { is_deletion, found } = change;
         let revision = found.modified;
-        self.progress.position = revision;
+        self.copy.revision = revision;
         if !found.key.starts_with(self.copy.settings.prefix) {
             return Ok(());
         }
-        self.progress.changes += 1;
+        self.changes += 1;
+        self.target.note_change(&found.key);
         if is_deletion {
-            let key = found.key;
-            return self.copy.queue(Step::Delete { key, revision });
+            let is_write = is_active || !self.has_expired(&found.key)?;
+            self.writes += u64::from(is_write);
+            return Ok(self.copy.delete(found.key, revision)?);
         }
-        self.progress.writes += 1;
+        self.writes += 1;
         let shares_revision = self.last_creation == revision;
         if found.version == 1 {
             self.last_creation = revision;
         }
-        self.copy.put_later(found, shares_revision)
+        Ok(self.copy.put_later(found, shares_revision)?)
+    }
+
+    /// Whether a deleted key's lease has ended. A watch does not say why a key was deleted.
+    fn has_expired(&mut self, key: &[u8]) -> Result<bool, Stop> {
+        let id = self.copy.inventory.get(key).map_or(0, |it| it.lease);
+        let expiry = (self.copy.revision, id);
+        if id != 0 && self.last_expiry != expiry {
+            let lease = self.copy.etcd.lease(id).map_err(|error| self.stop(error))?;
+            if lease.is_none() {
+                self.last_expiry = expiry;
+            }
+        }
+        Ok(self.last_expiry == expiry)
+    }
+
+    fn restart_comparison(&mut self) {
+        self.compared_outages = self.copy.etcd.outages();
+        self.pages = Pages::new(self.copy.settings.prefix);
+    }
+
+    fn restart_comparison_after_outage(&mut self) {
+        if self.compared_outages != self.copy.etcd.outages() {
+            self.restart_comparison();
+        }
+    }
+
+    /// `None` if a read at the applied revision came after its compaction. The watch may still have
+    /// the changes since, so the read can be repeated at a later revision.
+    fn unless_compacted<T>(&mut self, read: Result<T, Error>) -> Result<Option<T>, Stop> {
+        match read {
+            Err(Error::Lost(COMPACTED)) => self.catch_up().map(|()| None),
+            other => other.map(Some).map_err(|error| self.stop(error)),
+        }
+    }
+
+    /// Compares a page of etcd at the revision that was applied last.
+    fn compare_page(&mut self) -> Result<(), Stop> {
+        let start = self.pages.start.clone();
+        self.pages.revision = self.copy.revision;
+        let read = self.pages.read(&mut self.copy.etcd);
+        let Some((start, page)) = start.zip(self.unless_compacted(read)?.flatten()) else {
+            return Ok(());
+        };
+        let known = between(&self.copy.inventory, start, self.pages.start.clone());
+        let found = page.iter().map(|it| (&it.key, Summary::of(it)));
+        if !found.eq(known.map(|(key, summary)| (key, *summary))) {
+            return Err(Stop::Lost(REPLACED.into()));
+        }
+        Ok(())
+    }
+
+    /// Finds deletions that a compaction has hidden from a slow watch.
+    fn compare_count(&mut self) -> Result<(), Stop> {
+        loop {
+            let count = (self.copy.etcd).count(self.copy.settings.prefix, self.copy.revision);
+            match self.unless_compacted(count)? {
+                None => {}
+                Some(count) if count == self.copy.inventory.len() as u64 => return Ok(()),
+                Some(_) => return Err(Stop::Lost("etcd's watch has left out changes".into())),
+            }
+        }
     }
 }
 
@@ -72,77 +162,65 @@ impl Source for Following<'_, '_> {
     const UNIT: &'static str = "revisions";
 
     fn progress(&self) -> Progress {
-        self.progress
+        Progress {
+            position: self.copy.revision,
+            changes: self.changes,
+            writes: self.writes,
+            outages: self.copy.etcd.outages(),
+        }
     }
 
     fn head(&mut self) -> Result<u64, Stop> {
-        Ok(self.copy.head()?)
+        self.copy.head().map_err(|error| self.stop(error))
     }
 
     fn step(&mut self, mut wait: Duration) -> Result<(), Stop> {
-        let end = self.progress.position + MAX_STEPS as u64;
-        while self.progress.position < end
+        let end = self.copy.revision + MAX_STEPS as u64;
+        let writes = self.writes;
+        while self.copy.revision < end
             && let Ok(changes) = self.responses.recv_timeout(wait)
         {
-            let changes = changes.map_err(|error| self.copy.failed(error))?;
-            changes.into_iter().try_for_each(|it| self.apply(it))?;
+            for change in changes.map_err(|error| self.stop(error))? {
+                self.apply(change, self.writes > writes)?;
+            }
             wait = Duration::ZERO;
         }
         Ok(self.copy.flush()?)
     }
 
     fn copy_again(&mut self) -> Result<(), Stop> {
-        Err(Failure::Input("empty the database, and import again".into()).into())
+        // This ends the old watch.
+        self.responses = never();
+        self.copy.copy_keys(&Interrupt::that_ends())?;
+        self.responses = watch(self.copy)?;
+        self.last_creation = 0;
+        self.restart_comparison();
+        self.target = Target::new(self.copy.clerk, self.copy.settings.prefix)?;
+        Ok(())
     }
 
     fn compare_some(&mut self) -> Result<Compared, Stop> {
-        Ok(Compared::Fully)
+        self.restart_comparison_after_outage();
+        self.compare_page()?;
+        if self.target.compare_some(&self.copy.inventory)? && self.pages.start.is_none() {
+            return Ok(Compared::Fully);
+        }
+        Ok(Compared::Partly)
     }
 
-    fn doubt(&mut self) -> Result<Option<String>, Stop> {
-        Ok(None)
-    }
-
-    /// Compares the keys and values at the revision that was applied last.
     fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
-        // First, because the operator may cut the comparison short.
-        self.copy.compact()?;
-        let (mut reader, clerk) = (self.copy.reader(self.progress.position)?, self.copy.clerk);
-        let pages = clerk.pages(Scan::prefix(Bytes::copy_from_slice(
-            self.copy.settings.prefix,
-        )));
-        let items = pages.flat_map(|page| match page {
-            Ok(page) => page.items.into_iter().map(Ok).collect(),
-            Err(error) => vec![Err(error)],
-        });
-        let mut items = items.peekable();
-        let differs = |comparison: &mut Comparison, name, how| {
-            comparison.differs(&Key { database: 0, name }, how);
-        };
-        while let Some(page) = reader
-            .next_page()
-            .map_err(|error| self.copy.failed(error))?
-        {
-            comparison.count(page.len());
-            for found in page {
-                let order = |item: &Result<crate::kv::Item, _>| {
-                    item.as_ref()
-                        .map_or(Ordering::Less, |it| it.key.cmp(&found.key))
-                };
-                while let Some(extra) = items.next_if(|it| order(it).is_lt()) {
-                    differs(comparison, extra?.key, EXTRA);
-                }
-                match items.next_if(|it| order(it).is_eq()).transpose()? {
-                    None => differs(comparison, found.key, MISSING),
-                    Some(item) if Some(&item.value) == found.value.as_ref() => {}
-                    Some(_) => differs(comparison, found.key, DIFFERENT),
-                }
-            }
+        self.restart_comparison_after_outage();
+        while self.pages.start.is_some() {
+            self.compare_page()?;
+            // This renews the leases.
             self.copy.flush()?;
         }
-        for extra in items {
-            differs(comparison, extra?.key, EXTRA);
-        }
-        Ok(())
+        self.compare_count()?;
+        Ok(self.target.compare_rest(&self.copy.inventory, comparison)?)
+    }
+
+    /// There is none: only a member that reaches its majority answers [`head`](Self::head).
+    fn doubt(&mut self) -> Result<Option<String>, Stop> {
+        Ok(None)
     }
 }

@@ -1,18 +1,17 @@
 //! Watches all keys of etcd on a thread, and resumes the watch after a lost connection.
 
-use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use prost::Message;
 
-use super::MAX_OUTAGE;
-use crate::cli::commands::migrate::etcd_gateway::{Error, Gateway, Url};
-use crate::cli::commands::migrate::etcd_server::{Entry, Integer, KeyValue};
+use crate::cli::commands::migrate::etcd_client::{COMPACTED, Client, Error};
+use crate::cli::commands::migrate::etcd_pages::OPEN;
+use crate::cli::commands::migrate::etcd_server::KeyValue;
+use crate::cli::commands::migrate::retry::{Outage, Transient};
+use crate::etcd::pb::{EventType, WatchCreateRequest, WatchResponse};
 use crate::kv::Revision;
 
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The bytes of a response that count as one place in the queue.
 const RESPONSE_BYTES: usize = 64 << 10;
 /// The places in the queue. etcd keeps the rest for a slow watcher.
@@ -24,48 +23,19 @@ pub struct Change {
 }
 
 /// The changes of whole revisions, or why there are no more.
-type Changes = Result<Vec<Change>, Error>;
-
-#[derive(Deserialize)]
-struct Line {
-    result: Option<Response>,
-    #[serde(default)]
-    error: Value,
-}
-
-#[derive(Deserialize)]
-struct Response {
-    #[serde(default)]
-    events: Vec<Event>,
-    #[serde(default)]
-    canceled: bool,
-    #[serde(default)]
-    compact_revision: Integer,
-    #[serde(default)]
-    cancel_reason: String,
-}
-
-#[derive(Deserialize)]
-struct Event {
-    /// Absent for a put.
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    kv: Entry,
-}
+pub type Changes = Result<Vec<Change>, Error>;
 
 /// Watches from the revision after `last` on. With a prefix, a watch would not show how far the
 /// source has come when other keys change.
-pub fn start(url: &Url, timeout: Duration, last: Revision) -> io::Result<Receiver<Changes>> {
+pub fn start(mut etcd: Client, last: Revision) -> io::Result<Receiver<Changes>> {
     let (sender, receiver) = bounded(QUEUED_RESPONSES);
     let mut watch = Watch {
-        url: url.clone(),
-        timeout,
         last,
-        heard: Instant::now(),
+        outage: Outage::default(),
         sender,
     };
     thread::Builder::new().name("watch".into()).spawn(move || {
-        let error = watch.run();
+        let error = watch.run(&mut etcd);
         // The receiver may have finished.
         let _ = watch.sender.send(Err(error));
     })?;
@@ -73,62 +43,66 @@ pub fn start(url: &Url, timeout: Duration, last: Revision) -> io::Result<Receive
 }
 
 struct Watch {
-    url: Url,
-    timeout: Duration,
     last: Revision,
-    heard: Instant,
+    outage: Outage,
     sender: Sender<Changes>,
 }
 
 impl Watch {
-    fn run(&mut self) -> Error {
+    fn run(&mut self, etcd: &mut Client) -> Error {
         loop {
-            let (url, mut end) = (self.url.clone(), None);
-            let start = (self.last + 1).to_string();
-            let all_keys = json!({"key": "AA==", "range_end": "AA==", "start_revision": start});
-            let request = json!({"create_request": all_keys});
-            let watched = Gateway::open(&url, self.timeout).and_then(|etcd| {
-                etcd.stream("watch", &request, |line| {
-                    end = self.take(line)?;
-                    Ok(end.is_none())
-                })
-            });
-            match (end, watched) {
-                (Some(error), _) => return error,
+            // This also renews the token, whose expiry a watch reports as a missing permission.
+            if let Err(error) = etcd.head(b"", self.last) {
+                return error;
+            }
+            let request = WatchCreateRequest {
+                key: OPEN,
+                range_end: OPEN,
+                // A watch that starts exactly at a compaction can silently lack the deletions of
+                // that revision. So it starts one early.
+                start_revision: self.last as i64,
+                ..WatchCreateRequest::default()
+            };
+            let ended = etcd.watch(request, &mut |response| self.take(response));
+            let error = ended.err().unwrap_or_else(Error::closed);
+            match error {
+                Error::TooLarge => return Error::Lost("etcd has too many changes to send at once"),
                 // An idle watch times out too, and is created again.
-                (_, Err(error)) if self.heard.elapsed() > MAX_OUTAGE + self.timeout => {
-                    return error;
-                }
-                _ => thread::sleep(RETRY_DELAY),
+                Error::TimedOut => {}
+                _ if error.is_transient() => etcd.count_outage(),
+                _ => return error,
+            }
+            if !self.outage.pause() {
+                return error;
             }
         }
     }
 
-    /// Returns the reason if the watch has ended for good.
-    fn take(&mut self, line: &[u8]) -> Result<Option<Error>, Error> {
-        let Line { result, error } = serde_json::from_slice(line).or(Err(Error::Malformed))?;
-        let response = result.ok_or_else(|| Error::Refused(error["message"].to_string()))?;
-        if response.compact_revision.0 != 0 {
-            return Ok(Some(Error::Refused(
-                "the next revision has been compacted".into(),
-            )));
+    fn take(&mut self, response: WatchResponse) -> Result<(), Error> {
+        if response.compact_revision != 0 {
+            return Err(Error::Lost(COMPACTED));
         } else if response.canceled {
             let why = format!("--follow must watch all keys: {}", response.cancel_reason);
-            return Ok(Some(Error::Refused(why)));
+            return Err(Error::Refused(why));
         }
-        let changes = response.events.iter().map(|event| {
-            let is_deletion = event.kind.as_deref() == Some("DELETE");
-            (event.kv.decode(true)).map(|found| Change { is_deletion, found })
-        });
-        let changes: Vec<Change> = changes.collect::<Result<_, _>>()?;
+        let places = (response.encoded_len() / RESPONSE_BYTES).min(QUEUED_RESPONSES);
+        let mut changes = Vec::new();
+        for event in response.events {
+            let is_deletion = event.r#type == EventType::Delete as i32;
+            let found = KeyValue::of(event.kv.ok_or(Error::Malformed)?, true);
+            if found.modified > self.last {
+                changes.push(Change { is_deletion, found });
+            }
+        }
         self.last = changes.last().map_or(self.last, |it| it.found.modified);
+        self.outage = Outage::default();
         // Each connection sends at least one response, so the thread notices the receiver's end.
-        let mut is_received = self.sender.send(Ok(changes)).is_ok();
+        self.send(changes)?;
         // Empty responses fill the queue in proportion to this one's size, which bounds its memory.
-        for _ in 0..(line.len() / RESPONSE_BYTES).min(QUEUED_RESPONSES) {
-            is_received &= self.sender.send(Ok(Vec::new())).is_ok();
-        }
-        self.heard = Instant::now();
-        Ok((!is_received).then(|| io::Error::from(io::ErrorKind::Interrupted).into()))
+        (0..places).try_for_each(|_| self.send(Vec::new()))
+    }
+
+    fn send(&self, changes: Vec<Change>) -> Result<(), Error> {
+        (self.sender.send(Ok(changes))).map_err(|_| Error::Refused("the import has ended".into()))
     }
 }

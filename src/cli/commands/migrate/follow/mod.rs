@@ -8,6 +8,7 @@
 
 mod backlog;
 pub(super) mod etcd;
+mod etcd_target;
 mod etcd_watch;
 pub(super) mod redis;
 mod redis_changes;

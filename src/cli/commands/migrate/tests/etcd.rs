@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{AT_ONCE, LONG, serve};
+use crate::cli::commands::migrate::etcd_client::{Client, Url};
 use crate::cli::commands::migrate::etcd_copy::{Copy, Settings};
-use crate::cli::commands::migrate::etcd_gateway::Url;
 use crate::cli::commands::migrate::follow::{self, Followed};
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
@@ -29,8 +29,10 @@ struct Etcd {
     /// The granted and the remaining seconds of each lease.
     leases: BTreeMap<u64, [i64; 2]>,
     was_read: bool,
-    /// Replaces the response of every watch.
+    /// Replaces the response of the first watch.
     watch_end: Option<Value>,
+    /// Replaces the history when the first watch begins.
+    restored: Option<Box<Etcd>>,
 }
 
 fn number(field: &Value) -> u64 {
@@ -91,7 +93,8 @@ impl Etcd {
         });
         keys.retain(|key, _| *key.as_bytes() >= *start && (end == [0] || *key.as_bytes() < *end));
         let page = Vec::from_iter(keys.values().take(1));
-        json!({"header": {"revision": head.to_string()}, "kvs": page, "more": keys.len() > 1})
+        let header = json!({"revision": head.to_string()});
+        json!({"header": header, "kvs": page, "more": keys.len() > 1, "count": keys.len()})
     }
 
     fn answer(&mut self, path: &str, request: &Value) -> Value {
@@ -105,20 +108,24 @@ impl Etcd {
                 let [granted, left] = self.leases.get(&number(&request["ID"])).unwrap_or(&[0, -1]);
                 json!({"grantedTTL": granted.to_string(), "TTL": left.to_string()})
             }
+            "/v3/maintenance/status" => json!({}),
             // A watch breaks after three revisions.
             _ => {
+                if let Some(restored) = self.restored.take() {
+                    self.history = restored.history;
+                }
                 let start = number(&request["create_request"]["start_revision"]);
                 let events = self
                     .history
                     .iter()
                     .filter(|it| (start..start + 3).contains(&it.0));
                 let events = json!({"events": Vec::from_iter(events.map(|it| &it.2))});
-                json!({"result": self.watch_end.as_ref().unwrap_or(&events)})
+                json!({"result": self.watch_end.take().unwrap_or(events)})
             }
         }
     }
 
-    fn start(self) -> Url {
+    fn start(self) -> Client {
         let etcd = Mutex::new(self);
         let address = serve(move |socket| {
             let lines = (&mut *socket).lines().map_while(Result::ok);
@@ -132,33 +139,42 @@ impl Etcd {
                 .lock()
                 .answer(head[0].split(' ').nth(1)?, &request)
                 .to_string();
-            let chunks = format!("{:x}\r\n{reply}\n\r\n0\r\n\r\n", reply.len() + 1);
+            let chunks = format!("{:x}\r\n{reply}\n\r\n", reply.len() + 1);
+            // A watch without later changes stays open.
+            let start = number(&request["create_request"]["start_revision"]);
+            let is_idle = start > 0 && etcd.lock().history.iter().all(|it| it.0 < start + 3);
+            let chunks = if is_idle {
+                chunks
+            } else {
+                chunks + "0\r\n\r\n"
+            };
             let response = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
             socket.get_mut().write_all(response.as_bytes()).ok()
         });
-        Url::parse(&format!("etcd://{address}"), None).unwrap()
+        let url = Url::parse(&format!("etcd://{address}"), None).unwrap();
+        Client::open(&url, LONG).unwrap()
     }
 
     /// Copies the keys into a store whose history begins at revision 10.
     fn copy_into<T>(self, target: &Clerk, prefix: &str, then: impl FnOnce(&mut Copy) -> T) -> T {
-        let url = self.start();
+        let etcd = self.start();
         let report = Report::quiet();
         let settings = Settings {
             prefix: prefix.as_bytes(),
-            ..settings(&url)
+            ..settings()
         };
-        let mut copy = Copy::new(settings, target, &report).unwrap();
-        assert_eq!(copy.copy_keys(&Interrupt::that_ends()).unwrap(), COPIED);
+        let mut copy = Copy::new(etcd, settings, target, &report);
+        copy.copy_keys(&Interrupt::that_ends()).unwrap();
+        assert_eq!(copy.revision, COPIED);
         let result = then(&mut copy);
         assert_eq!(report.skipped.get(), 0);
         result
     }
 }
 
-fn settings(url: &Url) -> Settings<'_> {
+fn settings() -> Settings<'static> {
     Settings {
-        url,
-        timeout: LONG,
+        is_followed: true,
         prefix: b"",
         leased_ttl: None,
         first_revision: 10,
@@ -166,12 +182,7 @@ fn settings(url: &Url) -> Settings<'_> {
 }
 
 fn follow(copy: &mut Copy) -> Result<Followed, Failure> {
-    follow::etcd::follow(
-        copy,
-        (COPIED, AT_ONCE),
-        &Interrupt::that_ends(),
-        &Report::quiet(),
-    )
+    follow::etcd::follow(copy, AT_ONCE, &Interrupt::that_ends(), &Report::quiet())
 }
 
 fn found(target: &Clerk, key: &str) -> Versioned {
@@ -190,7 +201,7 @@ fn a_copy_holds_one_revision_and_keeps_the_order_of_creations_and_changes() {
         (101, "-e"),
     ];
     let target = store("");
-    Etcd::with(&history).copy_into(&target, "", |copy| copy.compact().unwrap());
+    Etcd::with(&history).copy_into(&target, "", |copy| copy.finish().unwrap());
     let keys = ["e", "c", "b", "a", "d"].map(|key| found(&target, key));
     assert_eq!(keys.each_ref().map(|it| it.created), [10, 11, 13, 50, 10]);
     assert_eq!(keys.each_ref().map(|it| it.modified), [10, 11, 13, 50, 60]);
@@ -224,13 +235,13 @@ fn a_broken_watch_resumes_at_the_next_revision() {
 fn a_later_key_is_created_after_those_whose_revisions_were_raised() {
     let target = store("");
     let history = [(99, "a"), (100, "b"), (101, "c")];
-    let url = Etcd::with(&history).start();
+    let etcd = Etcd::with(&history).start();
     let report = Report::quiet();
     let settings = Settings {
         first_revision: 500,
-        ..settings(&url)
+        ..settings()
     };
-    let mut copy = Copy::new(settings, &target, &report).unwrap();
+    let mut copy = Copy::new(etcd, settings, &target, &report);
     copy.copy_keys(&Interrupt::that_ends()).unwrap();
     follow(&mut copy).unwrap();
     assert_eq!(
@@ -251,16 +262,36 @@ fn changes_outside_the_prefix_only_advance_the_position() {
 }
 
 #[test]
-fn a_compacted_or_cancelled_watch_fails_the_import() {
-    for (end, why) in [
-        (json!({"compact_revision": "102"}), "has been compacted"),
-        (json!({"canceled": true}), "must watch all keys"),
-    ] {
-        let mut etcd = Etcd::with(&[(101, "a")]);
-        etcd.watch_end = Some(end);
-        let error = etcd.copy_into(&store(""), "", follow).unwrap_err();
-        assert!(error.to_string().contains(why), "{error}");
-    }
+fn a_cancelled_watch_fails_the_import() {
+    let mut etcd = Etcd::with(&[(101, "a")]);
+    etcd.watch_end = Some(json!({"canceled": true}));
+    let error = etcd.copy_into(&store(""), "", follow).unwrap_err();
+    assert!(error.to_string().contains("must watch all keys"), "{error}");
+}
+
+#[test]
+fn after_a_compacted_watch_only_changed_keys_of_the_source_are_written() {
+    let mut etcd = Etcd::with(&[(20, "a"), (30, "b"), (40, "c"), (101, "-b"), (102, "c")]);
+    etcd.watch_end = Some(json!({"compact_revision": "102"}));
+    let target = store("SET own 1");
+    let followed = etcd.copy_into(&target, "", follow).unwrap();
+    assert_eq!((followed.copies, followed.differing), (2, 1));
+    assert_eq!(run(&target, "MGET a c own; EXISTS b"), "20 102 1 :0");
+    assert_eq!(found(&target, "a").modified, 20);
+    assert_eq!(found(&target, "c").created, 40);
+}
+
+#[test]
+fn an_etcd_with_another_history_at_the_same_revision_is_copied_again() {
+    let mut etcd = Etcd::with(&[(20, "a"), (101, "b")]);
+    etcd.restored = Some(Box::new(Etcd::with(&[(30, "a"), (101, "b")])));
+    let target = store("");
+    assert!(etcd.copy_into(&target, "", follow).unwrap().is_equal());
+    assert_eq!(
+        run(&target, "MGET a b"),
+        "30 101",
+        "the old history was kept"
+    );
 }
 
 #[test]
@@ -300,7 +331,7 @@ fn leases_outlast_the_import_and_then_get_their_own_time() {
         let target = store("");
         etcd.copy_into(&target, prefix, |copy| {
             assert_eq!(seconds(&target), [[600; 2], [600; 2], [601; 2], [600; 2]]);
-            copy.release_leases().unwrap();
+            copy.finish().unwrap();
         });
         assert_eq!(
             seconds(&target),
@@ -317,7 +348,6 @@ fn with_a_ttl_for_leased_keys_no_lease_is_copied() {
     etcd.copy_into(&target, "", |copy| {
         copy.settings.leased_ttl = Some(Duration::from_secs(7));
         follow(copy).unwrap();
-        copy.release_leases().unwrap();
     });
     assert_eq!(run(&target, "PTTL lease1; PTTL plain"), ":7000 :-1");
     assert!(target.leases().unwrap().is_empty());
