@@ -5,6 +5,7 @@
 #
 #   compare      generated requests get the same answers from raftkv and from a real etcd
 #   etcdctl      etcdctl's commands, users, TLS, the other protocols, and watch streams
+#   move         kvcli import follows a real etcd while either side fails; and the way back
 #   kubernetes   kube-apiserver and its controller manager, while leaders fail or are partitioned
 #   kubernetes_move   Kubernetes moves from etcd under load; its controller manager keeps running
 #   patroni      Patroni and PostgreSQL, through failovers of raftkv and of the database
@@ -21,7 +22,8 @@
 #   RAFTKV_BIN_DIR           a folder with kvnode and kvcli to use, instead of building them
 #   RAFTKV_CLIENT_TOOLS      a folder in which to keep what is installed, for the next run
 #   RAFTKV_CLIENT_PORTS      where the search for free ports begins (7401)
-#   RAFTKV_CLIENT_SEED       compare: the seed (1)
+#   RAFTKV_CLIENT_SEED       compare, move: the seed (1)
+#   RAFTKV_CLIENT_PHASES     move: in how many of the four phases each fault occurs (1)
 #   RAFTKV_CLIENT_REQUESTS   compare: the number of requests (2000)
 #   RAFTKV_CLIENT_OBJECTS    the suites with Kubernetes: the number of objects (10000)
 #   RAFTKV_CLIENT_STORE      etcd: test the suites themselves, on three nodes of a real etcd
@@ -29,9 +31,10 @@ set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-ALL=(compare etcdctl kubernetes patroni coredns libraries kubernetes_move shared_cluster)
+ALL=(compare etcdctl kubernetes patroni coredns libraries move kubernetes_move shared_cluster)
 PORTS=${RAFTKV_CLIENT_PORTS:-7401}
 export RAFTKV_CLIENT_SEED=${RAFTKV_CLIENT_SEED:-1}
+export RAFTKV_CLIENT_PHASES=${RAFTKV_CLIENT_PHASES:-1}
 export RAFTKV_CLIENT_REQUESTS=${RAFTKV_CLIENT_REQUESTS:-2000}
 export RAFTKV_CLIENT_OBJECTS=${RAFTKV_CLIENT_OBJECTS:-10000}
 # The suites start programs while gRPC channels are open, and no child process uses those.
@@ -80,6 +83,13 @@ prepare() { # SUITE
         need openssl openssl
         from_conda_forge kube-apiserver kubernetes-server
         ;;
+    move)
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
+        need_known etcd etcd-server
+        need_known etcdctl etcd-client
+        need openssl openssl
+        need jq jq
+        ;;
     kubernetes_move)
         [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "$1 runs only on raftkv"
         prepare kubernetes
@@ -127,8 +137,8 @@ main() {
     '') die 2 "which suites? all, or some of: ${ALL[*]}; see --help" ;;
     all)
         suites=("${ALL[@]}")
-        # The last two suites need raftkv's import and its Redis commands.
-        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || suites=("${ALL[@]::${#ALL[@]}-2}")
+        # The last three suites need raftkv's import and its Redis commands.
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || suites=("${ALL[@]::${#ALL[@]}-3}")
         ;;
     esac
     for suite in "${suites[@]}"; do
@@ -136,6 +146,7 @@ main() {
     done
     need_number RAFTKV_CLIENT_PORTS "$PORTS" 1024 60000
     need_number RAFTKV_CLIENT_SEED "$RAFTKV_CLIENT_SEED" 0 999999999999999999
+    need_number RAFTKV_CLIENT_PHASES "$RAFTKV_CLIENT_PHASES" 1 4
     need_number RAFTKV_CLIENT_REQUESTS "$RAFTKV_CLIENT_REQUESTS" 1000 10000000
     need_number RAFTKV_CLIENT_OBJECTS "$RAFTKV_CLIENT_OBJECTS" 100 1000000
     case ${RAFTKV_CLIENT_STORE:-raftkv} in

@@ -28,6 +28,9 @@ class Relay:
         self.listener = sandbox.enter_context(socket.create_server((HOST, self.port)))
         threading.Thread(target=self._accept, daemon=True).start()
 
+    def passing(self, count: int) -> None:
+        """Called before this many bytes are forwarded."""
+
     def _accept(self) -> None:
         with suppress(OSError):
             while True:
@@ -46,6 +49,7 @@ class Relay:
         with suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
+                self.passing(len(data))
                 self.connected.wait()
                 sink.sendall(data)
         # A close does not cross the cut either.
