@@ -45,6 +45,7 @@ mod rdb_round_trip;
 mod recipes;
 mod recover;
 mod redis_import;
+mod redis_source;
 mod reference;
 mod renewal;
 mod renumbering;

@@ -300,3 +300,18 @@ fn a_program_that_kvcli_runs_is_logged_in_as_well() {
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
     assert_eq!(clerk.get("a/1").unwrap().as_deref(), Some(&b"by ann"[..]));
 }
+
+#[test]
+fn a_dry_run_of_an_import_needs_the_right_to_write_and_changes_nothing() {
+    let cluster = start(1);
+    assert_done(&add(&cluster, "bob", &["--read", "a/"]));
+    assert_done(&run(&cluster, "ann", "put a/1 old"));
+    let file = cluster.folder().join("keys.jsonl");
+    let lines = [1, 2].map(|number| format!("{{\"key\":\"a/{number}\",\"value\":\"new\"}}\n"));
+    fs::write(&file, lines.concat()).unwrap();
+    let before = run(&cluster, "root", "export").stdout;
+    let dry_run = format!("import {} --dry-run", file.display());
+    assert_done(&run(&cluster, "ann", &dry_run));
+    assert_no(&run(&cluster, "bob", &dry_run), "bob");
+    assert_eq!(run(&cluster, "root", "export").stdout, before);
+}
