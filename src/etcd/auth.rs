@@ -74,9 +74,10 @@ pub(super) fn identify(
     if users.is_empty() && !server.context.requires_login {
         return Ok(Identity::Known(Principal::Nobody));
     }
+    let names_user = credentials.token.is_some() || credentials.has_certificate;
     // A node that has yet to receive the client's user must let the client try another node.
     let refuse = |refusal: Status| {
-        if server.is_starting() || users.is_empty() && credentials.token.is_some() {
+        if server.is_starting() || users.is_empty() && names_user {
             status::STARTING
         } else {
             refusal

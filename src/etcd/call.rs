@@ -68,6 +68,8 @@ pub(crate) struct Credentials {
     pub token: Option<String>,
     /// The user whose certificate the client has shown.
     pub certificate: Option<UserId>,
+    /// Also true if the certificate names no user that this node knows.
+    pub has_certificate: bool,
     pub address: Option<SocketAddr>,
     /// Whether the call fails at once while the node has no leader.
     pub requires_leader: bool,

@@ -32,6 +32,7 @@ pub(super) struct Calls {
     http: Option<Requests>,
     /// A request's body counts against the limits on waiting requests until its stream ends.
     streams: HashMap<u32, (Call, Option<(Claim, Claim)>)>,
+    has_certificate: bool,
     /// The user whom the client's certificate names, and the users among whom it was sought.
     certified: (Option<UserId>, Users),
 }
@@ -82,6 +83,7 @@ impl Calls {
             open: HashMap::new(),
             http: None,
             streams: HashMap::new(),
+            has_certificate: conn.has_certificate(),
             certified: Default::default(),
         };
         if calls.certified_user().is_some() {
@@ -92,7 +94,7 @@ impl Calls {
 
     /// An etcd client gives no name with its certificate, so this tries the name of each user.
     fn certified_user(&mut self) -> Option<UserId> {
-        if !self.conn.is_encrypted() {
+        if !self.has_certificate {
             return None;
         }
         let users = (self.server.context.users)();
@@ -112,6 +114,7 @@ impl grpc::Service for Calls {
         let credentials = Credentials {
             token: token.map(|it| String::from_utf8_lossy(it).into_owned()),
             certificate: self.certified_user(),
+            has_certificate: self.has_certificate,
             address: Some(self.conn.address()),
             requires_leader: head.metadata("hasleader") == Some(b"true"),
         };

@@ -102,6 +102,7 @@ impl http::Gateway for Gateway {
                     token: request.token,
                     // As in etcd. A browser would present its certificate for any page.
                     certificate: None,
+                    has_certificate: false,
                     address: Some(responder.output().conn.address()),
                     requires_leader: request.requires_leader,
                 };

@@ -146,7 +146,7 @@ impl Session {
     }
 
     /// The peer's certificate chain, leaf first.
-    pub(super) fn shown(&self) -> &[CertificateDer<'static>] {
+    pub(crate) fn shown(&self) -> &[CertificateDer<'static>] {
         self.connection.peer_certificates().unwrap_or_default()
     }
 }

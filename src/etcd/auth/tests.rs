@@ -95,6 +95,13 @@ fn a_node_that_has_received_no_users_does_not_call_a_token_invalid() {
 }
 
 #[test]
+fn a_node_that_has_received_no_users_does_not_call_a_certificate_anonymous() {
+    let mut replacement = FrontEnd::new(true);
+    replacement.credentials.has_certificate = true;
+    assert_eq!(replacement.put("a/k", 1), Err(status::STARTING));
+}
+
+#[test]
 fn a_verified_token_ends_with_its_password_or_its_user() {
     let (name, password) = (|| "ann".into(), "new hash".into());
     for change in [

@@ -244,6 +244,12 @@ impl ConnectionHandle {
         LoginClient::of(self.address, self.protocol, &self.client.writer)
     }
 
+    /// Whether the client has shown a certificate.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.client.writer.has_certificate()
+    }
+
     /// The first user for whom the client has shown a certificate.
     #[cfg(feature = "cli")]
     pub(crate) fn certified_user(&self, users: &Users) -> Option<crate::users::UserId> {

@@ -190,6 +190,12 @@ impl Writer {
         Credentials::find_user(self.state.lock().session.as_deref()?, names)
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_certificate(&self) -> bool {
+        let state = self.state.lock();
+        (state.session.as_deref()).is_some_and(|it| !it.shown().is_empty())
+    }
+
     /// Sets the protocol version from the hello.
     pub(crate) fn set_version(&self, version: Version) {
         self.state.lock().version = version;
