@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::redis::unexpected;
+use super::redis_replies::is_temporary;
 use super::sink::Sink;
 use crate::cli::error::Failure;
 use crate::cli::loader::forecast::leader_status;
@@ -108,8 +109,12 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
     };
     let what = format!("library {}", name.escape_ascii());
     if sink.loader.is_none() {
+        // Like loading a library, this query needs an administrator.
+        let is_denied = sink.forecast.is_some()
+            && matches!(sink.clerk.first_revision(), Err(Error::Denied { .. }));
         match sink.version.and_then(unsupported_at) {
             Some(why) => sink.report.skip(&what, &why),
+            None if is_denied => sink.report.skip(&what, "loading it needs an administrator"),
             None => sink.report.note(&format!("{what} would be imported")),
         }
         return Ok(());
@@ -136,7 +141,7 @@ pub fn of_redis(redis: &mut Client, sink: &Sink) -> io::Result<Vec<Bytes>> {
         Reply::Error(why) if why.starts_with("ERR unknown command") => 0,
         // The import of the keys reports this.
         Reply::Error(why) if why.starts_with("NOAUTH") => 0,
-        Reply::Error(why) => {
+        Reply::Error(why) if !is_temporary(&why) => {
             let note = format!("function libraries, if there are any, are not imported: {why}");
             sink.report.note(&note);
             0
