@@ -86,6 +86,8 @@ pub(crate) struct ArchiveStatus {
     pub bytes: u64,
     /// Whether the archive has files on the data directory's disk, which it deletes for the node.
     pub can_free_space: bool,
+    /// Whether the node's files on that disk leave too little room for the archive and a backup.
+    pub wants_compaction: bool,
 }
 
 impl ArchiveStatus {
@@ -98,6 +100,7 @@ impl ArchiveStatus {
             needs_backup: false,
             bytes: 0,
             can_free_space: false,
+            wants_compaction: false,
         }
     }
 }

@@ -63,7 +63,9 @@ struct Open {
     /// Consecutive entries that wait for their frame, and their weight.
     pending: Vec<Entry>,
     pending_bytes: u64,
+    /// These two are from the last plan.
     frame_bytes: u64,
+    wants_compaction: bool,
     next_survey: Instant,
     /// The backup in progress and the number of other nodes, as of the last survey.
     writing: Option<Writing>,
@@ -163,6 +165,7 @@ impl Archiver {
             pending: Vec::new(),
             pending_bytes: 0,
             frame_bytes: MIN_FILE_BYTES,
+            wants_compaction: false,
             next_survey: Instant::now(),
             writing: None,
             other_nodes: 0,
@@ -369,6 +372,7 @@ impl Archiver {
         }
         self.link.lock().wants_backup = plan.wants_backup;
         open.frame_bytes = plan.file_bytes.min(FRAME_BYTES);
+        open.wants_compaction = plan.wants_compaction;
         Ok(plan)
     }
 
@@ -428,6 +432,7 @@ impl Archiver {
             is_trimmed,
             needs_backup: oldest.is_none() && !backups.is_empty(),
             bytes: open.writer.bytes_after(0),
+            wants_compaction: open.wants_compaction,
             can_free_space: holds_space && self.node.reserve_beside(open.series.directory()) > 0,
         }
     }

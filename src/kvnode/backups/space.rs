@@ -65,6 +65,8 @@ pub(super) struct Plan {
     pub may_append: bool,
     /// Whether an extra backup is needed, and fits after the deletion.
     pub wants_backup: bool,
+    /// Whether the node's own files leave so little room that it should compact them.
+    pub wants_compaction: bool,
     /// The size of a log file, which is the unit of deletion.
     pub file_bytes: u64,
 }
@@ -126,6 +128,7 @@ pub(super) fn plan(it: Volume) -> Plan {
         delete_if_lasting: lasting.max(delete),
         may_append: lack(for_append) <= delete,
         wants_backup,
+        wants_compaction: it.reserve > 0 && lack(for_extra + it.reserve / 4 + it.pending) > held,
         file_bytes: (room / 16)
             .min(it.limit / 8)
             .clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),

@@ -34,6 +34,14 @@ pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
     let reserve = outlook.bytes + outlook.bytes.saturating_sub(replaced) + for_log;
     files.note_reserve(reserve);
     if free >= reserve {
+        // Backups stop above the reserve, so an idle node could leave them without room for ever.
+        if archive.is_some_and(|it| it.wants_compaction) {
+            let is_freeing =
+                files.spares.release_surplus() || files.is_cutting() || give_up_fallback(shared);
+            if !is_freeing && outlook.frees >= outlook.bytes.max(for_log / 4) {
+                shared.update(|replica| replica.snapshot_pending() || replica.want_snapshot());
+            }
+        }
         return set(shared, Space::Enough);
     }
     if shared.replica().own_space() == Space::Enough {

@@ -85,6 +85,8 @@ proptest! {
             let is_absent = plan.delete == held && written == 0;
             prop_assert!(is_absent || free >= it.reserve + written, "{:?}", it);
             prop_assert!((plan.delete..=held).contains(&plan.delete_if_lasting), "{:?}", it);
+            let is_hopeless = !plan.may_append && held == 0 && it.reserve > 0;
+            prop_assert!(!is_hopeless || plan.wants_compaction, "{:?}", it);
             let is_node_short = it.free + it.history < 2 * it.reserve;
             if plan.delete_if_lasting > it.history && !is_node_short {
                 prop_assert!(it.free + plan.delete_if_lasting >= it.backup, "{:?}", it);
