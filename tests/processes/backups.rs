@@ -32,6 +32,8 @@ fn a_backup_over_the_network_has_every_write_acknowledged_before_it() {
     for key in 0..500 {
         clerk.put(format!("large/{key:03}"), value.clone()).unwrap();
     }
+    // The first backup may precede the first addition.
+    clerk.put("count", "0").unwrap();
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let clerk = cluster.clerk();

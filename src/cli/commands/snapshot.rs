@@ -37,6 +37,8 @@ enum State {
     Pending(String),
     /// There will be no snapshot, for this reason.
     Failed(String),
+    /// The node has not answered the request, for this reason.
+    Unanswered(String),
 }
 
 /// A node that is writing a snapshot.
@@ -115,7 +117,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
                 let server = address;
                 return Err(Error::Denied { server, reason });
             }
-            Err(error) => State::Failed(error.to_string()),
+            Err(error) => State::Unanswered(error.to_string()),
             Ok((begun, bytes)) if begun.is_there => State::Durable {
                 index: begun.up_to,
                 bytes,
@@ -142,7 +144,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
         all.push(SnapshotResult {
             id: Some(id),
             address: "?".into(),
-            state: State::Failed(problem.into()),
+            state: State::Unanswered(problem.into()),
         });
     }
     Ok((all, writing))
@@ -174,7 +176,7 @@ fn poll(clerk: &Clerk, node: &mut Writing) -> State {
 /// The exit code: "unavailable" if a snapshot failed, "unknown" if one is pending, else "done".
 pub fn code(all: &[SnapshotResult]) -> u8 {
     let any = |is: fn(&State) -> bool| all.iter().any(|taken| is(&taken.state));
-    if any(|state| matches!(state, State::Failed(_))) || all.is_empty() {
+    if any(|state| matches!(state, State::Failed(_) | State::Unanswered(_))) || all.is_empty() {
         exit::UNAVAILABLE
     } else if any(|state| matches!(state, State::Pending(_))) {
         exit::UNKNOWN
@@ -188,8 +190,13 @@ impl SnapshotResult {
     pub fn index(&self) -> Option<u64> {
         match &self.state {
             State::Durable { index, .. } => Some(*index),
-            State::Pending(_) | State::Failed(_) => None,
+            State::Pending(_) | State::Failed(_) | State::Unanswered(_) => None,
         }
+    }
+
+    /// Whether the node has not answered, so that another request may succeed.
+    pub(super) fn is_unanswered(&self) -> bool {
+        matches!(self.state, State::Unanswered(_))
     }
 
     /// One node's result in one line of `name=value` words, for scripts.
@@ -200,7 +207,7 @@ impl SnapshotResult {
             State::Durable { index, bytes, new } => {
                 format!("{node} snapshot_index={index} snapshot_bytes={bytes} new={new}")
             }
-            State::Pending(why) | State::Failed(why) => {
+            State::Pending(why) | State::Failed(why) | State::Unanswered(why) => {
                 format!("{node} error={}", lexer::word(why.as_bytes()))
             }
         }
@@ -218,7 +225,9 @@ impl SnapshotResult {
                 let nothing = if *new { "" } else { "nothing new since the " };
                 format!("{node}: {nothing}snapshot up to {index}, {}", size(*bytes))
             }
-            State::Pending(why) | State::Failed(why) => format!("{node}: no snapshot: {why}"),
+            State::Pending(why) | State::Failed(why) | State::Unanswered(why) => {
+                format!("{node}: no snapshot: {why}")
+            }
         }
     }
 
@@ -230,7 +239,7 @@ impl SnapshotResult {
                 "id": id, "address": address,
                 "snapshot_index": index, "snapshot_bytes": bytes, "new": new,
             }),
-            State::Pending(why) | State::Failed(why) => {
+            State::Pending(why) | State::Failed(why) | State::Unanswered(why) => {
                 json!({"id": id, "address": address, "error": why})
             }
         }

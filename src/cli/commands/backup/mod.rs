@@ -5,6 +5,7 @@ pub mod args;
 pub mod contents;
 pub(crate) mod restore;
 
+use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::rc::Rc;
@@ -109,7 +110,9 @@ pub(super) fn download(
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
     let sources = await_sources(clerk, node, revision, interrupt)?;
-    let (node, address, snapshot) = first_snapshot(clerk, sources, interrupt)?;
+    let deadline = Instant::now() + clerk.options().deadline;
+    let take = |node| take_snapshot(clerk, node, interrupt);
+    let (node, address, snapshot) = first_snapshot(sources, revision, deadline, take)?;
     let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
     let info = gather(file, |offset| {
         let piece = fetch(clerk, &address, (snapshot, offset), interrupt)?;
@@ -129,22 +132,54 @@ pub(super) fn download(
     })
 }
 
-/// Tries the nodes in order, because one may have a full or failing disk. Returns the node's id and
-/// address, and the index of its snapshot.
-fn first_snapshot(
-    clerk: &Clerk,
-    sources: Vec<(NodeId, String)>,
-    interrupt: &Interrupt,
-) -> Result<(NodeId, String, Revision), Failure> {
-    let mut failures = Vec::new();
-    for (node, address) in sources {
-        let taken = snapshot::take(clerk, Some(node), interrupt)?;
-        if let Some(index) = taken.iter().find_map(snapshot::SnapshotResult::index) {
-            return Ok((node, address, index));
-        }
-        failures.extend(taken.iter().map(snapshot::SnapshotResult::sentence));
+/// The result of asking one node for a snapshot.
+enum Attempt {
+    Taken(Revision),
+    Unanswered(String),
+    Failed(String),
+}
+
+fn take_snapshot(clerk: &Clerk, node: NodeId, interrupt: &Interrupt) -> Result<Attempt, Failure> {
+    if interrupt.is_set() {
+        return Err(Failure::Interrupted);
     }
-    Err(unavailable(failures.join("; ")))
+    // A named node always has one result.
+    let taken = snapshot::take(clerk, Some(node), interrupt)?.remove(0);
+    Ok(match taken.index() {
+        Some(index) => Attempt::Taken(index),
+        None if taken.is_unanswered() => Attempt::Unanswered(taken.sentence()),
+        None => Attempt::Failed(taken.sentence()),
+    })
+}
+
+/// Tries the nodes in order, because one may have a full or failing disk. Those that do not answer,
+/// or have restarted and lag behind `revision`, are tried again until the deadline. Returns the
+/// node's id and address, and the index of its snapshot.
+fn first_snapshot(
+    sources: Vec<(NodeId, String)>,
+    revision: Revision,
+    deadline: Instant,
+    mut take: impl FnMut(NodeId) -> Result<Attempt, Failure>,
+) -> Result<(NodeId, String, Revision), Failure> {
+    let mut sources = VecDeque::from(sources);
+    let mut failures = BTreeMap::new();
+    while let Some((node, address)) = sources.pop_front() {
+        let attempt = take(node)?;
+        let may_repeat = !matches!(attempt, Attempt::Failed(_)) && Instant::now() < deadline;
+        let failure = match attempt {
+            Attempt::Taken(index) if index >= revision => return Ok((node, address, index)),
+            Attempt::Taken(_) => format!("node {node}: it is behind revision {revision}"),
+            Attempt::Unanswered(why) | Attempt::Failed(why) => why,
+        };
+        failures.insert(node, failure);
+        if may_repeat {
+            sources.push_back((node, address));
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+    Err(unavailable(
+        Vec::from_iter(failures.into_values()).join("; "),
+    ))
 }
 
 /// Waits for a node that has applied `revision`. Returns all that have, with the leader last.
@@ -208,4 +243,29 @@ fn fetch(
 fn unavailable(sentence: String) -> Failure {
     let code = exit::UNAVAILABLE;
     Failure::Unfinished { sentence, code }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_asks_a_silent_or_lagging_node_again_and_a_failing_one_only_once() {
+        let mut script = VecDeque::from([
+            (1, Attempt::Unanswered("late".into())),
+            (2, Attempt::Failed("full".into())),
+            (1, Attempt::Taken(6)),
+            (1, Attempt::Taken(7)),
+        ]);
+        let sources = vec![(1, "a".to_string()), (2, "b".to_string())];
+        let deadline = Instant::now() + Duration::from_secs(3600);
+        let found = first_snapshot(sources.clone(), 7, deadline, |node| {
+            let (expected, attempt) = script.pop_front().unwrap();
+            assert_eq!(node, expected);
+            Ok(attempt)
+        });
+        assert_eq!(found.unwrap(), (1, "a".to_string(), 7));
+        let late = first_snapshot(sources, 7, Instant::now(), |_| Ok(Attempt::Taken(6)));
+        assert_eq!(late.unwrap_err().code(), exit::UNAVAILABLE);
+    }
 }
