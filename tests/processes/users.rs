@@ -313,5 +313,9 @@ fn a_dry_run_of_an_import_needs_the_right_to_write_and_changes_nothing() {
     let dry_run = format!("import {} --dry-run", file.display());
     assert_done(&run(&cluster, "ann", &dry_run));
     assert_no(&run(&cluster, "bob", &dry_run), "bob");
+    let library = r##"{"library":"#!lua name=a\nredis.register_function('f', function() end)"}"##;
+    fs::write(&file, library).unwrap();
+    assert_done(&run(&cluster, "root", &dry_run));
+    assert_no(&run(&cluster, "ann", &dry_run), "needs an administrator");
     assert_eq!(run(&cluster, "root", "export").stdout, before);
 }

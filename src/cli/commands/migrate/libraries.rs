@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::redis::unexpected;
-use super::redis_replies::is_temporary;
+use super::redis_replies::{Info, is_temporary};
 use super::sink::Sink;
 use crate::cli::error::Failure;
 use crate::cli::loader::forecast::leader_status;
@@ -137,13 +137,18 @@ pub fn of_redis(redis: &mut Client, sink: &Sink) -> io::Result<Vec<Bytes>> {
     }
     let count = match redis.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
         Reply::Array(count) => count,
-        // Redis has functions from version 7.
-        Reply::Error(why) if why.starts_with("ERR unknown command") => 0,
         // The import of the keys reports this.
         Reply::Error(why) if why.starts_with("NOAUTH") => 0,
         Reply::Error(why) if !is_temporary(&why) => {
-            let note = format!("function libraries, if there are any, are not imported: {why}");
-            sink.report.note(&note);
+            match Info::read(redis)?.number("number_of_libraries") {
+                Some(0) => {}
+                Some(_) => sink.report.skip("the function libraries", &why),
+                // Redis has functions from version 7.
+                None if why.starts_with("ERR unknown command") => {}
+                None => sink.report.note(&format!(
+                    "function libraries, if there are any, are not imported: {why}"
+                )),
+            }
             0
         }
         other => return Err(unexpected(other)),

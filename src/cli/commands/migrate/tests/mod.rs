@@ -1,6 +1,7 @@
 //! Imports from scripted sources into a store whose time stands still.
 
 mod etcd;
+mod libraries;
 mod rdb;
 mod redis;
 
