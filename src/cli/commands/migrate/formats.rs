@@ -7,7 +7,12 @@ use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 
+use super::spool::Appender;
 use crate::cli::error::Failure;
+use crate::cli::interrupt::Interrupt;
+
+/// How much is unpacked between two checks for Ctrl-C.
+const CHUNK_BYTES: u64 = 1 << 20;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
@@ -46,6 +51,17 @@ pub fn unpacked<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>>
     Ok(Box::new(whole))
 }
 
+/// Copies the input to a file in `TMPDIR`. `None` after Ctrl-C.
+pub fn saved(mut input: impl Read, interrupt: &Interrupt) -> io::Result<Option<File>> {
+    let mut copy = Appender::new()?;
+    while !interrupt.is_set() {
+        if io::copy(&mut input.by_ref().take(CHUNK_BYTES), &mut copy)? == 0 {
+            return Ok(Some(copy.file));
+        }
+    }
+    Ok(None)
+}
+
 /// Why a file with these first bytes is not read, and what to do, if its format is a known one.
 pub fn advice(head: &[u8]) -> Option<String> {
     if let Some((_, command)) = COMPRESSED.iter().find(|it| head.starts_with(it.0)) {
@@ -77,4 +93,32 @@ pub fn refuse_directory(path: &Path) -> Failure {
         "it is a directory. Name a file, such as dump.rdb".into()
     };
     Failure::Input(format!("cannot import {}: {why}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Presses Ctrl-C when it is read.
+    struct Keyboard<'a>(&'a Interrupt);
+
+    impl Read for Keyboard<'_> {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            self.0.press();
+            Ok(0)
+        }
+    }
+
+    #[test]
+    fn an_input_is_saved_until_its_end_or_ctrl_c() {
+        let interrupt = Interrupt::that_ends();
+        let _busy = interrupt.begin();
+        let input = || io::repeat(7).take(CHUNK_BYTES + 1);
+        let file = saved(input(), &interrupt).unwrap().unwrap();
+        assert_eq!(file.metadata().unwrap().len(), CHUNK_BYTES + 1);
+        let mut rest = input();
+        let cancelled = saved(Keyboard(&interrupt).chain(&mut rest), &interrupt);
+        assert!(cancelled.unwrap().is_none());
+        assert_eq!(rest.limit(), 1);
+    }
 }

@@ -17,7 +17,7 @@ use super::imported::Imported;
 use super::rdb::{self, Selection};
 use super::redis_server::Server;
 use super::sink::{Report, Sink};
-use super::spool::{Appender, Spool};
+use super::spool::Spool;
 use super::{etcd, etcd_client, etcd_server, lines, redis, redis_checks, retry};
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
@@ -328,9 +328,9 @@ impl Import<'_> {
         let head = head_of(name, &mut input)?;
         let input = &mut (&head[..]).chain(input);
         if is_rdb(&head) {
-            let mut saved = Appender::new().map_err(failed)?;
-            io::copy(input, &mut saved).map_err(failed)?;
-            return Ok(self.rdb(name, &saved.file, Selection::default())?.0);
+            let saved = formats::saved(input, self.interrupt).map_err(failed)?;
+            let saved = saved.ok_or(Failure::Interrupted)?;
+            return Ok(self.rdb(name, &saved, Selection::default())?.0);
         }
         let Some(capacity) = self.connect()? else {
             return self.load(|sink| read_file(name, input, args, sink));
