@@ -203,6 +203,11 @@ impl Session {
             None if printer.is_piped() => Err(Failure::Input(
                 "piped commands print one line each: name a FILE to export to".into(),
             )),
+            None if self.is_terminal && args.is_binary() => Err(Failure::Input(
+                "an RDB file is binary, and standard output is a terminal: name a FILE, or use \
+                 a pipe"
+                    .into(),
+            )),
             None => export.to(printer.stream()).map(|exported| Outcome {
                 code: exported.code(),
                 note: Some(exported.table()),

@@ -1,7 +1,7 @@
 //! Control characters in users' text do not reach a terminal.
 
 use super::terminal::Terminal;
-use super::{DONE, fed};
+use super::{DONE, USAGE, fed};
 use crate::common::processes::{Cluster, text};
 
 #[test]
@@ -25,4 +25,13 @@ fn control_characters_in_values_are_escaped_on_a_terminal_but_not_in_a_pipe() {
         assert_eq!(terminal.exit_code(), DONE, "{words}");
     }
     assert_eq!(text(&cluster.run(&["get", "k"]).stdout), "a\x1b\u{9b}z");
+}
+
+#[test]
+#[ignore = "needs script"]
+fn an_rdb_file_is_not_written_to_a_terminal() {
+    let cluster = Cluster::start(1);
+    let mut terminal = Terminal::run(&cluster, "exec \"$KVCLI\" export --format rdb");
+    terminal.answer("name a FILE", "");
+    assert_eq!(terminal.exit_code(), USAGE);
 }

@@ -77,6 +77,10 @@ pub struct Args {
 }
 
 impl Args {
+    pub(crate) fn is_binary(&self) -> bool {
+        self.rdb.is_some()
+    }
+
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let options = export_rdb::Options::parse(arguments)?;
         let rdb = match arguments.take("--format").as_deref() {
