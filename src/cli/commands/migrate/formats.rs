@@ -27,9 +27,9 @@ const COMPRESSED: [(&[u8], &str); 5] = [
 
 /// An append-only file holds commands, some of which only its own server can replay.
 pub const AOF_ADVICE: &str = "Let Redis convert it: copy appendonlydir, or appendonly.aof of \
-    Redis 6, into an empty directory DIR, and start `redis-server --port 6390 --dir DIR \
-    --appendonly yes`. Once that has loaded, run `redis-cli -p 6390 SHUTDOWN SAVE` and `kvcli \
-    import DIR/dump.rdb`";
+    Redis 6, into an empty directory DIR, and start `redis-server --dir DIR --appendonly yes \
+    --port 0 --unixsocket aof.sock`. Once that has loaded, run `redis-cli -s DIR/aof.sock \
+    SHUTDOWN SAVE` and `kvcli import DIR/dump.rdb`";
 
 pub fn is_gzip(file: &File) -> bool {
     let mut head = [0; 2];
