@@ -48,6 +48,8 @@ enum Pass {
 #[derive(Default)]
 pub struct State {
     pass: Pass,
+    /// The hashes of the keys that the pass has found at the source.
+    scanned: HashSet<u64>,
     /// The hashes of the keys that differed when they were last compared.
     differing: HashSet<u64>,
     /// How some of these keys differed.
@@ -142,6 +144,7 @@ impl Replica<'_> {
             self.keys.take_all();
             self.comparison.forget_differences();
             self.comparison.corrected_drift_ms = self.comparison.drift_ms;
+            self.comparison.scanned.clear();
             self.comparison.pass = Pass::Source(Cursor::default());
         }
         Ok(())
@@ -150,22 +153,28 @@ impl Replica<'_> {
     /// Compares one page of the pass. Returns false if there is none left.
     fn continue_pass(&mut self) -> Result<bool, Stop> {
         let keys = match &mut self.comparison.pass {
-            Pass::Done => return Ok(false),
+            Pass::Done => {
+                self.comparison.scanned = HashSet::new();
+                return Ok(false);
+            }
             Pass::Source(cursor) => {
                 let page = self.server.scan(cursor, b"*");
                 let page = page.map_err(|error| self.source_failed(&error))?;
                 if page.is_none() {
                     self.comparison.pass = Pass::Target(Bytes::new());
                 }
-                page.unwrap_or_default()
+                let keys = page.unwrap_or_default();
+                self.comparison
+                    .scanned
+                    .extend(keys.iter().map(|key| hash(key)));
+                keys
             }
             Pass::Target(from) => {
                 let mut page = self.target.scan(from)?;
                 self.comparison.pass = page.next.map_or(Pass::Done, Pass::Target);
-                let may_be_extra =
-                    |key: &[u8]| !self.keys.owns(key) || self.keys.is_unverified(key);
+                let scanned = &self.comparison.scanned;
                 page.keys
-                    .retain(|key| may_be_extra(key) && self.is_compared(key));
+                    .retain(|key| !scanned.contains(&hash(key)) && self.is_compared(key));
                 page.keys
             }
         };

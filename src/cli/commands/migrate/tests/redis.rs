@@ -383,6 +383,14 @@ fn a_flush_of_the_source_deletes_only_its_own_keys() {
 }
 
 #[test]
+fn a_key_that_has_left_the_source_without_a_deletion_is_compared() {
+    let mut redis = Redis::with("HSET h f 1");
+    redis.write("HDEL h f");
+    let (followed, _) = redis.follow_into(&store(""), "HSET h g 2");
+    assert_eq!(followed.differing, 1);
+}
+
+#[test]
 fn changed_keys_come_in_pages_until_they_are_forgotten() {
     let clerk = store("");
     let names = Vec::from_iter((0..200).map(|it| format!("{it:0900}")));
