@@ -269,6 +269,8 @@ impl Replica<'_> {
                     .differs(&words[1], format!("cannot get its TTL: {error}"));
             }
         }
-        self.repair(outdated)
+        self.repair(outdated)?;
+        // raftkv would forget its changes during a long comparison, which would then start over.
+        Ok(self.notice_target_changes()?)
     }
 }

@@ -20,7 +20,7 @@ use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::tests::{reply, run, store};
 use crate::cli::resp::encode;
-use crate::client::Clerk;
+use crate::client::{Clerk, transaction};
 use crate::kv::Limits;
 use crate::machine::StateMachine;
 use crate::testkit::{RedisNode, scaled};
@@ -388,6 +388,35 @@ fn a_key_that_has_left_the_source_without_a_deletion_is_compared() {
     redis.write("HDEL h f");
     let (followed, _) = redis.follow_into(&store(""), "HSET h g 2");
     assert_eq!(followed.differing, 1);
+}
+
+#[test]
+fn writes_to_another_database_do_not_restart_the_comparison_at_the_switch() {
+    let mut redis = Redis::with(&String::from_iter(
+        (0..30).map(|it| format!("SET {it} 1; ")),
+    ));
+    let target = Arc::new(store(""));
+    for _ in 0..30 {
+        let target = target.clone();
+        redis.on_scan.push_back(Box::new(move |_| {
+            let sets =
+                (0..200).map(|it| vec!["set".into(), format!("{it:0900}").into(), "1".into()]);
+            target
+                .redis(vec![transaction(1, sets)])
+                .unwrap()
+                .remove(0)
+                .unwrap();
+        }));
+    }
+    let (sender, further_scans) = crossbeam::channel::bounded(2);
+    for sender in [sender.clone(), sender] {
+        redis
+            .on_scan
+            .push_back(Box::new(move |_| sender.send(()).unwrap()));
+    }
+    assert!(redis.follow_into(&target, "").0.is_equal());
+    // The last page of a scan may be empty.
+    assert!(further_scans.len() <= 1, "the keys were scanned again");
 }
 
 #[test]
