@@ -38,6 +38,19 @@ def optional_command(move: Move) -> None:
     move.judge(move.running.finish(), Outcome.EITHER)
 
 
+def replaced_contents(move: Move) -> None:
+    """Commands that the import cannot repeat in raftkv."""
+    move.set_up()
+    move.start("--follow")
+    move.write_until_ready()
+    move.source.pipeline([["DEL", "first-key"], ["SWAPDB", 0, 1]])
+    wait_for("the new copy", lambda: move.cluster.leader()("EXISTS", "k"))
+    move.source("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('l', function() end)")
+    lines = ["FUNCTION FLUSH", "SELECT 1", "SET moved 1", "COPY moved copied DB 0", "MOVE moved 0"]
+    move.source.pipeline([line.split() for line in lines])
+    move.finish()
+
+
 def full_cache(move: Move) -> None:
     """Replies count against maxmemory, of which a fifth is free. Small keys surround large ones."""
     policy = move.random.choice(["allkeys-lru", "allkeys-random"])
@@ -229,6 +242,7 @@ WORKLOADS = [
     rewound_replica,
     every_command,
     optional_command,
+    replaced_contents,
     full_cache,
     expiring_keys,
     late_extension,

@@ -9,7 +9,6 @@ use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
-use std::mem;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,7 +17,6 @@ use super::redis_clocks::{self, Clocks, ahead_ms};
 use super::redis_commands::Translator;
 use super::redis_keys::{Keys, hash};
 pub use super::redis_target::Target;
-use super::redis_target::command;
 use super::replication::{self, Stream};
 use super::{
     Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Stop, Until, redis_comparison,
@@ -176,10 +174,7 @@ impl Replica<'_> {
             ));
         }
         self.target.delete(&gone)?;
-        let former = mem::replace(&mut self.libraries, names.libraries);
-        let gone = former.difference(&self.libraries);
-        self.target
-            .run(gone.map(|name| vec![command("deletelibrary", name)]))?;
+        self.replace_libraries(names.libraries)?;
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
         self.translator.shift_ms = self.clocks.target_ahead_ms - self.clocks.source_ahead_ms;
         self.progress.position = self.stream.offset;

@@ -1,6 +1,6 @@
 //! Applies the commands of Redis's stream, and records which keys they change.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Stop;
 use super::redis::Replica;
-use super::redis_commands::Command;
+use super::redis_commands::{ARRIVED, Command};
 use super::redis_keys::Meanwhile;
 use super::redis_target::{BATCH_BYTES, BATCH_JOBS, command, integers, with_fields};
 use super::redis_verdict::{MAX_FIELDS, NO_TTL};
@@ -23,6 +23,8 @@ use crate::resp::Value;
 /// A transaction with more bytes or commands is split.
 const JOB_BYTES: usize = 2 * STRING_PART;
 const JOB_COMMANDS: usize = 50_000;
+/// Commands that raftkv lacks, and that change only the key in their first argument.
+const COPIED_INSTEAD: &[&str] = &[ARRIVED, "xackdel", "xdelex", "xnack"];
 
 fn is_any(word: &[u8], names: &[&str]) -> bool {
     names
@@ -49,7 +51,29 @@ fn written_keys(words: &[Bytes]) -> Vec<&Bytes> {
     match table::spec(&words[0]) {
         Some(spec) if spec.is(DERIVE) && spec.name != "copy" => spec.keys(words).take(1).collect(),
         Some(spec) => spec.keys(words).collect(),
+        None if is_any(&words[0], COPIED_INSTEAD) => words.iter().skip(1).take(1).collect(),
         None => Vec::new(),
+    }
+}
+
+/// A command that cannot be repeated, because it would also affect what others keep in raftkv.
+#[derive(Clone, Copy)]
+enum Reset {
+    FlushKeys,
+    FlushLibraries,
+    Swap,
+}
+
+impl Reset {
+    fn of(words: &[Bytes]) -> Option<Self> {
+        match words {
+            [name, ..] if is_any(name, &["flushdb"]) => Some(Self::FlushKeys),
+            [name, ..] if is_any(name, &["swapdb"]) => Some(Self::Swap),
+            [name, action, ..] if is_any(name, &["function"]) && is_any(action, &["flush"]) => {
+                Some(Self::FlushLibraries)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -61,11 +85,11 @@ impl Replica<'_> {
             let mut commands = Vec::new();
             for words in unit {
                 self.progress.changes += 1;
-                if is_any(&words[0], &["flushdb"]) {
+                if let Some(reset) = Reset::of(&words) {
                     self.queue(mem::take(&mut commands), &mut jobs);
                     self.apply(&mem::take(&mut jobs))?;
                     self.progress.writes += 1;
-                    self.target.delete(&self.keys.replace(HashSet::new()))?;
+                    self.reset(reset)?;
                 } else {
                     self.record(words, &mut commands);
                 }
@@ -74,6 +98,33 @@ impl Replica<'_> {
         }
         self.apply(&jobs)?;
         self.progress.position = self.stream.offset;
+        Ok(())
+    }
+
+    fn reset(&mut self, reset: Reset) -> Result<(), Stop> {
+        match reset {
+            Reset::FlushKeys => Ok(self.target.delete(&self.keys.replace(HashSet::new()))?),
+            Reset::FlushLibraries => Ok(self.replace_libraries(BTreeSet::new())?),
+            Reset::Swap => Err(Stop::Lost("SWAPDB has replaced the source's keys".into())),
+        }
+    }
+
+    /// Deletes the imported libraries that are not among these.
+    pub(super) fn replace_libraries(&mut self, names: BTreeSet<Bytes>) -> Result<(), Error> {
+        let former = mem::replace(&mut self.libraries, names);
+        let gone = former.difference(&self.libraries);
+        for result in self
+            .target
+            .run(gone.map(|name| vec![command("deletelibrary", name)]))?
+        {
+            // The import of another database or shard may have deleted it first.
+            if let Err(error) = result
+                && !is_about_keys(&error)
+                && error.kind() != Kind::Usage
+            {
+                return Err(error);
+            }
+        }
         Ok(())
     }
 

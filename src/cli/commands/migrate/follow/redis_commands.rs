@@ -10,6 +10,9 @@ use crate::resp::number::integer;
 /// Times from this Unix millisecond on are not shifted, which could exceed the TTL limit.
 const FAR_MS: i64 = 1 << 45;
 
+/// Stands for a command that has brought its key from a database that is not followed.
+pub const ARRIVED: &str = "arrived";
+
 pub type Command = Vec<Bytes>;
 
 pub struct Translator {
@@ -107,7 +110,8 @@ fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
 }
 
 impl Translator {
-    /// The error says why the import cannot continue.
+    /// The caller carries out `FLUSHDB`, `SWAPDB`, `FUNCTION FLUSH` and [`ARRIVED`] itself. The error
+    /// says why the import cannot continue.
     pub fn translate(&mut self, words: Command) -> Result<Vec<Command>, String> {
         let Some(mut words) = redis_forms::accepted(words) else {
             return Ok(Vec::new());
@@ -115,10 +119,6 @@ impl Translator {
         let name = words[0].to_ascii_lowercase();
         let number = |place: usize| words.get(place).and_then(|it| integer(it));
         let (own, is_selected) = (Some(self.database), self.selected == self.database);
-        let from_elsewhere = || {
-            let name = name.to_ascii_uppercase().escape_ascii().to_string();
-            format!("{name} has brought keys from another database, which is not followed")
-        };
         match &name[..] {
             b"select" => self.selected = number(1).unwrap_or(-1),
             b"ping" | b"replconf" | b"publish" | b"spublish" | b"script" | b"pfcount" => {}
@@ -132,26 +132,28 @@ impl Translator {
             b"function" if let Some(loads) = redis_forms::restored_libraries(&words) => {
                 return Ok(loads);
             }
-            // The caller skips a flush, which could remove others' libraries.
             b"function" => return Ok(vec![words]),
             b"flushall" | b"flushdb" if is_selected || name == b"flushall" => {
                 return Ok(vec![vec!["flushdb".into()]]);
             }
             b"swapdb" if number(1) != number(2) && (number(1) == own || number(2) == own) => {
-                return Err(from_elsewhere());
+                return Ok(vec![words]);
             }
             b"swapdb" => {}
-            b"move" if number(2) == own => return Err(from_elsewhere()),
+            b"move" if number(2) == own => return Ok(vec![vec![ARRIVED.into(), words[1].clone()]]),
             b"move" if is_selected && words.len() > 1 => {
                 return Ok(vec![vec!["del".into(), words[1].clone()]]);
             }
             b"copy" if words.len() > 2 => {
                 let option = (3..words.len()).rfind(|place| is(&words[*place], "db"));
                 if option.map_or(Some(self.selected), |place| number(place + 1)) == own {
+                    if !is_selected {
+                        return Ok(vec![vec![ARRIVED.into(), words[2].clone()]]);
+                    }
                     // The source passes on only a copy that it has made.
                     words.truncate(3);
                     words.push("replace".into());
-                    return is_selected.then(|| vec![words]).ok_or_else(from_elsewhere);
+                    return Ok(vec![words]);
                 }
             }
             b"eval" | b"evalsha" => {
@@ -263,13 +265,9 @@ mod tests {
                         COPY c d DB 1; COPY c e DB 2";
         let expected = "flushdb; del b; COPY c e replace";
         assert_eq!(translated(commands).unwrap(), expected);
-        for commands in [
-            "SWAPDB 2 0",
-            "SELECT 0; MOVE k 2",
-            "SELECT 0; COPY a b DB 2",
-        ] {
-            assert!(translated(commands).is_err(), "{commands}");
-        }
+        let inward = "SWAPDB 2 0; SWAPDB 0 2; SELECT 0; MOVE k 2; COPY a b DB 2";
+        let expected = "SWAPDB 2 0; SWAPDB 0 2; arrived k; arrived b";
+        assert_eq!(translated(inward).unwrap(), expected);
     }
 
     #[test]
@@ -320,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_command_ends_the_import_only_if_its_effect_cannot_be_repeated() {
-        for commands in ["SWAPDB 0 2", "EVAL x 0", "EVALSHA x 0"] {
+        for commands in ["EVAL x 0", "EVALSHA x 0"] {
             assert!(translated(commands).is_err(), "{commands}");
         }
         let elsewhere = "SWAPDB 2 2; PUBLISH c m; SELECT 1; FLUSHDB; MOVE k 3; COPY a b";

@@ -420,6 +420,25 @@ fn writes_to_another_database_do_not_restart_the_comparison_at_the_switch() {
 }
 
 #[test]
+fn a_command_that_cannot_be_repeated_is_replaced_by_a_copy_of_its_key() {
+    for commands in [
+        "SELECT 1; MOVE a 0",
+        "SELECT 1; COPY b a DB 0",
+        "XACKDEL a g IDS 1 1-0",
+        "XDELEX a DELREF IDS 1 1-0",
+        "XNACK a g FAIL IDS 1 1-0",
+    ] {
+        let mut redis = Redis::with("");
+        run(&redis.keys, "SET a 1");
+        redis.send(commands);
+        let target = store("");
+        let (followed, skipped) = redis.follow_into(&target, "");
+        assert_eq!((followed.is_equal(), skipped), (true, 0), "{commands}");
+        assert_eq!(run(&target, "GET a"), "1", "{commands}");
+    }
+}
+
+#[test]
 fn changed_keys_come_in_pages_until_they_are_forgotten() {
     let clerk = store("");
     let names = Vec::from_iter((0..200).map(|it| format!("{it:0900}")));
