@@ -55,6 +55,8 @@ pub(super) struct Replica<'a> {
     pub progress: Progress,
     pub report: &'a Report,
     remarks: Cell<u64>,
+    /// The warning about the last new copy that lacked most keys.
+    loss: Option<String>,
 }
 
 /// Copies the source, and follows it until the switch.
@@ -94,9 +96,15 @@ pub fn follow<'a>(
         progress: Progress::default(),
         report,
         remarks: Cell::new(0),
+        loss: None,
     };
     replica.copy(file, interrupt)?;
-    super::run(&mut replica, until, interrupt, report)
+    let followed = super::run(&mut replica, until, interrupt, report);
+    // The warning may have scrolled away long before the switch.
+    if let Some(warning) = &replica.loss {
+        report.note(warning);
+    }
+    followed
 }
 
 fn download(url: &Url, interrupt: &Interrupt, report: &Report) -> Result<(File, Stream), Failure> {
@@ -165,10 +173,16 @@ impl Replica<'_> {
             let why = format!("its RDB file is unusable: {error}. Import without --follow");
             unreadable(url, &io::Error::other(why))
         })?;
+        let imported = self.keys.count();
         // Deleting comes first, because it makes room for the copy.
         let gone = self.keys.replace(names.key_hashes);
-        if !gone.is_empty() {
-            let count = gone.len();
+        let count = gone.len();
+        if count > imported / 2 {
+            self.report.note(self.loss.insert(format!(
+                "warning: the source has lost {count} of its {imported} keys, so they are deleted \
+                 in raftkv too. Check its data before you start the application"
+            )));
+        } else if count > 0 {
             self.report.note(&format!(
                 "deleting {count} keys that the source no longer has"
             ));
