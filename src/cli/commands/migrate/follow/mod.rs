@@ -133,6 +133,11 @@ trait Source {
     /// Compares a bounded number of keys, while clients write.
     fn compare_some(&mut self) -> Result<Compared, Stop>;
 
+    /// How many changed keys the switch would have to read again.
+    fn keys_to_compare(&self) -> usize {
+        0
+    }
+
     /// Completes the comparison, and reports all of its results.
     fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop>;
 
@@ -297,8 +302,12 @@ impl<S: Source> Driver<'_, S> {
         let head = self.source.head()?;
         let progress = self.source.progress();
         let lag = head.saturating_sub(progress.position);
+        let waiting = match self.source.keys_to_compare() {
+            0 => String::new(),
+            count => format!(", {count} changed keys to compare"),
+        };
         Ok(format!(
-            "{} changes applied, lag {lag} {}",
+            "{} changes applied, lag {lag} {}{waiting}",
             progress.changes,
             S::UNIT
         ))

@@ -263,6 +263,10 @@ impl Source for Replica<'_> {
         self.compare_before_switch()
     }
 
+    fn keys_to_compare(&self) -> usize {
+        self.keys.waiting_count()
+    }
+
     fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
         self.compare_at_switch(comparison)
     }

@@ -58,6 +58,10 @@ impl Keys {
         self.owned.len()
     }
 
+    pub fn waiting_count(&self) -> usize {
+        self.queue.len()
+    }
+
     pub fn owns(&self, key: &[u8]) -> bool {
         self.owned.contains(&hash(key))
     }
@@ -169,6 +173,7 @@ mod tests {
         for key in ["large", "small", "small"] {
             keys.written(key.as_bytes(), now);
         }
+        assert_eq!(keys.waiting_count(), 2);
         assert!(keys.take_due(now, 9).is_empty());
         assert_eq!(keys.take_due(now + DELAY, 9), ["small"]);
         assert!(keys.take_due(now + Duration::from_secs(59), 9).is_empty());
