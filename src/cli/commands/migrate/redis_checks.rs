@@ -20,6 +20,12 @@ pub fn note_surroundings(server: &Server, follows: bool, report: &Report) {
     }
     if server.is_shard() {
         report.note("this is one node of a Redis Cluster: import each primary");
+        if server.slots.is_none() {
+            report.note(
+                "warning: the source refuses CLUSTER NODES, so moved slots go unnoticed, and \
+                 --follow counts the keys of other shards as differences",
+            );
+        }
     }
     let mut needed = OVERHEAD_BYTES;
     if follows && info.field("repl_backlog_active") == "0" {
@@ -45,9 +51,7 @@ pub fn obstacle_to_following(server: &mut Server, report: &Report) -> io::Result
         Some(_) => {}
         None => report.note("warning: PSYNC is not checked, because the source refuses MULTI"),
     }
-    let mut commands = vec!["REPLCONF capa eof", "SCAN 0 COUNT 1", "PTTL key"];
-    commands.extend(server.is_shard().then_some("CLUSTER NODES"));
-    for command in commands {
+    for command in ["REPLCONF capa eof", "SCAN 0 COUNT 1", "PTTL key"] {
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
         // Rights are checked before a redirection. Those to keys are checked with the real keys.
         if let Err(why) = server.call(&words)?

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::rdb::unix_ms;
 use super::redis::{Stop, unexpected};
 use super::redis_pages::{Extent, Pages, reply_bytes};
 use super::redis_replies::{Tree, count};
@@ -219,9 +220,11 @@ impl Reader<'_, '_> {
         let row = vec![group.clone(), last, info.field("entries-read", "")];
         self.row(RowType::Group, row)?;
         // Redis reports idle times, and rows hold Unix times.
-        let now_ms = match &self.call(&[b"TIME"])?.words()[..] {
+        let clock = self.server.call(&[b"TIME"])?.unwrap_or(Tree::Null).words();
+        let now_ms = match &clock[..] {
             [seconds, micros] => number(seconds).saturating_mul(1000) + number(micros) / 1000,
-            _ => return Err(unexpected(Reply::Null).into()),
+            // `TIME` is not among the read commands. The local clock also keeps the idle times.
+            _ => unix_ms().unsigned_abs(),
         };
         let time = |idle: &[u8]| Bytes::from(now_ms.saturating_sub(number(idle)).to_string());
         for consumer in self.call(&[b"XINFO", b"CONSUMERS", key, &group])?.items() {

@@ -14,6 +14,7 @@ use super::{AT_ONCE, LONG, load, serve};
 use crate::cli::commands::migrate::follow::{self, Followed, Until};
 use crate::cli::commands::migrate::rdb::{self, Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, read};
+use crate::cli::commands::migrate::redis_checks::obstacle_to_following;
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
@@ -100,7 +101,7 @@ impl Redis {
         let bytes = match Vec::from_iter(command.split(' '))[..] {
             ["REPLCONF", "ACK", _] => Vec::new(),
             ["REPLCONF", ..] => b"+OK\r\n".to_vec(),
-            ["TIME"] => b"-NOPERM\r\n".to_vec(),
+            ["TIME"] | ["CLUSTER" | "READONLY" | "MULTI", ..] => b"-NOPERM\r\n".to_vec(),
             ["FUNCTION", ..] => b"*0\r\n".to_vec(),
             ["INFO", ..] => {
                 let offset = START + self.stream.len();
@@ -497,6 +498,19 @@ fn a_copy_is_inconsistent_only_if_its_keys_were_certainly_written() {
             "the source is misjudged {case}"
         );
     }
+}
+
+#[test]
+fn a_shard_needs_no_right_to_its_slots_or_its_clock() {
+    let mut source = Redis::with("");
+    run(&source.keys, "XADD s 1-0 f v; XGROUP CREATE s g 0");
+    source.info = "cluster_enabled:1".into();
+    let url = source.start();
+    let mut server = Server::open(&url, LONG).unwrap();
+    let target = store("");
+    let report = load(&target, |sink| read(&mut server, sink).unwrap());
+    assert_eq!(run(&target, "KEYS *"), "s");
+    assert_eq!(obstacle_to_following(&mut server, &report).unwrap(), None);
 }
 
 #[test]
