@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
@@ -73,14 +74,20 @@ impl Url {
         })
     }
 
-    /// Another server, with the same credentials.
-    pub(super) fn at(&self, address: &str) -> Self {
-        Self {
-            address: address.into(),
-            database: 0,
-            ..self.clone()
+    /// Where to reach a server that the source names. A loopback address means the source's host.
+    pub(super) fn locate(&self, peer: &str) -> String {
+        match (self.address.rsplit_once(':'), peer.rsplit_once(':')) {
+            (Some((own, _)), Some((host, port))) if is_local(host) && !is_local(own) => {
+                format!("{own}:{port}")
+            }
+            _ => peer.into(),
         }
     }
+}
+
+fn is_local(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback() || ip.is_unspecified())
 }
 
 /// Why reading ended early.
@@ -304,15 +311,32 @@ pub(super) fn unreadable(url: &Url, error: &io::Error) -> Failure {
 
 pub(super) fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
     let mut redis = Client::connect_to_source(&url.address, url.tls.as_ref(), timeout)?;
+    log_in(&mut redis, url)?;
+    if url.database != 0 {
+        text(redis.call(&[b"SELECT", url.database.to_string().as_bytes()])?)?;
+    }
+    Ok(redis)
+}
+
+/// Connects to a server that the source names. Another service may have that address by now, so
+/// only a Redis that requires a login for `INFO` gets the password.
+pub(super) fn connect_to_peer(url: &Url, peer: &str, timeout: Duration) -> io::Result<Client> {
+    let mut redis = Client::connect_to_source(&url.locate(peer), url.tls.as_ref(), timeout)?;
+    if let Reply::Error(why) = redis.call(&[b"INFO"])?
+        && (why.starts_with("NOAUTH") || why.starts_with("NOPERM"))
+    {
+        log_in(&mut redis, url)?;
+    }
+    Ok(redis)
+}
+
+fn log_in(redis: &mut Client, url: &Url) -> io::Result<()> {
     if !url.login.is_empty() {
         let login = url.login.iter().map(Vec::as_slice);
         let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
         text(redis.call(&words)?)?;
     }
-    if url.database != 0 {
-        text(redis.call(&[b"SELECT", url.database.to_string().as_bytes()])?)?;
-    }
-    Ok(redis)
+    Ok(())
 }
 
 fn text(reply: Reply) -> io::Result<Vec<u8>> {

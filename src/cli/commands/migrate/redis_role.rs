@@ -1,14 +1,14 @@
 //! Decides whether a Redis source holds the application's current data.
 //!
 //! A replica can be behind, and a primary does not know that one of its replicas was promoted. So
-//! the import also asks the servers that the source names, with the source's credentials.
+//! the import also asks the servers that the source names.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::redis::{Url, connect};
+use super::redis::{Url, connect_to_peer};
 use super::redis_replies::{Info, text};
 use super::redis_server::Server;
 use super::sink::Report;
@@ -160,7 +160,7 @@ fn wait_until(server: &mut Server, is_done: impl Fn(&Info) -> bool) -> io::Resul
 
 /// Not retried: a peer's address may be unreachable from here, and the application is waiting.
 fn ask_peer(source: &Url, address: &str) -> io::Result<Info> {
-    let info = Info::read(&mut connect(&source.at(address), PEER_TIMEOUT)?)?;
+    let info = Info::read(&mut connect_to_peer(source, address, PEER_TIMEOUT)?)?;
     if info.history().is_empty() {
         return Err(io::Error::other("it refuses INFO"));
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{BufRead, Seek, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use super::{AT_ONCE, LONG, load, serve};
 use crate::cli::commands::migrate::follow::{self, Followed, Until};
 use crate::cli::commands::migrate::rdb::{self, Selection, unix_ms};
-use crate::cli::commands::migrate::redis::{Url, read};
+use crate::cli::commands::migrate::redis::{Url, connect_to_peer, read};
 use crate::cli::commands::migrate::redis_checks::obstacle_to_following;
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
@@ -46,6 +46,17 @@ struct Redis {
     info: String,
     /// One of these runs before each `SCAN`, which returns one key.
     on_scan: VecDeque<Event>,
+}
+
+fn serve_commands(
+    answer: impl Fn(&str, &TcpStream) -> Option<()> + Send + Sync + 'static,
+) -> SocketAddr {
+    serve(move |socket| {
+        let mut lines = (&mut *socket).lines().map_while(Result::ok);
+        let count = lines.next()?[1..].parse().unwrap();
+        let words: Vec<_> = lines.skip(1).step_by(2).take(count).collect();
+        answer(&words.join(" "), socket.get_ref())
+    })
 }
 
 /// Has no TTLs and no checksum.
@@ -144,12 +155,7 @@ impl Redis {
 
     fn start(self) -> Url {
         let redis = Mutex::new(self);
-        let address = serve(move |socket| {
-            let mut lines = (&mut *socket).lines().map_while(Result::ok);
-            let count = lines.next()?[1..].parse().unwrap();
-            let words: Vec<_> = lines.skip(1).step_by(2).take(count).collect();
-            redis.lock().answer(&words.join(" "), socket.get_ref())
-        });
+        let address = serve_commands(move |command, socket| redis.lock().answer(command, socket));
         Url::parse(&format!("redis://:@{address}"), None).unwrap()
     }
 
@@ -511,6 +517,42 @@ fn a_shard_needs_no_right_to_its_slots_or_its_clock() {
     let report = load(&target, |sink| read(&mut server, sink).unwrap());
     assert_eq!(run(&target, "KEYS *"), "s");
     assert_eq!(obstacle_to_following(&mut server, &report).unwrap(), None);
+}
+
+#[test]
+fn only_a_peer_that_asks_for_a_login_gets_the_password() {
+    for (answer, gets_password) in [
+        ("-NOAUTH", true),
+        ("-NOPERM", true),
+        ("+role:master", false),
+        ("HTTP/1.1 400", false),
+    ] {
+        let (sender, commands) = crossbeam::channel::unbounded::<String>();
+        let peer = serve_commands(move |command, mut socket| {
+            sender.send(command.into()).ok()?;
+            write!(socket, "{answer}\r\n").ok()
+        });
+        let url = Url::parse(&format!("redis://:secret@{peer}"), None).unwrap();
+        drop(connect_to_peer(&url, &peer.to_string(), LONG));
+        assert_eq!(
+            commands.try_iter().any(|it| it == "AUTH secret"),
+            gets_password,
+            "{answer}"
+        );
+    }
+}
+
+#[test]
+fn a_loopback_peer_is_on_the_host_of_the_source() {
+    for (source, peer, expected) in [
+        ("a.invalid", "127.0.0.1:2", "a.invalid:2"),
+        ("a.invalid", "[::1]:2", "a.invalid:2"),
+        ("a.invalid", "b.invalid:2", "b.invalid:2"),
+        ("localhost", "127.0.0.2:2", "127.0.0.2:2"),
+    ] {
+        let url = Url::parse(&format!("redis://{source}"), None).unwrap();
+        assert_eq!(url.locate(peer), expected);
+    }
 }
 
 #[test]
