@@ -1,7 +1,7 @@
 //! Copies a database of a running Redis with `SCAN`. That is no snapshot, so the import reports if
 //! the source has changed meanwhile.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::rdb::unix_ms;
 use super::redis_collections::Reader;
 use super::redis_replies::{is_temporary, temporary};
 use super::redis_server::{Cursor, Server};
@@ -27,6 +28,8 @@ use crate::tls::Settings;
 
 /// How often a copy starts over.
 const MAX_RESTARTS: u32 = 10;
+/// How much earlier a key may expire than its TTL said on arrival.
+const TTL_TOLERANCE_MS: i64 = 1000;
 
 /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
 #[derive(Clone)]
@@ -137,10 +140,10 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     let is_whole = sink.prefix.is_empty() && server.info.databases().all(|it| it.0 == own);
     let mut before = Writes::of(server)?;
     let mut restarts = 0;
-    let mut names = Vec::new();
-    let mut earlier_names = HashSet::new();
-    while !copy_until_restart(server, database, sink, &mut names)? {
-        earlier_names.extend(names.drain(..));
+    let mut copied: Vec<Copied> = Vec::new();
+    let mut earlier: HashMap<u64, i64> = HashMap::new();
+    while !copy_until_restart(server, database, sink, &mut copied)? {
+        earlier.extend(copied.drain(..).map(|it| (it.name_hash, it.end_ms)));
         restarts += 1;
         if restarts > MAX_RESTARTS {
             return Err(io::Error::other("it keeps restarting").into());
@@ -155,27 +158,27 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
         redis_role::confirm(server, sink.report)?;
     }
     report_writes(before.zip(Writes::of(server)?), is_whole, sink.report);
-    for name in &names {
-        earlier_names.remove(name);
+    for key in &copied {
+        earlier.remove(&key.name_hash);
     }
-    if !earlier_names.is_empty() {
+    earlier.retain(|_, end_ms| *end_ms > unix_ms() + TTL_TOLERANCE_MS);
+    if !earlier.is_empty() {
         sink.report.is_inconsistent.set(true);
         sink.report.note(&format!(
             "{} keys that were copied before the restart are gone from the source. Check the \
              source, empty the database, and import again",
-            earlier_names.len()
+            earlier.len()
         ));
     }
     Ok(())
 }
 
-/// Returns false if the source restarts, after which it may have other data. Adds a hash of each
-/// key to `names`.
+/// Returns false if the source restarts, after which it may have other data.
 fn copy_until_restart(
     server: &mut Server,
     database: u8,
     sink: &mut Sink,
-    names: &mut Vec<u64>,
+    copied: &mut Vec<Copied>,
 ) -> Result<bool, Stop> {
     let run_id = server.run_id();
     for code in server.ask(|redis| libraries::of_redis(redis, sink))? {
@@ -187,11 +190,16 @@ fn copy_until_restart(
         && let Some(keys) = server.scan(&mut cursor, &pattern)?
     {
         sink.check_interrupt().map_err(Stop::Sink)?;
-        names.extend(keys.iter().map(|key| xxh3_64(key)));
-        copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?;
+        copied.extend(copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?);
     }
     server.refresh()?;
     Ok(server.run_id() == run_id)
+}
+
+pub(super) struct Copied {
+    name_hash: u64,
+    /// The local Unix time at which the key expires; `i64::MAX` without a TTL.
+    end_ms: i64,
 }
 
 /// Leaves out the keys that are gone.
@@ -200,9 +208,14 @@ pub(super) fn copy_keys(
     database: u8,
     keys: &[Bytes],
     sink: &mut Sink,
-) -> Result<(), Failure> {
-    let copied = redis_values::read(server, keys, Small::Paged, |server, fetched| {
+) -> Result<Vec<Copied>, Failure> {
+    let mut copied = Vec::new();
+    let result = redis_values::read(server, keys, Small::Paged, |server, fetched| {
         let name = keys[fetched.index].clone();
+        copied.push(Copied {
+            name_hash: xxh3_64(&name),
+            end_ms: unix_ms().saturating_add_unsigned(fetched.ttl.left_ms().unwrap_or(u64::MAX)),
+        });
         let key = Key { database, name };
         match copy_key(server, &key, fetched, sink) {
             Err(Stop::Key(why)) => {
@@ -213,7 +226,8 @@ pub(super) fn copy_keys(
             other => other,
         }
     });
-    copied.map_err(|stop| stop.into_failure(server.url))
+    result.map_err(|stop| stop.into_failure(server.url))?;
+    Ok(copied)
 }
 
 fn copy_key(server: &mut Server, key: &Key, fetched: Fetched, sink: &mut Sink) -> Result<(), Stop> {
@@ -256,12 +270,12 @@ impl Writes {
             // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
             server.call(&[b"DBSIZE"]).map(drop)?;
         }
-        server.refresh()?;
-        if let Some(last) = server.info.number("raft_last_write") {
+        let info = redis_role::info_on_writes(server)?;
+        if let Some(last) = info.number("raft_last_write") {
             return Ok(Some(Self::Last(last)));
         }
-        let since = server.info.number("rdb_changes_since_last_save");
-        let saved_at = server.info.number("rdb_last_save_time");
+        let since = info.number("rdb_changes_since_last_save");
+        let saved_at = info.number("rdb_last_save_time");
         Ok(saved_at
             .zip(since)
             .map(|(saved_at, since)| Self::Counted { saved_at, since }))

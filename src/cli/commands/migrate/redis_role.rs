@@ -136,13 +136,33 @@ fn judge(server: &mut Server) -> io::Result<Verdict> {
             });
         }
     };
-    let has_all = |it: &Info| it.history() == primary.history() && it.offset() >= primary.offset();
-    if !wait_until(server, has_all)? {
+    if !catch_up(server, &primary)? {
         return Ok(Verdict::Doubtful(
             "the source is a replica that stays behind its primary".into(),
         ));
     }
     Ok(judge_primary(server, &primary))
+}
+
+/// The `INFO` that counts the application's writes. For a replica that is its primary's, once the
+/// replica has those writes: its own count includes expiries, and omits a full synchronization.
+pub fn info_on_writes(server: &mut Server) -> io::Result<Info> {
+    server.refresh()?;
+    if !server.info.is_raftkv()
+        && server.info.field("slave_read_only") == "1"
+        && !server.info.is_link_down()
+        && let Ok(primary) = find_primary(server)
+        && catch_up(server, &primary)?
+    {
+        return Ok(primary);
+    }
+    Ok(server.info.clone())
+}
+
+fn catch_up(server: &mut Server, primary: &Info) -> io::Result<bool> {
+    wait_until(server, |it| {
+        it.history() == primary.history() && it.offset() >= primary.offset()
+    })
 }
 
 /// Returns false after [`MAX_LAG`].

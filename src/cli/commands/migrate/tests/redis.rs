@@ -159,6 +159,12 @@ impl Redis {
         Url::parse(&format!("redis://:@{address}"), None).unwrap()
     }
 
+    fn copy(self) -> Report {
+        let url = self.start();
+        let mut server = Server::open(&url, LONG).unwrap();
+        load(&store(""), |sink| read(&mut server, sink).unwrap())
+    }
+
     /// Runs `after_copy` in the target. Also returns how many commands were skipped.
     fn follow_into(self, target: &Clerk, after_copy: &str) -> (Followed, u64) {
         self.follow_until(target, after_copy, AT_ONCE, &Interrupt::that_ends())
@@ -552,6 +558,43 @@ fn a_loopback_peer_is_on_the_host_of_the_source() {
     ] {
         let url = Url::parse(&format!("redis://{source}"), None).unwrap();
         assert_eq!(url.locate(peer), expected);
+    }
+}
+
+#[test]
+fn the_writes_at_a_replica_are_counted_by_its_primary() {
+    const INFO: &str = "master_replid:a\nrdb_last_save_time:1\nrdb_changes_since_last_save:";
+    // Only the replica counts an expiry, and only the primary a write that arrives in an RDB file.
+    for (at_replica, at_primary) in [(1, 0), (0, 1)] {
+        let count = Arc::new(Mutex::new(0));
+        let told = count.clone();
+        let primary = serve_commands(move |_, mut socket| {
+            let text = format!("{INFO}{}", *told.lock());
+            write!(socket, "${}\r\n{text}\r\n", text.len()).ok()
+        });
+        let port = primary.port();
+        let role =
+            format!("role:slave\nslave_read_only:1\nmaster_host:127.0.0.1\nmaster_port:{port}");
+        let mut source = Redis::with("SET a 1");
+        source.info = format!("{role}\n{INFO}0");
+        source.on_scan.push_back(Box::new(move |source| {
+            source.info = format!("{role}\n{INFO}{at_replica}");
+            *count.lock() = at_primary;
+        }));
+        assert_eq!(source.copy().is_inconsistent.get(), at_primary == 1);
+    }
+}
+
+#[test]
+fn a_key_that_expires_during_a_restart_is_not_lost() {
+    for (ttl, is_lost) in [("PX 900", false), ("EX 9000", true), ("KEEPTTL", true)] {
+        let mut source = Redis::with(&format!("SET a 1 {ttl}; SET b 1 {ttl}; SET c 1 {ttl}"));
+        source.on_scan.push_back(Box::new(|_| {}));
+        source.on_scan.push_back(Box::new(|source| {
+            source.info = "run_id:restarted".into();
+            source.write("DEL a b c");
+        }));
+        assert_eq!(source.copy().is_inconsistent.get(), is_lost, "{ttl}");
     }
 }
 
