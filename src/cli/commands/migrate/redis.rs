@@ -16,7 +16,7 @@ use super::redis_collections::Reader;
 use super::redis_replies::{is_temporary, temporary};
 use super::redis_server::{Cursor, Server};
 use super::redis_values::{self, Fetched, Small, Value};
-use super::sink::{Report, Sink};
+use super::sink::Sink;
 use super::{libraries, redis_role};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
@@ -157,7 +157,7 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     } else {
         redis_role::confirm(server, sink.report)?;
     }
-    report_writes(before.zip(Writes::of(server)?), is_whole, sink.report);
+    report_writes(before.zip(Writes::of(server)?), is_whole, sink);
     for key in &copied {
         earlier.remove(&key.name_hash);
     }
@@ -297,10 +297,14 @@ impl Writes {
 }
 
 /// `is_whole`: whether every change at the server concerns the import.
-fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, report: &Report) {
+fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, sink: &Sink) {
     const ADVICE: &str = "Stop its writers and import again, or use --follow";
+    let report = sink.report;
     match counts {
         Some((before, after)) if before == after => {}
+        _ if sink.loader.is_none() => {
+            report.note("the source may be in use: without --follow, stop its writers first");
+        }
         Some((before, after)) if is_whole && before.proves_write(after) => {
             report.is_inconsistent.set(true);
             report.note(&format!(
