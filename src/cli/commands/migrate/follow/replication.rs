@@ -4,6 +4,7 @@
 //! has reached. `FAILOVER` therefore does not choose it, and `WAIT` does not count it. It announces
 //! no port, so Sentinel cannot promote it. [`withdrawal`] covers the other uses of replicas.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,6 +31,8 @@ const ACK_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_SILENCE: Duration = Duration::from_secs(25);
 const LOST: &str = "the source no longer has the changes since the connection was lost";
 const MAX_LINE: u64 = 4096;
+/// The most attempts to download one file. Each makes the source fork, which may be why it fails.
+const MAX_TRANSFERS: u32 = 5;
 
 /// The commands that follow the RDB file.
 pub struct Stream {
@@ -137,10 +140,16 @@ fn refusal(reply: &str) -> io::Error {
 /// Downloads the RDB file, and starts to read the stream.
 pub fn start(url: &Url, interrupt: &Interrupt) -> io::Result<(File, Stream)> {
     let is_wanted = &|| !interrupt.is_set();
-    retry::run(is_wanted, || start_once(url, is_wanted))
+    let transfers = Cell::new(0);
+    let may_retry = &|| is_wanted() && transfers.get() < MAX_TRANSFERS;
+    retry::run(may_retry, || start_once(url, is_wanted, &transfers))
 }
 
-fn start_once(url: &Url, is_wanted: &dyn Fn() -> bool) -> io::Result<(File, Stream)> {
+fn start_once(
+    url: &Url,
+    is_wanted: &dyn Fn() -> bool,
+    transfers: &Cell<u32>,
+) -> io::Result<(File, Stream)> {
     let mut redis = connect(url, MAX_OUTAGE)?;
     let info = Info::read(&mut redis)?;
     if let Some(why) = withdrawal::reason(&mut redis, &info, Phase::Copying)? {
@@ -160,6 +169,7 @@ fn start_once(url: &Url, is_wanted: &dyn Fn() -> bool) -> io::Result<(File, Stre
     let Some((id, Ok(offset))) = start.map(|(id, offset)| (id.to_string(), offset.parse())) else {
         return Err(refusal(&reply));
     };
+    transfers.set(transfers.get() + 1);
     let file = download(&mut link.socket, is_wanted)?;
     shared.histories.lock().push(id.clone());
     let mut receiver = Receiver {

@@ -533,7 +533,7 @@ fn only_a_peer_that_asks_for_a_login_gets_the_password() {
         ("+role:master", false),
         ("HTTP/1.1 400", false),
     ] {
-        let (sender, commands) = crossbeam::channel::unbounded::<String>();
+        let (sender, commands) = crossbeam::channel::bounded::<String>(8);
         let peer = serve_commands(move |command, mut socket| {
             sender.send(command.into()).ok()?;
             write!(socket, "{answer}\r\n").ok()
@@ -596,6 +596,28 @@ fn a_key_that_expires_during_a_restart_is_not_lost() {
         }));
         assert_eq!(source.copy().is_inconsistent.get(), is_lost, "{ttl}");
     }
+}
+
+#[test]
+fn a_source_whose_transfers_fail_is_not_made_to_fork_again_and_again() {
+    let (sender, forks) = crossbeam::channel::bounded(1000);
+    let address = serve_commands(move |command, mut socket| {
+        if !command.starts_with("PSYNC") {
+            return socket.write_all(b"+OK\r\n").ok();
+        }
+        sender.send(()).ok()?;
+        socket.write_all(b"+FULLRESYNC history 0\r\n").ok()?;
+        None
+    });
+    let url = Url::parse(&format!("redis://:@{address}"), None).unwrap();
+    let clerk = &store("");
+    let report = Report::quiet();
+    let interrupt = Interrupt::that_ends();
+    let copy = |_: &File, _: Selection, _: &Interrupt| Ok::<_, Failure>(0);
+    let target = follow::redis::Target { clerk, database: 0 };
+    let server = Server::open(&url, LONG).unwrap();
+    assert!(follow::redis::follow(server, target, &copy, AT_ONCE, &interrupt, &report).is_err());
+    assert_eq!(forks.len(), 5);
 }
 
 #[test]
