@@ -301,6 +301,24 @@ def switch_reads_little_and_finds_foreign_writes(move: Move) -> None:
     assert move.gate.passed < FILLERS * FILLER_BYTES / 10, move.gate.passed
 
 
+def write_while_leases_are_read_fails_the_switch(move: Move) -> None:
+    empty(move.application)
+    # A watch begins by repeating the last revision.
+    move.application.put(b"last", b"")
+    for _ in range(100):
+        move.application.lease.LeaseGrant(pb.LeaseGrantRequest(TTL=3600), timeout=TIMEOUT)
+    with move.importing() as importer:
+        move.await_ready()
+        # The lookups take about 30,000 bytes, and the rest of the switch under 5,000.
+        move.gate.budget = move.gate.passed + 15_000
+        importer.terminate()
+        move.await_import(lambda: not move.gate.connected.is_set())
+        move.application.put(b"late", b"")
+        move.gate.connected.set()
+        move.await_exit(1)
+    contains(move.log.read_text(), "clients still write")
+
+
 def expiring_leases_are_no_activity(move: Move) -> None:
     # One lease ends each second, for longer than the import may take.
     for seconds in range(3 * TIMEOUT, 1, -1):
@@ -394,6 +412,7 @@ def run(sandbox: Sandbox) -> None:
     checks = [
         faults,
         switch_reads_little_and_finds_foreign_writes,
+        write_while_leases_are_read_fails_the_switch,
         expiring_leases_are_no_activity,
         way_back,
         certificates_and_users,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::etcd_client::{Client, Error};
 use super::etcd_inventory::{Inventory, Summary, between};
 use super::etcd_pages::Pages;
-use super::etcd_server::{KeyValue, TOO_LARGE, unreadable};
+use super::etcd_server::{KeyValue, Lease, TOO_LARGE, unreadable};
 use super::sink::Report;
 use super::spool::Appender;
 use crate::cli::error::Failure;
@@ -40,6 +40,9 @@ const TIME_TO_RECONNECT: Duration = Duration::from_secs(60);
 
 /// Revisions continue this far above the source's, in case that gets some more writes.
 const HEADROOM: Revision = 1_000_000;
+
+/// The source's leases by id; `None` for one that has ended.
+pub type Leases = BTreeMap<i64, Option<Lease>>;
 
 pub struct Settings<'a> {
     pub prefix: &'a [u8],
@@ -346,25 +349,42 @@ impl<'a> Copy<'a> {
         listed.map_err(|error| self.failed(error))
     }
 
-    /// Gives each lease its own TTL, and makes every watch that comes from the source list its keys
-    /// again. Returns the source's revision.
-    pub fn finish(&mut self) -> Result<Revision, Failure> {
-        let held = BTreeSet::from_iter(std::mem::take(&mut self.held).into_keys());
+    /// Asks the source for each lease that is copied.
+    pub fn read_leases(&mut self) -> Result<Leases, Failure> {
         // A session has a lease before it has a key.
         let copies_all = self.settings.prefix.is_empty() && self.settings.leased_ttl.is_none();
         let listed = copies_all.then(|| self.leases_of_source()).transpose()?;
-        let listed = listed.flatten().unwrap_or_default();
-        let ids = Vec::from_iter(held.union(&listed).copied());
-        let leases = self.etcd.leases(&ids).map_err(|error| self.failed(error))?;
+        let mut ids = listed.flatten().unwrap_or_default();
+        ids.extend(self.held.keys());
+        self.look_up(Vec::from_iter(ids))
+    }
+
+    fn look_up(&self, ids: Vec<i64>) -> Result<Leases, Failure> {
+        let found = self.etcd.leases(&ids).map_err(|error| self.failed(error))?;
+        Ok(ids.into_iter().zip(found).collect())
+    }
+
+    /// Gives each lease its own TTL, and makes every watch that comes from the source list its keys
+    /// again. Returns the source's revision.
+    pub fn finish(&mut self) -> Result<Revision, Failure> {
+        let leases = self.read_leases()?;
+        self.finish_with(leases)
+    }
+
+    /// As [`finish`](Self::finish), with leases that have just been read.
+    pub fn finish_with(&mut self, mut leases: Leases) -> Result<Revision, Failure> {
+        let held = BTreeSet::from_iter(std::mem::take(&mut self.held).into_keys());
+        let newer = Vec::from_iter(held.iter().copied().filter(|id| !leases.contains_key(id)));
+        leases.extend(self.look_up(newer)?);
         // Afterwards, because a member that has just been cut off still answers those lookups.
         let head = self.head().map_err(|error| self.failed(error))?;
         self.queue(Step::Compact(head.saturating_add(HEADROOM)))?;
         self.flush()?;
-        for (id, found) in ids.iter().zip(leases) {
-            let own = found.map(|it| lease(*id, it.granted, it.left.max(TIME_TO_RECONNECT)));
-            let ended = lease(*id, Duration::ZERO, Duration::ZERO);
+        for (id, found) in leases {
+            let own = found.map(|it| lease(id, it.granted, it.left.max(TIME_TO_RECONNECT)));
+            let ended = lease(id, Duration::ZERO, Duration::ZERO);
             match own {
-                _ if held.contains(id) => self.queue(Step::Lease(own.unwrap_or(ended)))?,
+                _ if held.contains(&id) => self.queue(Step::Lease(own.unwrap_or(ended)))?,
                 Some(own) => self.queue(Step::NewLease(own))?,
                 None => {}
             }

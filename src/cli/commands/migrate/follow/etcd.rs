@@ -11,7 +11,7 @@ use super::etcd_target::Target;
 use super::etcd_watch::{self, Change, Changes};
 use super::{Compared, Comparison, Followed, Progress, Source, Stop, Until};
 use crate::cli::commands::migrate::etcd_client::{COMPACTED, Error, REPLACED};
-use crate::cli::commands::migrate::etcd_copy::Copy;
+use crate::cli::commands::migrate::etcd_copy::{Copy, Leases};
 use crate::cli::commands::migrate::etcd_inventory::{Summary, between};
 use crate::cli::commands::migrate::etcd_pages::Pages;
 use crate::cli::commands::migrate::sink::Report;
@@ -34,6 +34,8 @@ struct Following<'a, 'b> {
     /// The number of outages when that comparison began.
     compared_outages: u64,
     target: Target<'b>,
+    /// Empty until the switch.
+    leases: Leases,
 }
 
 /// Follows the changes after the revision that was copied, and finishes the copy.
@@ -52,11 +54,12 @@ pub fn follow(
         pages: Pages::new(copy.settings.prefix),
         compared_outages: copy.etcd.outages(),
         target: Target::new(copy.clerk, copy.settings.prefix)?,
+        leases: Leases::new(),
         copy,
     };
     let mut followed = super::run(&mut following, until, interrupt, report)?;
     let compared = Instant::now();
-    following.copy.finish()?;
+    following.copy.finish_with(following.leases)?;
     followed.switch += compared.elapsed();
     Ok(followed)
 }
@@ -145,6 +148,17 @@ impl Following<'_, '_> {
         Ok(())
     }
 
+    /// Compares the pages that are left, or all of them after an outage.
+    fn compare_pages(&mut self) -> Result<(), Stop> {
+        self.restart_comparison_after_outage();
+        while self.pages.start.is_some() {
+            self.compare_page()?;
+            // This renews the leases.
+            self.copy.flush()?;
+        }
+        Ok(())
+    }
+
     /// Finds deletions that a compaction has hidden from a slow watch.
     fn compare_count(&mut self) -> Result<(), Stop> {
         loop {
@@ -209,12 +223,10 @@ impl Source for Following<'_, '_> {
     }
 
     fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
-        self.restart_comparison_after_outage();
-        while self.pages.start.is_some() {
-            self.compare_page()?;
-            // This renews the leases.
-            self.copy.flush()?;
-        }
+        self.compare_pages()?;
+        // This is most of the switch, so the checks for outages and for writes must come after it.
+        self.leases = self.copy.read_leases()?;
+        self.compare_pages()?;
         self.compare_count()?;
         Ok(self.target.compare_rest(&self.copy.inventory, comparison)?)
     }
