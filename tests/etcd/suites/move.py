@@ -190,6 +190,8 @@ class Move:
                 importer.terminate()
             self.await_exit(0)
         self.check_equal(keeps_order=fault is not source_is_replaced)
+        if fault is source_is_replaced and phase != "copy":
+            contains(self.log.read_text(), "warning: etcd no longer has")
 
 
 def member_crashes(move: Move) -> None:

@@ -29,7 +29,7 @@ pub const MAX_WATCH_RESPONSE: usize = 256 << 20;
 #[derive(Clone, Copy)]
 pub struct Method(&'static str, &'static str);
 
-pub const RANGE: Method = Method("KV/Range", "kv/range");
+const RANGE: Method = Method("KV/Range", "kv/range");
 pub const TIME_TO_LIVE: Method = Method("Lease/LeaseTimeToLive", "lease/timetolive");
 pub const LEASES: Method = Method("Lease/LeaseLeases", "lease/leases");
 pub const STATUS: Method = Method("Maintenance/Status", "maintenance/status");
@@ -208,6 +208,8 @@ pub struct Client {
     /// Only if the server does not speak gRPC.
     gateway: Option<Gateway>,
     token: Option<String>,
+    /// That of the first reply with keys or a revision; 0 until then.
+    cluster_id: u64,
     /// The failed attempts of this client and its forks.
     outages: Arc<AtomicU64>,
 }
@@ -222,6 +224,7 @@ impl Client {
             connection: None,
             gateway: None,
             token: None,
+            cluster_id: 0,
             outages: Arc::default(),
         };
         let request = pb::StatusRequest {};
@@ -245,6 +248,7 @@ impl Client {
             connection: None,
             gateway: (self.gateway.is_some()).then(|| Gateway::new(&self.url, self.timeout)),
             token: self.token.clone(),
+            cluster_id: self.cluster_id,
             outages: self.outages.clone(),
         }
     }
@@ -276,6 +280,23 @@ impl Client {
             }
             result
         })
+    }
+
+    /// Reads only from the cluster that answered first. A member that has lost its data can come
+    /// back as a cluster of its own, while the application continues on the other members.
+    pub fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+        let reply: pb::RangeResponse = self.call(RANGE, request)?;
+        let id = reply.header.as_ref().map_or(0, |it| it.cluster_id);
+        let first = self.cluster_id;
+        if first != 0 && id != first {
+            return Err(Error::Refused(format!(
+                "it now belongs to cluster {id:x} instead of {first:x}. The keys imported so far \
+                 are kept. Find the cluster that the application uses, empty the target database, \
+                 and import again"
+            )));
+        }
+        self.cluster_id = id;
+        Ok(reply)
     }
 
     fn log_in(&mut self) -> Result<(), Error> {

@@ -132,6 +132,13 @@ impl<'a> Copy<'a> {
             }
         };
         self.revision = saved.revision;
+        if saved.deleted.len() > self.inventory.len() / 2 {
+            self.report.note(&format!(
+                "warning: etcd no longer has {} of its {} keys, so they are deleted in raftkv too",
+                saved.deleted.len(),
+                self.inventory.len()
+            ));
+        }
         // Deletions come first, to make room. Their revisions are unknown.
         for key in saved.deleted {
             self.delete(key, 0)?;

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::etcd_client::{Client, Error, RANGE};
+use super::etcd_client::{Client, Error};
 use super::etcd_server::{KeyValue, revision_of};
 use crate::etcd::pb::{RangeRequest, RangeResponse};
 use crate::users::prefix_end;
@@ -54,7 +54,7 @@ impl Pages {
 
     /// The next keys, ascending, which may be none; `None` after the last page.
     pub fn read(&mut self, etcd: &mut Client) -> Result<Option<Vec<KeyValue>>, Error> {
-        self.read_with(|request| etcd.call(RANGE, request))
+        self.read_with(|request| etcd.range(request))
     }
 
     fn read_with(

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::etcd_client::{Client, Error, LEASES, RANGE, REPLACED, STATUS, TIME_TO_LIVE, Url};
+use super::etcd_client::{Client, Error, LEASES, REPLACED, STATUS, TIME_TO_LIVE, Url};
 use super::etcd_pages::{Pages, range};
 use super::sink::{Report, Sink};
 use crate::cli::error::Failure;
@@ -77,7 +77,7 @@ impl Client {
             count_only: true,
             ..range(prefix)
         };
-        let reply: pb::RangeResponse = self.call(RANGE, &request)?;
+        let reply = self.range(&request)?;
         let head = revision_of(&reply)?;
         (head >= seen).then_some(head).ok_or(Error::Lost(REPLACED))
     }
@@ -89,7 +89,7 @@ impl Client {
             count_only: true,
             ..range(prefix)
         };
-        let reply: pb::RangeResponse = self.call(RANGE, &request)?;
+        let reply = self.range(&request)?;
         Ok(reply.count.unsigned_abs())
     }
 

@@ -29,6 +29,7 @@ struct Etcd {
     /// The granted and the remaining seconds of each lease.
     leases: BTreeMap<u64, [i64; 2]>,
     was_read: bool,
+    is_other_cluster: bool,
     /// Replaces the response of the first watch.
     watch_end: Option<Value>,
     /// Replaces the history when the first watch begins.
@@ -93,7 +94,8 @@ impl Etcd {
         });
         keys.retain(|key, _| *key.as_bytes() >= *start && (end == [0] || *key.as_bytes() < *end));
         let page = Vec::from_iter(keys.values().take(1));
-        let header = json!({"revision": head.to_string()});
+        let id = if self.is_other_cluster { "2" } else { "1" };
+        let header = json!({"cluster_id": id, "revision": head.to_string()});
         json!({"header": header, "kvs": page, "more": keys.len() > 1, "count": keys.len()})
     }
 
@@ -112,6 +114,7 @@ impl Etcd {
             // A watch breaks after three revisions.
             _ => {
                 if let Some(restored) = self.restored.take() {
+                    self.is_other_cluster = restored.is_other_cluster;
                     self.history = restored.history;
                 }
                 let start = number(&request["create_request"]["start_revision"]);
@@ -292,6 +295,18 @@ fn an_etcd_with_another_history_at_the_same_revision_is_copied_again() {
         "30 101",
         "the old history was kept"
     );
+}
+
+#[test]
+fn another_cluster_at_the_same_address_fails_the_import_and_deletes_nothing() {
+    let mut etcd = Etcd::with(&[(20, "a"), (101, "b")]);
+    let mut other = Etcd::with(&[(101, "b")]);
+    other.is_other_cluster = true;
+    etcd.restored = Some(Box::new(other));
+    let target = store("");
+    let error = etcd.copy_into(&target, "", follow).unwrap_err();
+    assert!(error.to_string().contains("2 instead of 1"), "{error}");
+    assert_eq!(run(&target, "GET a"), "20");
 }
 
 #[test]
