@@ -3,6 +3,7 @@
 //!
 //! A library belongs to no key or database, so `--prefix` leaves all of them out.
 
+use std::cell::Cell;
 use std::io::{self, Write};
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use serde_json::Value;
 
 use super::redis::unexpected;
 use super::redis_replies::{Info, is_temporary};
+use super::retry::{self, Transient};
 use super::sink::Sink;
 use crate::cli::error::Failure;
 use crate::cli::loader::forecast::leader_status;
@@ -22,6 +24,8 @@ use crate::resp;
 
 /// The first cluster version with function libraries.
 const CLUSTER_VERSION: u32 = 6;
+/// A library that is too complex also times out, and each attempt delays all scripts for a second.
+const MAX_RETRIES: u32 = 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,9 +49,25 @@ pub fn unsupported_at(version: u32) -> Option<String> {
     })
 }
 
+struct LoadError(Error);
+
+impl Transient for LoadError {
+    fn is_transient(&self) -> bool {
+        let signs = ["; try again", "takes too long to compile"];
+        matches!(&self.0, Error::No { reason, .. } if signs.iter().any(|it| reason.contains(it)))
+    }
+}
+
+/// Repeats a load while the compiler times out, as it does on a busy node.
+pub(super) fn retried<T>(mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let retries = Cell::new(0);
+    let is_wanted = || retries.replace(retries.get() + 1) < MAX_RETRIES;
+    retry::run(&is_wanted, || attempt().map_err(LoadError)).map_err(|error| error.0)
+}
+
 /// Runs a command that loads libraries. An older leader would only call it unknown.
-fn load(clerk: &Clerk, words: Vec<Bytes>) -> Result<(), Error> {
-    let error = match execute(clerk, words).flatten() {
+pub(super) fn load(clerk: &Clerk, words: Vec<Bytes>) -> Result<(), Error> {
+    let error = match retried(|| execute(clerk, words.clone()).flatten()) {
         Err(error) if matches!(error.kind(), Kind::No | Kind::Usage) => error,
         other => return other.map(drop),
     };

@@ -12,6 +12,7 @@ use super::redis_commands::{ARRIVED, Command};
 use super::redis_keys::Meanwhile;
 use super::redis_target::{BATCH_BYTES, BATCH_JOBS, command, integers, with_fields};
 use super::redis_verdict::{MAX_FIELDS, NO_TTL};
+use crate::cli::commands::migrate::libraries;
 use crate::cli::loader::{STRING_PART, is_about_keys};
 use crate::client::{Error, Kind, transaction};
 use crate::kv::MAX_MESSAGE;
@@ -85,11 +86,15 @@ impl Replica<'_> {
             let mut commands = Vec::new();
             for words in unit {
                 self.progress.changes += 1;
-                if let Some(reset) = Reset::of(&words) {
+                let reset = Reset::of(&words);
+                if reset.is_some() || words[0] == "loadlibrary" {
                     self.queue(mem::take(&mut commands), &mut jobs);
                     self.apply(&mem::take(&mut jobs))?;
                     self.progress.writes += 1;
-                    self.reset(reset)?;
+                    match reset {
+                        Some(reset) => self.reset(reset)?,
+                        None => self.load_library(&words)?,
+                    }
                 } else {
                     self.record(words, &mut commands);
                 }
@@ -107,6 +112,21 @@ impl Replica<'_> {
             Reset::FlushLibraries => Ok(self.replace_libraries(BTreeSet::new())?),
             Reset::Swap => Err(Stop::Lost("SWAPDB has replaced the source's keys".into())),
         }
+    }
+
+    /// A load is sent alone, because its retry must precede later changes of the library.
+    fn load_library(&mut self, words: &[Bytes]) -> Result<(), Error> {
+        match libraries::load(self.target.clerk, words.to_vec()) {
+            Ok(()) => {
+                let name = Library::name_in(&words[1]);
+                self.libraries.extend(name.map(Bytes::copy_from_slice));
+            }
+            Err(error) if is_about_keys(&error) || error.kind() == Kind::Usage => {
+                self.report.skip(&describe(words), &error.to_string());
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Deletes the imported libraries that are not among these.
@@ -191,15 +211,10 @@ impl Replica<'_> {
         } else {
             self.progress.writes += 1;
             self.mark_written(&words);
-            match &words[..] {
-                [name, code, _] if name == "loadlibrary" => {
-                    self.libraries
-                        .extend(Library::name_in(code).map(Bytes::copy_from_slice));
-                }
-                [name, library] if name == "deletelibrary" => {
-                    self.libraries.remove(library);
-                }
-                _ => {}
+            if let [name, library] = &words[..]
+                && name == "deletelibrary"
+            {
+                self.libraries.remove(library);
             }
         }
         commands.push(words);

@@ -1,13 +1,33 @@
-//! Reads the function libraries of a Redis that refuses the first request for them.
+//! Reads and loads function libraries although a server refuses the first request.
 
 use std::io::{BufRead, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{LONG, load, serve};
-use crate::cli::commands::migrate::libraries::of_redis;
+use crate::cli::commands::migrate::libraries::{of_redis, retried};
 use crate::cli::commands::migrate::redis::Url;
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::loader::tests::store;
+use crate::client::Error;
+
+#[test]
+fn a_load_is_repeated_only_if_the_compiler_has_timed_out() {
+    for (why, is_repeated) in [
+        ("the compiler did not start in time; try again", true),
+        (
+            "the script takes too long to compile; simplify or split it",
+            true,
+        ),
+        ("user_function:2: Incomplete statement", false),
+    ] {
+        let mut refusal = Some(Error::No {
+            server: String::new(),
+            reason: format!("Error compiling function: {why}"),
+        });
+        let result = retried(|| refusal.take().map_or(Ok(()), Err));
+        assert_eq!(result.is_ok(), is_repeated, "{why}");
+    }
+}
 
 #[test]
 fn libraries_that_the_source_has_are_read_or_counted_as_skipped() {
