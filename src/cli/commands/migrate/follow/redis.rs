@@ -156,13 +156,7 @@ impl Replica<'_> {
     /// Replaces all that the import has written with the RDB file that precedes the stream.
     fn copy(&mut self, file: File, interrupt: &Interrupt) -> Result<(), Failure> {
         let url = self.server.url;
-        let source = self
-            .server
-            .ask(|redis| ahead_ms(|| redis_clocks::of_source(redis)));
-        self.clocks = Clocks {
-            source_ahead_ms: source.map_err(|error| unreadable(url, &error))?,
-            target_ahead_ms: ahead_ms(|| self.target.clock())?,
-        };
+        self.measure_clocks()?;
         // An outage during the copy prolongs TTLs too.
         self.notice_target_changes()?;
         let selection = Selection {
@@ -190,9 +184,22 @@ impl Replica<'_> {
         self.target.delete(&gone)?;
         self.replace_libraries(names.libraries)?;
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
-        self.translator.shift_ms = self.clocks.target_ahead_ms - self.clocks.source_ahead_ms;
         self.progress.position = self.stream.offset;
         Ok(())
+    }
+
+    /// Returns whether a clock has been set, or has drifted, since the last call.
+    pub fn measure_clocks(&mut self) -> Result<bool, Failure> {
+        let known = self.clocks;
+        let source = self
+            .server
+            .ask(|redis| ahead_ms(known.source_ahead_ms, || redis_clocks::of_source(redis)));
+        self.clocks = Clocks {
+            source_ahead_ms: source.map_err(|error| unreadable(self.server.url, &error))?,
+            target_ahead_ms: ahead_ms(known.target_ahead_ms, || self.target.clock())?,
+        };
+        self.translator.shift_ms = self.clocks.target_ahead_ms - self.clocks.source_ahead_ms;
+        Ok(self.clocks != known)
     }
 
     pub fn key(&self, name: &Bytes) -> Key {

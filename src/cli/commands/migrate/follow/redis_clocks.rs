@@ -11,21 +11,22 @@ use crate::resp::number::integer;
 const NEGLIGIBLE_MS: i64 = 100;
 
 /// How far each server's clock is ahead of this host's.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Clocks {
     pub source_ahead_ms: i64,
     pub target_ahead_ms: i64,
 }
 
-/// How far the clock that `read` returns in Unix milliseconds is certainly ahead or behind.
-pub fn ahead_ms<E>(read: impl FnOnce() -> Result<i64, E>) -> Result<i64, E> {
+/// How far the clock that `read` returns in Unix milliseconds is ahead or behind. The result
+/// departs from `known_ms` only as far as is certain, so a slow reply does not change it.
+pub fn ahead_ms<E>(known_ms: i64, read: impl FnOnce() -> Result<i64, E>) -> Result<i64, E> {
     let before = unix_ms();
-    let time = read()?;
+    let time = read()?.saturating_sub(known_ms);
     let ahead = time - time.clamp(before, unix_ms().max(before));
     Ok(if ahead.abs() > NEGLIGIBLE_MS {
-        ahead
+        known_ms + ahead
     } else {
-        0
+        known_ms
     })
 }
 

@@ -234,7 +234,12 @@ impl Replica<'_> {
             self.keys.was_read(key, size.unwrap_or(0), now);
         }
         self.catch_up()?;
-        let verdicts = redis_verdict::of(self.target, self.clocks, keys, &mut found)?;
+        let mut verdicts = redis_verdict::of(self.target, self.clocks, keys, &mut found)?;
+        // Corrections have absolute times, so an outdated offset would make them all wrong.
+        let is_exact = verdicts.iter().all(|it| *it == Verdict::Equal(Vec::new()));
+        if !is_exact && self.measure_clocks()? {
+            verdicts = redis_verdict::of(self.target, self.clocks, keys, &mut found)?;
+        }
         let mut corrections = Vec::new();
         let mut outdated = Vec::new();
         for ((key, size), verdict) in keys.iter().zip(sizes).zip(verdicts) {

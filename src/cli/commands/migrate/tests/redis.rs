@@ -21,10 +21,11 @@ use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::tests::{reply, run, store};
 use crate::cli::resp::encode;
-use crate::client::{Clerk, transaction};
-use crate::kv::Limits;
+use crate::client::{Clerk, Stop, transaction};
+use crate::kv::{Kv, Limits};
 use crate::machine::StateMachine;
 use crate::testkit::{RedisNode, scaled};
+use crate::wire::client::Ask;
 
 /// The replication offset at which the stream begins.
 const START: usize = 100;
@@ -310,6 +311,21 @@ fn ttls_are_true_before_the_comparison_whatever_the_clocks_say() {
             "{ttl}"
         );
     }
+}
+
+#[test]
+fn a_ttl_is_true_although_the_clock_of_the_target_is_set_after_the_copy() {
+    let mut redis = Redis::with("SET a 1 EX 900");
+    let target = store("");
+    let transport = target.transport();
+    redis.on_scan.push_back(Box::new(move |_| {
+        let ask = Ask::Submit(Kv::set_unix_clock(600_000, false).unwrap());
+        assert!(transport.call("", &ask, 0, LONG, &Stop::never()).is_ok());
+    }));
+    assert!(redis.follow_into(&target, "").0.is_equal());
+    assert!(run(&target, "CLOCK").starts_with("600 "));
+    let ttl: u64 = run(&target, "TTL a")[1..].parse().unwrap();
+    assert!(ttl.abs_diff(900) < LONG.as_secs(), "{ttl}");
 }
 
 #[test]
