@@ -11,7 +11,7 @@ use super::entries::Log;
 use super::exit::{Done, Exit};
 use super::output::say;
 use super::stop_point::search::Place;
-use super::stop_point::{StopPoint, search_in};
+use super::stop_point::{StopPoint, context_of, search_in};
 use crate::storage::{UnixMs, archive};
 
 type Failure = (Exit, String);
@@ -102,6 +102,9 @@ impl Lineages {
             .iter()
             .position(|(_, it)| matches!(it, Place::Entry(_)))?;
         let (holder, _) = places.remove(position);
+        // Each restore raises the offset of the revisions, so it orders the lineages by age.
+        let offset = |it: &Archived| context_of(it.newest()).map(|context| context.offset);
+        let holder_offset = offset(holder)?;
         let is_excluded = |(other, place): &(&Archived, Place)| {
             let is_namesake = other.newest().identity.cluster == holder.newest().identity.cluster;
             // A cluster whose log ends earlier may have been idle, unless another had its address.
@@ -110,7 +113,8 @@ impl Lineages {
                 .iter()
                 .any(|it| holder.addresses().contains(it));
             match place {
-                Place::BeforeStart => is_namesake,
+                // An older cluster may have had the point in files that have expired.
+                Place::BeforeStart => is_namesake && offset(other) >= Some(holder_offset),
                 Place::AfterEnd(_) => is_namesake && was_replaced,
                 _ => false,
             }

@@ -126,10 +126,15 @@ pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, (Exit, St
     Ok(search)
 }
 
+/// Reads the head of a backup; `None` if it is damaged, or not the store's.
+pub(super) fn context_of(base: &Base) -> Option<LogContext> {
+    let store = Kv::of_identity(&base.identity.machine)?;
+    LogContext::of(&mut base.read().ok()?, store.limits()).ok()
+}
+
 /// The last entry of a backup, by the cluster's clock. The archive may begin only after it.
 fn last_point(base: &Base) -> Option<Point> {
-    let store = Kv::of_identity(&base.identity.machine)?;
-    let context = LogContext::of(&mut base.read().ok()?, store.limits()).ok()?;
+    let context = context_of(base)?;
     let at = At {
         index: base.index(),
         time_ms: base.info.meta.time_ms,

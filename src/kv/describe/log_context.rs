@@ -22,7 +22,7 @@ pub(crate) struct LogContext {
     /// The log index of the snapshot's last command.
     covered: u64,
     /// Revision minus log index.
-    offset: u64,
+    pub offset: u64,
 }
 
 impl LogContext {

@@ -31,6 +31,7 @@ struct History {
     /// The entries whose times are wrong by `error_ms`.
     wrong: std::ops::Range<Index>,
     error_ms: i64,
+    is_restored: bool,
 }
 
 impl History {
@@ -41,6 +42,7 @@ impl History {
             start_ms,
             wrong: 0..0,
             error_ms: 0,
+            is_restored: false,
         }
     }
 
@@ -63,6 +65,7 @@ impl History {
             let error_ms = self.error_ms * i64::from(self.wrong.contains(&index));
             let command = match index {
                 1 => Command::Raise { level: 7 }.to_bytes(),
+                2 if self.is_restored => state.fork(1, self.start_ms).unwrap(),
                 _ => Kv::set_unix_clock(self.start_ms as i64 + error_ms, true).unwrap(),
             };
             let id = EntryId {
@@ -172,5 +175,30 @@ fn a_time_selects_the_only_lineage_that_can_be_meant() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn an_old_drill_does_not_replace_the_expired_files_of_its_source() {
+    for is_drill_earlier in [true, false] {
+        let earlier = History {
+            is_restored: is_drill_earlier,
+            ..History::new(1, "a:1", START_MS)
+        };
+        let later = History {
+            is_restored: !is_drill_earlier,
+            ..History::new(2, "b:1", earlier.before(2 * LAST))
+        };
+        let directory = tempfile::tempdir().unwrap();
+        earlier.write(directory.path());
+        later.write(directory.path());
+        let time = earlier.before(LAST);
+        let named = directory.path().join("c-node1-0000000000001.archive");
+        let own = Some((1, LAST));
+        assert_eq!(found(&named, time), own);
+        assert_eq!(
+            found(directory.path(), time),
+            own.filter(|_| !is_drill_earlier)
+        );
     }
 }
