@@ -49,6 +49,10 @@ enum End {
 impl Pipe {
     /// `None` if the path is that of an ordinary file, or of nothing.
     pub fn source(path: &Path) -> Result<Option<Self>, StorageError> {
+        // A file behind `/dev/stdin` can be read in place, without room in `TMPDIR`.
+        if path.as_os_str() != "-" && path.is_file() {
+            return Ok(None);
+        }
         Self::of(path, io::stdin(), "standard input")
     }
 

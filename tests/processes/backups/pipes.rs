@@ -61,6 +61,7 @@ fn every_command_writes_and_reads_a_backup_through_every_kind_of_pipe() {
             check(format!("cat sound | ({})", reader.replace("FILE", name)));
         }
     }
+    check("TMPDIR=missing kvcli --backup /dev/stdin get colour <sound".into());
     assert!(!cluster.folder().join("-").exists());
     assert_eq!(
         fs::read_dir(cluster.folder().join("tmp")).unwrap().count(),
