@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Command;
 
 use raftkv::kv::{Life, MAX_DELETED};
 use raftkv::testkit::scaled;
@@ -10,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::pipes::shell;
-use super::said;
+use super::{refused, said};
 use crate::common::processes::Cluster;
 use crate::common::{http, resp};
 
@@ -19,6 +20,7 @@ const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 /// The rows of the page's table.
 const DELETED: &str = "keys were deleted";
 const CHANGED: &str = "keys were swapped or overwritten";
+const REVOKED: &str = "a lease was revoked";
 const LIBRARIES: &str = "libraries were deleted or replaced";
 
 #[derive(Clone, Copy, Debug)]
@@ -177,20 +179,23 @@ fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
     named[0]
 }
 
-fn undo(cluster: &Cluster, index: u64, row: &str) {
+/// The commands of this row of the page, after which `earlier.backup` remains.
+fn undo(cluster: &Cluster, index: u64, row: &str) -> Command {
     let row = PAGE
         .lines()
         .find(|it| it.starts_with(&format!("| {row} |")))
         .unwrap();
-    let mut script = format!("kvnode backup \"$DATA\" earlier.backup --before-index {index}");
+    let mut script = format!(
+        "rm -f earlier.backup; kvnode backup \"$DATA\" earlier.backup --before-index {index}"
+    );
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
         if step.contains("$db") {
-            script += &format!(" && for db in 0 1; do {step}; done");
+            script += &format!(" && for db in 0 1; do {step} || exit; done");
         } else {
             script += &format!(" && {step}");
         }
     }
-    said(&mut shell(cluster, &(script + " && rm earlier.backup")));
+    shell(cluster, &script)
 }
 
 #[test]
@@ -201,7 +206,7 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
     let clerk = cluster.clerk();
     let lease = clerk.grant(std::time::Duration::from_secs(9000)).unwrap();
     write(&cluster, &mut random);
-    redis(&cluster, "SET obsolete v");
+    redis(&cluster, "SET obsolete v;SELECT 2;SET later 0");
     cluster.back_up("first.backup");
     let wipe = "redis.register_function('wipe',function()redis.call('FLUSHALL')end)";
     redis(
@@ -222,7 +227,14 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
         let before = contents(&cluster);
         let index = commit(&cluster, mistake);
         assert!(contents(&cluster) != before, "{mistake:?} has no effect");
-        undo(&cluster, index, row);
+        redis(&cluster, &format!("SELECT 2;SET later {index}"));
+        said(&mut undo(&cluster, index, row));
+        let later = said(&mut shell(&cluster, "kvcli --db 2 get later"));
+        assert_eq!(
+            later.trim(),
+            index.to_string(),
+            "{row}: another database went back"
+        );
         let after = contents(&cluster);
         assert!(
             after == before,
@@ -237,8 +249,29 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
     }
     for (mistake, database) in &LARGE_MISTAKES[..scaled(1, LARGE_MISTAKES.len())] {
         write_bulk(&cluster, *database, MAX_DELETED);
-        check(*mistake, DELETED);
+        // Restoring so many keys is slow, so a short run only compares the records of the steps.
+        if scaled(false, true) {
+            check(*mistake, DELETED);
+        } else {
+            commit(&cluster, *mistake);
+        }
     }
+}
+
+#[test]
+fn the_keys_of_a_revoked_lease_come_back_with_a_ttl() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    let lease = clerk.grant(std::time::Duration::from_secs(9000)).unwrap();
+    clerk.put_with("leased", "v", Life::Lease(lease)).unwrap();
+    clerk.revoke(lease).unwrap();
+    let find = "kvnode inspect \"$DATA\" --command revoke | tail -n 1";
+    let listed = said(&mut shell(&cluster, find));
+    let index: u64 = listed.split(' ').next().unwrap().parse().unwrap();
+    let output = undo(&cluster, index, DELETED).output().unwrap();
+    refused(&output, 0, "1 keys are skipped");
+    said(undo(&cluster, index, REVOKED).env("lease", lease.to_string()));
+    assert_eq!(clerk.get("leased").unwrap().unwrap(), "v");
 }
 
 #[test]

@@ -168,6 +168,15 @@ pub(crate) fn run(
         &names,
         may_ask && !args.is_confirmed && !args.is_missing_only,
     )?;
+    if args.includes_leased && plan.leased > 0 {
+        let warning = format!(
+            "kvcli: warning: {} keys are skipped, because their lease has ended or they are not \
+             strings. To give them a TTL instead, pass their lines of kvcli --backup FILE export \
+             to kvcli import - --leased-ttl TIME",
+            plan.leased
+        );
+        write_line(&mut io::stderr(), &warning);
+    }
     if args.is_dry_run {
         return Ok(plan);
     }
