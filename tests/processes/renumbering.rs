@@ -168,6 +168,42 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
 }
 
 #[test]
+fn copies_at_new_addresses_do_not_take_over_a_cluster_that_partly_runs() {
+    let mut cluster = Cluster::start_settled(3);
+    let members = cluster.status(1).members;
+    cluster.kill([1, 2, 3]).unwrap();
+    let drill = Site {
+        running: BTreeMap::new(),
+        addresses: (1..=3).map(|id| (id, new_address(true))).collect(),
+        founders: 3,
+        authority: None,
+        folder: TempDir::new().unwrap(),
+    };
+    cluster.restart([1]).unwrap();
+    let start_copy = |cluster: &Cluster, id: NodeId| {
+        let to = drill.folder.path().join(id.to_string());
+        let mut copy = Command::new("cp");
+        copy.arg("-Rp").arg(cluster.data(id)).arg(to);
+        assert!(copy.status().unwrap().success());
+        Process::spawn(&mut drill.command(id)).unwrap()
+    };
+    // These two are a majority, and their originals are down.
+    let copies = [2, 3].map(|id| start_copy(&cluster, id));
+    for copy in &copies {
+        copy.line("node 1 answers at its recorded address");
+    }
+    cluster.restart([2]).unwrap();
+    for copy in &copies {
+        copy.line("and at the one in the settings");
+    }
+    cluster.clerk().put("k", "v").unwrap();
+    assert_eq!(cluster.status(cluster.leader()).members, members);
+    for line in copies.iter().flat_map(Process::lines) {
+        assert!(!line.contains("dialling it at"), "{line}");
+    }
+}
+
+#[test]
 fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
     let mut cluster = Cluster::start_settled(3);
     let proxy = cluster.proxy(2, &Cable::default()).unwrap();

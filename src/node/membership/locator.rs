@@ -2,8 +2,8 @@
 //!
 //! Recording an address needs a quorum, so a cluster whose majority has moved must first reconnect
 //! without the log. The candidates come from `--cluster`, from `--join`, and from requests to move
-//! a member. They only change where this node dials: votes count by data directory, so a wrong
-//! candidate cannot affect a quorum.
+//! a member. They only change where this node dials: votes count by data directory, so only a
+//! [copy](super::copies) of a member can be mistaken for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,7 @@
 //! Records this node's new address in the log after its settings have changed.
 //!
 //! A setting takes effect once, when it changes. Otherwise a settings file from before a `kvcli
-//! member move` would undo the move whenever the recorded address is briefly unreachable. It takes
-//! no effect if the data directory answers at the recorded address: that address then still works,
-//! or this node runs on a copy of the directory and must not displace the original.
+//! member move` would undo the move whenever the recorded address is briefly unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +66,14 @@ impl AddressSetting {
         })
     }
 
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.is_pending
+    }
+
     /// The address to give in handshakes, if it is not the recorded one.
     pub fn advertised(&self) -> Option<String> {
         (self.is_pending || self.is_recorded_refused).then(|| self.address.clone())
@@ -100,15 +106,6 @@ impl AddressSetting {
         if own.address == self.address {
             // An uncommitted entry may be lost with its leader.
             self.is_pending = committed < newest.index;
-        } else if tcp.directory_at(me.id, &own.address) == Some(me.folder) {
-            log::warn!(
-                "this node's recorded address, {}, still works and is kept. To change it: kvcli \
-                 member move {}={}",
-                own.address,
-                me.id,
-                self.address
-            );
-            self.is_pending = false;
         } else if let Err(why) = self.request_move(shared, tcp) {
             log::warn!(
                 "cannot record this node's new address, {}: {why}. Retrying",

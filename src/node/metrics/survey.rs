@@ -8,6 +8,7 @@ use super::status::status;
 use crate::health::{self, Health, Observer, gauges};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
+use crate::node::membership::copies::CopyCheck;
 use crate::node::membership::locator::locate_peers;
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::tcp::Tcp;
@@ -29,10 +30,15 @@ pub(crate) fn run<S: StateMachine>(
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
     let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
+    let mut copies = CopyCheck::default();
     while !shared.is_stopping() {
-        locate_peers(shared, tcp);
-        if let Some(setting) = &mut setting {
-            setting.record(shared, tcp);
+        let own = setting.as_ref();
+        let may_be_copy = own.is_some_and(|it| copies.may_be_copy(shared, tcp, it));
+        if !may_be_copy {
+            locate_peers(shared, tcp);
+            if let Some(setting) = &mut setting {
+                setting.record(shared, tcp);
+            }
         }
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
