@@ -25,6 +25,9 @@ use crate::wire::replica::gauge;
 /// How long a backup waits for a leader, and for the node to catch up with it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An archiver that has not reported for this long is probably blocked by its volume.
+const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A backup is compressed in pieces of this size.
 const PIECE: usize = 64 << 10;
 
@@ -78,6 +81,7 @@ pub(crate) struct ArchiveStatus {
     pub window_ms: u64,
     /// When the archive last held all entries that the node knew to be committed.
     pub reached_at: Instant,
+    pub reported_at: Instant,
     pub gaps: u64,
     /// See [`gauge::ARCHIVE_TRIMMED`].
     pub is_trimmed: bool,
@@ -95,6 +99,7 @@ impl ArchiveStatus {
         Self {
             window_ms: 0,
             reached_at,
+            reported_at: Instant::now(),
             gaps: 0,
             is_trimmed: false,
             needs_backup: false,
@@ -106,6 +111,12 @@ impl ArchiveStatus {
 }
 
 impl BackupStatus {
+    /// The archive's status, unless its thread hangs and so will free no space.
+    pub fn responsive_archive(self) -> Option<ArchiveStatus> {
+        self.archive
+            .filter(|it| it.reported_at.elapsed() < ARCHIVER_TIMEOUT)
+    }
+
     pub(super) fn gauges(self) -> Vec<(&'static str, u64)> {
         let mut gauges = vec![
             (gauge::BACKUP_INTERVAL_MS, self.interval_ms),

@@ -424,10 +424,15 @@ impl Archiver {
         let oldest = backups.iter().find(|it| self.leads_to_end(it, &runs, open));
         let scheduled = self.catalog.scheduled().next_back();
         let is_trimmed = scheduled.is_some_and(|it| it.index < self.dropped.min(start - 1));
-        let holds_space = self.held_bytes(open) > 0 || open.writing.is_some();
+        let unfinished = open
+            .writing
+            .as_ref()
+            .map_or(0, |it| written_bytes(&it.path));
+        let holds_space = self.held_bytes(open) + unfinished > 0;
         ArchiveStatus {
             window_ms: oldest.map_or(0, |it| self.window_ms(it)),
             reached_at: self.reached_at,
+            reported_at: Instant::now(),
             gaps: runs.len().saturating_sub(1) as u64 + u64::from(is_trimmed),
             is_trimmed,
             needs_backup: oldest.is_none() && !backups.is_empty(),

@@ -6,6 +6,7 @@
 //! snapshot with its log, then older snapshots that are being sent, and then asks for a new one.
 
 use crate::machine::StateMachine;
+use crate::node::backup::BackupStatus;
 use crate::node::nudge::Task;
 use crate::node::replica::resources::Space;
 use crate::node::shared::Shared;
@@ -18,7 +19,10 @@ const LOG_RESERVE: u64 = 256 << 20;
 pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
     let files = &shared.files;
     // Read before the free space, which then includes whatever an empty archive has freed.
-    let archive = shared.backup_status.lock().and_then(|it| it.archive);
+    let archive = shared
+        .backup_status
+        .lock()
+        .and_then(BackupStatus::responsive_archive);
     files.note_free_bytes();
     let outlook = shared.replica().snapshot_outlook();
     let (Some(free), Some(outlook)) = (files.free_bytes(), outlook) else {

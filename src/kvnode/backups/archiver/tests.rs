@@ -4,6 +4,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::kvnode::backups::catalog::tests::write;
+use crate::node::backup::BackupStatus;
 use crate::raft::Payload;
 use crate::testkit::Cluster;
 
@@ -125,5 +126,20 @@ fn only_a_lasting_shortage_deletes_log_and_none_after_the_newest_backup() {
         fixture.archiver.short_since = Some(since);
         fixture.settle();
         assert_eq!(fixture.runs(), [first..=9]);
+    }
+}
+
+#[test]
+fn the_node_does_not_wait_for_an_archiver_that_hangs() {
+    let now = Instant::now();
+    for (reported_at, waits) in [(now + 1000 * LASTING, true), (now - 2 * LASTING, false)] {
+        let status = BackupStatus {
+            archive: Some(ArchiveStatus {
+                reported_at,
+                ..ArchiveStatus::empty(now)
+            }),
+            ..BackupStatus::default()
+        };
+        assert_eq!(status.responsive_archive().is_some(), waits);
     }
 }
