@@ -6,6 +6,7 @@
 //! If the node compacts entries that are not archived yet, the archive has a gap. A replay cannot
 //! cross a gap, so the archiver then requests an extra backup.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 
 use super::catalog::{Backup, Catalog};
+use super::inspected::Inspected;
 use super::series::{Series, delete, written_bytes};
 use super::space::{self, MIN_FILE_BYTES, NextBackup, Plan, Volume};
 use super::{Link, MIN_RETRY, Schedule, Writing, describe, lacks_room, survey_pause};
@@ -42,6 +44,7 @@ pub(super) struct Archiver {
     link: Arc<Mutex<Link>>,
     log: OldEntries,
     catalog: Catalog,
+    inspected: Inspected,
     /// The last entry that the node had committed when the archive was last up to date, and when.
     reached: Index,
     reached_at: Instant,
@@ -94,6 +97,7 @@ impl Archiver {
             node,
             link,
             catalog: Catalog::default(),
+            inspected: Inspected::default(),
             reached: 0,
             reached_at: Instant::now(),
             dropped: 0,
@@ -274,7 +278,16 @@ impl Archiver {
             // The backup's own last entry stays, for the time of the earliest point.
             open.writer.delete_before(oldest.index).map_err(failed)?;
         }
-        if merged(open.writer.spans()).len() <= 1 {
+        self.inspected
+            .refresh(open.writer.complete_files(), |path| {
+                let last = open.writer.read_last(&archive::span_of(path)?).ok()?;
+                if last.is_none() {
+                    log::error!("{} is damaged. Check that disk", path.display());
+                }
+                Some(last.is_some())
+            });
+        // The other archives are known only by their names, and may have the same damage.
+        if merged(open.writer.spans()).len() <= 1 || self.inspected.damaged().next().is_some() {
             open.others.clear();
         } else if open
             .others_read
@@ -284,6 +297,16 @@ impl Archiver {
             open.others_read = Some(Instant::now());
         }
         Ok(())
+    }
+
+    /// A damaged file stays, so that a restore reports it instead of ending early.
+    fn intact_spans(&self, open: &Open) -> impl Iterator<Item = Span> {
+        let damaged: HashSet<Span> = self
+            .inspected
+            .damaged()
+            .filter_map(archive::span_of)
+            .collect();
+        open.writer.spans().filter(move |it| !damaged.contains(it))
     }
 
     /// Whether a replay of `runs` leads from this backup to the last entry that was archived.
@@ -299,7 +322,7 @@ impl Archiver {
     }
 
     fn measure(&self, open: &Open, link: &Link) -> Volume {
-        let runs = merged(open.writer.spans());
+        let runs = merged(self.intact_spans(open));
         let newest = self.catalog.backups.last();
         let base = newest.filter(|it| self.leads_to_end(it, &runs, open));
         // Without a base, the backup in progress becomes one if the log after it is kept.
@@ -418,7 +441,7 @@ impl Archiver {
             .spans()
             .next()
             .map_or(Index::MAX, |it| *it.start());
-        let mut runs = merged(open.writer.spans().chain(open.others.iter().cloned()));
+        let mut runs = merged(self.intact_spans(open).chain(open.others.iter().cloned()));
         runs.retain(|run| *run.end() >= start && *run.start() <= open.writer.last());
         let backups = &self.catalog.backups;
         let oldest = backups.iter().find(|it| self.leads_to_end(it, &runs, open));

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `series` | the names of a node's files |
 //! | `catalog` | which backups exist, and which are obsolete |
+//! | `inspected` | which files were read since they last changed |
 //! | `scheduler` | the `backup` thread |
 //! | `archiver` | the `archive` thread |
 //! | `space` | how much of the volume the archive may use |
@@ -13,6 +14,7 @@
 
 mod archiver;
 mod catalog;
+mod inspected;
 mod scheduler;
 mod series;
 mod space;

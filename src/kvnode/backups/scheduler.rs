@@ -13,13 +13,15 @@ use crossbeam::channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 
 use super::catalog::{Backup, Catalog, Retention};
-use super::series::{Series, delete};
+use super::inspected::Inspected;
+use super::series::{Series, delete, failure};
 use super::{Link, MIN_RETRY, Schedule, Shortage, Writing, describe, lacks_room, survey_pause};
 use crate::audit::{Event, Record};
 use crate::kv::Kv;
 use crate::node::Handle;
 use crate::node::backup::Age;
-use crate::storage::SnapshotInfo;
+use crate::storage::archive::Base;
+use crate::storage::{SnapshotInfo, StorageError};
 use crate::users::{Principal, Users};
 use crate::wire::replica::gauge;
 
@@ -83,6 +85,7 @@ pub(super) struct Scheduler {
     started: Instant,
     directory: Option<DirectoryId>,
     catalog: Catalog,
+    inspected: Inspected,
     last_scheduled: Option<Written>,
     last_extra: Option<Written>,
     /// The age of the newest scheduled backup in this directory. It outlasts the files, so that
@@ -105,6 +108,7 @@ impl Scheduler {
             started: Instant::now(),
             directory: None,
             catalog: Catalog::default(),
+            inspected: Inspected::default(),
             last_scheduled: None,
             last_extra: None,
             scheduled_age: None,
@@ -127,6 +131,7 @@ impl Scheduler {
 
     /// Returns how long to wait before the next step.
     fn step(&mut self, series: &Series) -> Duration {
+        self.set_damaged_aside();
         let started = Instant::now();
         let surveyed = self.survey(series);
         let pause = survey_pause(started.elapsed());
@@ -146,6 +151,25 @@ impl Scheduler {
         }
         let left = (self.scheduled_age).and_then(|it| self.schedule.interval.checked_sub(it.now()));
         left.map_or(pause, |left| left.min(pause))
+    }
+
+    /// Renames damaged backups, so that neither thread nor a restore counts on them.
+    fn set_damaged_aside(&mut self) {
+        let files = self.catalog.backups.iter().rev().map(|it| it.path.clone());
+        self.inspected.refresh(files, |path| {
+            let verified = Base::open(path).ok()?.verify();
+            match &verified {
+                Ok(()) => {}
+                Err(StorageError::Damaged { problem, .. }) => {
+                    log::error!("{} is damaged: {problem}. Check that disk", path.display());
+                    if let Err(error) = std::fs::rename(path, path.with_extension("damaged")) {
+                        log::error!("{}", failure("rename", path, &error));
+                    }
+                }
+                Err(error) => log::warn!("a backup could not be verified: {error}"),
+            }
+            Some(verified.is_ok())
+        });
     }
 
     /// Reads the directory, and reports what it holds.
@@ -263,6 +287,7 @@ impl Scheduler {
             index: self.node.durable_commit().map_or(0, |it| it.index),
         });
         let result = self.write(&path).and_then(|()| {
+            self.inspected.note_intact(&path);
             match kind {
                 Kind::Scheduled => self.last_scheduled = written,
                 Kind::Extra => self.last_extra = written,

@@ -70,6 +70,12 @@ fn parse_name(name: &str) -> Option<(Index, Option<Index>)> {
     (is_valid && file_name(first, last) == name).then_some((first, last))
 }
 
+/// The entries that the name of a complete file promises.
+pub(crate) fn span_of(file: &Path) -> Option<Span> {
+    let (first, last) = parse_name(file.file_name()?.to_str()?)?;
+    Some(first..=last?)
+}
+
 /// The union of these spans, ascending, with a gap after each but the last.
 pub(crate) fn merged(spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
     let mut spans = Vec::from_iter(spans);

@@ -1,6 +1,7 @@
 //! Appends to one node's archive, and deletes its oldest files.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Frame, Header, MAGIC, Span, file_name, frames, parse_name};
@@ -77,6 +78,33 @@ impl ArchiveWriter {
 
     pub fn spans(&self) -> impl Iterator<Item = Span> {
         self.files.iter().map(|(span, _)| span.clone())
+    }
+
+    /// Newest first.
+    pub fn complete_files(&self) -> impl Iterator<Item = PathBuf> {
+        let files = self
+            .files
+            .iter()
+            .rev()
+            .skip(usize::from(self.open.is_some()));
+        files.map(|(span, _)| {
+            self.folder
+                .path()
+                .join(file_name(*span.start(), Some(*span.end())))
+        })
+    }
+
+    /// Reads a complete file, and returns its last entry. `None` if any of its frames is damaged.
+    pub fn read_last(&self, span: &Span) -> Result<Option<Entry>, StorageError> {
+        let file = self
+            .folder
+            .open(&file_name(*span.start(), Some(*span.end())))?;
+        let mut bytes = Vec::new();
+        file.read_all(&mut bytes)?;
+        file.forget(0, bytes.len() as u64);
+        let frame = frames(&bytes, *span.start()).0.pop();
+        let last = frame.and_then(|it| it.entries()?.pop());
+        Ok(last.filter(|it| it.id.index >= *span.end()))
     }
 
     /// The size of the files with entries after `index`.

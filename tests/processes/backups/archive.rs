@@ -292,6 +292,30 @@ fn a_damaged_archive_is_never_replayed_past_the_damage() {
 }
 
 #[test]
+fn a_damaged_backup_is_set_aside_and_replaced() {
+    let (mut cluster, directory) = started(1, &[]);
+    write_much(&cluster);
+    cluster.clerk().put("k", "v").unwrap();
+    cluster.kill([1]).unwrap();
+    fs::remove_dir_all(&directory).unwrap();
+    cluster.restart([1]).unwrap();
+    cluster.await_that("a large backup", || !backups(&directory, 1).is_empty());
+    cluster.kill([1]).unwrap();
+    let file = backups(&directory, 1).remove(0);
+    let mut bytes = fs::read(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    cluster.restart([1]).unwrap();
+    cluster.await_that("the damage is found", || {
+        file.with_extension("damaged").exists()
+    });
+    cluster.await_that("another backup", || {
+        keys_before(&directory, &[]).is_ok_and(|keys| keys == "k ")
+    });
+}
+
+#[test]
 fn a_clean_stop_archives_the_last_write() {
     let (mut cluster, directory) = started(1, &[]);
     cluster.clerk().put("k", "v").unwrap();

@@ -143,3 +143,18 @@ fn the_node_does_not_wait_for_an_archiver_that_hangs() {
         assert_eq!(status.responsive_archive().is_some(), waits);
     }
 }
+
+#[test]
+fn a_truncated_log_file_ends_the_window_and_needs_a_backup() {
+    for place in 0..FILES.len() {
+        let mut fixture = Fixture::new(&FILES, &[2]);
+        assert!(fixture.settle().window_ms > 0);
+        let file = fixture.open.writer.complete_files().nth(place).unwrap();
+        let whole = fs::read(&file).unwrap();
+        fs::write(&file, &whole[..whole.len() - 1]).unwrap();
+        assert_eq!(fixture.settle().window_ms, 0);
+        assert!(fixture.archiver.link.lock().wants_backup);
+        fs::write(&file, whole).unwrap();
+        assert!(fixture.settle().window_ms > 0);
+    }
+}
