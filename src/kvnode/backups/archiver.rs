@@ -63,6 +63,10 @@ pub(super) struct Archiver {
 struct Open {
     series: Series,
     writer: ArchiveWriter,
+    /// The last entry that the files had when they were opened, until the node has committed it.
+    unconfirmed: Option<Entry>,
+    /// Whether the node's history is known to lack that entry.
+    is_foreign: bool,
     /// Consecutive entries that wait for their frame, and their weight.
     pending: Vec<Entry>,
     pending_bytes: u64,
@@ -83,6 +87,7 @@ enum Progress {
     /// Entries wait for their frame or for a backup, or the node has no cluster yet.
     Waiting,
     NoRoom,
+    Foreign,
 }
 
 fn failed(error: StorageError) -> String {
@@ -119,6 +124,11 @@ impl Archiver {
                 Ok(Progress::NoRoom) if !is_failing => log::error!(
                     "the log is not archived: {} has no room for it. Free some space, or turn the \
                      archive off with --backup-archive-size 0",
+                    self.schedule.directory.display()
+                ),
+                Ok(Progress::Foreign) if !is_failing => log::error!(
+                    "the log is not archived: {} has entries that this cluster did not commit. A \
+                     cluster that starts from copied data directories needs another --backup-dir",
                     self.schedule.directory.display()
                 ),
                 Err(error) if !is_failing => log::error!("the log is not archived: {error}"),
@@ -163,9 +173,13 @@ impl Archiver {
         if let Err(error) = archive::note_location(&self.schedule.data, own.directory()) {
             log::debug!("cannot record where the log archive is: {error}");
         }
+        let writer = writer.map_err(failed)?;
+        let newest = writer.spans().last();
         Ok(Open {
             series,
-            writer: writer.map_err(failed)?,
+            unconfirmed: newest.and_then(|it| writer.read_last(&it).ok()?),
+            is_foreign: false,
+            writer,
             pending: Vec::new(),
             pending_bytes: 0,
             frame_bytes: MIN_FILE_BYTES,
@@ -189,6 +203,10 @@ impl Archiver {
                 self.survey(open)?;
                 open.writing.clone_from(&link.writing);
             }
+            if let Some(progress) = self.confirm_history(open, last)? {
+                self.make_room(open, &link)?;
+                return Ok(progress);
+            }
             let has_more = self.read(open, last)?;
             let plan = self.make_room(open, &link)?;
             if !has_more && !is_due {
@@ -210,6 +228,33 @@ impl Archiver {
             }
             self.report(Some(open));
         }
+    }
+
+    /// Returns why the archive cannot be continued, if so. A copy of a data directory has the same
+    /// lineage, but commits other entries, and a replay of both histories would give wrong data.
+    fn confirm_history(
+        &mut self,
+        open: &mut Open,
+        last: EntryId,
+    ) -> Result<Option<Progress>, String> {
+        if let Some(end) = open.unconfirmed.as_ref().filter(|_| !open.is_foreign) {
+            if last.index >= end.id.index {
+                let own = self.log.read_committed(end.id.index, last, 1)?;
+                let own = own.first().filter(|it| it.id.index == end.id.index);
+                open.is_foreign =
+                    own.is_some_and(|it| it.id != end.id || it.time_ms != end.time_ms);
+                open.unconfirmed = None;
+            } else {
+                let status = self.node.status();
+                let has_all = status.leader == Some(status.id) && status.term == last.term;
+                open.is_foreign = has_all || last.term > end.id.term;
+                if !open.is_foreign {
+                    // Without a leader, there are no writes that the archive could lack.
+                    return Ok(status.leader.map(|_| Progress::Waiting));
+                }
+            }
+        }
+        Ok(open.is_foreign.then_some(Progress::Foreign))
     }
 
     /// Reads entries up to `last` into the next frame. Returns true if the frame can take no more.
@@ -393,7 +438,7 @@ impl Archiver {
             self.delete_oldest(open)?;
             self.is_full = false;
         }
-        self.link.lock().wants_backup = plan.wants_backup;
+        self.link.lock().wants_backup = plan.wants_backup && !open.is_foreign;
         open.frame_bytes = plan.file_bytes.min(FRAME_BYTES);
         open.wants_compaction = plan.wants_compaction;
         Ok(plan)
@@ -445,6 +490,7 @@ impl Archiver {
         runs.retain(|run| *run.end() >= start && *run.start() <= open.writer.last());
         let backups = &self.catalog.backups;
         let oldest = backups.iter().find(|it| self.leads_to_end(it, &runs, open));
+        let oldest = oldest.filter(|_| !open.is_foreign);
         let scheduled = self.catalog.scheduled().next_back();
         let is_trimmed = scheduled.is_some_and(|it| it.index < self.dropped.min(start - 1));
         let unfinished = open

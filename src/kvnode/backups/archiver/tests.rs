@@ -13,7 +13,7 @@ struct Fixture {
     archiver: Archiver,
     open: Open,
     _directory: TempDir,
-    _cluster: Cluster<Kv>,
+    cluster: Cluster<Kv>,
 }
 
 impl Fixture {
@@ -49,7 +49,7 @@ impl Fixture {
             archiver,
             open,
             _directory: directory,
-            _cluster: cluster,
+            cluster,
         }
     }
 
@@ -156,5 +156,24 @@ fn a_truncated_log_file_ends_the_window_and_needs_a_backup() {
         assert!(fixture.archiver.link.lock().wants_backup);
         fs::write(&file, whole).unwrap();
         assert!(fixture.settle().window_ms > 0);
+    }
+}
+
+#[test]
+fn an_archive_of_another_history_is_neither_continued_nor_promised() {
+    let mut fixture = Fixture::new(&[], &[1]);
+    fixture.cluster.clerk().put("k", "v").unwrap();
+    let last = fixture.archiver.node.durable_commit().unwrap();
+    for index in [last.index, last.index + 1000] {
+        let entry = Entry {
+            id: EntryId { index, ..last },
+            time_ms: 1 << 40,
+            payload: Payload::Empty,
+        };
+        fixture.open.writer.append(&[entry], 0).unwrap();
+        fixture.open = fixture.archiver.open(fixture.open.series.clone()).unwrap();
+        let progress = fixture.archiver.catch_up(&mut fixture.open, true);
+        assert!(matches!(progress, Ok(Progress::Foreign)));
+        assert!(fixture.settle().needs_backup);
     }
 }
