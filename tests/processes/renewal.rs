@@ -75,6 +75,12 @@ fn client_certificates_are_reported_before_they_expire_and_renewed_with_the_rest
         foreign
     );
     fs::remove_file(folder.join("foreign.pem")).unwrap();
+    let intact = fs::read(folder.join("db4.pem")).unwrap();
+    fs::write(folder.join("db4.pem"), &intact[..100]).unwrap();
+    let renewed = tls(&["renew", "."]);
+    assert_eq!(renewed.status.code(), Some(1), "{renewed:?}");
+    assert!(text(&renewed.stderr).contains("db4.pem was not renewed"));
+    fs::write(folder.join("db4.pem"), intact).unwrap();
     assert!(tls(&["renew", "."]).status.success());
     for name in ["admin", "user-shop", "node", "db4"] {
         let file = |end: &str| folder.join(format!("{name}{end}"));

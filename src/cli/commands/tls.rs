@@ -162,7 +162,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     })?;
     // Clients' certificates end with the nodes', but this run may not have named them.
     for (path, left_s) in lifetimes(folder).unwrap_or_default() {
-        if let Some(expiry) = near_expiry(left_s) {
+        if let Some(expiry) = left_s.and_then(near_expiry) {
             warn(
                 &path,
                 &format!("{expiry}: run kvcli tls renew {}", folder.display()),
@@ -183,7 +183,7 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
     let mut files = Vec::new();
     for (path, left_s) in found {
         // Every client has a copy of the CA's certificate, so it changes only if it must.
-        if path.ends_with("ca.pem") && left_s > Authority::LIFETIME.as_secs() {
+        if path.ends_with("ca.pem") && left_s > Some(Authority::LIFETIME.as_secs()) {
             continue;
         }
         let renewed = renewal::renew(&authority, &path);
@@ -208,17 +208,21 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
     })
 }
 
-/// The certificate files in a directory, and the seconds until each expires.
-fn lifetimes(folder: &Path) -> io::Result<BTreeMap<PathBuf, u64>> {
+/// The certificate files in a directory, and the seconds until each expires. A file that
+/// cannot be read counts as a certificate if its key is beside it.
+fn lifetimes(folder: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
     let now = UnixTime::now().as_secs();
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|it| it == "pem")
-            && path.is_file()
-            && let Some(expiry) = renewal::expiry(&path)
-        {
-            found.insert(path, expiry.saturating_sub(now));
+        if path.extension().is_none_or(|it| it != "pem") || !path.is_file() {
+            continue;
+        }
+        let left_s = renewal::expiry(&path).map(|it| it.saturating_sub(now));
+        let mut key = path.with_extension("").into_os_string();
+        key.push("-key.pem");
+        if left_s.is_some() || Path::new(&key).exists() {
+            found.insert(path, left_s);
         }
     }
     Ok(found)
