@@ -29,6 +29,8 @@ pub struct Server<'a> {
     /// The slots that a shard of a Redis Cluster had at the first connection.
     pub slots: Option<Slots>,
     pub peers: Peers,
+    /// The offset up to which `--follow` has applied the stream. No read may be older.
+    pub applied_offset: u64,
     /// Cleared once the server turns out not to have TTLs of hash fields.
     pub has_field_ttls: bool,
 }
@@ -55,6 +57,7 @@ impl<'a> Server<'a> {
             info: Info::default(),
             slots: None,
             peers: Peers::default(),
+            applied_offset: 0,
             has_field_ttls: true,
         };
         match server.connect() {
@@ -70,7 +73,14 @@ impl<'a> Server<'a> {
 
     fn connect(&mut self) -> io::Result<Client> {
         let mut redis = connect(self.url, self.timeout)?;
-        self.info = Info::read(&mut redis)?;
+        let info = Info::read(&mut redis)?;
+        if self.is_behind_copy(&info) {
+            return Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "it is a replica that has restarted with older data. Import from its primary",
+            ));
+        }
+        self.info = info;
         self.peers.record(&self.info);
         // The import also works if these commands are refused.
         if self.is_shard() {
@@ -82,6 +92,17 @@ impl<'a> Server<'a> {
             redis.call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
         }
         Ok(redis)
+    }
+
+    /// A restarted replica serves its last RDB file until it has caught up, and the stream then
+    /// continues without a new copy. Any other loss of data also loses the stream's position.
+    fn is_behind_copy(&self, info: &Info) -> bool {
+        let may_continue = match info.field("master_link_status") {
+            "down" => true,
+            "up" => info.history() == self.history(),
+            _ => false,
+        };
+        may_continue && info.offset().is_some_and(|it| it < self.applied_offset)
     }
 
     /// Runs an exchange that is safe to repeat. It must pass error replies to [`unexpected`], which

@@ -156,6 +156,7 @@ impl Replica<'_> {
     /// Replaces all that the import has written with the RDB file that precedes the stream.
     fn copy(&mut self, file: File, interrupt: &Interrupt) -> Result<(), Failure> {
         let url = self.server.url;
+        self.server.applied_offset = self.stream.offset;
         self.measure_clocks()?;
         // An outage during the copy prolongs TTLs too.
         self.notice_target_changes()?;

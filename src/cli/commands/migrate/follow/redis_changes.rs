@@ -103,6 +103,7 @@ impl Replica<'_> {
         }
         self.apply(&jobs)?;
         self.progress.position = self.stream.offset;
+        self.server.applied_offset = self.stream.offset;
         Ok(())
     }
 
