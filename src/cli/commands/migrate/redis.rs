@@ -135,7 +135,7 @@ pub fn read(server: &mut Server, sink: &mut Sink) -> Result<(), Failure> {
 
 fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> {
     // A replica that recovers during the copy replaces keys that were read already.
-    let doubt = redis_role::doubt(server)?;
+    let mut doubt = redis_role::doubt(server)?;
     let own = server.url.database;
     let is_whole = sink.prefix.is_empty() && server.info.databases().all(|it| it.0 == own);
     let mut before = Writes::of(server)?;
@@ -150,6 +150,10 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
         }
         sink.report.note("the source has restarted; copying again");
         sink.start_over().map_err(Stop::Sink)?;
+        // Until it has a link, a restarted replica serves its last RDB file.
+        if !redis_role::wait_for_link(server)? {
+            doubt = Some("the source is a replica that has restarted with older data".into());
+        }
         before = Writes::of(server)?;
     }
     if let Some(why) = doubt {

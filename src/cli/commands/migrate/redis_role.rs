@@ -120,7 +120,7 @@ fn judge(server: &mut Server) -> io::Result<Verdict> {
         return Ok(Verdict::Unknown("it does not tell its role in INFO".into()));
     }
     // A link is down for a moment in every failover.
-    wait_until(server, |info| !info.is_link_down())?;
+    wait_for_link(server)?;
     if let Some(why) = doubt(server)? {
         return Ok(Verdict::Doubtful(why));
     }
@@ -157,6 +157,11 @@ pub fn info_on_writes(server: &mut Server) -> io::Result<Info> {
         return Ok(primary);
     }
     Ok(server.info.clone())
+}
+
+/// Returns false if the source is a replica that stays without a link to its primary.
+pub fn wait_for_link(server: &mut Server) -> io::Result<bool> {
+    wait_until(server, |info| !info.is_link_down())
 }
 
 fn catch_up(server: &mut Server, primary: &Info) -> io::Result<bool> {

@@ -111,6 +111,10 @@ impl<'a> Server<'a> {
         &mut self,
         mut exchange: impl FnMut(&mut Client) -> io::Result<T>,
     ) -> io::Result<T> {
+        // Commands that were received before a restart can take the copy past the replica later.
+        if self.info.is_link_down() && self.is_behind_copy(&self.info) {
+            self.disconnect();
+        }
         let interrupt = self.interrupt;
         retry::run(&|| !interrupt.is_some_and(Interrupt::is_set), || {
             let mut redis = match self.connection.take() {

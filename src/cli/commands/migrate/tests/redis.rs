@@ -15,6 +15,7 @@ use crate::cli::commands::migrate::follow::{self, Followed, Until};
 use crate::cli::commands::migrate::rdb::{self, Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, connect_to_peer, read};
 use crate::cli::commands::migrate::redis_checks::obstacle_to_following;
+use crate::cli::commands::migrate::redis_replies::text;
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
@@ -157,6 +158,25 @@ impl Redis {
     fn start(self) -> Url {
         let redis = Mutex::new(self);
         let address = serve_commands(move |command, socket| redis.lock().answer(command, socket));
+        Url::parse(&format!("redis://:@{address}"), None).unwrap()
+    }
+
+    /// Once `INFO` has shown a lost link `polls` times, the link returns with `SET a new`.
+    fn start_as_replica(self, polls: u32) -> Url {
+        let state = Mutex::new((self, polls));
+        let address = serve_commands(move |command, socket| {
+            let mut state = state.lock();
+            let (redis, polls) = &mut *state;
+            if command == "INFO" && redis.info.ends_with(":down") {
+                if *polls == 0 {
+                    redis.info = redis.info.replace(":down", ":up");
+                    redis.write("SET a new");
+                } else {
+                    *polls -= 1;
+                }
+            }
+            redis.answer(command, socket)
+        });
         Url::parse(&format!("redis://:@{address}"), None).unwrap()
     }
 
@@ -599,6 +619,31 @@ fn the_writes_at_a_replica_are_counted_by_its_primary() {
         }));
         assert_eq!(source.copy().is_inconsistent.get(), at_primary == 1);
     }
+}
+
+#[test]
+fn a_restarted_replica_is_copied_only_once_it_has_a_link() {
+    let mut source = Redis::with("SET a new");
+    source.on_scan.push_back(Box::new(|source| {
+        source.info = "run_id:restarted\nmaster_link_status:down".into();
+        run(&source.keys, "SET a old");
+    }));
+    let url = source.start_as_replica(10);
+    let mut server = Server::open(&url, LONG).unwrap();
+    let target = store("");
+    let report = load(&target, |sink| read(&mut server, sink).unwrap());
+    assert_eq!(run(&target, "GET a"), "new");
+    assert!(!report.is_inconsistent.get());
+}
+
+#[test]
+fn a_restarted_replica_is_not_read_once_the_copy_has_passed_it() {
+    let mut source = Redis::with("SET a old");
+    source.info = "master_link_status:down".into();
+    let url = source.start_as_replica(3);
+    let mut server = Server::open(&url, LONG).unwrap();
+    server.applied_offset = START as u64 + 1;
+    assert_eq!(text(server.call(&[b"GET", b"a"]).unwrap()), "new");
 }
 
 #[test]
