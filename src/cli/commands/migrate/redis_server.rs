@@ -29,8 +29,6 @@ pub struct Server<'a> {
     /// The slots that a shard of a Redis Cluster had at the first connection.
     pub slots: Option<Slots>,
     pub peers: Peers,
-    /// The offset up to which `--follow` has applied the stream. No read may be older.
-    pub applied_offset: u64,
     /// Cleared once the server turns out not to have TTLs of hash fields.
     pub has_field_ttls: bool,
 }
@@ -57,7 +55,6 @@ impl<'a> Server<'a> {
             info: Info::default(),
             slots: None,
             peers: Peers::default(),
-            applied_offset: 0,
             has_field_ttls: true,
         };
         match server.connect() {
@@ -73,14 +70,7 @@ impl<'a> Server<'a> {
 
     fn connect(&mut self) -> io::Result<Client> {
         let mut redis = connect(self.url, self.timeout)?;
-        let info = Info::read(&mut redis)?;
-        if self.is_behind_copy(&info) {
-            return Err(io::Error::new(
-                io::ErrorKind::ResourceBusy,
-                "it is a replica that has restarted with older data. Import from its primary",
-            ));
-        }
-        self.info = info;
+        self.info = Info::read(&mut redis)?;
         self.peers.record(&self.info);
         // The import also works if these commands are refused.
         if self.is_shard() {
@@ -94,27 +84,12 @@ impl<'a> Server<'a> {
         Ok(redis)
     }
 
-    /// A restarted replica serves its last RDB file until it has caught up, and the stream then
-    /// continues without a new copy. Any other loss of data also loses the stream's position.
-    fn is_behind_copy(&self, info: &Info) -> bool {
-        let may_continue = match info.field("master_link_status") {
-            "down" => true,
-            "up" => info.history() == self.history(),
-            _ => false,
-        };
-        may_continue && info.offset().is_some_and(|it| it < self.applied_offset)
-    }
-
     /// Runs an exchange that is safe to repeat. It must pass error replies to [`unexpected`], which
     /// recognises the temporary ones.
     pub fn ask<T>(
         &mut self,
         mut exchange: impl FnMut(&mut Client) -> io::Result<T>,
     ) -> io::Result<T> {
-        // Commands that were received before a restart can take the copy past the replica later.
-        if self.info.is_link_down() && self.is_behind_copy(&self.info) {
-            self.disconnect();
-        }
         let interrupt = self.interrupt;
         retry::run(&|| !interrupt.is_some_and(Interrupt::is_set), || {
             let mut redis = match self.connection.take() {

@@ -45,6 +45,8 @@ pub(super) struct Replica<'a> {
     load: Load<'a>,
     pub server: Server<'a>,
     pub stream: Stream,
+    /// The source's process before the last copy.
+    run_id: String,
     pub translator: Translator,
     pub target: Target<'a>,
     pub clocks: Clocks,
@@ -81,6 +83,7 @@ pub fn follow<'a>(
     let (file, stream) = download(url, interrupt, report)?;
     let mut replica = Replica {
         load,
+        run_id: server.run_id(),
         server,
         stream,
         translator: Translator {
@@ -156,7 +159,6 @@ impl Replica<'_> {
     /// Replaces all that the import has written with the RDB file that precedes the stream.
     fn copy(&mut self, file: File, interrupt: &Interrupt) -> Result<(), Failure> {
         let url = self.server.url;
-        self.server.applied_offset = self.stream.offset;
         self.measure_clocks()?;
         // An outage during the copy prolongs TTLs too.
         self.notice_target_changes()?;
@@ -247,6 +249,13 @@ impl Source for Replica<'_> {
         loop {
             let head = self.server.head();
             let head = head.map_err(|error| self.source_failed(&error))?;
+            // The stream can continue after a replica's restart, but reads may have seen the older
+            // data of its RDB file.
+            if self.server.info.primary().is_some() && self.server.run_id() != self.run_id {
+                return Err(Stop::Lost(
+                    "the source is a replica, and has restarted".into(),
+                ));
+            }
             if self.stream.is_current(self.server.history()) {
                 return Ok(head);
             } else if began.elapsed() > MAX_OUTAGE {
@@ -261,6 +270,9 @@ impl Source for Replica<'_> {
     }
 
     fn copy_again(&mut self) -> Result<(), Stop> {
+        let refreshed = self.server.refresh();
+        refreshed.map_err(|error| self.source_failed(&error))?;
+        self.run_id = self.server.run_id();
         let never = Interrupt::that_ends();
         let (file, stream) = download(self.server.url, &never, self.report)?;
         self.stream = stream;

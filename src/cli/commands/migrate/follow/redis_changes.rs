@@ -103,7 +103,6 @@ impl Replica<'_> {
         }
         self.apply(&jobs)?;
         self.progress.position = self.stream.offset;
-        self.server.applied_offset = self.stream.offset;
         Ok(())
     }
 

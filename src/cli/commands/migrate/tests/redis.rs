@@ -15,7 +15,6 @@ use crate::cli::commands::migrate::follow::{self, Followed, Until};
 use crate::cli::commands::migrate::rdb::{self, Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, connect_to_peer, read};
 use crate::cli::commands::migrate::redis_checks::obstacle_to_following;
-use crate::cli::commands::migrate::redis_replies::text;
 use crate::cli::commands::migrate::redis_server::Server;
 use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
@@ -637,13 +636,21 @@ fn a_restarted_replica_is_copied_only_once_it_has_a_link() {
 }
 
 #[test]
-fn a_restarted_replica_is_not_read_once_the_copy_has_passed_it() {
-    let mut source = Redis::with("SET a old");
-    source.info = "master_link_status:down".into();
-    let url = source.start_as_replica(3);
-    let mut server = Server::open(&url, LONG).unwrap();
-    server.applied_offset = START as u64 + 1;
-    assert_eq!(text(server.call(&[b"GET", b"a"]).unwrap()), "new");
+fn a_followed_replica_is_copied_again_after_its_restart() {
+    let mut source = Redis::with("SET a 1");
+    source.write("SET a 2");
+    source.on_scan.push_back(Box::new(|source| {
+        source.info = "run_id:restarted\nrole:slave".into();
+        run(&source.keys, "SET a 1");
+    }));
+    source.on_scan.push_back(Box::new(|source| {
+        source.info = "run_id:restarted".into();
+        run(&source.keys, "SET a 2");
+    }));
+    let target = store("");
+    let (followed, _) = source.follow_into(&target, "");
+    assert_eq!(run(&target, "GET a"), "2");
+    assert_eq!((followed.copies, followed.differing), (2, 0));
 }
 
 #[test]
