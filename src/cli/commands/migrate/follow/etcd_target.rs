@@ -17,6 +17,8 @@ use crate::kv::{Changed, Scan, Watch};
 
 /// How often the watch is read. A read without a change delays the import's writes.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest timeout of one read of the watch.
+const MAX_POLL: Duration = Duration::from_secs(5);
 /// With more unconfirmed keys, the switch scans all keys instead.
 const MAX_UNCONFIRMED: usize = 1000;
 
@@ -109,10 +111,15 @@ impl<'a> Target<'a> {
         };
         let goal = self.clerk.revision()?;
         let began = Instant::now();
+        let mut timeout = POLL;
         while Watcher::position(watcher) <= goal && began.elapsed() < MAX_OUTAGE {
-            let changes = match watcher.next_within(POLL) {
+            let changes = match watcher.next_within(timeout) {
                 Ok(changeset) => changeset.changes,
-                Err(Ended::Quiet) => continue,
+                Err(Ended::Quiet) => {
+                    // A slow cluster answers no short poll, and a long one delays a fast switch.
+                    timeout = MAX_POLL.min(timeout * 2);
+                    continue;
+                }
                 Err(ended) => {
                     self.is_behind = matches!(ended, Ended::Failed(Error::Forgotten { .. }));
                     break;
@@ -164,4 +171,54 @@ fn compare_page(
     }
     items.for_each(|extra| differs(extra.key, EXTRA));
     Ok(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::cli::loader::tests::{run, store};
+    use crate::client::{Answered, CallError, Stop, Transport};
+    use crate::kv::{Changes, Position, Reply};
+    use crate::raft::Index;
+    use crate::wire::client::{Answer, Ask};
+    use crate::wire::codec;
+
+    /// A store that answers a watch only if its timeout is long enough, and then without changes.
+    struct Slow(Arc<dyn Transport>);
+
+    impl Transport for Slow {
+        fn call(
+            &self,
+            server: &str,
+            ask: &Ask,
+            known: Index,
+            timeout: Duration,
+            stop: &Stop,
+        ) -> Result<Answered, CallError> {
+            if !matches!(ask, Ask::Watch(_)) {
+                return self.0.call(server, ask, known, timeout, stop);
+            }
+            if timeout < Duration::from_millis(100) {
+                return Err(CallError::Lost("timed out".into()));
+            }
+            let reply = Reply::Changes(Changes {
+                changes: Vec::new(),
+                next: Position::before(u64::MAX),
+            });
+            Ok(Answer::Reply(codec::to_bytes(&reply)).into())
+        }
+    }
+
+    #[test]
+    fn the_watch_of_a_slow_cluster_is_read() {
+        let fast = store("");
+        let slow: Arc<dyn Transport> = Arc::new(Slow(fast.transport()));
+        let clerk = Clerk::over(slow, fast.servers(), fast.options().clone()).unwrap();
+        let mut target = Target::new(&clerk, b"a").unwrap();
+        run(&fast, "SET b 1");
+        target.read_watch(&Inventory::new()).unwrap();
+        assert!(target.watcher.is_some(), "the watch was given up");
+    }
 }
