@@ -47,6 +47,8 @@ struct Redis {
     info: String,
     /// One of these runs before each `SCAN`, which returns one key.
     on_scan: VecDeque<Event>,
+    /// Runs before the next RDB file is sent.
+    on_copy: Option<Event>,
 }
 
 fn serve_commands(
@@ -86,6 +88,7 @@ impl Redis {
             has_backlog: true,
             info: String::new(),
             on_scan: VecDeque::new(),
+            on_copy: None,
         }
     }
 
@@ -126,6 +129,9 @@ impl Redis {
                 [b"+CONTINUE\r\n", &self.stream[received..]].concat()
             }
             ["PSYNC", ..] => {
+                if let Some(event) = self.on_copy.take() {
+                    event(self);
+                }
                 if command.contains("history") {
                     self.file = rdb_file(&self.keys);
                     self.file_at = self.stream.len();
@@ -642,15 +648,17 @@ fn a_followed_replica_is_copied_again_after_its_restart() {
     source.on_scan.push_back(Box::new(|source| {
         source.info = "run_id:restarted\nrole:slave".into();
         run(&source.keys, "SET a 1");
-    }));
-    source.on_scan.push_back(Box::new(|source| {
-        source.info = "run_id:restarted".into();
-        run(&source.keys, "SET a 2");
+        source.on_copy = Some(Box::new(|source: &mut Redis| {
+            // With the role, the switch would wait for a primary.
+            source.info = "run_id:restarted".into();
+            run(&source.keys, "SET a 2");
+        }));
     }));
     let target = store("");
     let (followed, _) = source.follow_into(&target, "");
+    assert_eq!(followed.copies, 2, "a restart needs one new copy");
     assert_eq!(run(&target, "GET a"), "2");
-    assert_eq!((followed.copies, followed.differing), (2, 0));
+    assert!(followed.is_equal(), "{followed:?}");
 }
 
 #[test]
