@@ -19,7 +19,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use super::said;
 use super::scheduled::backups;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
-use crate::common::{STEADY, http, scaled, wait_for};
+use crate::common::{STEADY, http, resp, scaled, wait_for};
 
 const KEEP: usize = 2;
 const VALUE_BYTES: usize = 128 << 10;
@@ -228,6 +228,7 @@ impl Check {
                 await_archived(&self.cluster, &self.directory, &self.journal);
                 self.promised_since();
                 self.restart(&[]);
+                self.await_right_clock();
             }
             Event::ReplaceVolume => {
                 if self.volume == Volume::Small {
@@ -263,6 +264,16 @@ impl Check {
             }
             Event::Drill => self.drill(),
         }
+    }
+
+    /// A leader sets the cluster's clock back only after two seconds of readings.
+    fn await_right_clock(&self) {
+        let mut client = resp::Client::connect(self.cluster.address(1));
+        self.cluster.await_that("the cluster's clock is right", || {
+            let time = resp::strings(&client.ask("TIME"));
+            let seconds = time.first().and_then(|it| it.parse::<f64>().ok());
+            seconds.is_some_and(|it| (it - now()).abs() < 2.0)
+        });
     }
 
     /// Removes a file or a directory in one step, as the nodes see it.
