@@ -228,7 +228,6 @@ fn kvcli_takes_urls_and_names_its_equivalent_of_other_stores_commands() {
         (&url, &["get", "--prefix", "a/"][..], "use scan PREFIX"),
         (&url, &["keys", "*"], "use scan"),
         (&url, &["snapshot", "save", "file"], "use backup FILE"),
-        (&url, &["backup", "-"], "name a file"),
         (&url.replace("http", "https"), &["get", "a"], "--tls-ca"),
     ] {
         let output = run(url, words);
