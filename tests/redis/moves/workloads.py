@@ -43,6 +43,8 @@ def replaced_contents(move: Move) -> None:
     move.set_up()
     move.start("--follow")
     move.write_until_ready()
+    # A generated SWAPDB may have taken this key to another database.
+    move.source.pipeline([["SELECT", 1], ["SET", "k", 1]])
     move.source.pipeline([["DEL", "first-key"], ["SWAPDB", 0, 1]])
     wait_for("the new copy", lambda: move.cluster.leader()("EXISTS", "k"))
     move.source("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('l', function() end)")
