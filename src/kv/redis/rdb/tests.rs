@@ -146,3 +146,22 @@ fn a_server_is_named_with_its_major_and_minor_version() {
         assert_eq!(Dialect::of_server(name), expected, "{name}");
     }
 }
+
+#[test]
+fn a_field_in_a_written_file_keeps_its_remaining_time() {
+    let mut hash = Collection::new(Kind::Hash);
+    hash.set_field(b"f", b"v");
+    hash.set_field_end(b"f", 5300);
+    let dialect = Dialect::for_type_of(&hash);
+    let record = crate::kv::Record {
+        database: 0,
+        key: "k".into(),
+        content: crate::kv::Content::Collection(hash.at_time(5000)),
+        expiry: crate::kv::Expiry::Never,
+    };
+    let mut bytes = Vec::new();
+    let mut file = writer::Writer::new(&mut bytes, dialect).unwrap();
+    file.key(&record, None, 1_000_000).unwrap();
+    file.finish().unwrap();
+    assert_eq!(read(&bytes).unwrap(), ["f v 1000300"]);
+}
