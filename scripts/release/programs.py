@@ -13,6 +13,10 @@ from typing import Any
 from nodes import PATIENCE_S, Nodes, free_address
 from redis_data import Redis
 
+# Fields that kvcli import sends to etcd's JSON gateway. Releases had them as literals, and the
+# protobuf schema now names them.
+ETCD_FIELDS = "count_only|create_request|keys_only|limit|password|range_end|start_revision"
+
 # Run in this order with -o json. LEASE stands for the id of a lease.
 COMMANDS = """
     put k v; put k v --if-version 1; put k v --if-version 9; put t v --ttl 1h; put l v --lease LEASE
@@ -112,6 +116,9 @@ def literals(source: Path) -> Iterator[str]:
             code = re.sub(r"(?m)^\s*//.*", "", file.read_text().split("\nmod tests {")[0])
             for kind, pattern in patterns.items():
                 yield from (f"{kind} in the source: {it}" for it in re.findall(pattern, code))
+            if file.parent == source / "src/etcd/pb":
+                fields = re.findall(rf'(?:\d |as ")({ETCD_FIELDS})[:"]', code)
+                yield from (f"json in the source: {it}" for it in fields)
 
 
 def facts(source: Path, binaries: Path) -> Iterator[str]:
