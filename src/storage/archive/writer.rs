@@ -94,7 +94,8 @@ impl ArchiveWriter {
         })
     }
 
-    /// Reads a complete file, and returns its last entry. `None` if any of its frames is damaged.
+    /// Returns the last entry of the finished log file for `span`. Reads the whole file, and returns
+    /// `None` if a frame is damaged, because a restore could not get past that frame.
     pub fn read_last(&self, span: &Span) -> Result<Option<Entry>, StorageError> {
         let file = self
             .folder

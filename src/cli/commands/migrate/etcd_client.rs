@@ -267,7 +267,8 @@ impl Client {
         method: Method,
         request: &(impl Message + Json),
     ) -> Result<T, Error> {
-        // A token ends after five minutes by default, at a restart, and when the users change.
+        // etcd invalidates a token after five minutes by default, at a restart, and when its users
+        // change. An import can outlast its token, so these errors cause a new login.
         const STALE: [&str; 3] = ["invalid auth token", "auth store is old", "name is empty"];
         retry::run(&|| true, || {
             let mut result = self.exchange::<T>(method, request);

@@ -157,7 +157,8 @@ mod tests {
         (largest, counted)
     }
 
-    /// Appends, in order, all keys that extend this one by up to `more` bytes.
+    /// Appends `key` with each suffix of up to `more` bytes to `keys`, sorted as in etcd. The
+    /// suffixes include the lowest and highest byte, the edge cases of a range's end.
     fn generate(key: &[u8], more: u32, keys: &mut Vec<Bytes>) {
         for byte in [0, b'a', 0xfe, 0xff] {
             let longer = Bytes::from([key, &[byte]].concat());

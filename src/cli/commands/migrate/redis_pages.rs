@@ -17,7 +17,8 @@ pub const WORD_BYTES: u64 = 16;
 const MAX_COUNT: u64 = 500;
 /// The limit for a collection that the spare memory may not hold.
 const CAUTIOUS_COUNT: u64 = 16;
-/// Such a collection is read in at least this many pages, or element by element.
+/// A collection that endangers the source's spare memory is read in at least this many pages, or
+/// element by element, because one reply of large elements could make the source evict keys.
 const CAUTIOUS_PAGES: u64 = 1000;
 
 /// The size that the replies to one request should not exceed.

@@ -1,4 +1,5 @@
-//! The forms of RDB that are written, and the servers that read each.
+//! Maps versions of Redis and Valkey to the RDB version that raftkv writes for them. A server
+//! refuses a file or payload of a newer version than its own.
 
 use super::VALKEY_VERSION;
 use crate::kv::collection::{Collection, Kind};

@@ -17,8 +17,8 @@ use crate::cli::loader::{Key, Loader};
 use crate::client::Error;
 
 impl Replica<'_> {
-    /// Copies the keys that the source has, and deletes the others. A key for which that fails is
-    /// reported by its next comparison.
+    /// Copies each of `keys` from the source again, or deletes its copy if the source lacks it.
+    /// Every key is queued for another comparison, so a failed repair cannot count as equal.
     pub(super) fn repair(&mut self, keys: Vec<Bytes>) -> Result<(), Stop> {
         for key in &keys {
             self.keys.enqueue(key, Instant::now());
