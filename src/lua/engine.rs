@@ -13,6 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::{self, Replier};
 use super::formats::{self, JsonSettings};
+use super::headroom::Headroom;
 use super::{CHECK_ACCESS, Flags, Host, Input, MAX_SCRIPT, Program, Registered, Script};
 use super::{compiler, messages, patterns, structs};
 use crate::memory::Plan;
@@ -26,7 +27,7 @@ const MAX_ERROR: usize = 4096;
 const TOO_SLOW: &str = "ERR the script exceeds its time limit (--script-time-limit)";
 
 thread_local! {
-    static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
+    static ENGINE: RefCell<Option<Box<Engine>>> = const { RefCell::new(None) };
 }
 
 static PROCESS_MEMORY: OnceLock<u64> = OnceLock::new();
@@ -69,7 +70,18 @@ impl Run {
 
     /// Fails once a limit is exceeded. Luau calls this in loops, calls and checkpoints. Native
     /// functions must call it for each value that they convert.
+    #[inline]
     pub fn check(&self) -> mlua::Result<VmState> {
+        let is_in_time = self.deadline.get().is_none_or(|end| now() < end);
+        if is_in_time && self.exceeded.borrow().is_none() {
+            return Ok(VmState::Continue);
+        }
+        self.check_extended()
+    }
+
+    /// As [`check`](Self::check), with the extra time that the script has earned.
+    #[cold]
+    fn check_extended(&self) -> mlua::Result<VmState> {
         let overdue = self.deadline.get().and_then(|end| now().checked_sub(end));
         let is_late = overdue.is_some_and(|it| it >= super::budget::EXTENSION.get());
         if is_late || self.exceeded.borrow().is_some() {
@@ -290,10 +302,10 @@ impl Engine {
 
     fn list(&self, words: &[&[u8]]) -> mlua::Result<Table> {
         let table = self.lua.create_table_with_capacity(words.len(), 0)?;
-        for word in words {
+        for (index, word) in (1..).zip(words) {
             // Creating a string is slow if many others have the same hash.
             self.run.check()?;
-            table.raw_push(convert::Text(word))?;
+            table.raw_seti(index, convert::Text(word))?;
         }
         Ok(table)
     }
@@ -395,22 +407,27 @@ impl Engine {
             Ok(function) => function,
             Err(reply) => return Ok(reply),
         };
-        let (keys, arguments) = (self.list(keys)?, self.list(arguments)?);
+        let headroom = Headroom::for_strings(&self.lua, keys.iter().chain(arguments))?;
+        let keys = self.list(keys)?;
+        let arguments = self.list(arguments)?;
         let result = self.lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 self.run.check()?;
                 let reply = convert::with_words(&arguments, &mut *host)
                     .map_err(|why| self.run.stop(why))?;
                 let is_error = matches!(reply, Value::Error(_));
+                let _headroom = Headroom::for_reply(lua, &reply)?;
                 Ok((convert::to_lua(lua, reply, &self.run)?, is_error))
             })?;
             self.native.raw_set(1, call)?;
             if matches!(program, Program::Script(_)) {
                 self.set_input(Some(&keys), Some(&arguments))?;
+                drop(headroom);
                 self.protect((false, function))
             } else {
                 // The last script may have been that of another user.
                 self.set_input(None, None)?;
+                drop(headroom);
                 self.protect((false, function, &keys, &arguments))
             }
         })?;
@@ -420,6 +437,8 @@ impl Engine {
         };
         match result {
             Ok(result) => {
+                // Looking up a field such as `err` creates its name.
+                let _headroom = Headroom::new(&self.lua, 0)?;
                 let reply = Replier::new(&self.run).reply(&result);
                 reply.map_err(|why| self.run.stop(why))
             }
@@ -446,7 +465,7 @@ impl Engine {
 }
 
 /// The thread's engine, while it is in use. Dropping this puts it back, unless it has grown large.
-struct Borrowed(Option<Engine>);
+struct Borrowed(Option<Box<Engine>>);
 
 impl Drop for Borrowed {
     fn drop(&mut self) {
@@ -466,7 +485,9 @@ pub struct Prepared {
 
 /// Compiles a script, unless the engine has it. The error is a reply.
 pub fn prepare(program: Program<'_>, time_limit: Duration) -> Result<Prepared, Value> {
-    let engine = ENGINE.take().map_or_else(Engine::new, Ok);
+    let engine = ENGINE
+        .take()
+        .map_or_else(|| Engine::new().map(Box::new), Ok);
     let mut engine = engine.map_err(|why| Value::error(format!("ERR cannot start Lua: {why}")))?;
     let function = engine.code(program, time_limit);
     let engine = Borrowed(Some(engine));

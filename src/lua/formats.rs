@@ -12,6 +12,7 @@ use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::convert::{MAX_OUTPUT, Text, bad_argument, capped, number};
 use super::engine::Run;
+use super::headroom::Headroom;
 use super::json_decoder;
 use crate::resp::number::format_float;
 
@@ -294,8 +295,10 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     let shared = run.clone();
     let decode = move |lua: &Lua, values: MultiValue| {
         let text: LuaString = lua.unpack(only(values, "decode")?)?;
-        check_input(&text.as_bytes())?;
-        json_decoder::decode(lua, &shared, &text.as_bytes())
+        let text = text.as_bytes();
+        check_input(&text)?;
+        let _headroom = Headroom::to_decode(lua, &text)?;
+        json_decoder::decode(lua, &shared, &text)
     };
     library.set("decode", lua.create_function(decode)?)?;
     add_json_settings(lua, run, &library)?;
@@ -431,6 +434,7 @@ fn unpack(
     let mut rest = bytes
         .get(offset..)
         .ok_or(Error::runtime("Start offset greater than input length."))?;
+    let _headroom = Headroom::to_decode(lua, rest)?;
     while !rest.is_empty() && values.len() < limit {
         if values.len() == MOST {
             return Err(Error::runtime(

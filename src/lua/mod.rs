@@ -19,6 +19,8 @@ mod engine;
 #[cfg(feature = "lua")]
 mod formats;
 #[cfg(feature = "lua")]
+mod headroom;
+#[cfg(feature = "lua")]
 mod json_decoder;
 #[cfg(feature = "lua")]
 mod messages;

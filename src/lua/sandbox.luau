@@ -6,7 +6,7 @@
 local native: any, standard: any, functions: any = ...
 
 local globals, internal = standard(native)
-local check_count = internal.check_count
+local MAX_ARGUMENTS = internal.MAX_ARGUMENTS
 
 -- Errors
 
@@ -75,8 +75,11 @@ local function fail(text: string)
     error({ err = "ERR " .. text })
 end
 
+-- These two call no helper, because Luau checks the time at each call and each return.
 function redis.call(...: any): any
-    check_count(select("#", ...))
+    if select("#", ...) > MAX_ARGUMENTS then
+        error("too many arguments")
+    end
     local reply, is_error = native[1](...)
     if is_error then
         error(reply)
@@ -85,7 +88,9 @@ function redis.call(...: any): any
 end
 
 function redis.pcall(...: any): any
-    check_count(select("#", ...))
+    if select("#", ...) > MAX_ARGUMENTS then
+        error("too many arguments")
+    end
     return (native[1](...))
 end
 

@@ -83,18 +83,13 @@ end
 -- Far more than `unpack` returns. Each argument of a Rust function takes one of a million slots.
 local MAX_ARGUMENTS = 2 ^ 16
 
-local function check_count(count: number)
-    if count > MAX_ARGUMENTS then
-        error("too many arguments")
-    end
-end
-
 -- For a function that reads each argument in full, although all may be the same large string.
 local function with_limited_arguments(builtin: any): any
     return function(...: any): ...any
         local count = select("#", ...)
-        if count > 4 then
-            check_count(count)
+        if count > MAX_ARGUMENTS then
+            error("too many arguments")
+        elseif count > 4 then
             local values, bytes = { ... }, 0
             for place = 1, count do
                 local value = values[place]
@@ -413,4 +408,4 @@ end
 globals.cmsgpack.pack = with_limited_arguments(native.cmsgpack.pack)
 globals.struct.pack = with_limited_arguments(native.struct.pack)
 
-return globals, { operands = operands, forget_seed = forget_seed, check_count = check_count }
+return globals, { operands = operands, forget_seed = forget_seed, MAX_ARGUMENTS = MAX_ARGUMENTS }

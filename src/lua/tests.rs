@@ -95,6 +95,46 @@ fn limits_on_memory_and_nesting_cannot_be_caught() {
 }
 
 #[test]
+fn the_memory_limit_is_lifted_only_for_conversions_that_cannot_reach_it() {
+    const LIMIT: usize = 4 << 20;
+    for count in [1_usize << 8, 1 << 12, 1 << 14, 1 << 17] {
+        let lua = mlua::Lua::new();
+        let library = super::formats::cmsgpack(&lua, &Default::default()).unwrap();
+        let unpack: mlua::Function = library.get("unpack").unwrap();
+        // An array of empty tables, which take the most memory for their encoding.
+        let packed = [
+            &[0xdd][..],
+            &(count as u32).to_be_bytes(),
+            &vec![0x90; count],
+        ]
+        .concat();
+        let packed = lua.create_string(packed).unwrap();
+        lua.set_memory_limit(LIMIT).unwrap();
+        let result = unpack.call::<mlua::Table>(packed);
+        assert_eq!(
+            result.is_ok(),
+            count < 1 << 16,
+            "{count} tables within the limit"
+        );
+        assert_eq!(lua.set_memory_limit(0).unwrap(), LIMIT);
+    }
+}
+
+#[test]
+fn the_memory_limit_holds_after_each_conversion() {
+    for conversion in [
+        "redis.call('echo', 'a')",
+        "cjson.decode('[1]')",
+        "pcall(cjson.decode, '[1')",
+        "cmsgpack.unpack('a')",
+        "pcall(cmsgpack.unpack, '\\145')",
+    ] {
+        let error = eval(&format!("{conversion} return #('x'):rep(200e6)")).unwrap_err();
+        assert!(error.contains("memory limit"), "{conversion}: {error}");
+    }
+}
+
+#[test]
 fn nothing_outside_the_sandbox_is_reachable() {
     let names = "io debug require load loadstring loadfile dofile getfenv setfenv newproxy \
                  coroutine print collectgarbage buffer";
