@@ -72,28 +72,52 @@ impl<'a> Iterator for Entries<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
-        let first = self.0.number()? as usize;
-        let value_len = if first & 1 == 1 { self.0.number()? } else { 0 };
-        Some((self.0.take(first / 2)?, self.0.take(value_len as usize)?))
+        let (key_len, value_len, rest) = lengths(self.0.0)?;
+        self.0.0 = rest;
+        Some((self.0.take(key_len)?, self.0.take(value_len)?))
+    }
+
+    fn nth(&mut self, count: usize) -> Option<Entry<'a>> {
+        self.0.0 = after(self.0.0, count);
+        self.next()
+    }
+}
+
+/// The lengths of the first entry's key and value, and the bytes from its key on. Most lengths take
+/// one byte.
+#[inline(always)]
+fn lengths(leaf: &[u8]) -> Option<(usize, usize, &[u8])> {
+    match leaf {
+        [first, rest @ ..] if first & 0x81 == 0 => Some((usize::from(first / 2), 0, rest)),
+        [first, second, rest @ ..] if (first | second) < 0x80 => {
+            Some((usize::from(first / 2), usize::from(*second), rest))
+        }
+        _ => {
+            let mut input = Reader(leaf);
+            let first = input.number()? as usize;
+            let value_len = if first & 1 == 1 { input.number()? } else { 0 };
+            Some((first / 2, value_len as usize, input.0))
+        }
     }
 }
 
 /// The bytes of a leaf after its first `count` entries.
 fn after(leaf: &[u8], count: usize) -> &[u8] {
-    let mut entries = Entries(Reader(leaf));
-    entries.by_ref().take(count).for_each(drop);
-    entries.0.0
+    let rest = (0..count).try_fold(leaf, |leaf, _| {
+        let (key_len, value_len, rest) = lengths(leaf)?;
+        rest.get(key_len.checked_add(value_len)?..)
+    });
+    rest.unwrap_or_default()
 }
 
 /// The first 8 bytes of a key, padded with zeros. If two heads differ, they compare as their keys
 /// do.
 #[inline]
 fn head(key: &[u8]) -> u64 {
-    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
-        let mut head = [0; 8];
-        head[..key.len()].copy_from_slice(key);
-        head
-    }))
+    match key.first_chunk() {
+        Some(head) => u64::from_be_bytes(*head),
+        None => (key.iter()).rfold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+    }
 }
 
 impl Packed {
@@ -123,8 +147,8 @@ impl Packed {
 
     fn recount(&mut self) {
         if let Some(Node::Branch(children)) = &self.node {
-            self.len = children.iter().map(|child| child.len).sum();
-            self.bytes = children.iter().map(|child| child.bytes).sum();
+            let add = |(len, bytes), child: &Self| (len + child.len, bytes + child.bytes);
+            (self.len, self.bytes) = children.iter().fold((0, 0), add);
             self.head = children.first().map_or(0, |child| child.head);
         }
     }
@@ -303,7 +327,9 @@ impl Packed {
             left -= count;
         }
         let siblings = children[place].splice_below(start..start + own, new);
-        children.splice(place + 1..place + 1, siblings);
+        if !siblings.is_empty() {
+            children.splice(place + 1..place + 1, siblings);
+        }
         if children[place].is_empty() {
             children.remove(place);
         }
@@ -499,7 +525,10 @@ impl<'a> DoubleEndedIterator for Iter<'a> {
         let rank = self.ranks.next_back()?;
         if self.back.is_empty() {
             let (leaf, _, rank) = self.root.leaf_at(rank)?;
-            self.back.extend(Entries(Reader(leaf)).take(rank + 1));
+            let count = rank.min(self.ranks.len()) + 1;
+            let entries = Entries(Reader(after(leaf, rank + 1 - count)));
+            self.back.reserve(count);
+            self.back.extend(entries.take(count));
         }
         let entry = self.back.pop()?;
         self.charge(entry)
