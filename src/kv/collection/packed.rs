@@ -165,6 +165,19 @@ impl Packed {
         self.bytes
     }
 
+    /// The [`bytes`](Self::bytes) of the entries below a rank. The caller charges the budget.
+    pub fn bytes_below(&self, mut rank: usize) -> usize {
+        match &self.node {
+            None => 0,
+            Some(Node::Leaf(leaf)) => leaf.len() - after(leaf, rank).len(),
+            Some(Node::Branch(children)) => {
+                let place = child_at(children, &mut rank);
+                let before: usize = children[..place].iter().map(|child| child.bytes).sum();
+                before + children[place].bytes_below(rank)
+            }
+        }
+    }
+
     /// All entries in encoded form, if they are in one small leaf.
     pub fn as_leaf(&self) -> Option<&[u8]> {
         match &self.node {
@@ -619,6 +632,8 @@ mod tests {
                 model.splice(ranks, new);
                 height(&tree);
                 prop_assert_eq!(&keys(&tree), &model);
+                let below: Packed = tree.range(0..start).collect();
+                prop_assert_eq!(tree.bytes_below(start), below.bytes());
                 let reversed = tree.range(start / 2..start).rev().map(|it| it.0);
                 prop_assert!(reversed.eq(model[start / 2..start].iter().rev()));
             }

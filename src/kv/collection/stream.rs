@@ -32,6 +32,8 @@ const SHARED: u8 = 0x80;
 /// A stream never forgets a list of names, so the number and the bytes of the lists are limited.
 const MAX_LISTS: usize = 16;
 const MAX_LIST_BYTES: usize = 512;
+/// An entry has at least two lengths and the two parts of its id besides its fields.
+const MIN_ENTRY_OVERHEAD: usize = 4;
 
 /// The id of an entry: milliseconds and a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -278,6 +280,13 @@ impl Collection {
     ) -> impl DoubleEndedIterator<Item = (Id, Fields<'_>)> {
         let (entries, lists) = (self.items.range(ranks), self.name_lists());
         entries.map(move |(key, value)| (Id::read(key), Fields::new(value, lists)))
+    }
+
+    /// An upper bound on the bytes of these entries' values with their lengths, in O(log n).
+    pub(in crate::kv) fn most_value_bytes(&self, ranks: Range<usize>) -> usize {
+        budget::search(self.len(), 0);
+        let bytes = self.items.bytes_below(ranks.end) - self.items.bytes_below(ranks.start);
+        bytes.saturating_sub(MIN_ENTRY_OVERHEAD * ranks.len())
     }
 
     pub(in crate::kv) fn entry(&self, id: Id) -> Option<Fields<'_>> {

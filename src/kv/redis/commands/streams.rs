@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use super::lists::length;
 use super::prelude::*;
 use crate::kv::collection::stream::{Counters, Fields, Id};
+use crate::kv::policy::cluster_version::{BUDGET, ISOLATION};
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -155,7 +156,8 @@ impl Trim {
     }
 
     /// Returns how many entries it has removed.
-    fn apply(&self, stream: &mut Collection, is_v5: bool) -> usize {
+    fn apply(&self, stream: &mut Collection, version: u32) -> usize {
+        let is_v5 = version < BUDGET;
         let mut count = match self.threshold {
             Some(Threshold::Length(len)) => stream.len().saturating_sub(len),
             Some(Threshold::Id(id)) => stream.ranks_of(id..=id).start,
@@ -174,7 +176,7 @@ impl Trim {
                 removed() % TRIM_STEP as u64
             };
             let excess = count.saturating_sub((offset as usize + count) % TRIM_STEP)..count;
-            if count < stream.len() && (is_v5 || fits_a_node(stream, excess.clone())) {
+            if count < stream.len() && (is_v5 || fits_a_node(stream, excess.clone(), version)) {
                 count = excess.start;
             }
         }
@@ -184,7 +186,11 @@ impl Trim {
 }
 
 /// Redis stores the names of the fields once for a node, so only the values count.
-fn fits_a_node(stream: &Collection, ranks: std::ops::Range<usize>) -> bool {
+fn fits_a_node(stream: &Collection, ranks: std::ops::Range<usize>, version: u32) -> bool {
+    // Earlier versions charge the budget for visiting each value.
+    if version >= ISOLATION && stream.most_value_bytes(ranks.clone()) <= TRIM_BYTES {
+        return true;
+    }
     let (entries, mut bytes) = (stream.entries(ranks), 0);
     let mut values = entries.flat_map(|(_, fields)| fields.skip(1).step_by(2));
     values.all(|value| {
@@ -232,7 +238,9 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
     cx.limits
         .check_value("the entry", bytes)
         .map_err(|why| Stop::Refused(format!("ERR {why}")))?;
-    let (unix_ms, is_v5, packs) = (cx.unix_ms as u64, cx.is_v5(), cx.packs());
+    let unix_ms = cx.unix_ms as u64;
+    let version = cx.version;
+    let packs = cx.packs();
     let mut trimmed = 0;
     let reply = cx.update(words[1], Kind::Stream, "xadd", |stream| {
         if trim.must_exist && !stream.exists() {
@@ -240,7 +248,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
         }
         let id = next_id(stream.counters().last, wanted, unix_ms)?;
         stream.append_entry(id, fields, packs);
-        trimmed = trim.apply(stream, is_v5);
+        trimmed = trim.apply(stream, version);
         Ok(id.into())
     })?;
     if trimmed > 0 {
@@ -252,9 +260,9 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
 fn xtrim(cx: &mut Context, words: Words) -> Outcome {
     let trim = Trim::parse(&mut Options(&words[2..]), false)?;
     trim.check(false)?;
-    let is_v5 = cx.is_v5();
+    let version = cx.version;
     cx.update(words[1], Kind::Stream, "xtrim", |stream| {
-        Ok(Value::count(trim.apply(stream, is_v5)))
+        Ok(Value::count(trim.apply(stream, version)))
     })
 }
 
@@ -357,4 +365,41 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
         });
         Ok(Value::OK)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::data::digest::mix;
+    use crate::kv::policy::cluster_version::DATABASES;
+
+    /// Adds generated entries to a capped stream. Returns what each trim removed, and their work.
+    fn trims(version: u32, longest: u64) -> (Vec<usize>, u64) {
+        let trim = Trim {
+            threshold: Some(Threshold::Length(50)),
+            is_approximate: true,
+            ..Trim::default()
+        };
+        let mut stream = Collection::new(Kind::Stream);
+        let mut counts = Vec::new();
+        let mut work = 0;
+        for number in 1..400 {
+            let value = vec![b'v'; (mix(number) % longest) as usize];
+            stream.append_entry(Id(number, 0), &[&b"name"[..], &value[..]], true);
+            let unit = budget::start(budget::Budget::UNLIMITED);
+            counts.push(trim.apply(&mut stream, version));
+            work += unit.finish();
+        }
+        (counts, work)
+    }
+
+    #[test]
+    fn approximate_trimming_removes_the_same_entries_without_visiting_them() {
+        for longest in [1, 30, 80, 90] {
+            let (old_counts, old_work) = trims(DATABASES, longest);
+            let (counts, work) = trims(ISOLATION, longest);
+            assert_eq!(counts, old_counts, "values below {longest} bytes");
+            assert!(2 * work < old_work, "{longest}: {work} of {old_work}");
+        }
+    }
 }
