@@ -17,7 +17,7 @@ use super::accounts::{Account, Stream};
 use super::clients::History;
 use super::nemesis::PROGRESS_TIMEOUT;
 use crate::sim::Random;
-use crate::sim::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN, WIDTH};
+use crate::sim::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN, Variant, WIDTH};
 
 /// The Redis history file in the output directory.
 const EVENTS: &str = "redis.jsonl";
@@ -158,6 +158,7 @@ impl Client<'_> {
             _ => Op::Count {
                 key: key("journal"),
                 element,
+                variant: *self.random.pick(&Variant::ALL),
             },
         }
     }
@@ -253,7 +254,14 @@ fn call(
 }
 
 /// The commands of every run, and those that only an upgrade adds.
-const COMMANDS: [&str; 5] = ["RPUSH", "LRANGE", "BLPOP", "BLMOVE", "EVAL"];
+const COMMANDS: [&str; 6] = [
+    "RPUSH",
+    "LRANGE",
+    "BLPOP",
+    "BLMOVE",
+    "EVAL",
+    "EVAL without a write",
+];
 const STRING_COMMANDS: [&str; 3] = ["APPEND", "GET", "EVAL on strings"];
 
 /// How often each command succeeded.
@@ -267,6 +275,7 @@ fn successes(events: &[Event]) -> BTreeMap<&'static str, usize> {
             (Op::Read(_), _) => "LRANGE",
             (Op::Pop, _) => "BLPOP",
             (Op::Move, _) => "BLMOVE",
+            (Op::Count { .. }, Outcome::Saw { .. }) => "EVAL without a write",
             (Op::Count { .. }, _) => "EVAL",
             (Op::Append { .. }, _) => "APPEND",
             (Op::Get(_), _) => "GET",

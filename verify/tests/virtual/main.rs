@@ -19,6 +19,7 @@
 
 mod availability;
 mod repeatable;
+mod scripts;
 mod seeds;
 
 /// Generates a test for each scenario, which runs it from several seeds.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::decisions::NodeView;
 use super::members::Members;
+use super::script_coverage::Round;
 use crate::sim::client::history::number_of;
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Reply, SessionId};
@@ -47,6 +48,8 @@ pub struct Checks {
     /// The early replies to renewals that took effect without their session, by their numbers. No
     /// session keeps these replies, so the log does not show them.
     pub unkept_replies: BTreeMap<(SessionId, u64), Vec<Reply>>,
+    /// The evaluation rounds of all leaders.
+    pub(super) rounds: Vec<Round>,
     /// States are compared at each index that is a multiple of this.
     compare_every: u64,
 }
@@ -61,6 +64,7 @@ impl Checks {
             states: vec![machine],
             digests: BTreeMap::new(),
             unkept_replies: BTreeMap::new(),
+            rounds: Vec::new(),
             compare_every,
         }
     }

@@ -14,6 +14,7 @@ mod promises;
 pub(crate) mod quota;
 pub(crate) mod redis;
 mod replay;
+pub(crate) mod script_coverage;
 
 pub(super) use cluster::{Checks, RENEWS_EARLY};
 pub(super) use decisions::{Directories, NodeView, member};

@@ -7,7 +7,9 @@ use super::Checks;
 use super::replay::Replay;
 use crate::sim::client::history::{Action, Record};
 use crate::sim::client::workload::redis::request;
-use crate::sim::redis::{self, COUNTER_TTL_MS, Event, Op, Outcome, QUEUE, Resp, TAKEN};
+use crate::sim::redis::{
+    self, COUNTER_TTL_MS, Event, LOCK_TTL_MS, Op, Outcome, QUEUE, Resp, TAKEN, Variant,
+};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Reply};
 use raftkv::machine::StateMachine;
@@ -26,7 +28,11 @@ pub fn check(
             continue;
         };
         // `Replay::answers` has already compared the clients' replies with the log.
-        let (returned_us, outcome) = match (replay.execution(record), record.reply(), &record.end) {
+        let is_read = |reply: &Reply| is_script_without_write(&record.action, reply);
+        let execution = replay.execution(record);
+        let execution =
+            execution.filter(|it| !is_read(&it.reply) || record.reply() == Some(&it.reply));
+        let (returned_us, outcome) = match (execution, record.reply(), &record.end) {
             (Some(execution), ..) => {
                 logged.push((execution.index, events.len()));
                 (execution.at, outcome(op, &execution.reply))
@@ -50,14 +56,65 @@ pub fn check(
     events.extend(reads.map(|op| last_read(machine, op)));
     redis::check(&events)?;
     logged.sort_unstable();
-    in_log_order(logged.into_iter().map(|(index, place)| {
+    let logged = logged.into_iter().map(|(index, place)| {
         let entry = &checks.canonical[index as usize - 1].entry;
         let evaluated_ms = match &entry.payload {
             raftkv::raft::Payload::Command(command) => RedisRequest::evaluated_ms(command),
             _ => None,
         };
         (evaluated_ms.unwrap_or(entry.time_ms) as i64, &events[place])
-    }))
+    });
+    let logged: Vec<_> = logged.collect();
+    in_log_order(logged.iter().copied())?;
+    lock_times(checks, &logged, &events)
+}
+
+/// Whether the action is a script, and the reply says that it has not written.
+pub(super) fn is_script_without_write(action: &Action, reply: &Reply) -> bool {
+    matches!(action, Action::Redis(op @ Op::Count { .. }) if outcome(op, reply).rules_out_a_push())
+}
+
+/// Checks the lock that each script has seen against the cluster time of the committed log. The
+/// leader's own time does not prove an expiry, because the next leader's may be earlier.
+fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Result<(), Failure> {
+    let wrong = |event: &Event, deadline: i64| {
+        let detail = format!("the lock ends at {deadline} ms of cluster time: {event:?}");
+        Err(Failure::new(
+            "a script sees a key until its TTL ends in the log",
+            detail,
+        ))
+    };
+    // The deadline of the lock at each count.
+    let mut deadlines = vec![0];
+    for &(time_ms, event) in logged {
+        if let (Op::Count { variant, .. }, Outcome::Counted(..)) = (&event.op, &event.outcome) {
+            let deadline = deadlines[deadlines.len() - 1];
+            if *variant == Variant::IfExpired && time_ms < deadline {
+                return wrong(event, deadline);
+            }
+            deadlines.push(time_ms + LOCK_TTL_MS);
+        }
+    }
+    let time_before = |time: Time| {
+        let known = &checks.canonical[..checks.canonical.partition_point(|it| it.at < time)];
+        known.last().map_or(0, |it| it.entry.time_ms as i64)
+    };
+    for event in events {
+        if let Outcome::Saw {
+            count, is_locked, ..
+        } = event.outcome
+        {
+            let is_right = if is_locked {
+                time_before(event.called_us) < deadlines[count]
+            } else {
+                time_before(event.returned_us + 1) >= deadlines[count]
+            };
+            if !is_right {
+                return wrong(event, deadlines[count]);
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn outcome(op: &Op, reply: &Reply) -> Outcome {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Checks;
 use super::model::ModelChecker;
+use super::redis::is_script_without_write;
 use crate::sim::client::history::{Action, End, Record, number_of};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Limits, Op, Reply, SessionId};
@@ -89,6 +90,20 @@ impl Replay {
                 continue;
             }
             let execution = self.execution(record);
+            // Such a script needs no entry, and another copy of it may have read something else.
+            if record
+                .reply()
+                .is_some_and(|it| is_script_without_write(op, it))
+            {
+                if let Some(write) = execution.filter(|it| !is_script_without_write(op, &it.reply))
+                {
+                    return Err(Failure::new(
+                        "a script that was answered as a read never writes",
+                        format!("entry {} executes {record:?}", write.index),
+                    ));
+                }
+                continue;
+            }
             if let (Some(execution), Some((ended, End::Reply(_)))) = (execution, &record.end)
                 && !(record.called..=*ended).contains(&execution.at)
             {

@@ -27,6 +27,7 @@ impl World {
             _ => 5 + self.random.exponential(2000),
         };
         trace!(self, "node {} evaluates scripts for {took} us", n + 1);
+        self.note_round(n);
         self.later(n, took, Step::Evaluate);
     }
 

@@ -8,6 +8,8 @@ use crate::sim::Failure;
 const APPENDS: &str = "a list holds each push once";
 const ORDER: &str = "a list is linearizable";
 const SCRIPTS: &str = "a script loses no update";
+const COMMITTED: &str = "a script sees only writes that commit";
+const EXPIRY: &str = "an expired key stays expired";
 const POPS: &str = "an element is delivered once";
 const LOSS: &str = "no element is lost";
 const FIFO: &str = "a queue keeps its order";
@@ -48,7 +50,7 @@ fn last_read<'a>(key: &str, events: &[&'a Event]) -> Result<&'a [String], Failur
 
 /// The pushes that may have been executed, by element.
 fn pushes<'a>(events: &[&'a Event]) -> BTreeMap<&'a str, &'a Event> {
-    let possible = (events.iter()).filter(|it| !matches!(it.outcome, Outcome::Refused(_)));
+    let possible = (events.iter()).filter(|it| !it.outcome.rules_out_a_push());
     let pushes = possible.filter_map(|event| Some((event.op.element()?, *event)));
     pushes.collect()
 }
@@ -87,6 +89,13 @@ fn list(key: &str, events: &[&Event]) -> Result<(), Failure> {
             }
             ranked.push((2 * read.len() as i64, event));
         }
+        if let Outcome::Saw { count, last, .. } = &event.outcome {
+            let seen = all.get(..*count);
+            if seen.map(|it| it.last().map_or("", String::as_str)) != Some(last.as_str()) {
+                return fail(COMMITTED, format!("{event:?} does not match {all:?}"));
+            }
+            ranked.push((2 * *count as i64, event));
+        }
     }
     // Reads of one rank may come in any order, so they are sorted by call time.
     ranked.sort_by_key(|(rank, event)| (*rank, event.called_us));
@@ -98,6 +107,29 @@ fn list(key: &str, events: &[&Event]) -> Result<(), Failure> {
         }
         latest = latest.filter(|it| it.called_us > event.called_us);
         latest.get_or_insert(event);
+    }
+    lock(events)
+}
+
+/// Once a script has found the lock expired, no later script may find it until the next write.
+fn lock(events: &[&Event]) -> Result<(), Failure> {
+    let mut by_return = events.to_vec();
+    by_return.sort_by_key(|event| event.returned_us);
+    let mut expired: BTreeMap<usize, &Event> = BTreeMap::new();
+    for event in by_return {
+        let Outcome::Saw {
+            count, is_locked, ..
+        } = event.outcome
+        else {
+            continue;
+        };
+        if !is_locked {
+            expired.entry(count).or_insert(event);
+        } else if let Some(first) = expired.get(&count)
+            && first.returned_us < event.called_us
+        {
+            return fail(EXPIRY, format!("{event:?} came after {first:?}"));
+        }
     }
     Ok(())
 }

@@ -98,6 +98,8 @@ pub struct Stats {
     pub redis: u64,
     /// Replies to scripts, which also count as Redis commands.
     pub scripts: u64,
+    /// The situations that scripts have met.
+    pub script_coverage: super::ScriptCoverage,
     /// Elements that blocked Redis clients have received.
     pub woken: u64,
     /// Counts the lease renewals that a node answered before applying their entries. Tests require
@@ -336,6 +338,7 @@ impl World {
             elections: self.checks.elections(),
             committed: self.checks.last().index,
             changes: self.checks.members.changes,
+            script_coverage: self.script_coverage(),
             ..self.stats
         }
     }

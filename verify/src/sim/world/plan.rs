@@ -487,7 +487,7 @@ impl Plan {
 }
 
 /// The highest cluster version that the store supports.
-fn newest_level() -> u32 {
+pub(crate) fn newest_level() -> u32 {
     Kv::new(Limits::default()).newest_level()
 }
 

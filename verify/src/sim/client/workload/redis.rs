@@ -1,7 +1,7 @@
 //! Draws [Redis operations](crate::sim::redis). They use a database of their own, so that scans,
 //! watches and the model of database 0 do not see them.
 
-use crate::sim::redis::{Op, QUEUE};
+use crate::sim::redis::{Op, QUEUE, Variant};
 use crate::sim::world::random::Random;
 use raftkv::testkit::RedisRequest;
 
@@ -15,20 +15,30 @@ const JOURNAL: &str = "journal";
 
 pub(crate) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> Op {
     let key = random.pick(&LISTS).to_string();
-    match random.below(if reads_mostly { 4 } else { 25 }) {
+    match random.below(if reads_mostly { 6 } else { 30 }) {
         0..3 => Op::Read(key),
         3 => Op::Read(JOURNAL.into()),
-        4..7 => Op::Push { key, element },
-        7..11 => Op::Push {
+        4 => script(element, Variant::Never),
+        5 => script(element, Variant::ReadOnly),
+        6..9 => Op::Push { key, element },
+        9..14 => Op::Push {
             key: QUEUE.into(),
             element,
         },
-        11..13 => Op::Pop,
-        13..15 => Op::Move,
-        _ => Op::Count {
-            key: JOURNAL.into(),
-            element,
-        },
+        14..17 => Op::Pop,
+        17..19 => Op::Move,
+        19..22 => script(element, Variant::IfEven),
+        22..24 => script(element, Variant::IfExpired),
+        24..26 => script(element, Variant::ThenFail),
+        _ => script(element, Variant::Always),
+    }
+}
+
+fn script(element: String, variant: Variant) -> Op {
+    Op::Count {
+        key: JOURNAL.into(),
+        element,
+        variant,
     }
 }
 

@@ -17,6 +17,31 @@ fn got(op: Op, element: &str) -> Step {
     (op, Outcome::Popped(Some(element.into())))
 }
 
+fn script(element: &str) -> Op {
+    Op::Count {
+        key: "j".into(),
+        element: element.into(),
+        variant: Default::default(),
+    }
+}
+
+fn count(element: &str, count: i64) -> Step {
+    (script(element), Outcome::Counted(count, (0, 0)))
+}
+
+/// A script that has not pushed its element, `z`.
+fn saw(count: usize, last: &str, is_locked: bool) -> Step {
+    let last = last.into();
+    (
+        script("z"),
+        Outcome::Saw {
+            count,
+            last,
+            is_locked,
+        },
+    )
+}
+
 fn unknown() -> Outcome {
     Outcome::Unknown(String::new())
 }
@@ -60,10 +85,6 @@ fn lost_repeated_refused_and_reordered_pushes_are_detected() {
 
 #[test]
 fn a_lost_update_of_a_script_is_detected() {
-    let count = |element: &str, count| {
-        let (key, element) = ("j".into(), element.into());
-        (Op::Count { key, element }, Outcome::Counted(count, (0, 0)))
-    };
     let broken = |second| {
         broken(
             &[count("a", 1), count("b", second), read("j", "ab")],
@@ -73,6 +94,25 @@ fn a_lost_update_of_a_script_is_detected() {
     };
     assert_eq!(broken(2), None);
     assert_eq!(broken(1), Some(SCRIPTS));
+}
+
+#[test]
+fn stale_uncommitted_and_repeated_reading_scripts_are_detected() {
+    let broken = |reads: &[Step], last| {
+        broken(
+            &[&[count("a", 1)], reads, &[read("j", last)]].concat(),
+            "",
+            "",
+        )
+    };
+    let locked = || saw(1, "a", true);
+    let expired = || saw(1, "a", false);
+    assert_eq!(broken(&[locked(), expired()], "a"), None);
+    assert_eq!(broken(&[expired(), locked()], "a"), Some(EXPIRY));
+    assert_eq!(broken(&[locked()], "az"), Some(APPENDS));
+    assert_eq!(broken(&[saw(0, "", false)], "a"), Some(ORDER));
+    assert_eq!(broken(&[saw(1, "b", true)], "a"), Some(COMMITTED));
+    assert_eq!(broken(&[saw(2, "b", true)], "a"), Some(COMMITTED));
 }
 
 #[test]

@@ -29,8 +29,14 @@ impl Lab {
 
     /// Makes a leader begin a transfer to any voter, as it does before a clean stop.
     pub fn resign(&mut self, server: usize) {
+        self.transfer(server, None);
+    }
+
+    /// Makes a leader begin a transfer to this server, or to any voter.
+    pub fn transfer(&mut self, server: usize, to: Option<usize>) {
+        let to = to.map(|it| it as u64 + 1);
         let successor = self.world.input(server, |shared, _| {
-            shared.update_and_send(|replica| replica.transfer(None))
+            shared.update_and_send(|replica| replica.transfer(to))
         });
         let successor = successor.unwrap_or_else(|failure| panic!("{failure}"));
         assert!(successor.is_some(), "server {server} has no successor");

@@ -29,7 +29,7 @@ pub(crate) use snapshots::FRAME;
 pub(in crate::sim) use submissions::{DirectRequests, TEST_CLIENT};
 
 use crate::sim::world::World;
-use crate::sim::world::plan::Plan;
+use crate::sim::world::plan::{Plan, newest_level};
 use crate::sim::world::random::Random;
 use crate::sim::{Options, Stats, Time, Trace};
 use raftkv::raft::Index;
@@ -86,13 +86,26 @@ impl Lab {
     /// Starts a cluster with a matrix of one-way delays between endpoints, and with this minimum
     /// election timeout.
     fn far_apart(setup: Setup, delays: Vec<Vec<Time>>, election_ms: u64) -> Self {
+        let mut plan = Plan::calm(setup.servers, setup.clients);
+        plan.election_ms = election_ms;
+        Self::of(setup, plan, delays)
+    }
+
+    /// Starts a cluster that reaches the newest cluster version, and whose clients' requests also
+    /// arrive as late duplicates.
+    pub fn with_duplicates(setup: Setup) -> Self {
+        let mut plan = Plan::calm(setup.servers, setup.clients);
+        plan.newest_level = newest_level();
+        plan.repeat = 0.6;
+        Self::of(setup, plan, Vec::new())
+    }
+
+    fn of(setup: Setup, plan: Plan, delays: Vec<Vec<Time>>) -> Self {
         let options = Options {
             seed: setup.seed,
             trace: setup.trace,
             ..Options::default()
         };
-        let mut plan = Plan::calm(setup.servers, setup.clients);
-        plan.election_ms = election_ms;
         let mut world = World::of(options, plan, Random::new(setup.seed));
         // The script supplies all faults and operations.
         world.in_fault_phase = false;
