@@ -12,6 +12,7 @@ mod eviction;
 mod field_expiry;
 mod functions;
 mod geo;
+mod histories;
 mod hyperloglog;
 mod isolation;
 mod keyspace_events;
