@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use mio::Token;
 
 use super::login::LoginClient;
 use super::reply::{Client, Replies, ReplyTo, Waiting};
@@ -198,7 +197,6 @@ pub struct ConnectionHandle {
     pub(super) is_probe: bool,
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(super) port: Port,
-    pub(super) token: Token,
     /// Counts the bytes that are queued through this handle.
     pub(super) output_bytes: Option<Arc<AtomicU64>>,
 }
@@ -235,7 +233,7 @@ impl ConnectionHandle {
     /// called.
     pub fn log_in(&self, node: &mut dyn Service, login: Login, tell: LoginCallback) {
         let client = LoginClient::of(self.address, self.protocol, &self.client.writer);
-        client.log_in(node, login, (&self.client.signals, self.token), tell);
+        client.log_in(node, login, (&self.client.signals, self.client.token), tell);
     }
 
     /// The client for a login that does not hold up the connection's other requests.
@@ -293,7 +291,7 @@ impl ConnectionHandle {
     /// [is behind](ConnectionHandler::is_behind).
     #[cfg(feature = "cli")]
     pub(crate) fn request_turn(&self) {
-        self.client.signals.request_turn(self.token);
+        self.client.signals.request_turn(self.client.token);
     }
 
     fn queue_counted(&self, fill: impl FnOnce(&mut Vec<u8>)) {
@@ -302,6 +300,7 @@ impl ConnectionHandle {
             fill(buffer);
             self.count_output(buffer.len() - before);
         });
+        self.client.output_grew();
     }
 
     fn count_output(&self, bytes: usize) {
@@ -325,6 +324,7 @@ impl ConnectionHandle {
     ) {
         self.count_output(shared.bytes.len() + tail.len());
         self.client.writer.queue_shared(&[], shared, tail);
+        self.client.output_grew();
         replies.touch(&self.client);
     }
 
@@ -390,6 +390,15 @@ impl ConnectionHandle {
     /// Whether the client has closed at least its sending half, or the connection is gone.
     pub(crate) fn has_hung_up(&self) -> bool {
         self.client.writer.has_hung_up.load(Ordering::SeqCst) || self.is_closed()
+    }
+
+    /// Calls `then` once the client [has hung up](Self::has_hung_up), on any thread. It replaces an
+    /// earlier callback, and must not block.
+    pub(crate) fn on_hang_up(&self, then: impl FnOnce() + Send + 'static) {
+        *self.client.writer.on_hang_up.lock() = Some(Box::new(then));
+        if self.has_hung_up() {
+            self.client.writer.report_hang_up();
+        }
     }
 
     /// Whether the connection was [cut](Self::cut).

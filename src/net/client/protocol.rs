@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use mio::Token;
+
 use super::handler::{ConnectionHandle, ConnectionHandler, ProtocolServer, ReadOutcome};
 use super::reply::{Client, ReplyTo};
 use crate::net::conn::admission::{Admission, Permit, SLOW};
@@ -20,14 +22,12 @@ use crate::wire::versioned::Version;
 /// After this time a plug-in's connection starts no further request in its turn.
 const TURN_TIME: Duration = Duration::from_millis(5);
 
-/// A plug-in's client with this many bytes of unread output may be blocked in sending a pipeline.
-const MANY_UNREAD: usize = 4 << 20;
 /// The node buffers at most this many bytes of requests from a client that does not read its
 /// replies. Without a limit, one client could fill the node's memory.
 const MAX_READ_AHEAD: usize = 128 << 20;
 
-fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>) -> Next {
-    if input.is_admitted(admission) {
+fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, token: Token) -> Next {
+    if input.is_admitted(admission, token) {
         Next::Read
     } else {
         Next::Suspend
@@ -71,7 +71,11 @@ impl Protocol for ClientProtocol {
                 return Ok(Next::Suspend);
             }
             let Some(request) = self.next(input)? else {
-                return Ok(read_if_admitted(input, &turn.local.native_admission));
+                return Ok(read_if_admitted(
+                    input,
+                    &turn.local.native_admission,
+                    turn.token,
+                ));
             };
             self.client.knows(Routing::decode(request.known).1);
             // A watch may wait for minutes, and needs no more memory meanwhile.
@@ -134,7 +138,6 @@ impl PluginProtocol {
             is_encrypted: turn.is_encrypted,
             is_probe: admitted == Admitted::Probe,
             port: turn.port,
-            token: turn.token,
             output_bytes: None,
         };
         Self {
@@ -163,7 +166,7 @@ impl PluginProtocol {
         }
         // The client may be blocked in sending, and then cannot read the queued replies.
         let writer = &self.client.writer;
-        if writer.queued() >= MANY_UNREAD
+        if self.client.has_many_unread()
             && buffered < MAX_READ_AHEAD
             && writer.has_spare_room(buffered)
             && !self.handler.must_hurry()
@@ -210,7 +213,11 @@ impl PluginProtocol {
                     return Ok(Next::Read);
                 }
                 ReadOutcome::Incomplete => {
-                    return Ok(read_if_admitted(input, &turn.local.plugin_admission));
+                    return Ok(read_if_admitted(
+                        input,
+                        &turn.local.plugin_admission,
+                        turn.token,
+                    ));
                 }
                 ReadOutcome::Message => {
                     self.take_permit(input);
@@ -279,8 +286,10 @@ impl Protocol for PluginProtocol {
             && self.client.is_idle.get().is_some_and(|is_idle| is_idle())
     }
 
-    fn holds_permit(&self) -> bool {
-        self.permit.is_some()
+    /// A permit is given up after some time, and memory for reading ahead becomes free without an
+    /// event. Each such connection holds much memory, so there are few.
+    fn needs_retry(&self) -> bool {
+        self.permit.is_some() || self.client.has_many_unread()
     }
 
     fn held_bytes(&self) -> usize {

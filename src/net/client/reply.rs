@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use mio::Token;
+
 use crate::net::conn::admission::Permit;
+use crate::net::conn::protocol::Turn;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
@@ -15,6 +18,9 @@ use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Response};
 use crate::wire::members::MemberList;
 use crate::wire::split_response;
+
+/// A plug-in's client with this many bytes of unread output may be blocked in sending a pipeline.
+const MANY_UNREAD: usize = 4 << 20;
 
 /// A client's state, shared with the threads that respond to it.
 ///
@@ -29,6 +35,9 @@ pub(crate) struct Client {
     confirmed: OnceLock<ConnectionIdentity>,
     pub(crate) in_flight: AtomicUsize,
     throttled: AtomicBool,
+    /// Whether the connection needs a turn once it has [`MANY_UNREAD`] bytes of output.
+    watches_output: AtomicBool,
+    pub(super) token: Token,
     max_in_flight: usize,
     max_queued: usize,
     pub(crate) signals: Arc<LoopSignals>,
@@ -42,27 +51,21 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(
-        writer: &Arc<Writer>,
-        address: SocketAddr,
-        who: ConnectionIdentity,
-        max_in_flight: usize,
-        max_queued: usize,
-        signals: &Arc<LoopSignals>,
-        announced: &Arc<Advertised>,
-    ) -> Self {
+    pub(crate) fn new(turn: &Turn<'_>, who: ConnectionIdentity, max_in_flight: usize) -> Self {
         Self {
-            writer: writer.clone(),
-            address,
+            writer: turn.writer.clone(),
+            address: turn.address,
             who,
             confirmed: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
             throttled: AtomicBool::new(false),
+            watches_output: AtomicBool::new(false),
+            token: turn.token,
             max_in_flight,
-            max_queued,
-            signals: signals.clone(),
+            max_queued: turn.local.limits.client_queue_bytes,
+            signals: turn.local.signals.clone(),
             told: AtomicU64::new(0),
-            announced: announced.clone(),
+            announced: turn.local.announced.clone(),
             permit: parking_lot::Mutex::default(),
             is_idle: OnceLock::new(),
         }
@@ -96,7 +99,7 @@ impl Client {
     }
 
     /// Decides whether to throttle the client. If so, returns true, and the thread whose answer
-    /// brings the client down to half of its bounds wakes the event loop.
+    /// brings the client down to half of its bounds requests a turn.
     pub(crate) fn throttle(&self) -> bool {
         let over = self.in_flight.load(Ordering::SeqCst) >= self.max_in_flight
             || self.writer.queued() >= self.max_queued;
@@ -106,18 +109,37 @@ impl Client {
         over && !(self.is_relieved() && self.throttled.swap(false, Ordering::SeqCst))
     }
 
+    /// Whether the client has [`MANY_UNREAD`] bytes of output. If not, it gets a turn when it has.
+    pub(super) fn has_many_unread(&self) -> bool {
+        // Set first, so that either this thread sees the output or its writer sees the flag.
+        self.watches_output.store(true, Ordering::SeqCst);
+        let has_many = self.writer.queued() >= MANY_UNREAD;
+        if has_many {
+            self.watches_output.store(false, Ordering::SeqCst);
+        }
+        has_many
+    }
+
+    /// Call after adding to a plug-in's output.
+    pub(super) fn output_grew(&self) {
+        if self.writer.queued() >= MANY_UNREAD && self.watches_output.swap(false, Ordering::SeqCst)
+        {
+            self.signals.request_turn(self.token);
+        }
+    }
+
     fn is_relieved(&self) -> bool {
         self.in_flight.load(Ordering::SeqCst) <= self.max_in_flight / 2
             && self.writer.queued() <= self.max_queued / 2
     }
 
-    /// Wakes the event loop if a throttled client is down to half of its limits.
+    /// Requests a turn if a throttled client is down to half of its limits.
     fn relieve(&self) {
         if self.throttled.load(Ordering::SeqCst)
             && self.is_relieved()
             && self.throttled.swap(false, Ordering::SeqCst)
         {
-            self.signals.wake();
+            self.signals.request_turn(self.token);
         }
     }
 }

@@ -3,10 +3,11 @@
 //! A request that waits here has not been accepted. Its bytes stay with the client and the kernel,
 //! so the queues behind stay short, and accepted requests finish before they are retried.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mio::Token;
 use parking_lot::Mutex;
 
 use super::usage::BufferUsage;
@@ -41,7 +42,8 @@ pub(crate) struct Admission {
 #[derive(Default)]
 struct State {
     last_id: u64,
-    waiting: VecDeque<u64>,
+    /// The connection of each waiting request, by the request's id.
+    waiting: BTreeMap<u64, Token>,
     admitted: BTreeMap<u64, Admitted>,
 }
 
@@ -84,30 +86,26 @@ impl Admission {
         })
     }
 
-    pub fn enqueue(self: &Arc<Self>) -> Permit {
+    pub fn enqueue(self: &Arc<Self>, token: Token) -> Permit {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        state.waiting.push_back(id);
+        state.waiting.insert(id, token);
         let admission = self.clone();
         Permit { admission, id }
-    }
-
-    pub fn has_waiting(&self) -> bool {
-        !self.state.lock().waiting.is_empty()
     }
 }
 
 impl Permit {
     /// Whether a request that is now expected to have `bytes`, of which some are `received`, may be
-    /// read. If not, the event loop is woken when that may have changed.
+    /// read. If not, its connection gets a turn when that may have changed.
     pub fn allows(&self, bytes: usize, received: usize, now: Instant) -> bool {
         let mut state = self.admission.state.lock();
         if let Some(admitted) = state.admitted.get_mut(&self.id) {
             (admitted.bytes, admitted.received, admitted.progressed) = (bytes, received, now);
             return true;
         }
-        if state.waiting.front() != Some(&self.id) {
+        if state.waiting.keys().next() != Some(&self.id) {
             return false;
         }
         let (mut prompt, mut all) = (0, 0);
@@ -125,7 +123,7 @@ impl Permit {
         if exceeds(prompt, BUDGET) || exceeds(all, share) {
             return false;
         }
-        state.waiting.pop_front();
+        state.waiting.pop_first();
         let admitted = Admitted {
             bytes,
             received,
@@ -141,6 +139,10 @@ impl Permit {
         !self.admission.state.lock().admitted.contains_key(&self.id)
     }
 
+    pub fn is_next(&self) -> bool {
+        self.admission.state.lock().waiting.keys().next() == Some(&self.id)
+    }
+
     /// The whole request has been read.
     pub fn arrived(self) -> Self {
         if let Some(admitted) = self.admission.state.lock().admitted.get_mut(&self.id) {
@@ -150,8 +152,8 @@ impl Permit {
     }
 
     fn wake_next(&self, state: &State) {
-        if !state.waiting.is_empty() {
-            self.admission.signals.wake();
+        if let Some(token) = state.waiting.values().next() {
+            self.admission.signals.request_turn(*token);
         }
     }
 }
@@ -160,7 +162,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
         if state.admitted.remove(&self.id).is_none() {
-            state.waiting.retain(|id| *id != self.id);
+            state.waiting.remove(&self.id);
         }
         self.wake_next(&state);
     }
@@ -168,7 +170,7 @@ impl Drop for Permit {
 
 #[cfg(test)]
 mod tests {
-    use mio::{Poll, Token, Waker};
+    use mio::{Poll, Waker};
 
     use super::*;
 
@@ -182,7 +184,7 @@ mod tests {
     #[test]
     fn requests_are_admitted_in_order_as_earlier_ones_end() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue());
+        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue(Token(0)));
         assert!(first.allows(2 * BUDGET, 0, now));
         assert!(!second.allows(BUDGET / 2, 0, now));
         drop(first);
@@ -190,14 +192,24 @@ mod tests {
         assert!(second.allows(BUDGET / 2, 0, now));
         drop(gone);
         assert!(small.allows(1, 0, now));
-        assert!(!admission.has_waiting());
+        assert!(admission.state.lock().waiting.is_empty());
+    }
+
+    #[test]
+    fn only_the_next_request_gets_a_turn_when_one_ends() {
+        let (admission, _poll) = admission();
+        let [first, second, _third] = [1, 2, 3].map(|it| admission.enqueue(Token(it)));
+        drop(first);
+        assert_eq!(admission.signals.take_turns(), [Token(2)]);
+        assert!(second.allows(1, 0, Instant::now()));
+        assert_eq!(admission.signals.take_turns(), [Token(3)]);
     }
 
     #[test]
     fn slow_requests_stay_within_the_buffer_limit_unless_they_stall() {
         let ((admission, _poll), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [slow, second] = [(); 2].map(|()| admission.enqueue());
+        let [slow, second] = [(); 2].map(|()| admission.enqueue(Token(0)));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(slow.allows(BUDGET, BUDGET / 2, now + STALLED));
         assert!(!second.allows(1, 0, now + STALLED + SLOW));
@@ -208,7 +220,7 @@ mod tests {
     fn a_slowly_arriving_request_does_not_block_the_queue() {
         let ((admission, _poll), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [trickle, second] = [(); 2].map(|()| admission.enqueue());
+        let [trickle, second] = [(); 2].map(|()| admission.enqueue(Token(0)));
         assert!(trickle.allows(BUDGET, 12, now));
         assert!(trickle.allows(BUDGET, 14, now + STALLED));
         assert!(second.allows(1, 0, now + STALLED));
@@ -217,7 +229,7 @@ mod tests {
     #[test]
     fn a_slowly_arriving_request_counts_only_once_it_is_complete() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        let [slow, second, third] = [(); 3].map(|()| admission.enqueue());
+        let [slow, second, third] = [(); 3].map(|()| admission.enqueue(Token(0)));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(second.allows(1, 0, now + SLOW));
         let _slow = slow.arrived();

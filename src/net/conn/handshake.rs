@@ -118,6 +118,10 @@ impl Protocol for Handshake {
         Stage::Handshake
     }
 
+    fn has_pending_hello(&self) -> bool {
+        self.hello.is_some()
+    }
+
     /// Taken before the login, so that clients that keep reconnecting do not evict an operator.
     fn slot(&self) -> Slot {
         if self.is_reserved && self.login.is_some() {

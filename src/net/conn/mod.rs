@@ -16,7 +16,7 @@ use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mio::event::Event;
 use mio::net::TcpStream;
@@ -34,6 +34,9 @@ const READ_PER_TURN: usize = 256 << 10;
 
 /// The same for a peer, whose one connection carries the writes of all clients.
 const PEER_READ_PER_TURN: usize = 4 << 20;
+
+/// How often a suspended connection gets a turn if no event announces the end of its wait.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// A connection that was accepted, or that this node dialled.
 pub(crate) struct Connection {
@@ -63,6 +66,8 @@ pub(crate) struct Connection {
     pub(crate) charge: Option<Charge>,
     /// When the connection last had a turn.
     pub(crate) served: Instant,
+    /// Whether that turn ended with [`TurnOutcome::Suspended`].
+    pub(crate) is_held_back: bool,
     /// Whether a round ended before its turn, since its deadline was last extended.
     pub(crate) was_postponed: bool,
     /// Whether it still waits for that turn.
@@ -87,7 +92,7 @@ pub(crate) enum TurnOutcome {
     Idle,
     /// The turn's budget ran out: continue in the next round.
     More,
-    /// The client is throttled or its handshake is pending: wait until the loop is woken.
+    /// The client is throttled or its handshake is pending: wait until a turn is requested.
     Suspended,
     /// The client asks to be relayed to the member with this address.
     Tunnel(String),
@@ -113,6 +118,7 @@ impl Connection {
             is_silent: false,
             charge: None,
             served: Instant::now(),
+            is_held_back: false,
             was_postponed: false,
             is_waiting: false,
             logins_left: 3,
@@ -144,6 +150,10 @@ impl Connection {
 
     /// See [`Protocol::next_timer`]. A suspended connection could not act on it.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
+        // A large request that arrives slowly makes room for the next one without an event.
+        if self.is_held_back && (self.protocol.needs_retry() || self.input.is_next_in_queue()) {
+            return Some(self.served + RETRY);
+        }
         self.protocol.next_timer().filter(|_| !self.suspended)
     }
 
@@ -157,10 +167,9 @@ impl Connection {
         self.writer.logins.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether nothing but the end of its login gives it anything to do. A permit must be given up
-    /// sooner.
-    pub(crate) fn only_awaits_login(&self) -> bool {
-        self.is_logging_in() && !self.protocol.holds_permit()
+    /// Whether its hello waits for the service. The end of a login requests a turn by itself.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.protocol.has_pending_hello() && !self.is_logging_in()
     }
 
     /// Whether this node, not the client, has kept the handshake from ending by its deadline. A
@@ -195,6 +204,7 @@ impl Connection {
         self.ended |= event.is_read_closed() || event.is_error();
         if self.ended {
             self.writer.has_hung_up.store(true, Ordering::SeqCst);
+            self.writer.report_hang_up();
         }
         if self.suspended && self.ended && !self.protocol.allows_half_close() {
             // The client is gone. Its unread requests were never acknowledged, so drop them.
@@ -290,6 +300,7 @@ impl Connection {
 
     fn suspend_half_closed(&mut self) -> TurnOutcome {
         self.writer.has_hung_up.store(true, Ordering::SeqCst);
+        self.writer.report_hang_up();
         (self.ended, self.suspended) = (true, true);
         TurnOutcome::Suspended
     }

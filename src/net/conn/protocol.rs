@@ -57,8 +57,13 @@ pub(crate) trait Protocol: Send {
         false
     }
 
-    /// Whether the request in flight has a share of the budget for large requests.
-    fn holds_permit(&self) -> bool {
+    /// Whether a hello has arrived that is neither accepted nor refused yet.
+    fn has_pending_hello(&self) -> bool {
+        false
+    }
+
+    /// Whether a suspended connection waits for something that will request no turn.
+    fn needs_retry(&self) -> bool {
         false
     }
 
@@ -87,7 +92,7 @@ pub(crate) enum Next {
     Read,
     /// The turn's budget ran out: continue after the other connections.
     Yield,
-    /// Stop reading until the loop is woken: the client is throttled or its handshake is pending.
+    /// Stop reading until the next turn: the client is throttled or its handshake is pending.
     Suspend,
     /// As `Suspend`, but first move what the socket has into the input.
     ReadAhead,
@@ -189,23 +194,7 @@ impl Turn<'_> {
 
     /// Creates the connection's client state, with a limit on requests in flight.
     pub(crate) fn new_client(&self, who: ConnectionIdentity, max_in_flight: usize) -> Arc<Client> {
-        let Local {
-            limits,
-            signals,
-            announced,
-            ..
-        } = self.local;
-        let max_queued = limits.client_queue_bytes;
-        let client = Client::new(
-            self.writer,
-            self.address,
-            who,
-            max_in_flight,
-            max_queued,
-            signals,
-            announced,
-        );
-        Arc::new(client)
+        Arc::new(Client::new(self, who, max_in_flight))
     }
 }
 

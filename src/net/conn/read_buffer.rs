@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use mio::Token;
 use serde::de::DeserializeOwned;
 
 use super::admission::{Admission, LARGE, Permit};
@@ -45,14 +46,19 @@ impl ReadBuffer {
     }
 
     /// Whether more of the incomplete message at the front may be read now.
-    pub(crate) fn is_admitted(&mut self, admission: &Arc<Admission>) -> bool {
+    pub(crate) fn is_admitted(&mut self, admission: &Arc<Admission>, token: Token) -> bool {
         let received = self.bytes().len();
         let bytes = std::mem::take(&mut self.expected).max(received);
         if bytes <= LARGE && self.permit.is_none() {
             return true;
         }
-        let permit = self.permit.get_or_insert_with(|| admission.enqueue());
+        let permit = self.permit.get_or_insert_with(|| admission.enqueue(token));
         permit.allows(bytes, received, Instant::now())
+    }
+
+    /// Whether that message is the first of those that wait for admission.
+    pub(crate) fn is_next_in_queue(&self) -> bool {
+        self.permit.as_ref().is_some_and(Permit::is_next)
     }
 
     /// Gives up a place in the queue, because this connection is not being read. All later large

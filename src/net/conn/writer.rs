@@ -56,6 +56,8 @@ pub(crate) struct Writer {
     is_cut: AtomicBool,
     /// Whether the other side has closed its sending half.
     pub(crate) has_hung_up: AtomicBool,
+    /// Called when that happens, or the connection is closed.
+    pub(crate) on_hang_up: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// Whether the connection is the last to be closed for lack of memory.
     pub(crate) is_protected: AtomicBool,
     /// How many logins the client waits for. Only the event loop's thread changes it.
@@ -93,6 +95,7 @@ impl Writer {
             shared: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
+            on_hang_up: Mutex::default(),
             is_protected: AtomicBool::new(false),
             logins: AtomicUsize::new(0),
             charge: None,
@@ -204,6 +207,13 @@ impl Writer {
     /// Drops the socket and unsent bytes. Returns the reason if the connection was aborted.
     pub(crate) fn close(&self) -> Option<Close> {
         self.with(|state, _| std::mem::take(state).broken)
+    }
+
+    pub(crate) fn report_hang_up(&self) {
+        let then = self.on_hang_up.lock().take();
+        if let Some(then) = then {
+            then();
+        }
     }
 
     pub(crate) fn socket(&self) -> Option<Arc<TcpStream>> {

@@ -137,7 +137,7 @@ impl EventLoop {
         let now = Instant::now();
         let rank = |(token, it): (&Token, &Connection)| {
             let is_evictable = !it.writer.is_protected.load(Ordering::Relaxed);
-            let is_stalled = now >= it.served + STALLED;
+            let is_stalled = !it.is_held_back && now >= it.served + STALLED;
             (it.buffered() > 0).then(|| (is_evictable, is_stalled, it.buffered(), *token))
         };
         let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();

@@ -3,6 +3,8 @@
 //! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial,
 //! [`slots`] counts connections, [`tunnel`] relays clients to other members, and other threads
 //! reach the loop through [`signals`].
+//!
+//! A suspended connection costs nothing: whatever ends its wait requests a turn for it alone.
 
 pub(crate) mod accept;
 mod connecting;
@@ -55,8 +57,6 @@ const MESSAGES_PER_TURN: usize = 512;
 /// After this time, the clients that have had no turn wait for the next round. Peers never wait, so
 /// no number of clients can delay a heartbeat by more.
 const LONGEST_ROUND: Duration = Duration::from_millis(10);
-/// How often large requests that wait for admission are reconsidered without a wake-up.
-const ADMISSION_RETRY: Duration = Duration::from_millis(100);
 /// With TLS, a round has at least this many handshake turns. Each may spend some tenths of a
 /// millisecond on cryptography, which delays established connections.
 const HANDSHAKES_PER_ROUND: usize = 4;
@@ -89,10 +89,8 @@ pub(super) struct EventLoop {
     runnable: Vec<Token>,
     /// With TLS, the handshakes that are due a turn, the oldest first.
     handshakes: VecDeque<Token>,
-    /// Connections that are throttled or await a handshake decision, until the loop is woken.
-    suspended: BTreeSet<Token>,
-    /// When to resume them if large requests wait for admission.
-    resume_at: Instant,
+    /// The handshakes that the service has yet to decide. Each wake-up retries them.
+    undecided: BTreeSet<Token>,
     pub(super) buffers: Arc<BufferUsage>,
     /// The peers that refused a connection in this round.
     absent: Vec<NodeId>,
@@ -145,8 +143,7 @@ impl EventLoop {
             silent: BTreeSet::new(),
             runnable: Vec::new(),
             handshakes: VecDeque::new(),
-            suspended: BTreeSet::new(),
-            resume_at: Instant::now(),
+            undecided: BTreeSet::new(),
             buffers,
             absent: Vec::new(),
             has_waiting_handshakes: false,
@@ -259,13 +256,12 @@ impl EventLoop {
     /// Waits for an event or the next deadline. Does not block if a connection is runnable.
     fn wait(&mut self, events: &mut Events) -> Result<(), NetError> {
         let accepts = self.acceptors().any(Acceptor::is_runnable);
-        let admitting = self.retry_admission();
         let timeout = if self.runnable.is_empty() && self.handshakes.is_empty() && !accepts {
             let dials = self.dialers.values().filter_map(Dialer::deadline);
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
             let accepting = self.acceptors().filter_map(Acceptor::deadline);
             let timer = self.timers.first().map(|&(at, _)| at);
-            let others = [opening, admitting, timer].into_iter().flatten();
+            let others = [opening, timer].into_iter().flatten();
             let next = dials.chain(accepting).chain(others).min();
             next.map(|deadline| deadline.saturating_duration_since(Instant::now()))
         } else {
@@ -274,27 +270,6 @@ impl EventLoop {
         poll(&mut self.poll, events, timeout)?;
         self.local.signals.wakeups.fetch_add(1, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Resumes waiting large requests now and then, because slow ones make room without an event.
-    /// Returns when to do so next.
-    fn retry_admission(&mut self) -> Option<Instant> {
-        let queues = [&self.local.native_admission, &self.local.plugin_admission];
-        if self.suspended.is_empty() || !queues.iter().any(|queue| queue.has_waiting()) {
-            return None;
-        }
-        let now = Instant::now();
-        if now >= self.resume_at {
-            self.resume_at = now + ADMISSION_RETRY;
-            self.resume_suspended();
-        }
-        Some(self.resume_at)
-    }
-
-    fn resume_suspended(&mut self) {
-        for token in std::mem::take(&mut self.suspended) {
-            self.make_runnable(token);
-        }
     }
 
     /// Resumes the connections whose login has ended, and restarts their timeouts.
@@ -336,7 +311,9 @@ impl EventLoop {
                 for token in self.local.signals.take_turns() {
                     self.make_runnable(token);
                 }
-                self.resume_suspended();
+                for token in std::mem::take(&mut self.undecided) {
+                    self.make_runnable(token);
+                }
                 if let Some(contacts) = self.local.signals.take_contacts() {
                     self.set_contacts(contacts);
                     self.contacts_changed = true;
@@ -455,6 +432,10 @@ impl EventLoop {
         };
         let turned = connection.turn(&mut self.scratch, &mut turn);
         let delivered = turn.delivered;
+        connection.is_held_back = matches!(turned, Ok(TurnOutcome::Suspended));
+        if connection.is_undecided() {
+            self.undecided.insert(token);
+        }
         // A timer or another thread may have given a silent connection something to do.
         if connection.is_silent {
             self.give_deadline(token);
@@ -473,13 +454,8 @@ impl EventLoop {
     ) {
         match turned {
             Ok(TurnOutcome::Idle) if was_unidentified => _ = self.wait_in_silence(token),
-            Ok(TurnOutcome::Idle) => {}
+            Ok(TurnOutcome::Idle | TurnOutcome::Suspended) => {}
             Ok(TurnOutcome::More) => self.make_runnable(token),
-            // The end of the login resumes it.
-            Ok(TurnOutcome::Suspended) if self.only_awaits_login(token) => {}
-            Ok(TurnOutcome::Suspended) => {
-                self.suspended.insert(token);
-            }
             Ok(TurnOutcome::Tunnel(member)) => {
                 if let Err(why) = self.open_tunnel(token, &member) {
                     self.close(token, &why);
@@ -487,10 +463,6 @@ impl EventLoop {
             }
             Err(why) => self.close(token, &why),
         }
-    }
-
-    fn only_awaits_login(&self, token: Token) -> bool {
-        (self.connections.get(&token)).is_some_and(Connection::only_awaits_login)
     }
 
     /// Follows the changes of a connection's stage and slot.
@@ -597,7 +569,7 @@ impl EventLoop {
         let Some(connection) = self.connections.remove(&token) else {
             return;
         };
-        self.suspended.remove(&token);
+        self.undecided.remove(&token);
         self.silent.remove(&token);
         if connection.dialled.is_none() {
             let port = connection.port as usize;
@@ -613,6 +585,7 @@ impl EventLoop {
         }
         // If this node aborted the connection, log why, not the resulting socket error.
         let broken = connection.writer.close();
+        connection.writer.report_hang_up();
         let why = broken.as_ref().unwrap_or(why);
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {

@@ -55,7 +55,7 @@ impl LoopSignals {
     }
 
     /// Wakes the event loop. The loop then takes the results of lookups and the list of contacts,
-    /// reads again from its suspended connections, and sees whether it is to stop.
+    /// retries undecided handshakes, and sees whether it is to stop.
     pub(crate) fn wake(&self) {
         if let Err(error) = self.waker.wake() {
             log::error!("cannot wake the event loop: {error}");
@@ -85,7 +85,6 @@ impl LoopSignals {
         std::mem::take(&mut *self.logins.lock())
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn request_turn(&self, token: Token) {
         let mut turns = self.turns.lock();
         turns.push(token);

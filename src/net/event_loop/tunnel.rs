@@ -23,6 +23,7 @@ const WINDOW: usize = 256 << 10;
 
 /// One connection of a tunnel, as the other one writes to it.
 struct End {
+    token: Token,
     writer: Arc<Writer>,
     socket: Arc<TcpStream>,
     /// Whether the other connection is suspended until this output drains.
@@ -41,7 +42,7 @@ impl Protocol for Pipe {
         let Self { from, to, .. } = self;
         // Output drains on a writable event, which gives that connection a turn.
         if from.writer.queued() < WINDOW && from.is_full.swap(false, Ordering::Relaxed) {
-            turn.local.signals.wake();
+            turn.local.signals.request_turn(to.token);
         }
         let bytes = input.bytes();
         if !bytes.is_empty() {
@@ -92,14 +93,16 @@ impl EventLoop {
         writer.open(socket.clone(), Version::default(), None, &[]);
 
         let client = self.connections.get_mut(&token).ok_or(Close::Ended)?;
-        let end = |writer: &Arc<Writer>, socket: &Arc<TcpStream>| {
+        let end = |token, writer: &Arc<Writer>, socket: &Arc<TcpStream>| {
             Arc::new(End {
+                token,
                 writer: writer.clone(),
                 socket: socket.clone(),
                 is_full: AtomicBool::new(false),
             })
         };
-        let (near, far) = (end(&client.writer, client.socket()), end(&writer, &socket));
+        let near = end(token, &client.writer, client.socket());
+        let far = end(far_token, &writer, &socket);
         let pipe = |from: &Arc<End>, to: &Arc<End>| {
             Box::new(Pipe {
                 from: from.clone(),

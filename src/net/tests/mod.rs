@@ -8,6 +8,7 @@ mod logged;
 mod members;
 mod other_protocols;
 mod peers;
+mod suspended;
 mod tls;
 
 use std::collections::BTreeMap;
