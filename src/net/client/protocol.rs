@@ -278,6 +278,10 @@ impl Protocol for PluginProtocol {
         self.client.in_flight.load(Ordering::SeqCst) > 0
     }
 
+    fn is_between_batches(&self) -> bool {
+        !self.awaits_node() && !self.handler.is_behind()
+    }
+
     /// A connection with a client slot is never evicted, so it must time out once it needs a login.
     fn is_idle(&self) -> bool {
         matches!(self.admitted, Admitted::Candidate { .. })

@@ -83,6 +83,8 @@ pub(crate) struct Connection {
     /// Whether the kernel has reported an error or EOF.
     ended: bool,
     suspended: bool,
+    /// Whether input has arrived while the connection was suspended.
+    has_late_input: bool,
 }
 
 /// How a turn ended, which decides when the next one comes.
@@ -130,6 +132,7 @@ impl Connection {
             protocol,
             ended: false,
             suspended: false,
+            has_late_input: false,
         }
     }
 
@@ -210,6 +213,7 @@ impl Connection {
             // The client is gone. Its unread requests were never acknowledged, so drop them.
             return Err(Close::Ended);
         }
+        self.has_late_input |= self.suspended && event.is_readable();
         if event.is_writable() && !self.connecting {
             self.writer.room();
         }
@@ -245,6 +249,7 @@ impl Connection {
         turn: &mut Turn<'_>,
     ) -> Result<TurnOutcome, Close> {
         self.suspended = false;
+        self.read_late_input(scratch)?;
         let mut share = self.read_per_turn();
         let mut drained = false;
         loop {
@@ -295,6 +300,22 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(Close::Io(error)),
             }
+        }
+    }
+
+    /// Adds what arrived during a suspension to the next batch, which saves those requests a commit.
+    fn read_late_input(&mut self, scratch: &mut [u8]) -> Result<(), Close> {
+        if !self.has_late_input || !self.protocol.is_between_batches() {
+            return Ok(());
+        }
+        self.has_late_input = false;
+        let room = admission::LARGE
+            .saturating_sub(self.input.bytes().len())
+            .min(scratch.len());
+        match (&*self.socket).read(&mut scratch[..room]) {
+            Ok(len @ 1..) => self.receive(&scratch[..len]),
+            // The turn finds the end of the input again, after the requests that are buffered.
+            _ => Ok(()),
         }
     }
 

@@ -52,6 +52,11 @@ pub(crate) trait Protocol: Send {
         false
     }
 
+    /// Whether the requests in the input are about to start together.
+    fn is_between_batches(&self) -> bool {
+        false
+    }
+
     /// Whether an unidentified caller is between two requests.
     fn is_idle(&self) -> bool {
         false

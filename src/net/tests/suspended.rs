@@ -10,6 +10,8 @@ use super::*;
 /// A request of one byte, which is in flight until the test drops it.
 struct Held {
     byte: u8,
+    /// The bytes of input behind it.
+    behind: usize,
     conn: ConnectionHandle,
     _pause: ReadPause,
 }
@@ -45,6 +47,7 @@ impl ConnectionHandler for Handler {
     fn hear(&mut self, input: &mut ReadBuffer, _: &mut dyn Service) -> ReadOutcome {
         let held = Held {
             byte: input.take(1)[0],
+            behind: input.bytes().len(),
             conn: self.conn.clone(),
             _pause: self.conn.hold(),
         };
@@ -151,4 +154,17 @@ fn the_hang_up_of_a_suspended_client_is_reported_before_and_after_it_happens() {
         // Drops its second request.
         request.conn.cut("the test closes it");
     }
+}
+
+#[test]
+fn input_that_arrives_during_a_request_is_read_before_the_next_one() {
+    let (node, requests, _) = start();
+    let mut remote = Remote::connect(node.address);
+    remote.write(&[128; 2]);
+    let first = requests.recv_timeout(PATIENCE).unwrap();
+    remote.write(&[128; 5]);
+    // The event loop has seen that input by the time it answers another client.
+    node.client().round_trip(1);
+    drop(first);
+    assert_eq!(requests.recv_timeout(PATIENCE).unwrap().behind, 5);
 }
