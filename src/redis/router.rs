@@ -5,13 +5,14 @@
 //! store authorizes a request for one principal, and one kind of job (see `Task::needs`). The store
 //! limits the work per request; the router resends the commands that the store did not execute.
 
+pub(super) mod attached;
 mod chain;
 mod large;
 mod local;
 
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -83,6 +84,8 @@ pub struct Task {
     later: Vec<request::Step<bytes::Bytes>>,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
+    /// Whether it is an [`attached`] attempt, which is not worth a request of its own.
+    is_attached: bool,
     /// Set if the next attempt of a read runs on a copy of this node's state.
     local: Option<LocalRead>,
     /// Whether the next result must not be retried as a stream: it comes from one, or the upload
@@ -109,6 +112,7 @@ pub struct Router {
     pub legacy: legacy::State,
     records: Arc<Records>,
     groups: Mutex<Vec<Group>>,
+    blocked: OnceLock<Box<dyn attached::WaitingClients>>,
     /// Tasks that wait for their clients to read.
     paused: Mutex<Vec<Task>>,
     /// Large tasks with their bytes, until the event loop hands them to the workers.
@@ -133,6 +137,7 @@ impl Task {
             sink,
             later: Vec::new(),
             is_logged: false,
+            is_attached: false,
             local: None,
             tail: Tail::default(),
             must_not_stream: false,
@@ -232,6 +237,7 @@ impl Router {
             legacy,
             records,
             groups: Mutex::default(),
+            blocked: OnceLock::new(),
             paused: Mutex::default(),
             large: Mutex::default(),
             local: Mutex::default(),
@@ -332,7 +338,7 @@ impl Router {
         for (read, task) in local {
             self.start_local(task, read);
         }
-        for group in groups {
+        for group in self.with_attempts(groups) {
             match self.is_upgraded.load(Ordering::Relaxed) {
                 true => self.send(group.principal, group.needs, group.tasks),
                 false => self.probe(group),
@@ -542,7 +548,7 @@ impl Router {
         let Some(mut task) = self.retry_as_stream(task, &result) else {
             return;
         };
-        if matches!(result.end, End::Stopped | End::Overdue) {
+        if matches!(result.end, End::Stopped | End::Overdue) && !task.is_attached {
             let done = result.replies.len().min(task.job.steps.len());
             task.job.steps.drain(..done);
             if task.job.steps.is_empty() {

@@ -49,6 +49,7 @@ use native_requests::logged_users;
 mod administration;
 pub(super) mod audit;
 mod changed_keys;
+mod consumer_groups;
 mod database_gauges;
 mod early_renewals;
 mod etcd_requests;

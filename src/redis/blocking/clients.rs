@@ -1,16 +1,19 @@
 //! Connects the state machine in [`waiters`](super::waiters) to the feed, the router and the
-//! clients' connections. It runs on the `feed` thread.
+//! clients' connections. It runs on the `feed` thread, except that the event loop takes the
+//! attempts that it attaches to pushes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::command;
-use super::keys::Registration;
-use super::read_ahead::MAX_READ_AHEAD;
+use super::groups::{self, Consumer};
+use super::keys::{BlockingKeys, Registration};
+use super::read_ahead::{Input, MAX_READ_AHEAD};
 use super::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
 use crate::kv::Revision;
 use crate::kv::collection::Kind;
@@ -24,14 +27,33 @@ use crate::redis::client::responder::Responder;
 use crate::redis::errors::no_memory;
 use crate::redis::pipeline::detached;
 use crate::redis::pubsub::notifier::Notifier;
+use crate::redis::router::attached::{Push, WaitingClients};
 use crate::redis::router::{Router, Task, only_reply};
 use crate::resp::{Failure, Value};
+use crate::users::Principal;
 
 /// The bytes of memory for a client, for each word of its command, and for each of its keys with
 /// their queues, besides their text.
 const CLIENT_BYTES: usize = 1024;
 const WORD_BYTES: usize = 32;
 const KEY_BYTES: usize = 640;
+
+/// The limits on the attempts that are attached to one request. Further clients wait for the feed.
+const MAX_ATTACHED: usize = 256;
+const MAX_ATTACHED_BYTES: usize = 64 << 10;
+
+/// How long the event loop waits for the `feed` thread before it sends a push without attempts.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(2);
+
+/// Why a request is sent for a client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Probe,
+    First,
+    Woken,
+    /// An attempt behind a write that may push.
+    Attached,
+}
 
 /// A client whose command may wait.
 pub(super) struct Client {
@@ -43,8 +65,7 @@ pub(super) struct Client {
     pub timeout: Option<Duration>,
     /// Whether the client knows the other nodes, and so reconnects to one of them.
     pub can_move: bool,
-    /// Set by the connection when it stops [reading ahead](super::read_ahead).
-    pub is_input_full: Arc<AtomicBool>,
+    pub input: Arc<Input>,
     /// Set once the client is blocked.
     pub registration: Option<Registration>,
 }
@@ -57,11 +78,48 @@ pub struct BlockedClients {
     router: Arc<Router>,
 }
 
+/// The router's access to the blocked clients, which own the router.
+struct Handle {
+    keys: BlockingKeys,
+    clients: Weak<Mutex<BlockedClients>>,
+}
+
+impl WaitingClients for Handle {
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    fn awaits(&self, database: u8, key: &Bytes) -> bool {
+        self.keys.has_any(database, std::slice::from_ref(key))
+    }
+
+    fn attempts(&self, pushes: &[Push], joining: Option<Principal>) -> Vec<Task> {
+        let clients = self.clients.upgrade();
+        let clients = clients
+            .as_ref()
+            .and_then(|it| it.try_lock_for(LOCK_TIMEOUT));
+        clients.map_or_else(Vec::new, |mut it| it.attach(pushes, joining))
+    }
+}
+
+/// Returns a function that makes the `feed` thread check whether this client is gone.
+pub(super) fn check_later(notifier: &Arc<Notifier>, id: Id) -> impl Fn() + Send + Sync + use<> {
+    let notifier = Arc::downgrade(notifier);
+    move || {
+        if let Some(notifier) = notifier.upgrade() {
+            notifier.submit(move |it, _| it.blocked.lock().check(id));
+        }
+    }
+}
+
 impl Client {
     /// Hands the client to the `feed` thread. See [`Waiters::block`] for `unseen`.
     pub fn enqueue(self, notifier: &Notifier, unseen: Option<Revision>) {
         notifier.submit(move |listeners, replies| {
-            listeners.blocked.add(self, unseen, listeners.now, replies);
+            listeners
+                .blocked
+                .lock()
+                .add(self, unseen, listeners.now, replies);
         });
     }
 
@@ -126,12 +184,32 @@ impl Client {
         }
     }
 
+    /// The request for the router. Its result goes to the `feed` thread.
+    fn task(&self, purpose: Purpose, notifier: Arc<Notifier>) -> Task {
+        self.responder.defer_invalidations();
+        let job = match purpose {
+            Purpose::Probe => command::probe(&self.call, &self.wait),
+            Purpose::First => Job::of(Mode::Blocking, [self.call.clone()]),
+            Purpose::Woken | Purpose::Attached => Job::of(Mode::Woken, [self.call.clone()]),
+        };
+        let id = self.id;
+        Task::new(self.info.principal(), job, move |result, _| {
+            notifier.submit(move |it, replies| {
+                it.blocked.lock().on_result(id, purpose, result, replies);
+            });
+        })
+    }
+
+    fn is_gone(&self) -> bool {
+        self.info.conn.has_hung_up() || self.input.is_full.load(Ordering::SeqCst)
+    }
+
     /// Ends the wait of a client that has left, or whose leaving could not be noticed. Returns
     /// whether it did.
     fn end_if_gone(&self, waiters: &mut Waiters<Value>) -> bool {
         if self.info.conn.has_hung_up() {
             waiters.disconnect(self.id);
-        } else if self.is_input_full.load(Ordering::SeqCst) {
+        } else if self.input.is_full.load(Ordering::SeqCst) {
             let error = format!(
                 "ERR the wait was ended, because {MAX_READ_AHEAD} bytes of commands were sent \
                  behind it: use another connection for them"
@@ -171,13 +249,19 @@ pub fn record<R>(notice: &Notice, waiters: &mut Waiters<R>) {
 }
 
 impl BlockedClients {
-    pub fn new(notifier: Arc<Notifier>, router: Arc<Router>) -> Self {
-        Self {
+    /// Creates the node's blocked clients, and gives the router access to them.
+    pub fn shared(notifier: &Arc<Notifier>, router: &Arc<Router>) -> Arc<Mutex<Self>> {
+        let clients = Arc::new(Mutex::new(Self {
             waiters: Waiters::default(),
             clients: BTreeMap::new(),
-            notifier,
-            router,
-        }
+            notifier: notifier.clone(),
+            router: router.clone(),
+        }));
+        router.attach_attempts_of(Box::new(Handle {
+            keys: notifier.blocking_keys.clone(),
+            clients: Arc::downgrade(&clients),
+        }));
+        clients
     }
 
     pub fn waiters(&self) -> &Waiters<Value> {
@@ -198,6 +282,11 @@ impl BlockedClients {
         client.responder.resume_invalidations(replies);
         let deadline = client.timeout.map(|timeout| now.saturating_add(timeout));
         (self.waiters).block(client.id, client.wait.clone(), deadline, unseen);
+        client
+            .info
+            .conn
+            .on_hang_up(check_later(&self.notifier, client.id));
+        client.end_if_gone(&mut self.waiters);
         self.clients.insert(client.id, (client, memory));
     }
 
@@ -230,11 +319,46 @@ impl BlockedClients {
         }
     }
 
-    /// Removes the clients that have hung up.
-    pub fn sweep(&mut self) {
-        for (client, _) in self.clients.values() {
+    fn check(&mut self, id: Id) {
+        if let Some((client, _)) = self.clients.get(&id) {
             client.end_if_gone(&mut self.waiters);
         }
+    }
+
+    /// See [`WaitingClients::attempts`].
+    fn attach(&mut self, pushes: &[Push], joining: Option<Principal>) -> Vec<Task> {
+        if !self.notifier.has_leader() {
+            return Vec::new();
+        }
+        let mut batch = BTreeSet::new();
+        let mut sender = None;
+        let mut count = 0;
+        let mut bytes = 0;
+        for push in pushes {
+            let accepts = |id: Id| {
+                let (client, _) = &self.clients[&id];
+                let principal = client.info.principal();
+                let is_accepted = count < MAX_ATTACHED
+                    && bytes + client.call.size() <= MAX_ATTACHED_BYTES
+                    && !client.is_gone()
+                    && (push.is_certain || joining == Some(principal))
+                    && *sender.get_or_insert(principal) == principal;
+                if is_accepted {
+                    count += 1;
+                    bytes += client.call.size();
+                }
+                is_accepted
+            };
+            let elements = push.elements.min(MAX_ATTACHED);
+            self.waiters
+                .attach(push.database, &push.key, elements, &mut batch, accepts);
+        }
+        let task = |id: &Id| {
+            self.clients[id]
+                .0
+                .task(Purpose::Attached, self.notifier.clone())
+        };
+        batch.iter().map(task).collect()
     }
 
     /// Carries out what follows from the time and from all that was recorded.
@@ -245,11 +369,25 @@ impl BlockedClients {
         self.waiters.set_leader(self.notifier.has_leader());
         self.waiters.time_out(now);
         let mut has_sent = false;
+        let mut consumers = Vec::new();
         while let outputs @ [_, ..] = &mut self.waiters.poll()[..] {
             for output in outputs {
+                if let Some(consumer) = self.woken_consumer(output) {
+                    consumers.push(consumer);
+                    continue;
+                }
                 has_sent |= matches!(output, Output::Attempt { .. } | Output::Probe(_));
                 self.carry_out(output, replies);
             }
+        }
+        if let Some(node) = self.notifier.node().filter(|_| !consumers.is_empty()) {
+            // The node keeps the callback, and the notifier keeps the node.
+            let notifier = Arc::downgrade(&self.notifier);
+            groups::check(node, consumers, move |consumers| {
+                if let Some(notifier) = notifier.upgrade() {
+                    notifier.submit(move |it, _| it.blocked.lock().on_checked(&consumers));
+                }
+            });
         }
         // One wake-up, so that the attempts share a request and keep their order.
         if has_sent {
@@ -257,17 +395,51 @@ impl BlockedClients {
         }
     }
 
+    /// The client whose attempt has to be [checked](groups) first, if the output is one.
+    fn woken_consumer(&self, output: &Output<Value>) -> Option<Consumer> {
+        let Output::Attempt {
+            id,
+            is_first: false,
+        } = *output
+        else {
+            return None;
+        };
+        let wait = &self.clients.get(&id)?.0.wait;
+        let is_checked = matches!(wait.demand, Demand::Group(_)) && self.notifier.node().is_some();
+        is_checked.then(|| Consumer {
+            id,
+            wait: wait.clone(),
+            drained_at: None,
+        })
+    }
+
+    /// Sends the attempts that the check has not shown to be useless.
+    fn on_checked(&mut self, consumers: &[Consumer]) {
+        // One bound for all, or a later consumer could be sent without an earlier one.
+        let known = consumers
+            .iter()
+            .filter_map(|it| self.waiters.known_revision(it.id))
+            .max();
+        let mut has_sent = false;
+        for consumer in consumers {
+            if let Some(revision) = consumer.drained_at.filter(|it| Some(*it) >= known) {
+                self.waiters
+                    .result(consumer.id, Outcome::Empty(revision + 1));
+            } else {
+                self.send(consumer.id, Purpose::Woken);
+                has_sent = true;
+            }
+        }
+        if has_sent {
+            (self.router.context.wake)();
+        }
+    }
+
     fn carry_out(&mut self, output: &Output<Value>, replies: &mut Replies) {
         match *output {
-            Output::Attempt { id, is_first } => {
-                let mode = if is_first {
-                    Mode::Blocking
-                } else {
-                    Mode::Woken
-                };
-                self.send(id, Some(mode));
-            }
-            Output::Probe(id) => self.send(id, None),
+            Output::Attempt { id, is_first: true } => self.send(id, Purpose::First),
+            Output::Attempt { id, .. } => self.send(id, Purpose::Woken),
+            Output::Probe(id) => self.send(id, Purpose::Probe),
             Output::Blocked(id) => {
                 if let Some((client, _)) = self.clients.get_mut(&id) {
                     let register = || self.notifier.blocking_keys.register(&client.wait);
@@ -281,8 +453,7 @@ impl BlockedClients {
         }
     }
 
-    /// Sends an attempt in this mode, or a probe.
-    fn send(&mut self, id: Id, mode: Option<Mode<Bytes>>) {
+    fn send(&mut self, id: Id, purpose: Purpose) {
         let Some((client, _)) = self.clients.get(&id) else {
             return;
         };
@@ -290,23 +461,13 @@ impl BlockedClients {
         if client.end_if_gone(&mut self.waiters) {
             return self.waiters.result(id, Outcome::NotExecuted);
         }
-        client.responder.defer_invalidations();
-        let (is_probe, notifier) = (mode.is_none(), self.notifier.clone());
-        let job = match mode {
-            Some(mode) => Job::of(mode, [client.call.clone()]),
-            None => command::probe(&client.call, &client.wait),
-        };
-        self.router
-            .run(Task::new(client.info.principal(), job, move |result, _| {
-                notifier
-                    .submit(move |it, replies| it.blocked.on_result(id, is_probe, result, replies));
-            }));
+        self.router.run(client.task(purpose, self.notifier.clone()));
     }
 
     fn on_result(
         &mut self,
         id: Id,
-        is_probe: bool,
+        purpose: Purpose,
         result: Result<JobResult, Value>,
         replies: &mut Replies,
     ) {
@@ -314,7 +475,7 @@ impl BlockedClients {
             return;
         };
         let outcome = match result {
-            Ok(result) if is_probe => client.probed(result),
+            Ok(result) if purpose == Purpose::Probe => client.probed(result),
             Ok(result) => client.attempted(result),
             Err(error) => match error.failure() {
                 Some(Failure::NoLeader | Failure::Refused) => Outcome::NotExecuted,
@@ -326,7 +487,13 @@ impl BlockedClients {
         if !matches!(outcome, Outcome::Served { .. }) {
             client.responder.resume_invalidations(replies);
         }
-        self.waiters.result(id, outcome);
+        match outcome {
+            // The error may be that of the write. The client's own comes again if it is woken.
+            Outcome::Empty(_) | Outcome::Failed(_) if purpose == Purpose::Attached => {
+                self.waiters.detach(id)
+            }
+            outcome => self.waiters.result(id, outcome),
+        }
     }
 
     /// Sends the reply, or closes the connection if there is none.

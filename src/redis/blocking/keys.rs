@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -10,7 +11,10 @@ use super::waiters::{Demand, Wait};
 
 /// Clones share their contents.
 #[derive(Clone, Default)]
-pub struct BlockingKeys(Arc<Mutex<Counts>>);
+pub struct BlockingKeys {
+    counts: Arc<Mutex<Counts>>,
+    clients: Arc<AtomicUsize>,
+}
 
 /// The number of clients by database and key.
 #[derive(Default)]
@@ -36,7 +40,8 @@ impl Counts {
 
 impl BlockingKeys {
     pub fn register(&self, wait: &Wait) -> Registration {
-        for counts in self.0.lock().of(wait) {
+        self.clients.fetch_add(1, Ordering::SeqCst);
+        for counts in self.counts.lock().of(wait) {
             for key in &wait.keys {
                 // A slice would keep the command alive after its client has left.
                 let key = Bytes::copy_from_slice(key);
@@ -49,27 +54,33 @@ impl BlockingKeys {
         }
     }
 
+    /// Whether no client is blocked. Takes no lock.
+    pub fn is_empty(&self) -> bool {
+        self.clients.load(Ordering::SeqCst) == 0
+    }
+
     /// Whether a client is blocked on one of these keys.
     pub fn has_any(&self, database: u8, keys: &[Bytes]) -> bool {
-        let all = &self.0.lock().all;
+        let all = &self.counts.lock().all;
         keys.iter()
             .any(|key| all.contains_key(&(database, key.clone())))
     }
 
     /// `total_blocking_keys` of `INFO`.
     pub fn count(&self) -> usize {
-        self.0.lock().all.len()
+        self.counts.lock().all.len()
     }
 
     /// `total_blocking_keys_on_nokey` of `INFO`: the keys whose deletion ends a wait.
     pub fn count_of_groups(&self) -> usize {
-        self.0.lock().of_groups.len()
+        self.counts.lock().of_groups.len()
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        for counts in self.keys.0.lock().of(&self.wait) {
+        self.keys.clients.fetch_sub(1, Ordering::SeqCst);
+        for counts in self.keys.counts.lock().of(&self.wait) {
             for key in &self.wait.keys {
                 let key = (self.wait.database, key.clone());
                 match counts.get_mut(&key) {

@@ -9,11 +9,15 @@
 //! are blocked on its [`keys`] or the node has no leader. Everything later happens on the `feed`
 //! thread, where [`clients`] carries out what the state machine in [`waiters`] decides.
 //!
+//! A push at the client's own node does not wait for the feed. The router asks for the attempts
+//! that the push may satisfy, and puts them at the end of its log entry, which saves a commit.
+//!
 //! A blocked client never gets an error for a missing leader, because queue workers exit on it. It
 //! keeps waiting, or its connection is closed.
 
 pub(crate) mod clients;
 mod command;
+mod groups;
 pub(crate) mod keys;
 pub(crate) mod read_ahead;
 pub(crate) mod waiters;
@@ -38,7 +42,7 @@ use crate::resp::{Failure, Value};
 use crate::users::{Range, Right};
 use clients::Client;
 use command::Blocking;
-use read_ahead::ReadAhead;
+use read_ahead::{Input, ReadAhead};
 use waiters::Demand;
 
 /// A command that waits gives up its admission permit, so its size needs another bound.
@@ -62,19 +66,23 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
         return without_waiting(state, call);
     };
     let must_wait = !server.notifier.has_leader() || is_behind_others(state, &call, &command);
-    let is_input_full = Arc::new(AtomicBool::new(false));
-    state.read_ahead = ReadAhead(Arc::downgrade(&is_input_full));
+    let id = server.notifier.next_wait_id();
+    let input = Arc::new(Input {
+        is_full: AtomicBool::new(false),
+        on_full: Box::new(clients::check_later(&server.notifier, id)),
+    });
+    state.read_ahead = ReadAhead(Arc::downgrade(&input));
     let can_move = state.is_cluster_aware || state.can_be_redirected;
     Plan::handoff(move |responder| {
         let client = Client {
-            id: server.notifier.next_wait_id(),
+            id,
             info,
             responder,
             call,
             wait: command.wait,
             timeout: (command.timeout_ms > 0).then(|| Duration::from_millis(command.timeout_ms)),
             can_move,
-            is_input_full,
+            input,
             registration: None,
         };
         if must_wait {

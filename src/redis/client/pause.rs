@@ -33,6 +33,8 @@ struct Current {
     scope: Scope,
     until: Instant,
     waiting: Vec<Waiter>,
+    /// Set when one of those clients hangs up.
+    has_departures: Arc<AtomicBool>,
 }
 
 struct Waiter {
@@ -50,6 +52,7 @@ impl Pause {
             scope,
             until,
             waiting: Vec::new(),
+            has_departures: Arc::default(),
         });
         current.scope = current.scope.max(scope);
         current.until = current.until.max(until);
@@ -73,6 +76,10 @@ impl Pause {
             return resume();
         };
         client.set_blocked(true);
+        let has_departures = current.has_departures.clone();
+        client
+            .conn
+            .on_hang_up(move || has_departures.store(true, Ordering::SeqCst));
         current.waiting.push(Waiter {
             client: client.clone(),
             resume: Box::new(resume),
@@ -108,6 +115,9 @@ impl Pause {
         let mut guard = self.current.lock();
         let current = guard.as_mut()?;
         let left = current.until.saturating_duration_since(Instant::now());
+        if !current.has_departures.swap(false, Ordering::SeqCst) {
+            return Some(left.min(SWEEP));
+        }
         let waiters = mem::take(&mut current.waiting).into_iter();
         let gone: Vec<Waiter>;
         (gone, current.waiting) = waiters.partition(|it| it.client.conn.has_hung_up());

@@ -1,0 +1,48 @@
+//! Checks in the node's own state whether woken consumers have anything to read.
+//!
+//! The feed gives the length of a list, but not the number of entries that a group has left.
+//! Without this check, every node would log an attempt for an entry that is already delivered.
+
+use super::waiters::{Demand, Id, Wait};
+use crate::kv::{Kv, Revision};
+use crate::net::LocalNode;
+
+/// A woken client of `XREADGROUP`.
+pub(super) struct Consumer {
+    pub id: Id,
+    pub wait: Wait,
+    /// Set by the check: a revision at which none of its streams had an entry for it.
+    pub drained_at: Option<Revision>,
+}
+
+fn drained_at(state: &Kv, wait: &Wait) -> Option<Revision> {
+    let Demand::Group(group) = &wait.demand else {
+        return None;
+    };
+    let mut keys = wait.keys.iter();
+    keys.try_fold(0, |_, key| {
+        state.group_drained_at(wait.database, key, group)
+    })
+}
+
+/// Checks the consumers against one state, and passes them to `then`.
+pub(super) fn check(
+    node: &LocalNode,
+    mut consumers: Vec<Consumer>,
+    then: impl FnOnce(Vec<Consumer>) + Send + 'static,
+) {
+    let copy = node.copy.clone();
+    // A copy waits while a command is applied, which the `feed` thread must not do. The thread
+    // that hands out events waits for the same lock anyway.
+    (node.events)(
+        0,
+        Box::new(move |_, _| {
+            if let Some(state) = copy().and_then(|it| it.downcast::<Kv>().ok()) {
+                for consumer in &mut consumers {
+                    consumer.drained_at = drained_at(&state, &consumer.wait);
+                }
+            }
+            then(consumers);
+        }),
+    );
+}
