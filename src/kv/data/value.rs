@@ -27,11 +27,20 @@ use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::Stamp;
 use crate::kv::policy::budget;
+use crate::kv::policy::cluster_version::ISOLATION;
 use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
 
 /// A shorter value is copied when a part of it is overwritten. That is as fast as copying a page,
 /// and saves the memory of a rope.
-const MIN_PAGED: usize = 64 << 10;
+fn min_paged(version: u32) -> usize {
+    match version {
+        ..ISOLATION => 64 << 10,
+        _ => 2 * CHUNK,
+    }
+}
+
+/// From this length on, sharing a small value takes less time than copying it.
+const MIN_SHARED: usize = 1024;
 
 /// Set in the first byte of a small value that is a collection: its type and its leaf.
 const COLLECTION: u8 = 0x80;
@@ -58,7 +67,9 @@ pub(in crate::kv) enum Value {
 pub(in crate::kv) enum ValueRef<'a> {
     /// The content of a [`Value::Small`].
     Small(&'a [u8]),
-    /// That of a [`Value::Large`].
+    /// A [`Value::Small`] that the history shares instead of copying it.
+    Shared(&'a SmallBytes),
+    /// The content of a [`Value::Large`].
     Large(&'a Arc<Large>),
 }
 
@@ -177,6 +188,14 @@ impl Value {
         }
     }
 
+    /// As [`by_ref`](Self::by_ref), but the history shares the result unless it is short.
+    pub fn by_shared_ref(&self) -> ValueRef<'_> {
+        match self {
+            Self::Small(bytes) if bytes.len() >= MIN_SHARED => ValueRef::Shared(bytes),
+            _ => self.by_ref(),
+        }
+    }
+
     /// Reads a byte from each of the first cache lines of a small value.
     #[inline]
     pub fn sample(&self) -> usize {
@@ -234,9 +253,11 @@ impl Value {
             Self::Large(large) => {
                 let large = Arc::make_mut(large);
                 (large.stamp, large.count) = (stamp, OnceLock::new());
-                match &mut large.content {
-                    Content::Rope(rope) if large.is_paged => rope.append_pages(part),
-                    content => content.append(source, part),
+                let rope = large.content.make_rope();
+                if large.is_paged {
+                    rope.append_pages(part);
+                } else {
+                    rope.append(part, || keep(source, part));
                 }
             }
         }
@@ -249,10 +270,11 @@ impl Value {
         len: usize,
         parts: &[(usize, &[u8])],
         stamp: Option<Stamp>,
+        version: u32,
     ) -> Self {
         let old_len = old.map_or(0, Self::len);
         let len = len.max(old_len);
-        if len < MIN_PAGED {
+        if len < min_paged(version) {
             budget::allocate(len);
             let mut bytes = Vec::with_capacity(len);
             (old.into_iter().flat_map(Self::pieces)).for_each(|it| bytes.extend_from_slice(it));
@@ -284,14 +306,13 @@ impl Value {
     }
 
     /// Gives a long string pages, and [marks](Self::is_paged) it.
-    pub fn into_paged(mut self) -> Self {
-        if self.len() >= MIN_PAGED {
-            let mut rope = self.to_rope();
-            rope.paginate(0);
-            if let Self::Large(large) = &mut self {
-                let large = Arc::make_mut(large);
-                (large.content, large.is_paged) = (Content::Rope(rope), true);
-            }
+    pub fn into_paged(mut self, version: u32) -> Self {
+        if self.len() >= min_paged(version)
+            && let Self::Large(large) = &mut self
+        {
+            let large = Arc::make_mut(large);
+            large.content.make_rope().paginate(0);
+            large.is_paged = true;
         }
         self
     }
@@ -566,6 +587,11 @@ impl<'a> ValueRef<'a> {
         matches!(self, Self::Large(large) if large.is_long)
     }
 
+    /// Whether the value has a form that only appends and overwrites produce.
+    pub fn is_edited(self) -> bool {
+        matches!(self, Self::Shared(_)) || self.content().is_err()
+    }
+
     /// The value as other protocols than Redis see it, without its stamp.
     pub fn for_other_protocols(self) -> Self {
         match self.is_long() {
@@ -578,10 +604,8 @@ impl<'a> ValueRef<'a> {
     /// began to stamp keys.
     pub fn stamp(self) -> Option<Stamp> {
         match self {
-            Self::Small(bytes) => {
-                let (stamp, _) = split(bytes);
-                Stamp::decode(stamp)
-            }
+            Self::Small(bytes) => Stamp::decode(split(bytes).0),
+            Self::Shared(bytes) => Stamp::decode(split(bytes).0),
             Self::Large(large) => large.stamp,
         }
     }
@@ -590,6 +614,7 @@ impl<'a> ValueRef<'a> {
     pub fn len(self) -> usize {
         match self {
             Self::Small(bytes) => split(bytes).1.len(),
+            Self::Shared(bytes) => split(bytes).1.len(),
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => bytes.len(),
                 Content::Rope(rope) => rope.len(),
@@ -617,7 +642,7 @@ impl<'a> ValueRef<'a> {
     /// share.
     pub fn shared(self) -> Option<&'a Bytes> {
         match self {
-            Self::Small(_) => None,
+            Self::Small(_) | Self::Shared(_) => None,
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => Some(bytes),
                 Content::Rope(_) | Content::Collection(_) => None,
@@ -643,6 +668,7 @@ impl<'a> ValueRef<'a> {
     fn content(self) -> Result<&'a [u8], &'a Rope> {
         match self {
             Self::Small(bytes) => Ok(split(bytes).1),
+            Self::Shared(bytes) => Ok(split(bytes).1),
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => Ok(bytes),
                 Content::Rope(rope) => Err(rope),
@@ -654,21 +680,20 @@ impl<'a> ValueRef<'a> {
     pub fn to_owned(self) -> Value {
         match self {
             Self::Small(bytes) => Value::Small(SmallBytes::new(bytes)),
+            Self::Shared(bytes) => Value::Small(bytes.clone()),
             Self::Large(large) => Value::Large(large.clone()),
         }
     }
 }
 
 impl Content {
-    fn append(&mut self, source: &Bytes, part: &[u8]) {
+    fn make_rope(&mut self) -> &mut Rope {
+        if let Self::Whole(bytes) = self {
+            *self = Self::Rope(Rope::from_chunk(bytes.clone()));
+        }
         match self {
-            Self::Rope(rope) => rope.append(part, || keep(source, part)),
-            Self::Collection(_) => unreachable!("the store appends to strings only"),
-            Self::Whole(bytes) => {
-                let mut rope = Rope::from_chunk(bytes.clone());
-                rope.append(part, || keep(source, part));
-                *self = Self::Rope(rope);
-            }
+            Self::Rope(rope) => rope,
+            _ => unreachable!("the store edits strings only"),
         }
     }
 }
@@ -753,9 +778,10 @@ mod tests {
         #[test]
         fn overwrites_and_appends_match_a_vector_and_leave_clones_unchanged(
             edits in prop::collection::vec(
-                (prop::option::weighted(0.7, 0..2 * MIN_PAGED), 1..3 * CHUNK, any::<u8>()),
+                (prop::option::weighted(0.7, 0..32 * CHUNK), 1..3 * CHUNK, any::<u8>()),
                 1..20,
             ),
+            version in ISOLATION - 1..=ISOLATION,
         ) {
             let (mut value, mut model) = (whole(b"abc"), b"abc".to_vec());
             for (offset, len, seed) in edits {
@@ -765,7 +791,8 @@ mod tests {
                 match offset {
                     Some(_) => {
                         let parts = [(start, &part[..])];
-                        value = Value::overwritten(Some(&value), start + len, &parts, None);
+                        let end = start + len;
+                        value = Value::overwritten(Some(&value), end, &parts, None, version);
                     }
                     None => value.append(&part, &part, None),
                 }

@@ -2,13 +2,11 @@
 //!
 //! The history copies small values into blocks instead of sharing them with the map. To free a
 //! shared value, the CPU would have to read it from memory again, long after the value has left the
-//! cache. Copying takes less time.
-
-use std::sync::Arc;
+//! cache. Copying takes less time, except for the [longer ones](Value::by_shared_ref) of an edit.
 
 use super::{Event, Meta, Now};
 use crate::kv::data::stamp::Revision;
-use crate::kv::data::value::{Large, ValueRef};
+use crate::kv::data::value::{Value, ValueRef};
 
 /// The highest [weight](Event::weight) of a block. A change that is heavier has a block of its own.
 /// Memory is freed block by block: in a larger block, compacted changes would stay for longer.
@@ -17,8 +15,8 @@ const BLOCK: usize = 16 << 10;
 /// The tag before a value. `NOTHING`: the key was deleted or missing. `EXPIRED`: it expired.
 const NOTHING: u8 = 0;
 const EXPIRED: u8 = 1;
-const SMALL: u8 = 2;
-const LARGE: u8 = 3;
+const COPIED: u8 = 2;
+const SHARED: u8 = 3;
 
 /// Changes in the order in which they were made.
 #[derive(Clone, Debug)]
@@ -28,8 +26,8 @@ pub(super) struct Block {
     heads: Vec<Head>,
     /// For each change: the key, the new value and the previous value.
     bytes: Vec<u8>,
-    /// The large values, which are shared with the map. `bytes` has their places here.
-    large: Vec<Arc<Large>>,
+    /// The values that are shared with the map. `bytes` has their places here.
+    shared: Vec<Value>,
 }
 
 /// The metadata of a change, stored apart so that compaction need not touch keys and values.
@@ -51,7 +49,7 @@ impl Block {
             // Enough for changes that weigh 256 bytes each.
             heads: Vec::with_capacity(room / 256),
             bytes: Vec::with_capacity(room),
-            large: Vec::new(),
+            shared: Vec::new(),
         }
     }
 
@@ -81,6 +79,8 @@ impl Block {
             start: self.bytes.len() as u32,
             key_len: event.key.len() as u32,
         });
+        // Each value has a tag and a number.
+        self.bytes.reserve(event.key.len() + 2 * 5);
         self.bytes.extend_from_slice(event.key);
         match event.now {
             Now::Value(value) => self.push_value(value),
@@ -97,10 +97,10 @@ impl Block {
     pub fn truncate(&mut self, len: usize) {
         while self.heads.len() > len {
             let last = self.at(self.heads.len() - 1);
-            let is_large = |value| matches!(value, Some(ValueRef::Large(_)));
-            let large = usize::from(matches!(last.now, Now::Value(it) if is_large(Some(it))))
-                + usize::from(is_large(last.previous));
-            self.large.truncate(self.large.len() - large);
+            let is_shared = |value| !matches!(value, ValueRef::Small(_));
+            let shared = usize::from(matches!(last.now, Now::Value(it) if is_shared(it)))
+                + usize::from(last.previous.is_some_and(is_shared));
+            self.shared.truncate(self.shared.len() - shared);
             let head = self.heads.pop().expect("there are more than `len`");
             self.bytes.truncate(head.start as usize);
             self.weight -= head.meta.weight as usize;
@@ -109,14 +109,14 @@ impl Block {
 
     fn push_value(&mut self, value: ValueRef) {
         let (kind, number) = match value {
-            ValueRef::Small(bytes) => (SMALL, bytes.len()),
-            ValueRef::Large(_) => (LARGE, self.large.len()),
+            ValueRef::Small(bytes) => (COPIED, bytes.len()),
+            _ => (SHARED, self.shared.len()),
         };
         self.bytes.push(kind);
         self.bytes.extend_from_slice(&(number as u32).to_le_bytes());
         match value {
             ValueRef::Small(bytes) => self.bytes.extend_from_slice(bytes),
-            ValueRef::Large(large) => self.large.push(large.clone()),
+            _ => self.shared.push(value.to_owned()),
         }
     }
 
@@ -150,13 +150,13 @@ impl Block {
     /// What [`push`](Self::push) has written for a value, and the rest behind it.
     fn value<'a>(&'a self, bytes: &'a [u8]) -> (u8, Option<ValueRef<'a>>, &'a [u8]) {
         let (kind, rest) = (bytes[0], &bytes[1..]);
-        if kind != SMALL && kind != LARGE {
+        if kind != COPIED && kind != SHARED {
             return (kind, None, rest);
         }
         let (number, rest) = rest.split_at(4);
         let number = u32::from_le_bytes([number[0], number[1], number[2], number[3]]) as usize;
-        if kind == LARGE {
-            return (kind, Some(ValueRef::Large(&self.large[number])), rest);
+        if kind == SHARED {
+            return (kind, Some(self.shared[number].by_shared_ref()), rest);
         }
         let (value, rest) = rest.split_at(number);
         (kind, Some(ValueRef::Small(value)), rest)

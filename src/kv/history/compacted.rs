@@ -13,12 +13,15 @@ use imbl::Vector;
 use super::{Event, Now};
 use crate::kv::api::watch::{Change, Changed, Position, Values, Watch};
 use crate::kv::data::stamp::Revision;
+use crate::kv::data::value::{Value, ValueRef};
 use crate::resp::binary::{Reader, put_number};
 
 /// A block is closed when it has this many bytes.
 const BLOCK: usize = 16 << 10;
 /// What a block takes besides its records.
 const BLOCK_OVERHEAD: usize = 128;
+/// What an edited value takes besides its bytes.
+const EDITED_OVERHEAD: usize = 512;
 /// The keys take this fraction of the history's limit, and so do the values.
 const SHARE: usize = 4;
 /// A value is kept if its change weighs at most this fraction of the history's limit.
@@ -38,6 +41,10 @@ const HAD_PREVIOUS: u64 = 4;
 pub(in crate::kv) struct Compacted {
     keys: Log,
     values: Log,
+    /// The values that appends and overwrites have made, instead of copies in `values`. A copy
+    /// would make each small edit cost the length of its value.
+    edited: Vector<(Position, Value)>,
+    edited_bytes: usize,
     /// The position of the next change, if that has the same revision as the last.
     next: Position,
     /// The bytes in `keys` of the last revision.
@@ -81,6 +88,8 @@ impl Compacted {
         Self {
             keys: log.clone(),
             values: log,
+            edited: Vector::new(),
+            edited_bytes: 0,
             next: Position::before(0),
             revision_bytes: 0,
             large: (0, 0),
@@ -104,11 +113,8 @@ impl Compacted {
             Now::Expired => EXPIRED,
             Now::Value(value) => {
                 if last - event.revision < GRACE && event.size() <= history_bytes / SMALL {
-                    let version = value.stamp().map_or(1, |stamp| stamp.version);
-                    self.values.push(position, version, value.len(), |out| {
-                        value.pieces().for_each(|it| out.extend_from_slice(it));
-                    });
-                    self.values.trim(history_bytes / SHARE);
+                    self.push_value(position, value);
+                    self.trim_values(history_bytes / SHARE);
                 }
                 0
             }
@@ -120,6 +126,53 @@ impl Compacted {
             self.large = (event.revision, self.revision_bytes);
         }
         self.trim(last, history_bytes);
+    }
+
+    fn push_value(&mut self, position: Position, value: ValueRef) {
+        if value.is_edited() {
+            self.edited_bytes += EDITED_OVERHEAD + value.len();
+            self.edited.push_back((position, value.to_owned()));
+        } else {
+            self.values
+                .push(position, version_of(value), value.len(), |out| {
+                    value.pieces().for_each(|it| out.extend_from_slice(it));
+                });
+        }
+    }
+
+    /// Drops the oldest values of both kinds until the rest fits.
+    fn trim_values(&mut self, max_bytes: usize) {
+        while self.values.bytes + self.edited_bytes > max_bytes {
+            let copied = self.values.blocks.front().map(|block| block.last);
+            match self.edited.front() {
+                Some((position, value)) if copied.is_none_or(|last| *position < last) => {
+                    self.edited_bytes -= EDITED_OVERHEAD + value.len();
+                    self.edited.pop_front();
+                }
+                _ => self.values.trim(self.values.bytes - 1),
+            }
+        }
+    }
+
+    /// The put at a position, if its value is kept.
+    fn put_at(&self, position: Position, values: Values) -> Option<Changed> {
+        let has_value = values != Values::None;
+        let (value, version) = match self.edited.binary_search_by_key(&position, |it| it.0) {
+            Ok(place) => {
+                let value = self.edited[place].1.by_ref();
+                (has_value.then(|| value.to_bytes()), version_of(value))
+            }
+            Err(_) => {
+                let mut records = self.values.since(position).next()?.records();
+                let (_, put) = records.find(|(_, it)| it.position == position)?;
+                (
+                    has_value.then(|| Bytes::copy_from_slice(put.bytes)),
+                    put.kind,
+                )
+            }
+        };
+        let value = value.unwrap_or_default();
+        Some(Changed::Put { value, version })
     }
 
     fn key_limit(&self, last: Revision, history_bytes: usize) -> usize {
@@ -170,16 +223,7 @@ impl Compacted {
         let now = match record.kind & !HAD_PREVIOUS {
             DELETED => Changed::Deleted,
             EXPIRED => Changed::Expired,
-            _ => {
-                let mut records = self.values.since(record.position).next()?.records();
-                let (_, put) = records.find(|(_, it)| it.position == record.position)?;
-                let value = match values {
-                    Values::None => Bytes::new(),
-                    Values::New | Values::NewAndPrevious => Bytes::copy_from_slice(put.bytes),
-                };
-                let version = put.kind;
-                Changed::Put { value, version }
-            }
+            _ => self.put_at(record.position, values)?,
         };
         Some(Change {
             revision: record.position.revision,
@@ -188,6 +232,10 @@ impl Compacted {
             previous: None,
         })
     }
+}
+
+fn version_of(value: ValueRef) -> u64 {
+    value.stamp().map_or(1, |stamp| stamp.version)
 }
 
 impl Log {

@@ -2,7 +2,7 @@
 
 use crate::kv::data::rope::{CHUNK, MAX_TAIL};
 use crate::kv::data::stamp::Revision;
-use crate::kv::data::value::ValueRef;
+use crate::kv::data::value::{Value, ValueRef};
 
 /// The approximate memory overhead of a change, in bytes. Changing it needs a new cluster version.
 const EVENT_OVERHEAD: usize = 128;
@@ -59,7 +59,11 @@ pub(in crate::kv) fn unshared_by_append(len: usize, is_paged: bool) -> Unshared 
 }
 
 /// An overwrite copies the tail, the pages of each part, and the nodes of the rope above them.
-pub(in crate::kv) fn unshared_by_overwrite(parts: &[(usize, &[u8])]) -> Unshared {
+/// It copies all of a value without pages.
+pub(in crate::kv) fn unshared_by_overwrite(old: &Value, parts: &[(usize, &[u8])]) -> Unshared {
+    if !old.is_paged() {
+        return (Edit::Replace, old.len());
+    }
     let pages = |(offset, part): &(usize, &[u8])| (offset % CHUNK + part.len()).div_ceil(CHUNK);
     let pages: usize = parts.iter().map(pages).sum();
     (Edit::Overwrite, (1 + pages + parts.len()) * CHUNK)

@@ -172,7 +172,14 @@ impl History {
         if let Batch::Heavy(changes) = &mut self.batch {
             return changes.add(Key::new(key), previous.cloned(), Some(value.clone()), false);
         }
-        let (now, previous) = (Now::Value(value.by_ref()), previous.map(Value::by_ref));
+        // Only edits share small values. The history's references keep memory from being
+        // defragmented, and a put has paid for the length of its value anyway.
+        let borrow = match unshared {
+            Some(_) => Value::by_shared_ref,
+            None => Value::by_ref,
+        };
+        let now = Now::Value(borrow(value));
+        let previous = previous.map(borrow);
         self.push_light(Event::new(revision, key, now, previous), unshared);
     }
 

@@ -109,7 +109,7 @@ fn trimming_the_history_frees_large_values() {
     }
     let is_kept = |value: &&Value| match value.by_ref() {
         ValueRef::Large(large) => Arc::strong_count(large) > 1,
-        ValueRef::Small(_) => unreachable!("it is large"),
+        ValueRef::Small(_) | ValueRef::Shared(_) => unreachable!("it is large"),
     };
     assert_eq!(values.iter().filter(is_kept).count(), history.len());
 }

@@ -534,7 +534,9 @@ impl<'a> Reader<'a> {
             last = key.clone();
             let value = match is_collection {
                 true => Value::of_collection(self.collection()?, stamp),
-                false if is_paged => self.value(value_len, stamp)?.into_paged(),
+                false if is_paged => self
+                    .value(value_len, stamp)?
+                    .into_paged(self.cluster_version),
                 false => self.value(value_len, stamp)?,
             };
             let value = value.marked_long(self.limits.max_value_bytes);

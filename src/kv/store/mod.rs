@@ -530,15 +530,14 @@ impl Store {
         limits: &Limits,
     ) {
         let marks_pages = (self.details()).is_some_and(|it| it.history.retention.is_some());
+        let version = self.version;
         self.edit(at, key, None, |old, stamp| {
-            let value = Value::overwritten(old, len, parts, stamp);
+            let value = Value::overwritten(old, len, parts, stamp, version);
             let value = value.marked_long(limits.max_value_bytes);
-            let unshared = old
-                .filter(|it| it.is_paged())
-                .map(|_| unshared_by_overwrite(parts));
+            let unshared = old.map(|old| unshared_by_overwrite(old, parts));
             (
                 if marks_pages {
-                    value.into_paged()
+                    value.into_paged(version)
                 } else {
                     value
                 },

@@ -23,7 +23,11 @@ impl Client {
 
     /// At the newest cluster version.
     pub(super) fn newest() -> Self {
-        let (mut client, level) = (Self::new(), cluster_version::NEWEST);
+        Self::at_version(cluster_version::NEWEST)
+    }
+
+    pub(super) fn at_version(level: u32) -> Self {
+        let mut client = Self::new();
         client.replica.apply(&Command::Raise { level });
         client
     }

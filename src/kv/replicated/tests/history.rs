@@ -75,7 +75,8 @@ impl Client {
 /// A write to one of two long strings, or `None` for a restart.
 fn edit() -> impl Strategy<Value = Option<String>> {
     let lengths = prop_oneof![0..20_usize, 200..600_usize, 4000..9000_usize];
-    let parts = (0..13, any::<bool>(), 0..90_000, lengths, b'a'..=b'z');
+    let offsets = prop_oneof![0..4000, 0..14_000, 0..90_000];
+    let parts = (0..13, any::<bool>(), offsets, lengths, b'a'..=b'z');
     parts.prop_map(|(kind, is_first, offset, len, letter)| {
         let [key, other] = if is_first { ["a", "b"] } else { ["b", "a"] };
         let text = char::from(letter).to_string().repeat(len + 1);

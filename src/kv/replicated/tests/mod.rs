@@ -6,6 +6,7 @@ mod client;
 mod copies;
 mod databases;
 mod early_replies;
+mod edits;
 mod etcd;
 mod etcd_permissions;
 mod etcd_rules;

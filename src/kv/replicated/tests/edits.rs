@@ -1,0 +1,88 @@
+//! A small change of a string copies little of it.
+
+use std::collections::BTreeMap;
+
+use super::client::Client;
+use super::*;
+use crate::kv::api::watch::{Changed, Position, Watch};
+use crate::kv::history::{History, Now};
+use crate::raft::tests::dice::Dice;
+
+fn history(client: &Client) -> &History {
+    &client.replica.kv.keyspace.first.details().unwrap().history
+}
+
+/// The bytes in the distinct pieces of all values in the history.
+fn distinct_bytes(history: &History) -> usize {
+    let mut pieces = BTreeMap::new();
+    for event in history.iter() {
+        let Now::Value(now) = event.now else {
+            panic!("no key is deleted");
+        };
+        for value in event.previous.into_iter().chain([now]) {
+            pieces.extend(value.pieces().map(|it| (it.as_ptr(), it.len())));
+        }
+    }
+    pieces.values().sum()
+}
+
+/// Changes a few of the first `len` bytes of the key `k`, or appends one.
+fn edit(client: &mut Client, dice: &mut Dice, len: usize) {
+    let offset = dice.below(len as u64);
+    let reply = client.redis(&match dice.below(4) {
+        0 => "APPEND k x".into(),
+        1 => format!("SETRANGE k {offset} x"),
+        2 => format!("SETBIT k {} 1", 8 * offset),
+        _ => format!("BITFIELD k INCRBY u8 #{offset} 1"),
+    });
+    assert!(!reply.starts_with('-'), "{reply}");
+}
+
+#[test]
+fn an_edit_copies_a_short_string_once_and_two_pages_of_a_longer_one() {
+    let copied = |version, len| {
+        let mut dice = Dice::new(len as u64);
+        let mut client = Client::at_version(version);
+        client.redis(&format!("SETRANGE k {len} v"));
+        (0..100).for_each(|_| edit(&mut client, &mut dice, len));
+        distinct_bytes(history(&client)) / 100
+    };
+    for len in [1500, 3000, 6000, 9000, 30_000, 60_000, 70_000] {
+        let bytes = copied(cluster_version::NEWEST, len);
+        assert!(bytes < len.min(8000) + 200, "{bytes} of {len} bytes");
+    }
+    assert!(copied(cluster_version::DATABASES, 30_000) > 15_000);
+}
+
+#[test]
+fn watchers_get_the_latest_compacted_values_of_edits_and_puts() {
+    const HISTORY: usize = 5 << 20;
+    let mut dice = Dice::new(1);
+    let mut client = Client::newest();
+    let bytes = Some(HISTORY as u64);
+    client.maintain(Maintenance::HistorySize { bytes });
+    let first = Position::before(client.revision() + 1);
+    let mut values = BTreeMap::new();
+    let mut len = 1;
+    for _ in 0..1500 {
+        if dice.chance(200) {
+            len = dice.pick(&[100, 3000, 5000, 9000]);
+            client.redis(&format!("SET k {}", "v".repeat(len)));
+        } else {
+            edit(&mut client, &mut dice, len);
+        }
+        values.insert(client.revision(), client.replica.read("k").unwrap());
+    }
+    let watch = Watch::key("k", 0);
+    let found = Vec::from_iter(history(&client).compacted.find(&watch, first));
+    assert!(found[0].is_none() && found.iter().rev().take(100).all(Option::is_some));
+    let mut kept = 0;
+    for (_, change) in found.into_iter().flatten() {
+        let Changed::Put { value, .. } = change.now else {
+            panic!("no key is deleted");
+        };
+        assert!(value == values[&change.revision]);
+        kept += value.len();
+    }
+    assert!(kept <= HISTORY / 4, "{kept} bytes are kept");
+}
