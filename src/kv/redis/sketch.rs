@@ -22,6 +22,10 @@
 //! Counting is a read, so it cannot fill that cache, which is ignored and written as stale. Each
 //! replica caches the count of a dense sketch beside the value instead.
 
+pub(super) mod edit;
+
+use std::ops::Range;
+
 use crate::kv::policy::budget;
 
 const INDEX_BITS: u32 = 14;
@@ -97,34 +101,77 @@ fn dense_rank(packed: &[u8], index: u16) -> u8 {
     (u16::from_le_bytes([packed[byte], packed[byte + 1]]) >> bit & RANK_MASK) as u8
 }
 
-/// `None` unless the runs have exactly [`REGISTERS`] registers.
-fn decode_runs(mut runs: &[u8]) -> Option<Vec<Register>> {
+/// Returns whether the register has changed.
+fn raise_dense(packed: &mut [u8], new: Register) -> bool {
+    let old = dense_rank(packed, new.index);
+    if old >= new.rank {
+        return false;
+    }
+    let (byte, bit) = dense_place(new.index);
+    let [low, high] = (u16::from(old ^ new.rank) << bit).to_le_bytes();
+    packed[byte] ^= low;
+    packed[byte + 1] ^= high;
+    true
+}
+
+/// Returns whether the register has changed.
+fn raise_sparse(registers: &mut Vec<Register>, new: Register) -> bool {
+    budget::work(SEARCH_WORK);
+    match registers.binary_search_by_key(&new.index, |it| it.index) {
+        Ok(place) if registers[place].rank >= new.rank => return false,
+        Ok(place) => registers[place] = new,
+        Err(place) => registers.insert(place, new),
+    }
+    true
+}
+
+/// A header whose count is stale.
+fn header(is_dense: bool) -> [u8; HEADER] {
+    let mut header = [0; HEADER];
+    header[..4].copy_from_slice(b"HYLL");
+    header[4] = u8::from(!is_dense);
+    header[HEADER - 1] = 0x80;
+    header
+}
+
+/// Removes the first run, and returns its rank and its length.
+#[inline]
+fn take_run(runs: &mut &[u8]) -> Option<(u8, usize)> {
+    let first = *runs.split_off_first()?;
+    let low = usize::from(first & 0x3f);
+    if first >> 6 == 1 {
+        return Some((0, (low << 8 | usize::from(*runs.split_off_first()?)) + 1));
+    }
+    // Arithmetic instead of a branch, because the CPU cannot predict the kind of a run.
+    let has_rank = first >> 7;
+    let rank = has_rank * ((first >> 2 & 0x1f) + 1);
+    Some((rank, (low & 0x3f >> (4 * has_rank)) + 1))
+}
+
+/// `None` unless the runs have exactly as many registers as there are `indexes`.
+fn decode_runs(mut runs: &[u8], indexes: Range<usize>) -> Option<Vec<Register>> {
     budget::work(REGISTER_WORK * runs.len());
-    let (mut registers, mut start) = (Vec::new(), 0);
-    while let Some(&first) = runs.split_off_first() {
-        let low = usize::from(first & 0x3f);
-        let (rank, len) = match first >> 6 {
-            0 => (0, low + 1),
-            1 => (0, (low << 8 | usize::from(*runs.split_off_first()?)) + 1),
-            _ => ((first >> 2 & 0x1f) + 1, (low & 3) + 1),
-        };
-        let end = Some(start + len).filter(|end| *end <= REGISTERS)?;
+    let mut registers = Vec::new();
+    let mut start = indexes.start;
+    while !runs.is_empty() {
+        let (rank, len) = take_run(&mut runs)?;
+        let end = Some(start + len).filter(|end| *end <= indexes.end)?;
         if rank > 0 {
             registers.extend((start as u16..end as u16).map(|index| Register { index, rank }));
         }
         start = end;
     }
-    (start == REGISTERS).then_some(registers)
+    (start == indexes.end).then_some(registers)
 }
 
-fn encode_runs(registers: &[Register], out: &mut Vec<u8>) {
+fn encode_runs(registers: &[Register], indexes: Range<usize>, out: &mut Vec<u8>) {
     budget::work(2 * REGISTER_WORK * registers.len());
     let zeros = |len: usize, out: &mut Vec<u8>| match len {
         0 => {}
         1..=64 => out.push(len as u8 - 1),
         _ => out.extend((0x4000 | (len as u16 - 1)).to_be_bytes()),
     };
-    let mut end = 0;
+    let mut end = indexes.start;
     let runs = registers.chunk_by(|a, b| a.rank == b.rank && a.index + 1 == b.index);
     for run in runs.flat_map(|run| run.chunks(4)) {
         let start = usize::from(run[0].index);
@@ -132,7 +179,7 @@ fn encode_runs(registers: &[Register], out: &mut Vec<u8>) {
         out.push(0x80 | (run[0].rank - 1) << 2 | (run.len() as u8 - 1));
         end = start + run.len();
     }
-    zeros(REGISTERS - end, out);
+    zeros(indexes.end - end, out);
 }
 
 impl Default for Sketch {
@@ -148,21 +195,18 @@ impl Sketch {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], packed)) if packed.len() == DENSE_BYTES => {
                 Ok(Self::Dense([packed, &[0]].concat()))
             }
-            Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
-                decode_runs(runs).map(Self::Sparse).ok_or(CORRUPT)
-            }
+            Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => decode_runs(runs, 0..REGISTERS)
+                .map(Self::Sparse)
+                .ok_or(CORRUPT),
             _ => Err(NOT_A_SKETCH),
         }
     }
 
     pub fn encode(mut self) -> Vec<u8> {
-        let mut out = vec![0; HEADER];
-        out[..4].copy_from_slice(b"HYLL");
-        out[4] = u8::from(!self.is_dense());
-        out[HEADER - 1] = 0x80;
+        let mut out = header(self.is_dense()).to_vec();
         match &self {
             Self::Dense(packed) => out.extend_from_slice(&packed[..DENSE_BYTES]),
-            Self::Sparse(registers) => encode_runs(registers, &mut out),
+            Self::Sparse(registers) => encode_runs(registers, 0..REGISTERS, &mut out),
         }
         if out.len() > MAX_SPARSE_BYTES && self.make_dense() {
             return self.encode();
@@ -211,26 +255,9 @@ impl Sketch {
             self.make_dense();
         }
         match self {
-            Self::Sparse(registers) => {
-                budget::work(SEARCH_WORK);
-                match registers.binary_search_by_key(&new.index, |it| it.index) {
-                    Ok(place) if registers[place].rank >= new.rank => return false,
-                    Ok(place) => registers[place] = new,
-                    Err(place) => registers.insert(place, new),
-                }
-            }
-            Self::Dense(packed) => {
-                let old = dense_rank(packed, new.index);
-                if old >= new.rank {
-                    return false;
-                }
-                let (byte, bit) = dense_place(new.index);
-                let [low, high] = (u16::from(old ^ new.rank) << bit).to_le_bytes();
-                packed[byte] ^= low;
-                packed[byte + 1] ^= high;
-            }
+            Self::Sparse(registers) => raise_sparse(registers, new),
+            Self::Dense(packed) => raise_dense(packed, new),
         }
-        true
     }
 
     /// As in Redis, the union is dense if either sketch is.

@@ -2,6 +2,8 @@
 
 use super::prelude::*;
 use crate::kv::data::value;
+use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::redis::sketch::edit::Edit;
 use crate::kv::redis::sketch::{self, REGISTERS, Register, Sketch};
 use crate::users::{Range, Right};
 
@@ -43,14 +45,30 @@ fn union(cx: &Context, keys: Words) -> Outcome<Sketch> {
 }
 
 fn pfadd(cx: &mut Context, words: Words) -> Outcome {
-    let found = load(cx, words[1])?;
+    let key = words[1];
+    let stored = cx.string(key)?;
+    // Earlier cluster versions charge for the whole sketch, and give it no pages.
+    if cx.version >= ISOLATION
+        && let Some(edit) = stored.and_then(|value| Edit::adding(value, &words[2..]))
+    {
+        match edit {
+            Edit::Unchanged => return Ok(Value::flag(false)),
+            Edit::Replace(bytes) => cx.set_string_as("pfadd", key, &bytes, None)?,
+            Edit::Overwrite(parts) => {
+                let parts = Vec::from_iter(parts.iter().map(|(offset, it)| (*offset, &it[..])));
+                cx.overwrite("pfadd", key, 0, &parts)?;
+            }
+        }
+        return Ok(Value::flag(true));
+    }
+    let found = stored.map(decode).transpose()?;
     let mut is_changed = found.is_none();
     let mut sketch = found.unwrap_or_default();
     for element in &words[2..] {
         is_changed |= sketch.raise(Register::of_element(element));
     }
     if is_changed {
-        store(cx, words[1], sketch)?;
+        store(cx, key, sketch)?;
     }
     Ok(Value::flag(is_changed))
 }

@@ -86,3 +86,29 @@ fn watchers_get_the_latest_compacted_values_of_edits_and_puts() {
     }
     assert!(kept <= HISTORY / 4, "{kept} bytes are kept");
 }
+
+/// Cluster version 7 decodes and encodes the whole sketch.
+#[test]
+fn pfadd_writes_the_bytes_of_version_7_and_copies_less() {
+    let mut dice = Dice::new(1);
+    let mut old = Client::at_version(cluster_version::DATABASES);
+    let mut new = Client::newest();
+    for round in 0..1000 {
+        let count = dice.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 3, 30, 40]);
+        let elements = String::from_iter((0..count).map(|_| format!(" {}", dice.below(9000))));
+        let line = match dice.below(40) {
+            0 if round > 20 => "SETRANGE k 8 a-count!".into(),
+            1 => "PFCOUNT k".into(),
+            2 => format!(
+                "COPY k damaged REPLACE; SETRANGE damaged {} A; PFADD damaged {round}",
+                dice.below(round + 1)
+            ),
+            _ => format!("PFADD k{elements}"),
+        };
+        assert_eq!(new.redis(&line), old.redis(&line), "{line}");
+        let is_same = new.replica.read("k") == old.replica.read("k");
+        assert!(is_same, "the sketches differ after {line}");
+    }
+    assert_eq!(new.redis("PFDEBUG ENCODING k"), "+dense");
+    assert!(4 * distinct_bytes(history(&new)) < 3 * distinct_bytes(history(&old)));
+}
