@@ -120,6 +120,7 @@ impl<'a> Executor<'a> {
             store,
             view,
             past: None,
+            is_logged: true,
             last,
             reply_room: self.reply_room,
         }
@@ -134,6 +135,7 @@ impl<'a> Executor<'a> {
                 read(
                     Reader {
                         past: past.as_ref(),
+                        is_logged: false,
                         ..reader
                     },
                     op,

@@ -38,6 +38,8 @@ pub(super) type Past<'a> = BTreeMap<&'a [u8], Vec<(Revision, Option<ValueRef<'a>
 pub(super) struct Reader<'a> {
     /// See [`past_of`](Self::past_of).
     pub past: Option<&'a Past<'a>>,
+    /// Whether the read is part of a write, which must cost the same on every replica.
+    pub is_logged: bool,
     pub store: &'a Store,
     pub view: View,
     /// The last revision that is complete in the store.
@@ -110,32 +112,37 @@ impl<'a> Reader<'a> {
         Some(past)
     }
 
-    fn undone(self, keys: &Keys, revision: Revision) -> Result<Undone<'a>, Refusal> {
-        let mut undone = Undone::new();
+    /// The history that a read at `revision` needs; `None` for a read of the present.
+    fn history_for(self, revision: Revision) -> Result<Option<&'a History>, Refusal> {
         if revision > self.last {
             return Err(Refusal::FutureRevision);
         }
         let Some(details) = self.store.details().filter(|_| revision != 0) else {
-            return Ok(undone);
+            return Ok(None);
         };
         if revision < self.view.first_readable() {
             return Err(Refusal::Compacted);
         }
+        Ok(Some(&details.history))
+    }
+
+    fn undone(self, history: &'a History, keys: &Keys, revision: Revision) -> Undone<'a> {
+        let mut undone = Undone::new();
         if let Some(past) = self.past.filter(|_| keys.is_one()) {
             if let Some((key, changes)) = past.get_key_value(&keys.key[..]) {
                 let next = changes.get(changes.partition_point(|it| it.0 <= revision));
                 undone.extend(next.map(|(_, previous)| (*key, *previous)));
             }
-            return Ok(undone);
+            return undone;
         }
         if keys.is_one()
-            && details.history.retention.is_some()
-            && let Some((key, value)) = self.earlier_version(&details.history, &keys.key, revision)
+            && history.retention.is_some()
+            && let Some((key, value)) = self.earlier_version(history, &keys.key, revision)
         {
             undone.extend(key.map(|key| (key, Some(value))));
-            return Ok(undone);
+            return undone;
         }
-        let later = details.history.since(revision + 1, 0);
+        let later = history.since(revision + 1, 0);
         for event in later.take_while(|event| visit(event.key.len())) {
             if keys.contains(event.key) {
                 budget::search(undone.len(), event.key.len());
@@ -148,7 +155,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        Ok(undone)
+        undone
     }
 
     /// Finds a key's value at a revision by following its stamps back, which passes over the
@@ -176,15 +183,32 @@ impl<'a> Reader<'a> {
     }
 
     pub fn range(self, range: &Range) -> Result<Outcome, Refusal> {
-        let undone = self.undone(&range.keys, range.revision)?;
-        let (mut count, current) = self.current(&range.keys);
+        let keys = &range.keys;
+        let history = self.history_for(range.revision)?;
+        if let Some(history) = history.filter(|_| !self.is_logged && !keys.is_one()) {
+            let past = history.past(&keys.key, keys.upper_bound(), range.revision)?;
+            let (count, current) = self.current(keys);
+            let count = count.saturating_add_signed(-past.created);
+            return self.outcome(range, count, overlaid(current, past));
+        }
+        let undone = history.map_or_else(Undone::new, |it| self.undone(it, keys, range.revision));
+        let (mut count, current) = self.current(keys);
         for (key, previous) in &undone {
             budget::check()?;
             count += usize::from(previous.is_some());
             count -= usize::from(self.store.value(key).is_some());
         }
-        let current = current.map(|(key, value)| (key, value.by_ref()));
-        let entries = overlaid(current, undone).filter(|(_, value)| self.passes(range, *value));
+        self.outcome(range, count, overlaid(current, undone.into_iter()))
+    }
+
+    /// Filters, sorts and limits the `count` entries of a range.
+    fn outcome(
+        self,
+        range: &Range,
+        count: usize,
+        entries: impl Iterator<Item = Entry<'a>>,
+    ) -> Result<Outcome, Refusal> {
+        let entries = entries.filter(|(_, value)| self.passes(range, *value));
         let (found, more) = if range.count_only {
             (Vec::new(), false)
         } else if range.sort == Field::Key && !range.is_descending {
@@ -324,10 +348,11 @@ fn visit(compared: usize) -> bool {
 
 /// The current entries, with the undone ones in their place.
 fn overlaid<'k>(
-    current: impl Iterator<Item = Entry<'k>>,
-    undone: Undone<'k>,
+    current: impl Iterator<Item = (MapKey, &'k Value)>,
+    undone: impl Iterator<Item = (&'k [u8], Option<ValueRef<'k>>)>,
 ) -> impl Iterator<Item = Entry<'k>> {
-    let (mut current, mut undone) = (current.peekable(), undone.into_iter().peekable());
+    let mut current = current.map(|(key, value)| (key, value.by_ref())).peekable();
+    let mut undone = undone.peekable();
     std::iter::from_fn(move || {
         loop {
             let next = current.peek().map(|(key, _)| &key[..]);

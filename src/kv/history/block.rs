@@ -4,6 +4,9 @@
 //! shared value, the CPU would have to read it from memory again, long after the value has left the
 //! cache. Copying takes less time, except for the [longer ones](Value::by_shared_ref) of an edit.
 
+use std::sync::OnceLock;
+
+use super::past::SpanIndex;
 use super::{Event, Meta, Now};
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
@@ -28,6 +31,10 @@ pub(super) struct Block {
     bytes: Vec<u8>,
     /// The values that are shared with the map. `bytes` has their places here.
     shared: Vec<Value>,
+    /// The number of its first change. The history's changes are numbered consecutively.
+    pub first_number: u64,
+    /// The index of the [span](super::past) that ends with this block, once a read has needed it.
+    pub span_index: OnceLock<SpanIndex>,
 }
 
 /// The metadata of a change, stored apart so that compaction need not touch keys and values.
@@ -50,6 +57,8 @@ impl Block {
             heads: Vec::with_capacity(room / 256),
             bytes: Vec::with_capacity(room),
             shared: Vec::new(),
+            first_number: 0,
+            span_index: OnceLock::new(),
         }
     }
 
@@ -72,6 +81,7 @@ impl Block {
     }
 
     pub fn push(&mut self, event: Event) {
+        self.span_index.take();
         self.weight += event.weight();
         self.heads.push(Head {
             revision: event.revision,
@@ -95,6 +105,7 @@ impl Block {
 
     /// Keeps the first `len` changes.
     pub fn truncate(&mut self, len: usize) {
+        self.span_index.take();
         while self.heads.len() > len {
             let last = self.at(self.heads.len() - 1);
             let is_shared = |value| !matches!(value, ValueRef::Small(_));
@@ -128,6 +139,12 @@ impl Block {
     /// The change at this index.
     pub fn at(&self, place: usize) -> Event<'_> {
         self.event(&self.heads[place])
+    }
+
+    /// The key of the change at this index.
+    pub fn key_at(&self, place: usize) -> &[u8] {
+        let head = &self.heads[place];
+        &self.bytes[head.start as usize..][..head.key_len as usize]
     }
 
     fn event(&self, head: &Head) -> Event<'_> {

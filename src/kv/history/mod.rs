@@ -36,6 +36,7 @@ pub(super) mod earned;
 mod event;
 pub(crate) mod feed;
 mod index;
+mod past;
 pub(super) mod query;
 mod retained;
 pub(super) mod retention;
@@ -158,6 +159,9 @@ impl History {
         // memory that is reserved for a full one.
         let is_small = event.size() < SMALL;
         let mut block = Block::new(was_full && is_small);
+        if let Some(last) = self.blocks.back() {
+            block.first_number = last.first_number + last.heads().len() as u64;
+        }
         block.push(event);
         self.blocks.push_back(Arc::new(block));
     }

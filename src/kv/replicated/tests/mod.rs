@@ -19,6 +19,7 @@ mod imports;
 mod maintenance;
 mod model;
 mod packing;
+mod pages;
 mod quota;
 mod redis_permissions;
 mod renewals;
