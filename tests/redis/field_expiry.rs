@@ -62,7 +62,7 @@ fn hash_fields_expire_in_bounded_steps_after_their_hash_is_moved() {
     node.0.pass(100);
     assert_eq!(node.ask(lengths), "3001 OK 3001 OK 1 OK");
     node.0.pass(1);
-    assert_eq!(node.0.log().len() - saved.0, 3, "1,024 fields a step");
+    assert_eq!(node.0.log().len() - saved.0, 13, "512 fields a step in all");
     assert_eq!(node.ask(lengths), "1 OK 1 OK 0 OK");
     assert_eq!(node.ask("GET replaced"), "x");
     node.check_replica(&saved);

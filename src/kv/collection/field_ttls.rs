@@ -86,6 +86,10 @@ impl Collection {
         (self.ttls.as_ref()).is_some_and(|ttls| ttls.count_expired(now_ms) == stored)
     }
 
+    pub fn count_expired(&self, now_ms: u64) -> usize {
+        (self.ttls.as_ref()).map_or(0, |ttls| ttls.count_expired(now_ms))
+    }
+
     /// The name of the field that has expired first.
     pub fn first_expired(&self, now_ms: u64) -> Option<&[u8]> {
         let (key, _) = self.ttls.as_ref()?.by_end.get(0)?;

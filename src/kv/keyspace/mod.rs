@@ -19,10 +19,11 @@ use std::sync::Arc;
 
 use super::Revision;
 use super::history::feed::{Effect, Notices};
+use super::policy::cluster_version::ISOLATION;
 use super::policy::limits::Limits;
 use super::redis::state::libraries::Libraries;
 use super::store::defragment::Cursor;
-use super::store::{Details, Store};
+use super::store::{Details, EXPIRED_AT_ONCE, Store};
 use crate::machine::At;
 use crate::resp::binary::Reader;
 use clock::Clock;
@@ -149,12 +150,24 @@ impl Keyspace {
         }
     }
 
-    /// As [`expire`](Self::expire), but leaves the leases.
-    pub fn expire_keys(&mut self, at: At, count: usize, limits: &Limits) {
+    /// As [`expire`](Self::expire), but leaves the leases. `databases` has one bit for each.
+    pub fn expire_keys(&mut self, at: At, databases: u16, count: usize, limits: &Limits) {
         self.age_uses(at);
         for store in self.all_mut() {
-            store.expire_keys(at, count, limits);
+            if databases >> store.database() & 1 == 1 {
+                store.expire_keys(at, count, limits);
+            }
         }
+    }
+
+    /// The `count` of the leader's [expiry](Self::expire) command. Writes wait for that command, so
+    /// from cluster version 8 it is shorter, and the databases with overdue keys share it.
+    pub fn expiry_step(&self, at: At) -> usize {
+        if self.first.version < ISOLATION {
+            return EXPIRED_AT_ONCE;
+        }
+        let firsts = self.all().filter_map(|it| it.details()?.deadlines.first());
+        EXPIRED_AT_ONCE / 2 / firsts.filter(|first| *first <= at.time_ms).count().max(1)
     }
 
     fn age_uses(&mut self, at: At) {

@@ -7,6 +7,7 @@
 //! Such a write saves no state for a rollback, which keeps it fast.
 
 mod estimate;
+mod expiry;
 mod quota;
 pub(in crate::kv) mod reading;
 pub(crate) mod streaming;
@@ -33,7 +34,7 @@ use crate::kv::keyspace::savepoint::Savepoint;
 use crate::kv::policy::budget::{self, Budget, Exceeded, Running};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::store::{EXPIRED_AT_ONCE, Store};
+use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::Value;
 use crate::resp::binary::{put_number, put_value};
@@ -58,10 +59,6 @@ const LONG_PIPELINE: usize = 8;
 
 /// The initial capacity of a response.
 const BUFFER: usize = 512;
-/// Each Redis write first deletes expired keys: up to this number, plus more for a larger request.
-/// Without these deletions, clients could create keys with a TTL faster than the store frees
-/// expired keys. A higher number would slow every small write while many keys expire at once.
-const EXPIRED_BY_ANY_WRITE: usize = 32;
 
 /// Everything that a request depends on besides the keys.
 #[derive(Clone, Copy)]
@@ -225,11 +222,12 @@ impl<'a> Executor<'a> {
         audited: &mut Vec<Record>,
     ) -> (Bytes, Option<Vec<u8>>) {
         self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
-        self.expire(is_evaluated);
+        let pace = self.expire(is_evaluated);
         self.cx.keyspace.clock.advance(self.cx.at);
         self.cx.keyspace.first.begin();
         self.run(body);
         self.cx.keyspace.first.settle(self.cx.at, self.cx.limits);
+        self.keep_pace(pace);
         *audited = self.audited.into_vec();
         let notices = (!self.has_lost_notices).then_some(self.notices);
         // Sessions keep the response.
@@ -256,32 +254,14 @@ impl<'a> Executor<'a> {
         let unix_us = self.cx.unix_us_or(request.unix_us);
         self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
         self.cx.script_cursor = Some(Cell::new(None));
-        self.expire(true);
+        let pace = self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
         for (number, job) in (0..).zip(&mut request.jobs) {
             self.run_job(job, request.seed, number);
         }
+        self.keep_pace(pace);
         self.budget.is_some() && self.work > FULL_WORK
-    }
-
-    /// Removes overdue keys first. A batch has fewer commands than this removes, so expiry keeps
-    /// pace with it, but many keys may share one deadline.
-    fn expire(&mut self, is_evaluated: bool) {
-        let mut count = 2 * EXPIRED_AT_ONCE;
-        if self.cx.version >= cluster_version::DATABASES {
-            // A small write must stay quick during a mass expiry. The effects of a script must
-            // remove as many keys as its evaluation, although their size differs.
-            if !is_evaluated {
-                count = count.min(EXPIRED_BY_ANY_WRITE + self.cx.source.len() / 4);
-            }
-            // A lease may be renewed between a script's evaluation and its log entry.
-            (self.cx.keyspace).expire_keys(self.cx.at, count, self.cx.limits);
-        } else {
-            self.cx.keyspace.expire(self.cx.at, count, self.cx.limits);
-        }
-        self.take_notices();
-        self.on_overdue(Overdue::IsMissing);
     }
 
     fn on_overdue(&mut self, overdue: Overdue) {

@@ -15,7 +15,7 @@ use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
-use crate::kv::store::{EXPIRED_AT_ONCE, FEW_STEPS, most_growth};
+use crate::kv::store::{FEW_STEPS, most_growth};
 use crate::machine::{At, StateMachine};
 use crate::users::{Principal, Users};
 
@@ -98,7 +98,8 @@ impl Kv {
 
     fn expire(&mut self, at: At) -> Reply {
         if self.version >= cluster_version::QUOTA {
-            self.keyspace.expire(at, EXPIRED_AT_ONCE, &self.limits);
+            let count = self.keyspace.expiry_step(at);
+            self.keyspace.expire(at, count, &self.limits);
         } else {
             self.keyspace.first.expire_keys_first(at, &self.limits);
         }

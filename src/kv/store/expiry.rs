@@ -218,9 +218,19 @@ impl Deadlines {
 
     /// Whether more than `count` keys, or more than `count` leases, have expired at `now_ms`.
     pub fn are_more_due(&self, count: usize, now_ms: u64) -> bool {
-        let key = self.keys_by_end.nth(count).map(|(it, ())| it.end());
         let lease = self.leases_by_end.nth(count).map(|((end, _), ())| *end);
-        key.into_iter().chain(lease).any(|end| end < now_ms)
+        self.are_more_keys_due(count, now_ms) || lease.is_some_and(|end| end < now_ms)
+    }
+
+    /// Whether more than `count` keys have expired at `now_ms`.
+    pub fn are_more_keys_due(&self, count: usize, now_ms: u64) -> bool {
+        (self.keys_by_end.nth(count)).is_some_and(|(it, ())| it.end() < now_ms)
+    }
+
+    /// The hashes with fields that have expired at `now_ms`.
+    pub fn due_hashes(&self, now_ms: u64) -> impl Iterator<Item = MapKey> {
+        let all = (0..).map_while(|rank| self.hashes_by_end.nth(rank));
+        all.map_while(move |(it, ())| (it.end() < now_ms).then(|| it.key()))
     }
 
     /// What the keys with a TTL or a lease add to the store's usage.

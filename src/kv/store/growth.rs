@@ -29,6 +29,20 @@ impl Store {
         self.totals.charge(self.version) + leases as u64 * LEASE_OVERHEAD
     }
 
+    /// Whether more than `count` keys, or more than `count` hash fields, are overdue.
+    pub fn has_more_overdue(&self, count: usize, at: At) -> bool {
+        let Some(deadlines) = self.details().map(|it| &it.deadlines) else {
+            return false;
+        };
+        let mut fields = 0;
+        deadlines.are_more_keys_due(count, at.time_ms)
+            || deadlines.due_hashes(at.time_ms).any(|key| {
+                let hash = self.map.get(&key).and_then(|it| it.expiring_hash());
+                fields += hash.map_or(1, |it| it.count_expired(at.time_ms));
+                fields > count
+            })
+    }
+
     /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can
     /// create. The leader proposes those commands one at a time, so writes could outrun them.
     pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {

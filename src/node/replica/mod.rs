@@ -445,7 +445,7 @@ impl<W> Replica<W> {
     /// Records the applied index and the [next timed command](crate::machine::StateMachine::due).
     pub fn applied(&mut self, index: Index, next: Option<(u64, Bytes)>) {
         self.raft.applied(index);
-        self.timed.next = next;
+        self.timed.note_applied(next, &self.raft);
         if self.slow_commands.note_applied(index, self.elapsed_ms()) {
             self.release_held();
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::raft::{EntryId, Raft};
 
-/// The shortest time between two proposals while clients write. During a mass expiry each proposal
+/// The pause after a proposal is applied, while clients write. During a mass expiry each proposal
 /// removes many keys, and without a pause every write would wait for one.
 const PAUSE_MS: u64 = 8;
 /// The pauses go on for this long after a write, because the next write may follow at any moment.
@@ -17,10 +17,11 @@ const WRITER_MS: u64 = 50;
 #[derive(Debug, Default)]
 pub struct TimedProposal {
     /// The cluster time at which the next command is due, and the command.
-    pub next: Option<(u64, Bytes)>,
+    next: Option<(u64, Bytes)>,
     /// The entry that was proposed last.
     proposed: EntryId,
-    proposed_ms: u64,
+    /// The cluster time at which that entry was applied.
+    applied_ms: Option<u64>,
     /// Until this cluster time, proposals are followed by a pause.
     pauses_until_ms: u64,
 }
@@ -30,7 +31,15 @@ impl TimedProposal {
         if id.term == self.proposed.term && id.index > self.proposed.index + 1 {
             self.pauses_until_ms = raft.time_ms() + WRITER_MS;
         }
-        (self.proposed, self.proposed_ms) = (id, raft.time_ms());
+        self.proposed = id;
+        self.applied_ms = None;
+    }
+
+    pub fn note_applied(&mut self, next: Option<(u64, Bytes)>, raft: &Raft) {
+        self.next = next;
+        if raft.applied_index() >= self.proposed.index {
+            self.applied_ms.get_or_insert(raft.time_ms());
+        }
     }
 
     /// The command to propose now, if this node leads and the command is due.
@@ -47,7 +56,7 @@ impl TimedProposal {
         let has_writers = proposed.term == raft.term()
             && (raft.last().index > proposed.index || raft.time_ms() < self.pauses_until_ms);
         let pause_ends_ms = if has_writers {
-            self.proposed_ms + PAUSE_MS
+            self.applied_ms.map_or(0, |it| it + PAUSE_MS)
         } else {
             0
         };
@@ -153,6 +162,8 @@ mod tests {
             node.tick();
         }
         node.replica.enter(Bytes::from("write")).unwrap();
+        // The time that a command takes does not count as a pause.
+        node.tick();
         assert_eq!([(); 3].map(|()| node.execute()), [true, true, false]);
         for _ in 0..5 {
             node.tick();

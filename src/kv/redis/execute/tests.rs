@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::kv::redis::response::{self, JobResult};
+use crate::kv::store::EXPIRED_AT_ONCE;
 use crate::kv::{Command, Kv, Numbers};
 use crate::machine::StateMachine;
 

@@ -17,6 +17,7 @@ mod history;
 mod history_room;
 mod imports;
 mod maintenance;
+mod mass_expiry;
 mod model;
 mod packing;
 mod pages;
