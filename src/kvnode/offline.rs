@@ -248,7 +248,10 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     if let Some(lineages) = Lineages::open(folder) {
         return back_up_archived(&lineages.choose(stop)?, file, stop);
     }
-    let mut stored = StoredState::read(Arc::new(ReadOnlyDisk::new(folder))).map_err(failed)?;
+    // A running node soon removes a short log, so only a long one is read a second time.
+    const LOG_MEMORY: usize = 128 << 20;
+    let disk = Arc::new(ReadOnlyDisk::new(folder));
+    let mut stored = StoredState::read_abridged(disk, LOG_MEMORY).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
     let (committed, end) = (stored.committed(), stored.last().index);
     let cut = stop.index(folder).and_then(|index| {
@@ -270,7 +273,14 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     };
     let snapshot = stored.take_snapshot();
     let has_snapshot = snapshot.is_some();
-    let state = match recover::execute(&stored.identity().machine, snapshot, stored.entries()) {
+    let executed = match recover::load(&stored.identity().machine, snapshot) {
+        Ok(mut state) => {
+            let visited = stored.visit_entries(recover::executor(&mut state));
+            visited.map_err(failed)?.map(|()| state)
+        }
+        Err(error) => Err(error),
+    };
+    let state = match executed {
         Ok(state) => state,
         Err((_, reason)) if has_snapshot && stop.is_none() => {
             eprintln!("kvnode: warning: the writes after the snapshot are left out: {reason}");
@@ -512,7 +522,11 @@ fn describe_history(
         )?;
     }
     // A directory on which no node starts may still be the best one to recover or back up.
-    let readable = || StoredState::read(disk.clone()).ok().map(|it| it.last());
+    let readable = || {
+        StoredState::read_abridged(disk.clone(), 0)
+            .ok()
+            .map(|it| it.last())
+    };
     if let Some(last) = inspection.start.map(|(_, last)| last).or_else(readable) {
         writeln!(out, "last entry term {}, index {}", last.term, last.index)?;
     }

@@ -39,7 +39,10 @@ pub(super) fn recover(
             .map_err(|it| with_archive_hint(folder, it))?;
     }
     let snapshot = survivor.open_snapshot().map_err(failed)?;
-    let state = execute(&survivor.identity().machine, snapshot, survivor.entries())?;
+    let mut state = load(&survivor.identity().machine, snapshot)?;
+    survivor
+        .visit_entries(executor(&mut state))
+        .map_err(failed)??;
     say(&describe(folder, &survivor, &address, end));
     if let Some(index) = stop {
         say(&describe_cut(folder, index, end));
@@ -82,7 +85,7 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
         if folders.iter().any(|seen| seen.canonicalize().ok() == real) {
             continue;
         }
-        let survivor = Survivor::find(folder).map_err(refused)?;
+        let survivor = Survivor::find_abridged(folder, 0).map_err(refused)?;
         warn_of_quarantine(folder, survivor.quarantined());
         folders.push(folder);
         survivors.push(survivor);
@@ -174,17 +177,6 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
         let message = format!("the directory has no address for node {id}: set one with --address");
         (Exit::Usage, message)
     })
-}
-
-/// The store after the snapshot and all entries; `machine` is its identity.
-pub(super) fn execute(
-    machine: &str,
-    snapshot: Option<SnapshotReader>,
-    entries: &[Entry],
-) -> Result<Kv, (Exit, String)> {
-    let mut state = load(machine, snapshot)?;
-    entries.iter().try_for_each(executor(&mut state))?;
-    Ok(state)
 }
 
 /// The store that a snapshot holds, or an empty one.

@@ -117,6 +117,11 @@ impl Plan {
         self.share(32, 0, 32)
     }
 
+    /// The entries that a start keeps in memory. It reads the others again to apply them.
+    pub fn recovered_log(self) -> usize {
+        self.share(10, 0, u64::MAX)
+    }
+
     /// The most that a pool holds, however much memory is free.
     pub fn maximum(self, purpose: Purpose) -> usize {
         use Purpose::*;

@@ -72,6 +72,15 @@ pub use self::{
     Snapshotter as Taker, WelcomeVerdict as Learned, WitnessStatus as Acquainted,
 };
 
+/// Leaves out the entries that a start with `bytes` of memory for its log would replay from disk.
+#[cfg(feature = "unstable")]
+pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry>, bytes: usize) {
+    let mut abridger = super::startup::data_dir::abridger(machine, bytes);
+    for entry in std::mem::take(entries) {
+        abridger.push(entries, entry);
+    }
+}
+
 /// The subsystems' entry points, for callers outside this crate.
 impl<S: StateMachine> Shared<S> {
     /// The membership as this node sees it.

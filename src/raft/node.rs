@@ -72,6 +72,20 @@ impl Raft {
         snapshot: Option<StoredSnapshot>,
         entries: Vec<Entry>,
     ) -> Self {
+        let raft = Self::restore_abridged(config, hard_state, snapshot, entries);
+        assert!(!raft.common.log.is_replaying(), "the log would get a hole");
+        raft
+    }
+
+    /// As [`restore`](Self::restore), but `entries` need only include each configuration, the first
+    /// entry of each term and the last entry. The caller must serve
+    /// [`take_log_read`](Self::take_log_read) for the others.
+    pub(crate) fn restore_abridged(
+        config: Config,
+        hard_state: HardState,
+        snapshot: Option<StoredSnapshot>,
+        entries: Vec<Entry>,
+    ) -> Self {
         if let Err(problem) = config.validate() {
             panic!("invalid settings: {problem}");
         }
@@ -325,7 +339,7 @@ impl Raft {
         let trailing = self.common.config.trailing_bytes.max(needed);
         self.common.log.compact(last, trailing);
         let unneeded = first_needed.map_or(last, |first| last.min(first - 1));
-        self.common.log.on_disk.forget(unneeded);
+        self.common.log.forget_on_disk(unneeded);
         self.check();
     }
 
@@ -341,26 +355,45 @@ impl Raft {
     }
 
     pub(crate) fn needs_log_read(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.needs_log_read(&self.common))
+        self.common.log.needs_read()
+            || matches!(&self.role, Role::Leader(leader) if leader.needs_log_read(&self.common))
     }
 
     /// Takes a request to read entries. Report its result to [`log_read`](Self::log_read).
     pub(crate) fn take_log_read(&mut self) -> Option<LogRead> {
+        let config = &self.common.config;
+        if let Some(read) = self
+            .common
+            .log
+            .take_read(config.id, config.max_append_bytes)
+        {
+            return Some(read);
+        }
         match &mut self.role {
             Role::Leader(leader) => leader.take_log_read(&self.common),
             _ => None,
         }
     }
 
+    /// Whether `read` asks for entries that this node has yet to replay. No snapshot can replace
+    /// them, so the caller must stop the node if the read fails.
+    pub(crate) fn depends_on(&self, read: &LogRead) -> bool {
+        self.common.log.is_current(read) && read.from > self.common.log.start()
+    }
+
     /// Reports the entries that were read. Without any, followers that are behind get a snapshot.
-    pub(crate) fn log_read(&mut self, read: &LogRead, entries: Vec<Entry>) {
-        if entries.is_empty() && read.from > self.common.log.compacted() {
+    pub(crate) fn log_read(&mut self, read: &LogRead, mut entries: Vec<Entry>) {
+        if !self.common.log.is_current(read) {
+            entries.clear();
+        } else if entries.is_empty() {
             // The newest snapshot will do if the entries after it may still be readable.
             let newest = self.newest_snapshot().map(|it| it.meta.last.index);
             let lost = newest.filter(|newest| *newest >= read.from);
-            self.common.log.on_disk.forget(lost.unwrap_or(Index::MAX));
+            self.common.log.forget_on_disk(lost.unwrap_or(Index::MAX));
         }
-        if let Role::Leader(leader) = &mut self.role {
+        if read.to == self.common.id() {
+            self.common.log.finish_read(entries);
+        } else if let Role::Leader(leader) = &mut self.role {
             leader.log_read(&mut self.common, read.to, entries);
         }
         self.check();

@@ -104,10 +104,16 @@ impl Raft {
         self.common.log.applied()
     }
 
-    /// The index of the first entry that the log still holds in memory; one past the last index if
-    /// it holds none.
+    /// The index of the first entry that the log still holds in memory or has yet to replay from
+    /// disk; one past the last index if there is none.
     pub fn first_index(&self) -> Index {
-        self.common.log.base().index + 1
+        self.common.log.start() + 1
+    }
+
+    /// While the node replays its log from disk, the index after which the disk must keep it.
+    pub(crate) fn replay_position(&self) -> Option<Index> {
+        let log = &self.common.log;
+        log.is_replaying().then(|| log.start())
     }
 
     /// The id of the last entry in the log.
@@ -115,7 +121,7 @@ impl Raft {
         self.common.log.last()
     }
 
-    /// The entry at this index, if the log holds it.
+    /// The entry at this index, if the log holds it in memory.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         self.common.log.get(index)
     }

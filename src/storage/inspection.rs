@@ -10,6 +10,7 @@ use crate::raft::{Entry, EntryId, HardState, Index, Payload};
 use super::block::BLOCK;
 use super::disk::{Disk, Folder, is_unfinished};
 use super::error::StorageError;
+use super::log::Abridger;
 use super::log::replay::{self, Replay};
 use super::log::segment;
 use super::recovery;
@@ -152,7 +153,9 @@ pub fn inspect_with(
     }
     let origin = inspection.note_damage(origin::read(&folder, &owner));
     let allowed = inspection.note_damage(quarantine::check(&folder));
-    let start = inspection.start(&folder, &owner);
+    let check = validator(&inspection.identity.machine);
+    let abridger = Abridger::after(0).keeping(move |command| check(command).is_err());
+    let start = inspection.start(&folder, &owner, abridger);
     if let Some((start, log)) = inspection.note_damage(start).flatten() {
         let validator = validator(&inspection.identity.machine);
         let refused = log.iter().filter_map(|entry| refused(entry, &validator));
@@ -262,10 +265,15 @@ impl Inspection {
 
     /// Checks whether all files fit together, as a start of the node does. Returns the log that the
     /// node would start with; `None` if the node's term and vote are unreadable.
-    fn start(&self, folder: &Folder, owner: &FolderOwner) -> Result<Option<Start>, StorageError> {
+    fn start(
+        &self,
+        folder: &Folder,
+        owner: &FolderOwner,
+        abridger: Abridger,
+    ) -> Result<Option<Start>, StorageError> {
         let mut snapshots = recovery::find(folder, &snapshot::SnapshotOwner::from(&self.identity))?;
         let covered = snapshots.last().index;
-        let (mut replay, _) = replay::read(folder, owner, &super::Options::default(), covered)?;
+        let (mut replay, _) = replay::read(folder, owner, abridger, covered)?;
         let Some(hard_state) = self.hard_state else {
             return Ok(None);
         };

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, EntryId, Index};
 
-use super::Options;
+use super::Abridger;
 use super::disk::{Disk, Folder};
 use super::error::StorageError;
 use super::log::outline::Outline;
 use super::log::replay::{self, Replay};
-use super::log::segment;
+use super::log::segment::{self, Extent};
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use super::voter::identity;
@@ -26,7 +26,7 @@ pub(crate) struct LogReader {
     owner: FolderOwner,
     identity: Identity,
     outline: Outline,
-    segments: Vec<u64>,
+    segments: Vec<Extent>,
 }
 
 /// A state in the past: a snapshot, if any, and the entries after it.
@@ -41,10 +41,10 @@ impl LogReader {
     pub(super) fn of(folder: Folder) -> Result<Self, StorageError> {
         in_place::check_complete(&folder, &folder.list()?)?;
         let (owner, identity) = identity::look(&folder)?;
-        let read = || replay::read(&folder, &owner, &Options::default(), Index::MAX);
+        let read = || replay::read(&folder, &owner, Abridger::after(0), Index::MAX);
         let (log, _) = (1..ATTEMPTS).fold(read(), |found, _| found.or_else(|_| read()))?;
         Ok(Self {
-            segments: log.extents.iter().map(|extent| extent.number).collect(),
+            segments: log.extents.into(),
             outline: log.outline,
             folder,
             owner,
@@ -63,10 +63,19 @@ impl LogReader {
     /// Visits the entries in order, with one segment in memory. Replaced entries are left out.
     pub fn for_each(
         &self,
+        visit: impl FnMut(&Entry) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        self.for_each_after(self.outline.base().index, visit)
+    }
+
+    fn for_each_after(
+        &self,
+        index: Index,
         mut visit: impl FnMut(&Entry) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let (mut visited, mut bytes) = (self.outline.base().index, Vec::new());
-        for &number in &self.segments {
+        let mut visited = index.max(self.outline.base().index);
+        let mut bytes = Vec::new();
+        for &Extent { number, .. } in self.segments.iter().filter(|it| it.highest > index) {
             let file = self.folder.open(&segment::name(number))?;
             file.read_all(&mut bytes)?;
             let header = replay::read_header(&file, &bytes, number, &self.owner)?;
@@ -116,21 +125,25 @@ impl LogReader {
         info.transpose()
     }
 
-    /// The newest valid snapshot that ends before `index`, and the entries between the two.
-    pub(super) fn before(&self, index: Index) -> Result<Past, StorageError> {
+    /// The newest valid snapshot that ends before `index`, and the entries between the two,
+    /// abridged after `log_memory` bytes.
+    pub(super) fn before(&self, index: Index, log_memory: usize) -> Result<Past, StorageError> {
         for base in self.bases()? {
             if base.index.max(1) < index
                 && let Ok(snapshot) = self.verified(base)
             {
                 let mut entries = Vec::new();
-                self.for_each(|entry| {
+                let mut abridger = Abridger::after(log_memory);
+                let mut count = 0;
+                self.for_each_after(base.index, |entry| {
                     if entry.id.index >= index {
                         return ControlFlow::Break(());
                     }
-                    entries.extend((entry.id.index > base.index).then(|| entry.clone()));
+                    abridger.push(&mut entries, entry.clone());
+                    count += 1;
                     ControlFlow::Continue(())
                 })?;
-                if base.index + entries.len() as u64 + 1 == index {
+                if base.index + count + 1 == index {
                     return Ok((snapshot, entries));
                 }
             }
@@ -153,6 +166,7 @@ pub(super) fn rewind(
     folder: &Folder,
     (snapshot, entries): (&mut Option<SnapshotInfo>, &mut Vec<Entry>),
     index: Index,
+    log_memory: usize,
 ) -> Result<(), StorageError> {
     let base = snapshot.as_ref().map_or(0, |info| info.meta.last.index);
     let last = entries.last().map_or(base, |entry| entry.id.index);
@@ -165,10 +179,47 @@ pub(super) fn rewind(
                      Nothing was changed",
         });
     }
-    if base.max(1) < index {
+    let is_whole = base + entries.len() as Index == last;
+    if base.max(1) < index && is_whole {
         entries.retain(|entry| entry.id.index < index);
     } else {
-        (*snapshot, *entries) = LogReader::of(folder.clone())?.before(index)?;
+        (*snapshot, *entries) = LogReader::of(folder.clone())?.before(index, log_memory)?;
     }
     Ok(())
+}
+
+/// Visits each entry of an abridged log, and reads those from disk that it lacks. The inner error
+/// is the first one of `visit`.
+pub(super) fn visit_all<E>(
+    folder: &Folder,
+    abridged: &[Entry],
+    mut visit: impl FnMut(&Entry) -> Result<(), E>,
+) -> Result<Result<(), E>, StorageError> {
+    let Some((first, last)) = abridged.first().zip(abridged.last()) else {
+        return Ok(Ok(()));
+    };
+    let mut next = first.id.index;
+    if next + abridged.len() as Index > last.id.index {
+        return Ok(abridged.iter().try_for_each(visit));
+    }
+    let reader = LogReader::of(folder.clone())?;
+    let mut result = Ok(());
+    if reader.outline.agrees(last.id) {
+        reader.for_each_after(next - 1, |entry| {
+            if result.is_err() || entry.id.index != next || next > last.id.index {
+                return ControlFlow::Break(());
+            }
+            result = visit(entry);
+            next += 1;
+            ControlFlow::Continue(())
+        })?;
+    }
+    if result.is_err() || next > last.id.index {
+        return Ok(result);
+    }
+    Err(StorageError::Unusable {
+        path: folder.path().to_path_buf(),
+        problem: format!("its log has changed while entry {next} was read"),
+        advice: "Try again, or use kvcli backup while the node runs",
+    })
 }

@@ -116,7 +116,7 @@ pub(crate) use disk::temporary::{check_space, unlinked_file};
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub(crate) use layout::HeldIdentity;
-pub(crate) use log::OldEntries;
+pub(crate) use log::{Abridger, OldEntries};
 #[cfg(feature = "cli")]
 pub(crate) use log_reader::LogReader;
 #[cfg(feature = "cli")]

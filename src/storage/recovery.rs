@@ -40,7 +40,7 @@
 
 use crate::raft::{EntryId, HardState};
 
-use super::Options;
+use super::Abridger;
 use super::disk::Folder;
 use super::error::{NO_START_ADVICE, StorageError, VOTE_ADVICE};
 use super::log::replay::{self, LastSegment, Replay};
@@ -66,13 +66,13 @@ pub(super) fn read(
     folder: &Folder,
     owner: &FolderOwner,
     snapshot_owner: &SnapshotOwner,
-    options: &Options,
+    abridger: Abridger,
 ) -> Result<Contents, StorageError> {
     quarantine::check(folder)?;
     let vote = vote::read(folder, owner)?;
     let mut snapshots = find(folder, snapshot_owner)?;
     let base = snapshots.last();
-    let (mut replay, last) = replay::read(folder, owner, options, base.index)?;
+    let (mut replay, last) = replay::read(folder, owner, abridger, base.index)?;
     check_term(folder, vote.state(), "the log", replay.outline.last())?;
     check_term(folder, vote.state(), "a snapshot", base)?;
     let fit = snapshots.fit(folder, &mut replay)?;

@@ -9,7 +9,7 @@ use super::error::StorageError;
 use super::layout::LOCK;
 use super::log::OldEntries;
 use super::log::writer::{self, LogWriter};
-use super::log::{ObsoleteSegments, Spares};
+use super::log::{Abridger, ObsoleteSegments, Spares};
 use super::options::Options;
 use super::recovery::{self, Contents, Fit};
 use super::repair::in_place;
@@ -69,6 +69,16 @@ impl Storage {
         identity: &Identity,
         options: Options,
     ) -> Result<(Self, Recovered), StorageError> {
+        Self::open_abridged(disk, identity, options, Abridger::after(usize::MAX))
+    }
+
+    /// As [`open`](Self::open), but [`Recovered::entries`] lacks those that `abridger` leaves out.
+    pub(crate) fn open_abridged(
+        disk: Arc<dyn Disk>,
+        identity: &Identity,
+        options: Options,
+        abridger: Abridger,
+    ) -> Result<(Self, Recovered), StorageError> {
         let folder = Folder::new(disk);
         let names = in_place::finish(&folder)?;
         let found = identity::read(&folder, &names, identity)?;
@@ -90,7 +100,7 @@ impl Storage {
             last,
             fit,
             origin,
-        } = recovery::read(&folder, &owner, &snapshot_owner, &options)?;
+        } = recovery::read(&folder, &owner, &snapshot_owner, abridger)?;
         let base = snapshots.last();
         let recovered = Recovered {
             hard_state: vote.state(),

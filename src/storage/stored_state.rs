@@ -23,7 +23,7 @@ use super::voter::identity;
 use super::voter::members;
 use super::voter::owner::{FolderOwner, Identity};
 use super::voter::quarantine::{self, Quarantined};
-use super::{Options, backup, recovery};
+use super::{Abridger, backup, recovery};
 
 /// How often a directory is read at most.
 const ATTEMPTS: usize = 5;
@@ -37,6 +37,9 @@ pub struct StoredState {
     /// Kept open, because a running node may remove the file.
     reader: Option<SnapshotReader>,
     entries: Vec<Entry>,
+    /// The bytes after which `entries` is abridged.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    log_memory: usize,
     quarantined: Option<Quarantined>,
     damage: Vec<String>,
 }
@@ -48,8 +51,16 @@ impl StoredState {
     /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongFolder`] if it is
     /// quarantined as diverged; as [`inspect`](super::inspect).
     pub fn read(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
+        Self::read_abridged(disk, usize::MAX)
+    }
+
+    /// As [`read`](Self::read), with about `log_memory` bytes of an intact log in memory.
+    pub(crate) fn read_abridged(
+        disk: Arc<dyn Disk>,
+        log_memory: usize,
+    ) -> Result<Self, StorageError> {
         let folder = Folder::new(disk);
-        let mut found = Self::read_once(&folder);
+        let mut found = Self::read_once(&folder, log_memory);
         let mut earlier = Vec::new();
         for _ in 1..ATTEMPTS {
             match &found {
@@ -58,7 +69,7 @@ impl StoredState {
                 Err(StorageError::NoSnapshot { .. }) => {}
                 Err(_) => break,
             }
-            found = Self::read_once(&folder);
+            found = Self::read_once(&folder, log_memory);
         }
         let state = found?;
         if state.last().index > 0 {
@@ -73,7 +84,7 @@ impl StoredState {
         })
     }
 
-    fn read_once(folder: &Folder) -> Result<Self, StorageError> {
+    fn read_once(folder: &Folder, log_memory: usize) -> Result<Self, StorageError> {
         in_place::check_complete(folder, &folder.list()?)?;
         let (owner, identity) = identity::look(folder)?;
         let quarantined = quarantine::check_not_diverged(folder)?;
@@ -83,7 +94,7 @@ impl StoredState {
         let reader = (base.index > 0).then(|| snapshot::open(folder, &snapshot_owner, base));
         let reader = reader.transpose()?;
         let mut damage: Vec<String> = snapshots.problems().collect();
-        let log = replay::read(folder, &owner, &Options::default(), base.index);
+        let log = replay::read(folder, &owner, Abridger::after(log_memory), base.index);
         let log = log.and_then(|(mut log, _)| snapshots.fit(folder, &mut log).map(|_| log.entries));
         let entries = match log {
             Ok(entries) => entries,
@@ -101,6 +112,7 @@ impl StoredState {
             snapshot: snapshots.newest,
             reader,
             entries,
+            log_memory,
             quarantined,
             damage,
         })
@@ -111,7 +123,7 @@ impl StoredState {
     pub(crate) fn stop_before(&mut self, index: Index) -> Result<(), StorageError> {
         let newest = self.base();
         let state = (&mut self.snapshot, &mut self.entries);
-        super::log_reader::rewind(&self.folder, state, index)?;
+        super::log_reader::rewind(&self.folder, state, index, self.log_memory)?;
         let (base, owner) = (self.base(), SnapshotOwner::from(&self.identity));
         if base != newest {
             let reader = (base.index > 0).then(|| snapshot::open(&self.folder, &owner, base));
@@ -133,6 +145,15 @@ impl StoredState {
     /// The log entries after the snapshot.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
+    }
+
+    /// Visits all entries after the snapshot, even if [`entries`](Self::entries) is abridged.
+    #[cfg(feature = "cli")]
+    pub(crate) fn visit_entries<E>(
+        &self,
+        visit: impl FnMut(&Entry) -> Result<(), E>,
+    ) -> Result<Result<(), E>, StorageError> {
+        crate::storage::log_reader::visit_all(&self.folder, &self.entries, visit)
     }
 
     /// The last entry of the log, or of the snapshot if none follows it.

@@ -58,7 +58,7 @@ mod eviction_threshold;
 mod history_size;
 mod imports;
 mod maintenance_commands;
-mod native_requests;
+pub(super) mod native_requests;
 pub(super) mod redis_requests;
 mod renewals;
 

@@ -265,6 +265,25 @@ fn execute(
     }
 }
 
+/// Whether a start keeps this command for [`logged_users`] even in a long log. Imports are left
+/// out because they can be as large as the store, and they only shift the ids of later users.
+pub(crate) fn concerns_users(command: &[u8]) -> bool {
+    if let Some((_, command)) = Administration::decode(command) {
+        return !matches!(command, Administration::Import(..));
+    }
+    let native = Principal::read(command).map(|(_, body)| CommandOf::<&[u8]>::decode(body));
+    Maintenance::decode(command).is_some()
+        || matches!(
+            native,
+            Ok(Ok(CommandOf::Raise { .. }
+                | CommandOf::Begin { .. }
+                | CommandOf::Execute {
+                    op: OpOf::ChangeUsers(_),
+                    ..
+                }))
+        )
+}
+
 /// Returns the user table as it would be after the log's unapplied commands. A node that restarts
 /// without a quorum applies nothing, and needs this table to let its users log in for diagnostics.
 /// Only changes to users are replayed, without their sessions, so a change counts even if its

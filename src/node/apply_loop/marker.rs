@@ -115,6 +115,10 @@ impl Marker {
 fn report<S: StateMachine>(shared: &Shared<S>, left: &ApplyMark, mut clock: WallClock) {
     let (index, term) = (left.suspect.index, left.suspect.term);
     let entry = shared.with_raft(|raft| raft.entry(index).cloned());
+    let entry = entry.or_else(|| {
+        let mut log = shared.files.old_entries.lock().another();
+        log.read_committed(index, left.suspect, 0).ok()?.pop()
+    });
     let what = match entry.filter(|entry| entry.id == left.suspect) {
         Some(entry) => describe_entry(shared, &entry, &mut clock),
         None => "it is not in this node's log, so inspect another node".into(),

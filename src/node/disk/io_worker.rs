@@ -42,8 +42,8 @@ enum Job {
     Backup(BackupRead),
     /// Reads a snapshot chunk and sends it to a follower.
     Send(ChunkRequest),
-    /// Reads entries that have left memory, and sends them to a follower.
-    SendEntries(LogRead),
+    /// Reads entries that are not in memory, for a follower or a replay.
+    ReadEntries(LogRead),
     /// Stores a snapshot chunk from the leader.
     Store(SnapshotChunk),
     /// Verifies and syncs a completely received snapshot.
@@ -56,8 +56,8 @@ impl IoWorker {
     /// Runs the current job and chooses the next. Returns false if there is none.
     ///
     /// # Errors
-    /// [`NodeError::Storage`] if log segments cannot be removed; the node must stop. Other failures
-    /// are tolerated, because nothing acknowledged depends on those jobs.
+    /// [`NodeError::Storage`] if log segments cannot be removed or replayed; the node must stop.
+    /// Other failures are tolerated, because nothing acknowledged depends on those jobs.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<bool, NodeError> {
         let follow_up = match self.current.take() {
             Some(job) => self.run_job(shared, job)?,
@@ -100,7 +100,7 @@ impl IoWorker {
             let jobs = shared.next_snapshot_jobs();
             let to_send = jobs.to_send.into_iter().map(Job::Send);
             let to_store = jobs.to_store.into_iter().map(Job::Store);
-            let entries = shared.replica().take_log_read().map(Job::SendEntries);
+            let entries = shared.replica().take_log_read().map(Job::ReadEntries);
             self.waiting = to_send.chain(to_store).chain(entries).collect();
         }
         // Chunks come before preallocation: a follower is waiting, while the log writer can create
@@ -148,8 +148,8 @@ impl IoWorker {
                 self.send(shared, request);
                 return Ok(None);
             }
-            Job::SendEntries(read) => {
-                send_entries(shared, &read);
+            Job::ReadEntries(read) => {
+                read_entries(shared, &read)?;
                 return Ok(None);
             }
             Job::Store(part) => match self.store(files, part, make_room) {
@@ -240,14 +240,19 @@ impl IoWorker {
     }
 }
 
-fn send_entries<S: StateMachine>(shared: &Shared<S>, read: &LogRead) {
-    let entries = shared.files.old_entries.lock().read(read);
-    let entries = entries.unwrap_or_else(|why| {
-        let (to, from) = (read.to, read.from);
+fn read_entries<S: StateMachine>(shared: &Shared<S>, read: &LogRead) -> Result<(), NodeError> {
+    let result = shared.files.old_entries.lock().read(read);
+    if let Err(why) = &result {
+        let LogRead { to, from, .. } = *read;
+        if shared.with_raft(|raft| raft.depends_on(read)) {
+            let why = format!("the entries from {from} on are unreadable: {why}");
+            let error = shared.files.old_entries.lock().replay_error(why);
+            return Err(NodeError::Storage(error));
+        }
         log::info!("node {to} gets a snapshot instead of the entries from {from} on: {why}");
-        Vec::new()
-    });
-    shared.update_and_send(|replica| replica.log_read(read, entries));
+    }
+    shared.update_and_send(|replica| replica.log_read(read, result.unwrap_or_default()));
+    Ok(())
 }
 
 fn make_spare<S: StateMachine>(shared: &Shared<S>) {

@@ -129,6 +129,9 @@ impl LogWriter {
     /// under steady load the writer is never idle, and the log would fill the disk.
     fn compact<S: StateMachine>(&mut self, shared: &Shared<S>) {
         if let Some(index) = shared.files.take_cut() {
+            // A snapshot from the leader can be on disk without replacing the state.
+            let replayed = shared.replica().raft().replay_position();
+            let index = replayed.map_or(index, |replayed| index.min(replayed));
             let unneeded = self.storage.let_go_if_covered(index);
             if !unneeded.is_empty() {
                 shared.files.queue_removal(unneeded);

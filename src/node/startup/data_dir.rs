@@ -3,13 +3,16 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
+use crate::kv;
+use crate::machine::StateMachine;
+use crate::memory::Plan;
 use crate::node::StartError;
 use crate::node::config::Config;
 use crate::node::membership::join::{Joiner, explain_waiting};
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::registry::PeerRegistry;
 use crate::raft::{Index, LoggedConfiguration, NodeId, Payload};
-use crate::storage::{self, Disk, Identity, Recovered, Storage, StorageError};
+use crate::storage::{self, Abridger, Disk, Identity, Recovered, Storage, StorageError};
 
 /// An opened data directory.
 pub(crate) struct Opened {
@@ -94,18 +97,26 @@ fn logged(recovered: &Recovered) -> Option<LoggedConfiguration> {
     in_log.or(in_snapshot.filter(|it| it.index > 0))
 }
 
+/// Keeps `bytes` of the log in memory, and beyond them the commands that a start examines.
+pub(crate) fn abridger(machine: &impl StateMachine, bytes: usize) -> Abridger {
+    let gate = machine.gate();
+    Abridger::after(bytes).keeping(move |it| gate(it).is_err() || kv::concerns_users(it))
+}
+
 pub(crate) fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    machine: &str,
+    machine: &impl StateMachine,
 ) -> Result<Opened, StorageError> {
     let identity = Identity {
         cluster: config.cluster.clone(),
         node: config.id,
-        machine: machine.to_string(),
+        machine: machine.identity(),
     };
     let options = storage::Options::default();
-    let (storage, recovered) = Storage::open(disk.clone(), &identity, options)?;
+    let plan = Plan::new(machine.resources().and_then(|it| it.memory_limit));
+    let abridger = abridger(machine, plan.recovered_log());
+    let (storage, recovered) = Storage::open_abridged(disk.clone(), &identity, options, abridger)?;
     for note in &recovered.notes {
         log::warn!("{note}");
     }
@@ -241,7 +252,7 @@ mod tests {
         let mut config = Config::new(4, [], "in memory");
         (config.address, config.join) = (Some("d:1".into()), vec!["a:1".into()]);
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-        let mut opened = open(&config, &disk, "a machine").unwrap();
+        let mut opened = open(&config, &disk, &kv::Kv::new(kv::Limits::default())).unwrap();
         let member = |id, folder| Member {
             id,
             folder: Some(folder),

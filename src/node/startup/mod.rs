@@ -164,7 +164,7 @@ impl Node {
         limits: net::Limits,
         front_ends: Option<FrontEnds<'_>>,
     ) -> Result<Handle<S>, StartError> {
-        let mut opened = open(&config, disk, &machine.identity())?;
+        let mut opened = open(&config, disk, &machine)?;
         let listen = listen_address(&config, opened.own_address(&config))?;
         let admin = admin_address(&config, listen)?;
         let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
@@ -247,7 +247,7 @@ impl Node {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
     ) -> Result<Handle<S>, StartError> {
-        let opened = open(&config, &disk, &machine.identity())?;
+        let opened = open(&config, &disk, &machine)?;
         launch(config, machine, opened, transport, Box::new(|| {}))
     }
 }

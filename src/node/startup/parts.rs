@@ -69,7 +69,7 @@ pub fn assemble<S: StateMachine>(
         has_older_founders: storage.is_older(),
         ..core
     };
-    let mut raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
+    let mut raft = Raft::restore_abridged(core, recovered.hard_state, snapshot, recovered.entries);
     for (&id, &folder) in storage.peers()?.known() {
         raft.founder_met(MemberId { id, folder });
     }

@@ -79,7 +79,7 @@ fn early_replies_see_each_committed_entry_once_and_no_uncommitted_one() {
     let disk: Arc<dyn Disk> = Arc::new(HookedDisk::new(SimDisk::new(1), move |_, _| {
         drop(hooked.lock())
     }));
-    let opened = open(&config(), &disk, &machine.identity()).unwrap();
+    let opened = open(&config(), &disk, &machine).unwrap();
     let node = launch(
         config(),
         machine,

@@ -5,7 +5,6 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use super::{Machine, PATIENCE};
-use crate::machine::StateMachine;
 use crate::node::peers::handshake_rules::Exclusion;
 use crate::node::startup::data_dir::open;
 use crate::node::startup::launch;
@@ -361,7 +360,7 @@ fn a_founder_with_a_new_directory_asks_to_rejoin_once_it_knows_the_cluster_exist
     let mut config = Config::new(1, list(&[1, 2]), "in memory");
     config.timing = super::config().timing;
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
-    let mut opened = open(&config, &disk, &machine.identity()).expect("a new folder opens");
+    let mut opened = open(&config, &disk, &machine).expect("a new folder opens");
     opened.admitted = false;
     let folder = opened.storage.own_folder();
     let transport = Arc::new(Asked(sender));
@@ -394,7 +393,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
         config.timing = super::config().timing;
         config.address = Some(address(4));
         config.join = join.iter().map(ToString::to_string).collect();
-        let opened = open(&config, &disk, &machine().identity()).expect("the folder opens");
+        let opened = open(&config, &disk, &machine()).expect("the folder opens");
         let transport = Arc::new(Asked(sender));
         let node = launch(config, machine(), opened, transport, Box::new(|| {}));
         (node.expect("the node starts"), asked)
@@ -408,7 +407,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     drop(node);
     // The leader has entered it into the log, and was deposed before that was committed.
     let config = Config::new(4, [], "in memory");
-    let mut opened = open(&config, &disk, &machine().identity()).expect("the folder opens");
+    let mut opened = open(&config, &disk, &machine()).expect("the folder opens");
     let voter = |id| Member {
         id,
         folder: Some(FolderId::from(id)),

@@ -80,10 +80,9 @@ impl Leader {
             return;
         }
         common.log.commit_to(matched_by_quorum);
-        let newly = committed + 1..=matched_by_quorum;
-        let weights = newly.filter_map(|index| common.log.get(index));
         // `uncommitted_bytes` counts only entries of this term.
-        let done = weights.filter(|entry| entry.id.index >= self.first);
+        let newly = self.first.max(committed + 1)..=matched_by_quorum;
+        let done = newly.filter_map(|index| common.log.get(index));
         self.uncommitted_bytes -= done.map(|entry| entry.weight()).sum::<usize>();
     }
 }

@@ -4,13 +4,18 @@
 //! - entries have consecutive indexes from `base.index + 1` on, and terms never go back;
 //! - cluster time never goes back along the log;
 //! - the last configuration entry is the one in effect;
-//! - `base <= applying <= committed <= last`, and `applied <= applying`;
+//! - `compacted <= applying <= committed <= last`, and `applied <= applying`;
 //! - `durable <= issued <= last`.
 //!
 //! `committed` may run ahead of `durable`: a quorum of others suffices (thesis 10.2.1).
+//!
+//! A node that starts with a long log *replays* it: `applying < base`, and the entries in between
+//! are read from disk in pieces. Their terms are known, so the node votes, follows and leads as
+//! usual meanwhile. Only during a replay can `base` be uncommitted.
 
 pub(crate) mod arena;
 pub(crate) mod on_disk;
+mod read_ahead;
 
 use std::collections::VecDeque;
 
@@ -18,14 +23,15 @@ use super::configuration::Configuration;
 use super::configuration::history::ConfigurationHistory;
 use super::entry::{Entry, SnapshotMeta};
 use super::message::Conflict;
-use super::types::{EntryId, Index, Term, WriteId};
-use on_disk::OnDisk;
+use super::types::{EntryId, Index, NodeId, Term, WriteId};
+use on_disk::{LogRead, OnDisk};
+use read_ahead::ReadAhead;
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    /// The last compacted entry, snapshotted or fully replicated. The log starts after it.
+    /// The entry before `entries`.
     base: EntryId,
-    /// The cluster time of the entry `base`, in milliseconds.
+    /// The cluster time of the entry `base`, in milliseconds; a lower bound during a replay.
     base_time_ms: u64,
     configurations: ConfigurationHistory,
     /// Set by a snapshot: the next write restarts the on-disk log after this entry.
@@ -38,6 +44,9 @@ pub(crate) struct Log {
     pub memory_limit: Option<usize>,
     /// The entries up to `base` that the caller can read.
     pub on_disk: OnDisk,
+    read_ahead: ReadAhead,
+    /// Whether a read for the replay is in flight.
+    awaits_disk: bool,
     /// Entries that were dropped from `entries`, for the caller to free.
     removed: Removed,
     /// The last index issued to the disk. Truncation lowers it.
@@ -60,8 +69,15 @@ pub(crate) struct Log {
 /// The limit on entries evicted per call, since the caller may hold a contended lock.
 const MAX_EVICTED: usize = 256;
 
+/// A replay reads further entries while fewer bytes than this wait to be applied.
+const READ_AHEAD: usize = 4 << 20;
+
+/// With smaller reads, a replay could be slower than the writes that follow it.
+const MIN_READ: usize = 8 << 10;
+
 impl Log {
     /// Rebuilds the log from disk. `founding` applies until the first logged configuration.
+    /// `entries` may be [abridged](super::Raft::restore_abridged).
     pub fn recovered(
         founding: Configuration,
         snapshot: Option<&SnapshotMeta>,
@@ -77,6 +93,8 @@ impl Log {
             bytes: 0,
             memory_limit: None,
             on_disk: OnDisk::after(base),
+            read_ahead: ReadAhead::default(),
+            awaits_disk: false,
             removed: Removed::default(),
             issued: base.index,
             durable: base.index,
@@ -86,10 +104,80 @@ impl Log {
             applied: base.index,
             matched_by_all: 0,
         };
-        entries.into_iter().for_each(|entry| log.push(entry));
+        for entry in entries {
+            if entry.id.index > log.last().index + 1 {
+                log.leave_on_disk(entry.id.index - 1);
+            }
+            log.push(entry);
+        }
         log.issued = log.last().index;
         log.durable = log.issued;
         log
+    }
+
+    /// Extends the last term through `index`, with entries that are only on disk.
+    fn leave_on_disk(&mut self, index: Index) {
+        let term = self.last().term;
+        let entries = std::mem::take(&mut self.entries);
+        self.bytes = 0;
+        entries.iter().for_each(|entry| self.on_disk.push(entry.id));
+        if !self.is_replaying() {
+            self.read_ahead = ReadAhead::of(entries);
+        }
+        self.base = EntryId { term, index };
+        self.on_disk.push(self.base);
+    }
+
+    pub fn is_replaying(&self) -> bool {
+        self.applying < self.base.index
+    }
+
+    /// The lowest index that [`term_at`](Self::term_at) knows. That entry is committed.
+    pub fn start(&self) -> Index {
+        self.base.index.min(self.applying)
+    }
+
+    fn next_to_read(&self) -> Index {
+        self.applying + self.read_ahead.count() + 1
+    }
+
+    pub fn needs_read(&self) -> bool {
+        self.next_to_read() <= self.base.index.min(self.committed)
+            && self.read_ahead.bytes() < READ_AHEAD
+            && !self.awaits_disk
+    }
+
+    /// Takes the next read of a replay. It covers only committed entries, because others could be
+    /// replaced while it is in flight.
+    pub fn take_read(&mut self, to: NodeId, max_bytes: usize) -> Option<LogRead> {
+        let mut terms = self.needs_read().then(|| self.on_disk.clone())?;
+        terms.keep_through(self.committed);
+        self.awaits_disk = true;
+        Some(LogRead {
+            to,
+            from: self.next_to_read(),
+            max_bytes: max_bytes.max(MIN_READ),
+            terms,
+        })
+    }
+
+    /// Ends the read for the replay. A snapshot may have made its entries obsolete.
+    pub fn finish_read(&mut self, entries: Vec<Entry>) {
+        self.awaits_disk = false;
+        if (entries.first()).is_some_and(|first| first.id.index == self.next_to_read()) {
+            self.read_ahead.extend(entries);
+        }
+    }
+
+    /// Whether none of the entries that `read` asks for has been replaced or given up since.
+    pub fn is_current(&self, read: &LogRead) -> bool {
+        let last = read.terms.last();
+        read.from > self.compacted() && self.on_disk.term_at(last.index) == Some(last.term)
+    }
+
+    /// Gives up the entries on disk through `index`, except those that a replay still needs.
+    pub fn forget_on_disk(&mut self, index: Index) {
+        self.on_disk.forget(index.min(self.applying));
     }
 
     pub fn configurations(&self) -> &ConfigurationHistory {
@@ -126,10 +214,13 @@ impl Log {
         self.durable
     }
 
-    /// The term at `index`, if that is the base or an entry in the log.
+    /// The term at `index`, from the [start](Self::start) to the last entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
+        }
+        if (self.applying..self.base.index).contains(&index) {
+            return self.on_disk.term_at(index);
         }
         self.get(index).map(|entry| entry.id.term)
     }
@@ -152,6 +243,11 @@ impl Log {
     /// Deletes the conflicting entry `from` and all that follow it (paper 5.3).
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry would be dropped");
+        if from <= self.base.index {
+            self.removed.add(self.read_ahead.split_off(from));
+            self.on_disk.keep_through(from - 1);
+            self.base = self.on_disk.last();
+        }
         let keep = from - self.base.index - 1;
         let removed = self.entries.split_off(keep as usize);
         self.bytes -= removed.iter().map(Entry::weight).sum::<usize>();
@@ -225,7 +321,7 @@ impl Log {
             self.on_disk.push(entry.id);
         }
         if self.memory_limit.is_none() {
-            self.on_disk.forget(self.base.index);
+            self.forget_on_disk(self.base.index);
         }
         self.removed.add(removed);
     }
@@ -249,14 +345,19 @@ impl Log {
         let mut excess = self
             .memory_limit
             .map_or(0, |most| self.bytes.saturating_sub(most));
-        let last = self.applied.min(self.durable);
+        // New entries would otherwise accumulate in memory for as long as a replay takes.
+        let last = if self.is_replaying() {
+            self.committed.min(self.durable)
+        } else {
+            self.applied.min(self.durable)
+        };
         let spilled = self.entries.iter().take_while(|entry| {
             let is_over = excess > 0;
             excess = excess.saturating_sub(entry.weight());
             is_over && entry.id.index <= last
         });
         self.remove_first(spilled.count());
-        self.on_disk.forget(self.matched_by_all);
+        self.forget_on_disk(self.matched_by_all);
     }
 
     /// Replaces the log prefix with a snapshot beyond the commit index. The suffix is retained if
@@ -265,7 +366,7 @@ impl Log {
         let last = meta.last;
         assert!(last.index > self.committed, "a snapshot of the past");
         if fits {
-            let covered = (last.index - self.base.index) as usize;
+            let covered = last.index.saturating_sub(self.base.index) as usize;
             self.remove_first(covered);
             if self.issued < last.index {
                 // The covered entries will never be written, so the on-disk log must restart.
@@ -280,9 +381,15 @@ impl Log {
             }
             self.durable = last.index;
         }
-        self.base = last;
+        if fits && last.index < self.base.index {
+            // The replay continues after the snapshot.
+            self.on_disk.forget(last.index);
+        } else {
+            self.base = last;
+            self.on_disk = OnDisk::after(last);
+        }
         self.base_time_ms = meta.time_ms;
-        self.on_disk = OnDisk::after(last);
+        self.removed.add(self.read_ahead.split_off(0));
         self.configurations.installed(meta, fits);
         // The snapshot is durable, and with it the log up to `last`.
         self.durable = self.durable.max(last.index);
@@ -322,13 +429,17 @@ impl Log {
 
     /// Takes the next committed entries to apply.
     pub fn take_committed(&mut self, max_bytes: usize) -> Vec<Entry> {
-        let entries = self.slice(self.applying + 1, self.committed, max_bytes);
+        let entries = if self.is_replaying() {
+            self.read_ahead.take(self.committed, max_bytes)
+        } else {
+            self.slice(self.applying + 1, self.committed, max_bytes)
+        };
         self.applying += entries.len() as Index;
         entries
     }
 
     pub fn has_committed(&self) -> bool {
-        self.applying < self.committed
+        self.applying < self.committed && (!self.is_replaying() || self.read_ahead.count() > 0)
     }
 
     pub fn applied_to(&mut self, index: Index) {
@@ -344,7 +455,7 @@ impl Log {
         let last = self.last().index;
         let length = self.entries.len() as Index;
         assert_eq!(last, self.base.index + length, "the log has a hole");
-        let progress = [self.base.index, self.applying, self.committed, last];
+        let progress = [self.compacted(), self.applying, self.committed, last];
         assert!(progress.is_sorted(), "progress out of order: {progress:?}");
         assert!(self.applied <= self.applying, "applied what was not given");
         let disk = [self.durable, self.issued, last];
@@ -370,24 +481,24 @@ impl Log {
     pub fn conflict_at(&self, prev: EntryId) -> Conflict {
         // Up to `prev` the leader's log has no term above `prev`'s: entries of higher terms differ.
         let possible = self.last_index_up_to_term(prev.term).min(prev.index);
-        match self.get(prev.index).filter(|_| possible == prev.index) {
+        let is_held = possible == prev.index && prev.index > self.start();
+        match self.term_at(prev.index).filter(|_| is_held) {
             None => Conflict {
                 term: None,
                 first_index: possible + 1,
             },
-            Some(entry) => {
-                let term = entry.id.term;
-                let first = self.entries.partition_point(|entry| entry.id.term < term);
-                Conflict {
-                    term: Some(term),
-                    first_index: self.base.index + 1 + first as Index,
-                }
-            }
+            Some(term) => Conflict {
+                term: Some(term),
+                first_index: self.last_index_up_to_term(term.saturating_sub(1)) + 1,
+            },
         }
     }
 
-    /// The last index of an entry with this term or a lower one; the base's index if there is none.
+    /// The last index of an entry with this term or a lower one; at least the [start](Self::start).
     pub fn last_index_up_to_term(&self, term: Term) -> Index {
+        if term < self.base.term {
+            return self.on_disk.last_index_up_to_term(term).max(self.start());
+        }
         let count = self.entries.partition_point(|entry| entry.id.term <= term);
         self.base.index + count as Index
     }

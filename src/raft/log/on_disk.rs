@@ -1,5 +1,5 @@
-//! The entries that have left memory although a follower may still need them. They are committed
-//! and durable, so the caller can read them from its log on disk. Only their terms are kept here.
+//! The entries that are not in memory although a follower or a replay may still need them. They are
+//! durable, so the caller can read them from its log on disk. Only their terms are kept here.
 
 use std::collections::VecDeque;
 
@@ -13,9 +13,10 @@ pub(crate) struct OnDisk {
     ends: VecDeque<EntryId>,
 }
 
-/// A request to read entries from the log on disk for a follower.
+/// A request to read entries from the log on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogRead {
+    /// The follower that needs the entries, or this node for its replay.
     pub to: NodeId,
     /// The first index to read.
     pub from: Index,
@@ -33,6 +34,26 @@ impl OnDisk {
 
     pub fn base(&self) -> EntryId {
         self.base
+    }
+
+    pub fn last(&self) -> EntryId {
+        self.ends.back().copied().unwrap_or(self.base)
+    }
+
+    /// The last index of an entry with this term or a lower one; the base's index if there is none.
+    pub fn last_index_up_to_term(&self, term: Term) -> Index {
+        let end = self.ends.iter().rfind(|end| end.term <= term);
+        end.unwrap_or(&self.base).index
+    }
+
+    /// Drops the entries after `index`.
+    pub fn keep_through(&mut self, index: Index) {
+        if let Some(term) = self.term_at(index) {
+            self.ends.retain(|end| end.index < index);
+            if index > self.base.index {
+                self.push(EntryId { term, index });
+            }
+        }
     }
 
     pub fn push(&mut self, id: EntryId) {

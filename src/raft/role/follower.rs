@@ -244,7 +244,7 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
         // Log Matching: same index and term, so the logs are identical up to here (paper 5.3).
         Some(term) if term == prev.term => {}
         // `prev` was compacted. It is committed, so it matches.
-        None if prev.index < common.log.base().index => {}
+        None if prev.index < common.log.start() => {}
         // A conflict with a committed entry: one of the two logs was lost or corrupted.
         Some(_) if prev.index <= committed => {
             common
@@ -295,7 +295,7 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
     for entry in entries {
         let id = entry.id;
         // Compacted entries are committed, so they match.
-        if id.index < common.log.base().index {
+        if id.index < common.log.start() {
             continue;
         }
         match common.log.term_at(id.index) {

@@ -22,14 +22,16 @@
 //! | --- | --- |
 //! | [`writer`] | appends records, begins segments, cuts the start of the log |
 //! | [`replay`] | reads the log back at a start |
+//! | [`abridger`] | chooses the entries that a start keeps in memory |
 //! | [`segment`] | the names and headers of segments; tells a torn record from a damaged one |
 //! | [`record`] | the format of a record |
 //! | [`sectors`] | the marks that tell whether a sector has been written |
 //! | [`outline`] | the first index of each term, by which a write is checked against the log |
 //! | [`files`] | the segment list and the outline, for other threads |
-//! | [`old_entries`] | reads entries for a follower that is behind, and for the log archive |
+//! | [`old_entries`] | reads entries for a replay, a follower that is behind, and the log archive |
 //! | [`spares`] | files that are prepared to become segments |
 
+mod abridger;
 pub(super) mod files;
 mod old_entries;
 pub(super) mod outline;
@@ -40,6 +42,7 @@ pub(super) mod segment;
 mod spares;
 pub(super) mod writer;
 
+pub(crate) use abridger::Abridger;
 pub(crate) use old_entries::OldEntries;
 pub(super) use record::check_records;
 #[cfg(feature = "cli")]

@@ -1,4 +1,4 @@
-//! Reads entries that have left memory, for a follower that is behind or for the log archive.
+//! Reads entries that are not in memory, for a replay, a follower that is behind or the archive.
 //!
 //! This runs concurrently with the log writer, and reads only durable records. A segment may be
 //! removed and its file reused at any time. Checksums and salts then make the read fail.
@@ -13,7 +13,7 @@ use super::segment::{self, SegmentHeader};
 use crate::raft::{Entry, EntryId, Index, LogRead, NodeId};
 use crate::storage::block::BLOCK;
 use crate::storage::disk::{Folder, NamedFile};
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, at};
 use crate::storage::voter::owner::FolderOwner;
 
 /// How many bytes of a segment are read at a time, if no record is longer.
@@ -90,6 +90,11 @@ impl OldEntries {
         Ok(entries)
     }
 
+    /// The error that stops a node whose replay cannot [`read`](Self::read) its next entries.
+    pub fn replay_error(&self, why: String) -> StorageError {
+        at(self.folder.path(), "replay the log in")(std::io::Error::other(why))
+    }
+
     /// Another reader of the same log.
     pub fn another(&self) -> Self {
         Self::new(&self.folder, &self.owner, self.files.clone())
@@ -97,7 +102,6 @@ impl OldEntries {
 
     /// Reads committed entries up to `last`, beginning with `from` or else with the first that the
     /// log still has. Returns none if the log on disk does not hold `last` yet.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub fn read_committed(
         &mut self,
         from: Index,

@@ -6,19 +6,17 @@
 //! or the rest of a write that a crash interrupted.
 //!
 //! Only the entries after the last one of the snapshot from which the node starts are kept in
-//! memory. The log on disk reaches back further, to the snapshot before. So the log on disk may be
-//! as large as the whole state, and keeping all of it would take that much memory at each start,
-//! for nothing.
+//! memory, and of a long log only [a part](super::abridger).
 
 use std::collections::VecDeque;
 
 use crate::raft::{Entry, EntryId, Index};
-use crate::storage::Options;
 use crate::storage::block::{self, BLOCK};
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::{Damage, LOG_ADVICE, StorageError};
 use crate::storage::voter::owner::FolderOwner;
 
+use super::abridger::Abridger;
 use super::outline::Outline;
 use super::record::{self, RecordContents};
 use super::sectors::Marks;
@@ -26,7 +24,7 @@ use super::segment::{self, Extent, SegmentHeader};
 
 /// The log as far as replay has read it.
 pub(in crate::storage) struct Replay {
-    /// The log's entries, in order and without a gap. Entries up to `covered`, and up to the
+    /// The log's entries, in order and abridged. Entries up to `covered`, and up to the
     /// outline's base, are left out.
     pub(in crate::storage) entries: Vec<Entry>,
     /// The last index that is covered by the snapshot from which the node starts; 0 without a
@@ -37,7 +35,7 @@ pub(in crate::storage) struct Replay {
     pub(in crate::storage) extents: VecDeque<Extent>,
     /// The sequence number that the next record must have to be valid.
     pub(in crate::storage) sequence: u64,
-    options: Options,
+    abridger: Abridger,
 }
 
 /// The last segment of the log, and where in it the log ends.
@@ -69,11 +67,11 @@ fn numbers(folder: &Folder) -> Result<Vec<u64>, StorageError> {
 pub(in crate::storage) fn read(
     folder: &Folder,
     owner: &FolderOwner,
-    options: &Options,
+    abridger: Abridger,
     covered: Index,
 ) -> Result<(Replay, LastSegment), StorageError> {
     let numbers = numbers(folder)?;
-    let mut replay = Replay::new(options, covered);
+    let mut replay = Replay::new(abridger, covered);
     // The oldest segments are removed first. So the first segment may have any number, but if a
     // later number is missing, that is damage. `recovery.rs` checks whether the log starts early
     // enough for the snapshot.
@@ -90,7 +88,7 @@ pub(in crate::storage) fn read(
         let header = read_header(&file, &bytes, number, owner)?;
         if number == first && number > 1 {
             replay = Replay {
-                options: replay.options,
+                abridger: replay.abridger,
                 covered,
                 ..Replay::starting_with(&header)
             };
@@ -183,20 +181,20 @@ impl Replay {
         Self {
             outline: Outline::cut_after(header.previous),
             sequence: header.first_sequence,
-            ..Self::new(&Options::default(), 0)
+            ..Self::new(Abridger::after(usize::MAX), 0)
         }
     }
 
     /// Begins to replay a log that still has its first record. Keeps the entries above `covered`,
     /// the last index of the snapshot to start from.
-    pub(in crate::storage) fn new(options: &Options, covered: Index) -> Self {
+    pub(in crate::storage) fn new(abridger: Abridger, covered: Index) -> Self {
         Self {
             entries: Vec::new(),
             covered,
             outline: Outline::after(EntryId::ZERO),
             extents: VecDeque::new(),
             sequence: 1,
-            options: options.clone(),
+            abridger,
         }
     }
 
@@ -247,7 +245,7 @@ impl Replay {
         segment::note_record(&mut self.extents, restart, &entries, len);
         let covered = self.covered;
         let held = entries.into_iter().filter(|e| e.id.index > covered);
-        self.entries.extend(held);
+        held.for_each(|entry| self.abridger.push(&mut self.entries, entry));
         Ok(())
     }
 

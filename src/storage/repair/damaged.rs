@@ -32,7 +32,7 @@ use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity;
 use crate::storage::voter::owner::{FolderOwner, Identity};
 use crate::storage::voter::{members, quarantine};
-use crate::storage::{Options, Storage, backup, recovery};
+use crate::storage::{Abridger, Options, Storage, backup, recovery};
 
 use super::in_place;
 use super::replacing::{Place, Purpose};
@@ -91,7 +91,7 @@ impl DamagedFolder {
     ) -> Result<Option<Self>, StorageError> {
         let disk = place.parent.open(&place.name)?;
         let folder = Folder::new(disk.clone());
-        let Some((owner, problem)) = problem_of(&folder, identity, &options)? else {
+        let Some((owner, problem)) = problem_of(&folder, identity)? else {
             return Ok(None);
         };
         Ok(Some(Self {
@@ -187,7 +187,6 @@ impl DamagedFolder {
 fn problem_of(
     folder: &Folder,
     wanted: &Identity,
-    options: &Options,
 ) -> Result<Option<(FolderOwner, StorageError)>, StorageError> {
     let names = in_place::finish(folder)?;
     let owner = match identity::read(folder, &names, wanted) {
@@ -204,7 +203,7 @@ fn problem_of(
         Err(error) => return Err(error),
     };
     let snapshot_owner = SnapshotOwner::from(wanted);
-    match recovery::read(folder, &owner, &snapshot_owner, options) {
+    match recovery::read(folder, &owner, &snapshot_owner, Abridger::after(0)) {
         Ok(_) => Ok(None),
         Err(error @ StorageError::Damaged { .. }) => Ok(Some((owner, error))),
         Err(error) => Err(error),

@@ -30,7 +30,7 @@ use crate::storage::voter::origin::{self, Origin, OriginWriter};
 use crate::storage::voter::owner::{FolderOwner, Identity};
 use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
-use crate::storage::{Options, Storage, stored_state};
+use crate::storage::{Abridger, Options, Storage, stored_state};
 
 use super::in_place;
 use super::replacing::{Place, Purpose};
@@ -46,6 +46,9 @@ pub struct Survivor {
     term: Option<Term>,
     snapshot: Option<SnapshotInfo>,
     entries: Vec<Entry>,
+    /// The bytes after which `entries` is abridged.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    log_memory: usize,
     last: EntryId,
     origin: Option<Origin>,
     quarantined: Option<Quarantined>,
@@ -70,7 +73,12 @@ impl Survivor {
     /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongFolder`] if it
     /// is quarantined as diverged; as for a node's start.
     pub fn find(path: &Path) -> Result<Self, StorageError> {
-        Self::look(Place::of(path)?, Options::default())
+        Self::find_abridged(path, usize::MAX)
+    }
+
+    /// As [`find`](Self::find), with about `log_memory` bytes of the log in memory.
+    pub(crate) fn find_abridged(path: &Path, log_memory: usize) -> Result<Self, StorageError> {
+        Self::look(Place::of(path)?, Options::default(), log_memory)
     }
 
     /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
@@ -84,10 +92,10 @@ impl Survivor {
         options: Options,
     ) -> Result<Self, StorageError> {
         let name = name.to_string();
-        Self::look(Place { parent, name }, options)
+        Self::look(Place { parent, name }, options, usize::MAX)
     }
 
-    fn look(place: Place, options: Options) -> Result<Self, StorageError> {
+    fn look(place: Place, options: Options, log_memory: usize) -> Result<Self, StorageError> {
         let disk = place.parent.look(&place.name)?;
         let folder = Folder::new(disk.clone());
         in_place::check_complete(&folder, &folder.list()?)?;
@@ -105,7 +113,8 @@ impl Survivor {
         };
         let mut snapshots = recovery::find(&folder, &SnapshotOwner::from(&identity))?;
         let base = snapshots.last();
-        let (mut replay, _) = replay::read(&folder, &owner, &options, base.index)?;
+        let (mut replay, _) =
+            replay::read(&folder, &owner, Abridger::after(log_memory), base.index)?;
         let (last, entries) = match snapshots.fit(&folder, &mut replay)? {
             Fit::Continues => (replay.outline.last(), replay.entries),
             Fit::Reset => (base, Vec::new()),
@@ -126,6 +135,7 @@ impl Survivor {
             term,
             snapshot: snapshots.newest,
             entries,
+            log_memory,
             last,
             origin,
             quarantined,
@@ -137,7 +147,7 @@ impl Survivor {
     pub(crate) fn stop_before(&mut self, index: u64) -> Result<(), StorageError> {
         let folder = Folder::new(self.disk.clone());
         let state = (&mut self.snapshot, &mut self.entries);
-        crate::storage::log_reader::rewind(&folder, state, index)?;
+        crate::storage::log_reader::rewind(&folder, state, index, self.log_memory)?;
         // The new cluster's terms must stay above those of the entries that are left out.
         self.term = self.term.max(Some(self.last.term));
         let base = self.snapshot.as_ref().map(|info| info.meta.last);
@@ -164,6 +174,15 @@ impl Survivor {
     /// The entries of the log after the snapshot.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
+    }
+
+    /// Visits all entries after the snapshot, even if [`entries`](Self::entries) is abridged.
+    #[cfg(feature = "cli")]
+    pub(crate) fn visit_entries<E>(
+        &self,
+        visit: impl FnMut(&Entry) -> Result<(), E>,
+    ) -> Result<Result<(), E>, StorageError> {
+        crate::storage::log_reader::visit_all(&Folder::new(self.disk.clone()), &self.entries, visit)
     }
 
     /// The last entry of the log, or of the snapshot if there is none after it.

@@ -1,5 +1,8 @@
 //! Tests of how much of the log is in memory while a start reads it.
 
+use crate::raft::tests::dice::Dice;
+use crate::raft::{Capacity, Config, Configuration, Envelope, Message, Raft, StoredSnapshot};
+use crate::storage::Abridger;
 use crate::storage::disk::Folder;
 use crate::storage::log::replay::{self, Replay};
 use crate::storage::log::segment;
@@ -15,7 +18,7 @@ fn most_held(disk: &SimDisk, covered: Index) -> (usize, Replay) {
     let names = folder.list().expect("a simulated folder can be listed");
     let owner = identity::read(&folder, &names, &identity()).expect("nothing is damaged");
     let owner = owner.expect("the folder is complete").0;
-    let mut replay = Replay::new(&small(), covered);
+    let mut replay = Replay::new(Abridger::after(usize::MAX), covered);
     let (mut bytes, mut most) = (Vec::new(), 0);
     for name in segments(disk) {
         let number = segment::number(&name).expect("it is a segment's name");
@@ -81,4 +84,105 @@ fn with_a_damaged_newest_snapshot_the_log_is_loaded_from_the_older_one() {
     let (storage, recovered) = open(&disk);
     assert_eq!((recovered.base, recovered.entries.len()), (id(1, 5), 37));
     assert_eq!(memory.matches(&storage, &recovered), Ok(()));
+}
+
+/// Appends entries of a new term to a random prefix of `log` that includes `committed`.
+fn next_leader(dice: &mut Dice, log: &Memory, committed: Index) -> Write {
+    let lost = dice.below(log.last().index - committed + 1) / dice.pick(&[1, 4]);
+    let first = log.last().index - lost + 1;
+    write(log.hard_state.term + 1, first, 1 + dice.below(30), 8)
+}
+
+/// Two followers get the same appends and snapshots. One has loaded its whole log, and the other
+/// reads it from disk with delays.
+#[test]
+fn a_follower_that_replays_from_disk_behaves_like_one_that_has_loaded_its_log() {
+    let mut reads = 0;
+    for seed in 0..150 {
+        let dice = &mut Dice::new(seed);
+        let disk = SimDisk::new(seed);
+        let mut log = Memory::default();
+        let (mut storage, _) = open(&disk);
+        for _ in 0..4 {
+            let write = next_leader(dice, &log, 0);
+            storage.write(&write).unwrap();
+            log = log.after(&write);
+        }
+        drop(storage);
+        let held = dice.pick(&[0, 10, 40]);
+        let abridger = Abridger::after(held * entry(1, 1, 8).weight());
+        let (mut storage, found) =
+            Storage::open_abridged(Arc::new(disk), &identity(), small(), abridger).unwrap();
+        assert!(found.entries.len() <= held + 5, "seed {seed}");
+        let config = Config::new(1, Configuration::of_voters(1..=3), seed);
+        let mut loaded = Raft::new(config.clone(), log.hard_state, log.entries.clone());
+        let mut replaying = Raft::restore_abridged(config, log.hard_state, None, found.entries);
+        replaying.limit_log_memory(100);
+        let mut reader = storage.old_entries();
+        let mut in_flight: Option<crate::raft::LogRead> = None;
+        let mut commit = 0;
+        for step in 0..200 {
+            if step < 12 {
+                if dice.chance(300) {
+                    log = log.after(&next_leader(dice, &log, commit));
+                }
+                let last = log.last().index;
+                commit = last.min(commit + dice.below(5));
+                let prev = loaded.commit() + dice.below(last - loaded.commit() + 1);
+                let append = Envelope {
+                    from: 2,
+                    from_folder: MemberId::plain(2).folder,
+                    to: 1,
+                    to_folder: Some(MemberId::plain(1).folder),
+                    term: log.hard_state.term,
+                    message: Message::Append {
+                        prev: log.id_at(prev),
+                        entries: log.entries[prev as usize..].to_vec(),
+                        commit: if step == 11 { last } else { commit },
+                    },
+                };
+                loaded.step(append.clone());
+                replaying.step(append);
+                if commit > loaded.commit() && dice.chance(300) {
+                    let info = take(&storage.snapshots(), log.id_at(commit), 1).unwrap();
+                    let meta = info.meta;
+                    let snapshot = StoredSnapshot { meta, bytes: 1 };
+                    assert!(loaded.install(snapshot.clone()) && replaying.install(snapshot));
+                }
+            } else if replaying.applied_index() == loaded.commit() {
+                break;
+            }
+            let expected = loaded.output(Capacity::EVERYTHING);
+            let output = replaying.output(Capacity::EVERYTHING);
+            assert_eq!(output.fault, None, "seed {seed}");
+            assert_eq!(output.write, expected.write, "seed {seed}");
+            if let Some(write) = output.write {
+                storage.write(&write).unwrap();
+                loaded.durable(write.id);
+                replaying.durable(write.id);
+            }
+            if let Some(meta) = output.install {
+                replaying.applied(meta.last.index);
+            }
+            for entry in output.entries {
+                let expected = &log.entries[replaying.applied_index() as usize];
+                assert!(entry == *expected, "seed {seed}: a wrong entry is applied");
+                replaying.applied(entry.id.index);
+            }
+            assert_eq!(replaying.commit(), loaded.commit(), "seed {seed}");
+            in_flight = in_flight.or_else(|| replaying.take_log_read());
+            if let Some(mut read) = in_flight.take_if(|_| dice.chance(600)) {
+                read.max_bytes = 200;
+                let entries = reader.read(&read);
+                assert!(
+                    entries.is_ok() || !replaying.depends_on(&read),
+                    "seed {seed}"
+                );
+                replaying.log_read(&read, entries.unwrap_or_default());
+                reads += 1;
+            }
+        }
+        assert_eq!(replaying.applied_index(), loaded.commit(), "seed {seed}");
+    }
+    assert!(reads > 150, "only {reads} reads");
 }

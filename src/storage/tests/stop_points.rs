@@ -26,8 +26,8 @@ fn assert_stops_from(earliest: Index, disk: SimDisk, memory: &Memory) {
     let disk = Arc::new(disk);
     let reader = LogReader::open(disk.clone()).unwrap();
     assert_eq!(reader.earliest_stop().unwrap(), Some(earliest));
-    for index in 0..=22 {
-        let mut state = StoredState::read(disk.clone()).unwrap();
+    for (index, log_memory) in (0..=22).flat_map(|it| [(it, usize::MAX), (it, 0)]) {
+        let mut state = StoredState::read_abridged(disk.clone(), log_memory).unwrap();
         let is_accepted = state.stop_before(index).is_ok();
         assert_eq!(
             is_accepted,
@@ -40,8 +40,15 @@ fn assert_stops_from(earliest: Index, disk: SimDisk, memory: &Memory) {
             state.take_snapshot().unwrap().info().meta.last.index,
             base as u64
         );
+        assert!(log_memory > 0 || state.entries().len() <= 3);
+        let mut entries = Vec::new();
+        let visited = state.visit_entries(|entry| {
+            entries.push(entry.clone());
+            Ok::<(), ()>(())
+        });
+        assert_eq!(visited.unwrap(), Ok(()));
         assert!(
-            state.entries() == &memory.entries[base..last],
+            entries == memory.entries[base..last],
             "wrong entries before {index}"
         );
     }

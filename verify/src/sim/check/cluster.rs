@@ -114,7 +114,7 @@ impl Checks {
         let covered = raft.first_index() - 1;
         for known in earlier.skip_while(|known| known.entry.id.index <= covered) {
             let id = known.entry.id;
-            let held = raft.entry(id.index).map(|entry| entry.id);
+            let held = raft.term_at(id.index).map(|term| EntryId { term, ..id });
             if held != Some(id) {
                 let held = held.map_or("nothing".to_string(), |held| held.to_string());
                 return Err(Failure::new(

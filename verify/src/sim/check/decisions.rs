@@ -62,7 +62,9 @@ impl NodeView<'_> {
     /// The last configuration entry strictly between two indexes.
     fn configuration_between(&self, after: Index, before: Index) -> Option<&Entry> {
         let indexes = (after + 1..before).rev();
-        let entries = indexes.map_while(|index| self.raft.entry(index));
+        // During a replay, entries are only on disk.
+        let durable = &self.directories.nodes[self.n].durable;
+        let entries = indexes.map_while(|it| self.raft.entry(it).or_else(|| durable.entry(it)));
         entries.into_iter().find(Self::is_configuration)
     }
 }

@@ -31,7 +31,8 @@ impl Promises {
                 self.vote = candidate.map(|candidate| (envelope.term, candidate));
             }
             Message::Accepted { matched } if *matched > self.acknowledged.index => {
-                let entry = raft.entry(*matched).map(|entry| entry.id);
+                let index = *matched;
+                let entry = raft.term_at(index).map(|term| EntryId { term, index });
                 // An entry that is covered by a snapshot is committed.
                 let id = entry.or_else(|| checks.id(*matched));
                 self.acknowledged = id.unwrap_or(EntryId {

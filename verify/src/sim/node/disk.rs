@@ -222,7 +222,7 @@ impl World {
         &mut self,
         n: usize,
         storage: Storage,
-        recovered: Recovered,
+        mut recovered: Recovered,
         machine: Recorded,
     ) -> Result<(), Failure> {
         // Startup reads the clock outside of any task's step.
@@ -256,6 +256,11 @@ impl World {
             self.checks.members.admitted(who);
         }
         let now = node_clock.at(self.now);
+        if !self.plan.snapshots.keeps_matched {
+            // Most starts replay their log from disk, as if it were too long for the memory.
+            let bytes = [usize::MAX, 0, 2 << 10][self.stats.starts as usize % 3];
+            steps::abridge(&machine, &mut recovered.entries, bytes);
+        }
         let opened = (storage, recovered);
         let parts = steps::assemble(config, core, machine, opened, environment, now);
         let parts = match parts {
