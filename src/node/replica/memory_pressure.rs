@@ -34,8 +34,8 @@ pub(super) struct Resident {
     at_snapshot: u64,
     defragmentation: Defragmentation,
     monitor: HeadroomMonitor,
-    /// Slows writes during a snapshot: one pacing follows the log, and one the resident memory.
-    pacing: Option<[Pacing; 2]>,
+    /// Slows writes during a snapshot.
+    pacing: Option<Pacing>,
     /// Slows writes during a defragmentation, with the start time of the current period. A pass
     /// reports no progress, so the elapsed part of [`PASS_PERIOD_MS`] serves as its progress.
     pacing_of_pass: Option<(Pacing, u64)>,
@@ -112,7 +112,7 @@ impl<W> Replica<W> {
     }
 
     fn has_copy(&self) -> bool {
-        self.snapshot_policy.log_during_snapshot().is_some() || self.is_installing()
+        self.snapshot_policy.is_in_progress() || self.is_installing()
     }
 
     /// `None` unless the state machine should defragment now.
@@ -172,22 +172,10 @@ impl<W> Replica<W> {
 
     /// The pressure from the snapshot that is being written or installed.
     pub(crate) fn snapshot_pressure(&self) -> Pressure {
-        let log = self.snapshot_policy.log_during_snapshot();
-        if log.is_none() && !self.is_installing() {
+        if !self.has_copy() {
             return Pressure::Low;
         }
-        let of_log = match self.limit_with_large_state().zip(log) {
-            Some((limit, log)) if log >= limit / 6 => Pressure::Critical,
-            _ => Pressure::Low,
-        };
-        of_log.max(self.pressure_since(self.resident.at_snapshot))
-    }
-
-    /// The memory limit, if the state takes over half of it. The log must then stay shorter,
-    /// because a restart holds both in memory.
-    fn limit_with_large_state(&self) -> Option<u64> {
-        let state = self.resources.snapshot_bytes()?;
-        self.tight_memory_limit().filter(|it| state > it / 2)
+        self.pressure_since(self.resident.at_snapshot)
     }
 
     pub(crate) fn note_snapshot_progress(&mut self, written: u64) {
@@ -221,31 +209,23 @@ impl<W> Replica<W> {
         pacing.must_wait(log, progress, now_ms)
     }
 
-    /// Whether writes use up the memory or the log faster than the current snapshot is written.
+    /// Whether writes use up the memory faster than the current snapshot is written.
     fn outrun_snapshot(&mut self) -> bool {
-        let (policy, plan) = (&self.snapshot_policy, self.plan());
-        let Some((log, limit)) = (policy.log_during_snapshot()).zip(self.resources.memory_limit())
-        else {
+        let is_enforced = |limit: &u64| self.resident.at_snapshot <= *limit;
+        let limit = self.plan().enforceable().filter(is_enforced);
+        let Some(limit) = limit.filter(|_| self.snapshot_policy.is_in_progress()) else {
             return false;
         };
-        // Growth stops a little before the critical pressure, which would stop deletions too.
-        let margin = limit / 200;
-        let most_log = (self.limit_with_large_state()).map_or(limit / 5, |_| limit / 6 - margin);
-        let (progress, now_ms) = (policy.progress(), self.elapsed_ms());
+        let now_ms = self.elapsed_ms();
         let used = self.resident.committed;
-        let [of_log, of_memory] = self.resident.pacing.get_or_insert_with(|| {
-            let is_enforced = plan.enforceable().is_some() && self.resident.at_snapshot <= limit;
+        let pacing = self.resident.pacing.get_or_insert_with(|| {
+            // Growth stops a little before the critical pressure, which would stop deletions too.
+            let margin = limit / 200;
             // The guarantees are mostly unused, so they must not leave the writes without any room.
             let most = (Pressure::critical_from(limit, used) - margin).max(used + limit / 100);
-            [
-                Pacing::new(policy.log_before_snapshot(), most_log),
-                match is_enforced {
-                    true => Pacing::new(used, most).aiming_at(limit / 100 * TIGHT),
-                    false => Pacing::new(used, u64::MAX),
-                },
-            ]
+            Pacing::new(used, most).aiming_at(limit / 100 * TIGHT)
         });
-        of_log.must_wait(log, progress, now_ms) | of_memory.must_wait(used, progress, now_ms)
+        pacing.must_wait(used, self.snapshot_policy.progress(), now_ms)
     }
 
     /// Whether the leader's snapshot is about to replace the state, or is being read.

@@ -1,7 +1,7 @@
 //! Spreads the writes that fit beside a snapshot over the time that the snapshot takes.
 //!
-//! Writes add to the log and to what the snapshot's copy retains. At full speed they would use up
-//! that room early, and then wait for the rest of the snapshot, which can take many seconds.
+//! Writes add to the memory that the snapshot's copy retains. At full speed they would use up that
+//! room early, and then wait for the rest of the snapshot, which can take many seconds.
 
 /// A snapshot starts as if it had already made this much progress, so that a burst need not wait.
 const HEAD_START: f64 = 0.25;

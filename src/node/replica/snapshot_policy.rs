@@ -33,8 +33,7 @@ pub(crate) struct SnapshotPolicy {
     to_replay: u64,
     /// A client, or the core for a follower, has asked for a snapshot.
     wanted: bool,
-    /// This node's memory limit. The log after the newest snapshot has to fit in it, at the latest
-    /// when the node restarts.
+    /// This node's memory limit.
     memory: Option<u64>,
     /// The bytes of all entries applied since the start.
     total: u64,
@@ -190,14 +189,8 @@ impl SnapshotPolicy {
         (self.written as f64 / expected.max(1.0)).min(1.0)
     }
 
-    /// The bytes of log that a restart would have loaded when the current snapshot began.
-    pub fn log_before_snapshot(&self) -> u64 {
-        self.marks.0.total.saturating_sub(self.marks.1.total)
-    }
-
-    /// While a snapshot is in progress, the bytes of log that a restart would load.
-    pub fn log_during_snapshot(&self) -> Option<u64> {
-        self.in_progress.then(|| self.total - self.marks.1.total)
+    pub fn is_in_progress(&self) -> bool {
+        self.in_progress
     }
 
     /// The memory for entries that a snapshot covers and a slow follower still needs: a fifth of
@@ -218,8 +211,7 @@ impl SnapshotPolicy {
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
-        let most = self.memory.map_or(u64::MAX, |memory| memory / 10);
-        Some(bytes.max(self.last_bytes).min(most).max(1))
+        Some(bytes.max(self.last_bytes).max(1))
     }
 
     /// Whether a snapshot is being taken, or asked for.
@@ -264,22 +256,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_begins_at_a_tenth_of_the_memory_and_counts_the_log_before_it() {
-        let mut policy = SnapshotPolicy::new(Some(5000));
-        policy.restored(Some(Resources {
-            memory_limit: Some(1000),
-            ..Resources::default()
-        }));
-        policy.applied(100);
-        assert!(policy.is_due());
-        policy.begun();
-        policy.mark(None);
-        policy.applied(30);
-        assert_eq!(policy.log_during_snapshot(), Some(130));
-        policy.taken(1);
-        policy.begun();
-        policy.mark(None);
-        assert_eq!(policy.log_before_snapshot(), 30);
+    fn the_snapshots_of_a_full_store_write_no_more_than_its_log_at_any_memory_size() {
+        for memory in (27..40).map(|it| 1_u64 << it) {
+            let store = memory / 10 * 6;
+            let mut policy = SnapshotPolicy::new(Some(64 << 20)).after_restart(store, 0);
+            policy.restored(Some(Resources {
+                memory_limit: Some(memory),
+                ..Resources::default()
+            }));
+            let mut snapshots = 0;
+            while policy.total() < 5 * store + store / 2 {
+                policy.applied((store / 100) as usize);
+                if policy.is_due() {
+                    policy.begun();
+                    policy.taken(store);
+                    snapshots += 1;
+                }
+            }
+            assert_eq!(snapshots, 5, "with {memory} bytes");
+        }
     }
 
     #[test]

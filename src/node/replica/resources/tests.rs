@@ -281,25 +281,26 @@ fn writes_wait_while_a_snapshot_retains_too_much_memory() {
 }
 
 #[test]
-fn writes_keep_pace_with_a_snapshot_and_stop_when_the_log_has_its_share() {
+fn writes_keep_pace_with_a_snapshot_by_their_memory_however_long_the_log_is() {
     let mut leader = Leader::new();
     leader.replica.note_resources(Some(Resources {
         snapshot_bytes: GIB,
         ..leader.kv.resources().unwrap()
     }));
     leader.begin_snapshot();
-    let mut grows_after = |logged: u64, written: u64, ms: u64| {
-        leader.replica.snapshot_policy.applied(logged as usize);
+    let mut grows_after = |per_mille: u64, written: u64, ms: u64| {
+        leader.replica.snapshot_policy.applied(2 * GIB as usize);
+        leader.replica.note_resident(8 * GIB / 1000 * per_mille);
         leader.replica.note_snapshot_progress(written);
         (0..=ms / leader.replica.raft().tick_ms()).any(|_| {
             leader.is_told(2, Space::Enough, 8);
             leader.replica.shortage().0 == Space::Enough
         })
     };
-    assert!(grows_after(GIB / 8, 0, 0));
-    assert!(!grows_after(GIB / 2, 0, 0), "writes outrun the snapshot");
-    assert!(grows_after(0, GIB, 0));
-    assert!(!grows_after(GIB, GIB, 1000), "the log has no bound");
+    assert!(grows_after(500, 0, 0));
+    assert!(!grows_after(700, 0, 0), "writes outrun the snapshot");
+    assert!(grows_after(700, GIB, 0));
+    assert!(!grows_after(918, GIB, 1000), "the memory has no bound");
 }
 
 #[test]
@@ -348,33 +349,6 @@ fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
     assert!(!takes_entry(&mut node));
     node.replica.snapshot_failed();
     assert!(takes_entry(&mut node));
-}
-
-#[test]
-fn beside_a_large_state_the_log_may_take_a_sixth_of_the_memory() {
-    let (sixth, large) = (8 * GIB / 6, 4 * GIB + 1);
-    for (snapshot_bytes, log, expected) in [
-        (large, sixth - 1, Pressure::Low),
-        (large, sixth, Pressure::Critical),
-        (large - 1, sixth, Pressure::Low),
-    ] {
-        let mut leader = Leader::new();
-        leader.begin_snapshot();
-        let Leader { mut replica, kv } = leader;
-        replica.note_resources(kv.resources().map(|it| Resources {
-            snapshot_bytes,
-            ..it
-        }));
-        let policy = &mut replica.snapshot_policy;
-        policy.applied((log - policy.log_during_snapshot().unwrap()) as usize);
-        assert_eq!(
-            replica.snapshot_pressure(),
-            expected,
-            "with {log} bytes of log"
-        );
-        replica.snapshot_failed();
-        assert_eq!(replica.snapshot_pressure(), Pressure::Low);
-    }
 }
 
 #[test]
