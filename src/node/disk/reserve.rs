@@ -71,13 +71,16 @@ pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
     );
 }
 
-/// Frees the older snapshot if the next one would not fit beside it. The next [`check`] would come
-/// too late for a backup that directly follows another one.
+/// Frees spare segments and the older snapshot if the next one would not fit. The next [`check`]
+/// would come too late for a backup that directly follows another one.
 pub(crate) fn make_room_for_snapshot<S: StateMachine>(shared: &Shared<S>) {
     let outlook = shared.replica().snapshot_outlook();
-    if let (Some(free), Some(outlook)) = (shared.files.snapshots.free_bytes(), outlook)
-        && free < outlook.bytes
-    {
+    let lacks_room = || {
+        let sizes = shared.files.snapshots.free_bytes().zip(outlook);
+        sizes.is_some_and(|(free, outlook)| free < outlook.bytes)
+    };
+    while lacks_room() && shared.files.spares.release_surplus() {}
+    if lacks_room() {
         give_up_fallback(shared);
     }
 }
@@ -85,7 +88,7 @@ pub(crate) fn make_room_for_snapshot<S: StateMachine>(shared: &Shared<S>) {
 /// Frees what a snapshot from the leader is about to replace. The reserve may not suffice for it,
 /// because it is sized for this node's own, older state.
 pub(super) fn make_room_to_receive<S: StateMachine>(shared: &Shared<S>) {
-    shared.files.spares.release_surplus();
+    while shared.files.spares.release_surplus() {}
     give_up_fallback(shared);
 }
 

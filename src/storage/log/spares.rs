@@ -37,7 +37,7 @@ use super::segment::{self, Extent};
 /// to wait until the disk has written these bytes.
 const STEP: u64 = 64 << 10;
 
-/// How many files of old segments are kept at most as spares; further ones are removed.
+/// This many files of old segments may be kept as spares, however few the last snapshot has freed.
 const KEPT: usize = 16;
 
 /// Prepares the files of the log's next segments, on any thread. Clones prepare the same files.
@@ -68,7 +68,8 @@ struct SpareFiles {
     /// The new file that is being filled with zeros, if there is one.
     spare: Mutex<Option<NewFile>>,
     /// The files of old segments, which can become segments again without being filled with zeros.
-    used: Mutex<Vec<ReadyFile>>,
+    /// They are closed, because there may be thousands.
+    used: Mutex<Vec<Extent>>,
 }
 
 /// A disk is full: there is no space for the log's next segment.
@@ -245,7 +246,7 @@ impl Spares {
     pub(super) fn release(&self) -> bool {
         let Some(spare) = self.files.spare.lock().take() else {
             let used = self.files.used.lock().pop();
-            return used.is_some_and(|used| self.remove(used));
+            return used.is_some_and(|used| self.remove(&used));
         };
         let begin = spare.number * self.bytes;
         self.files.done.fetch_min(begin, Ordering::SeqCst);
@@ -258,12 +259,26 @@ impl Spares {
         let mut used = self.files.used.lock();
         let surplus = (used.len() > 1).then(|| used.pop()).flatten();
         drop(used);
-        surplus.is_some_and(|surplus| self.remove(surplus))
+        surplus.is_some_and(|surplus| self.remove(&surplus))
     }
 
-    fn remove(&self, used: ReadyFile) -> bool {
-        let name = used.file.path().file_name();
-        name.is_some_and(|name| self.folder.remove(&name.to_string_lossy()).is_ok())
+    fn remove(&self, used: &Extent) -> bool {
+        let name = unfinished(&segment::name(used.number));
+        self.folder.remove(&name).is_ok()
+    }
+
+    /// Opens the file of an old segment. If that fails, the log creates a new file.
+    fn reuse(&self) -> Option<ReadyFile> {
+        let used = self.files.used.lock().pop()?;
+        let Ok(file) = self.folder.open(&unfinished(&segment::name(used.number))) else {
+            self.remove(&used);
+            return None;
+        };
+        Some(ReadyFile {
+            file,
+            len: used.file_bytes,
+            marks: used.marks.next_generation()?,
+        })
     }
 
     /// Computes how far the file of the next segment, `number`, should be filled with zeros, now
@@ -303,31 +318,27 @@ impl Spares {
             len: spare.filled,
             marks: Marks::of_new_file(self.folder.unique_id()),
         });
-        filled.or_else(|| self.files.used.lock().pop())
+        filled.or_else(|| self.reuse())
     }
 
     /// Keeps the file of a segment that is no longer needed, as a spare. The file is renamed and
     /// the directory is synced, so that the file is durably out of the log before it is
     /// overwritten. Returns false and does nothing if the file has been used as a segment too many
-    /// times, is larger than a segment, or if there are enough spares.
-    pub(super) fn keep(&self, segment: &Extent) -> Result<bool, StorageError> {
-        let Some(marks) = segment.marks.next_generation() else {
+    /// times, is larger than a segment, or if there are enough spares. The log is expected to need
+    /// as many until the next snapshot as the last one has `freed`.
+    pub(super) fn keep(&self, segment: &Extent, freed: usize) -> Result<bool, StorageError> {
+        if segment.marks.next_generation().is_none() {
             return Ok(false);
-        };
+        }
         // Do not keep a file that has grown beyond a segment's size for one large record: it would
         // keep this size for ever.
-        if segment.file_bytes > self.bytes || self.files.used.lock().len() >= KEPT {
+        if segment.file_bytes > self.bytes || self.files.used.lock().len() >= KEPT.max(freed) {
             return Ok(false);
         }
         let name = segment::name(segment.number);
         self.folder.rename(&name, &unfinished(&name))?;
         self.folder.sync()?;
-        let ready = ReadyFile {
-            file: self.folder.open(&unfinished(&name))?,
-            len: segment.file_bytes,
-            marks,
-        };
-        self.files.used.lock().push(ready);
+        self.files.used.lock().push(segment.clone());
         self.end_shortage_if_files_are_kept();
         Ok(true)
     }

@@ -119,8 +119,8 @@ impl ObsoleteSegments {
     /// [`StorageError::Io`].
     pub fn remove(self) -> Result<u64, StorageError> {
         let mut bytes = 0;
-        for segment in self.segments {
-            if !self.spares.keep(&segment)? {
+        for segment in &self.segments {
+            if !self.spares.keep(segment, self.segments.len())? {
                 self.folder.remove(&segment::name(segment.number))?;
                 self.folder.sync()?;
             }

@@ -298,3 +298,21 @@ fn a_torn_record_in_a_recycled_segment_is_truncated() {
     }
     assert!(torn > 10, "only {torn} were torn");
 }
+
+#[test]
+fn all_segments_between_two_snapshots_are_reused() {
+    const SEGMENTS: u64 = 40;
+    let disk = SimDisk::new(7);
+    let (mut storage, _) = open(&disk);
+    let snapshots = storage.snapshots();
+    for cycle in 0..5 {
+        let files = names(&disk).len();
+        let last = (cycle + 1) * SEGMENTS;
+        for index in cycle * SEGMENTS + 1..=last {
+            storage.write(&write(1, index, 1, 2200)).unwrap();
+        }
+        assert!(cycle < 2 || names(&disk).len() == files, "cycle {cycle}");
+        take(&snapshots, id(1, last), 100).unwrap();
+        storage.cut(snapshots.log_needed_behind()).unwrap();
+    }
+}
