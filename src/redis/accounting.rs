@@ -1,8 +1,8 @@
 //! Enters a client's replies into the statistics, the slow log, the latency monitor and the log of
 //! denials.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use super::denials::{Denial, Denials, Reason};
 use super::slow_log::SlowLog;
 use super::spikes::Spikes;
 use super::stats::{Label, Stats, Timing};
-use crate::kv::redis::table::Spec;
 use crate::net::NodeContext;
 use crate::resp::{Value, shown};
 use crate::users::Users;
@@ -43,19 +42,29 @@ impl Records {
 #[derive(Default)]
 pub struct Started {
     pub commands: Vec<Label>,
-    /// If the only command is `EXEC`: those of its transaction.
-    pub queued: Vec<Label>,
+    /// The commands of each unanswered transaction, after the place of its `EXEC`.
+    transactions: VecDeque<(usize, Vec<Label>)>,
+    /// The number of commands in all transactions.
+    queued: usize,
     /// How many of `commands` have their reply.
-    pub answered: AtomicUsize,
+    answered: usize,
+}
+
+/// A command that has run.
+pub struct Executed {
+    pub label: Label,
+    /// For `EXEC`, the commands of its transaction.
+    pub queued: Vec<Label>,
 }
 
 impl Started {
-    /// Takes the commands of a transaction that the command `spec` has ended, if there was one.
-    pub fn end_transaction(&mut self, spec: &Spec, queued: &mut Vec<Label>) {
-        let queued = std::mem::take(queued);
-        if spec.name == "exec" {
-            self.queued = queued;
+    pub fn add(&mut self, command: Executed) {
+        if !command.queued.is_empty() {
+            self.queued += command.queued.len();
+            self.transactions
+                .push_back((self.commands.len(), command.queued));
         }
+        self.commands.push(command.label);
     }
 }
 
@@ -73,14 +82,14 @@ pub struct Timer {
 
 impl Timer {
     /// Called with each part of the replies, before it is sent.
-    pub fn replied(&self, replies: &[Value]) {
+    pub fn replied(&mut self, replies: &[Value]) {
         let account = Account {
             records: &self.records,
             client: &self.client,
             args: &self.args,
             since: self.since,
         };
-        account.replied(&self.started, replies);
+        account.replied(&mut self.started, replies);
     }
 
     /// Called when the last reply is ready.
@@ -100,24 +109,49 @@ pub struct Account<'a> {
 
 impl Account<'_> {
     /// Enters the next replies to commands that were started.
-    pub fn replied(&self, started: &Started, replies: &[Value]) {
-        let first = started.answered.fetch_add(replies.len(), Relaxed);
+    fn replied(&self, started: &mut Started, replies: &[Value]) {
+        let first = started.answered;
+        started.answered += replies.len();
         let Some(labels) = started.commands.get(first..).filter(|it| !it.is_empty()) else {
             return replies.iter().for_each(|reply| self.refused(None, reply));
         };
+        let timing = self.timing(started.commands.len() + started.queued);
+        self.count(labels, replies, timing, "toplevel");
+        let end = started.answered;
+        while let Some((place, queued)) = started.transactions.pop_front_if(|it| it.0 < end) {
+            self.count_queued(&queued, &replies[place - first], timing);
+        }
+    }
+
+    /// Enters the reply to a command that needed no request.
+    pub fn replied_locally(&self, command: &Executed, reply: &Value) {
+        let timing = self.timing(1 + command.queued.len());
+        self.count(
+            &[command.label],
+            std::slice::from_ref(reply),
+            timing,
+            "toplevel",
+        );
+        self.count_queued(&command.queued, reply, timing);
+    }
+
+    /// Measures a request of `count` commands, and tells the latency monitor.
+    fn timing(&self, count: usize) -> Timing {
         let waited_us = self.since.elapsed().as_micros() as u64;
-        let count = started.commands.len() + started.queued.len();
-        let timing = Timing {
+        self.records.spikes.record(waited_us / 1000);
+        Timing {
             waited_us,
             share_us: waited_us / count as u64,
-        };
-        self.records.spikes.record(waited_us / 1000);
-        self.count(labels, replies, timing, "toplevel");
-        match replies {
-            [Value::Array(results)] => self.count(&started.queued, results, timing, "multi"),
+        }
+    }
+
+    /// Enters the commands of a transaction, given the reply to its `EXEC`.
+    fn count_queued(&self, queued: &[Label], reply: &Value, timing: Timing) {
+        match reply {
+            Value::Array(results) => self.count(queued, results, timing, "multi"),
             // The results were streamed, so errors among them are not known.
-            [Value::Encoded(_)] => {
-                for run in started.queued.chunk_by(Label::eq) {
+            Value::Encoded(_) => {
+                for run in queued.chunk_by(Label::eq) {
                     self.records
                         .stats
                         .count_calls(run[0], run.len() as u64, false, timing);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::client::state::ClientState;
 use super::plan::Plan;
 use super::stats::Label;
-use crate::kv::redis::table::{self as store, BLOCK, INTERNAL, Spec};
+use crate::kv::redis::table::{self as store, INTERNAL, Spec};
 
 /// Takes the command's name and arguments, after the arity check.
 pub type Handler = fn(&mut ClientState, &[Bytes]) -> Plan;
@@ -38,11 +38,6 @@ impl Command {
     /// Whether the store executes it, so that it depends only on its arguments.
     pub fn is_of_store(self) -> bool {
         self.handler.is_none()
-    }
-
-    /// Whether it can share a job with the client's next commands.
-    pub fn is_pipelined(self) -> bool {
-        self.is_of_store() && !self.spec.is(BLOCK)
     }
 
     /// Whether the command is allowed in RESP2 subscribed mode, where a client cannot distinguish

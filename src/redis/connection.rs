@@ -2,47 +2,41 @@
 //!
 //! A connection has one batch in flight. Commands that arrive meanwhile form the next batch. This
 //! keeps a client's commands in order across leader changes without blocking other clients.
+//! [`batching`] says which commands share a batch, and [`gather`] collects them.
 //!
 //! A command stays at the front of the backlog until it starts. If [`admission`] makes it wait, the
 //! [`State`] says for what.
 
 mod admission;
+mod batching;
+mod gather;
 mod login;
 mod lookups;
 mod observers;
-mod plain_transactions;
 pub(super) mod word_budget;
 
 use std::collections::VecDeque;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
-use self::admission::{Verdict, admit};
+use self::gather::{Gathered, Next};
 use self::login::{Authenticator, Confirmation};
 use self::word_budget::FEW_WORDS;
-use super::accounting::Timer;
-use super::accounting::{Account, Started};
+use super::accounting::{Started, Timer};
 use super::client::info::ClientInfo;
 use super::client::queue::Queue;
-use super::client::responder::Responder;
 use super::client::state::{ClientState, ReplyMode};
-use super::command::Command;
-use super::handlers::limits::MAX_ARGS;
-use super::handlers::{pubsub, traced_scripts};
+use super::handlers::pubsub;
 use super::parser::{Parser, ProtocolError, Words};
-use super::pipeline::{Pipeline, detached};
+use super::pipeline::is_transaction;
 use super::plan::Plan;
-use super::pubsub::confirmations::{self, MAX_UNCONFIRMED};
-use super::pubsub::notifier::Change;
 use super::router::Task;
 use super::server::Server;
 use super::stats::Label;
-use crate::kv::redis::request::{Call, Job, Mode};
-use crate::kv::redis::table::BLOCK;
 use crate::net::{ConnectionHandler, LARGE_REQUEST, ReadBuffer, ReadOutcome, ReplyTo, Service};
 use crate::resp::Value;
 use crate::wire::client::Answer;
@@ -60,12 +54,6 @@ const IDLE_BACKLOG: usize = 128;
 /// The parser stops after this many bytes, until the parsed commands have run. Parsed commands take
 /// several times the memory of their input, and a blocked command keeps all that follow it.
 const MAX_BACKLOG_BYTES: usize = 256 << 10;
-
-/// The bytes of immediate replies after which the client's backpressure is checked again.
-const MAX_GATHERED: usize = 256 << 10;
-
-/// The time after which immediate replies give way to other connections. A short reply can be slow.
-const MAX_GATHER_TIME: Duration = Duration::from_millis(5);
 
 /// Byte limit on an unauthenticated client's incomplete command.
 const MAX_LOGIN: usize = 16 << 10;
@@ -100,19 +88,6 @@ enum State {
     Confirming,
     /// The end of a `CLIENT PAUSE`, or room in the [`word_budget`].
     Paused,
-}
-
-/// What a connection does once it has written its immediate replies.
-enum Next {
-    /// Run the pipeline, unless it is empty.
-    Pipeline,
-    /// Run a command that cannot be part of a pipeline.
-    Alone(Plan, Vec<Bytes>),
-    LogIn(Login),
-    Confirm(Command),
-    AwaitUnpause,
-    /// Wait until earlier subscription commands have their replies.
-    AwaitSubscriptions,
 }
 
 impl Connection {
@@ -206,115 +181,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether a command can join those before it in the pipeline.
-    fn can_join(
-        &self,
-        pipeline: &Pipeline,
-        command: &Result<Command, Value>,
-        args: &[Bytes],
-    ) -> bool {
-        let fits = |it: &Command| it.is_pipelined() && pipeline.has_room_for(it.spec.flags, args);
-        command.as_ref().is_ok_and(fits) && self.client.reply_mode == ReplyMode::All
-    }
-
-    /// Takes commands from the backlog until one has to wait. Writes immediate replies to `out`,
-    /// and adds commands of the store to the pipeline. `confirmation` counts for the first command.
-    fn gather(
-        &mut self,
-        now: Instant,
-        mut confirmation: Option<Confirmation>,
-        out: &mut Vec<u8>,
-        pipeline: &mut Pipeline,
-    ) -> Next {
-        while out.len() < MAX_GATHERED
-            && !self.client.is_closing
-            && let Some(args) = self.backlog.front()
-        {
-            let (command, is_first) = (Command::find(args), pipeline.calls.is_empty());
-            if !is_first && !self.can_join(pipeline, &command, args) {
-                break;
-            }
-            let unconfirmed = self.client.info.unconfirmed.weight();
-            let may_overtake = unconfirmed < MAX_UNCONFIRMED
-                && command.as_ref().is_ok_and(|it| it.changes_subscriptions());
-            if unconfirmed > 0 && !may_overtake {
-                return Next::AwaitSubscriptions;
-            }
-            let (client, authenticator) = (&mut self.client, &mut self.authenticator);
-            let plan = match admit(client, authenticator, command, args, confirmation.take()) {
-                Verdict::Run(command) if is_pipelined(client, command) => {
-                    observers::admitted(client, command, args, now);
-                    observers::running(client, command, args, false);
-                    self.started.commands.push(command.label(args));
-                    let args = self.take_first();
-                    pipeline.add(command.spec.flags, self.client.call(args));
-                    continue;
-                }
-                // Its reply has to wait for those before it.
-                _ if !is_first => break,
-                Verdict::Run(command) => self.plan_first(command, now),
-                Verdict::Queue(command) => self.queue_first(command, now).into(),
-                Verdict::Confirm(command) => return Next::Confirm(command),
-                Verdict::Pause => return Next::AwaitUnpause,
-                Verdict::Refuse(error) => error.into(),
-                Verdict::Close(error) => Plan::Close(error),
-                Verdict::Disconnect(why) => Plan::handoff(move |responder| responder.close(why)),
-            };
-            if let Plan::LogIn(login) = plan {
-                self.started = Started::default();
-                return Next::LogIn(login);
-            }
-            let args = self.take_first();
-            match plan {
-                Plan::Reply(value) if unconfirmed > 0 => {
-                    self.change_subscriptions(&args, Box::new(|_| vec![value]), out)
-                }
-                Plan::Subscriptions(change) => self.change_subscriptions(&args, change, out),
-                Plan::Reply(value) => self.answer(&args, now, &value, out),
-                plan => return Next::Alone(plan, args),
-            }
-            if now.elapsed() >= MAX_GATHER_TIME {
-                break;
-            }
-        }
-        Next::Pipeline
-    }
-
-    /// Runs the handler of the backlog's first command, which is not part of a pipeline.
-    fn plan_first(&mut self, command: Command, now: Instant) -> Plan {
-        self.may_block = command.spec.is(BLOCK);
-        // A blocked command would keep the buffer that it shares. A large one has its own.
-        let args = &mut self.backlog[0];
-        if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
-            *args = detached(args);
-        }
-        let (client, args) = (&mut self.client, &self.backlog[0]);
-        let traced = traced_scripts::wanted(client, command);
-        observers::admitted(client, command, args, now);
-        observers::running(client, command, args, traced.is_some());
-        let plan = match traced {
-            Some(wanted) => traced_scripts::plan(client, args, wanted),
-            None => command.plan(client, args),
-        };
-        self.started.commands.push(command.label(args));
-        if client.queue.is_none() {
-            self.started.end_transaction(command.spec, &mut self.queued);
-        }
-        plan
-    }
-
-    /// Adds the backlog's first command to the open transaction, and returns its reply.
-    fn queue_first(&mut self, command: Command, now: Instant) -> Value {
-        let args = &self.backlog[0];
-        observers::admitted(&mut self.client, command, args, now);
-        let queue = self.client.queue.get_or_insert_default();
-        let reply = queue.add(command, args);
-        if !queue.is_broken {
-            self.queued.push(command.label(args));
-        }
-        reply
-    }
-
     fn take_first(&mut self) -> Vec<Bytes> {
         let args = self.backlog.pop_front().unwrap_or_default();
         if self.backlog.is_empty() {
@@ -333,29 +199,18 @@ impl Connection {
         confirmation: Option<Confirmation>,
         node: &mut dyn Service,
     ) -> ReadOutcome {
-        let (now, mut out, mut pipeline) = (Instant::now(), Vec::new(), Pipeline::default());
-        if confirmation.is_none() && self.start_plain_transactions(now) {
-            return ReadOutcome::Message;
+        let now = Instant::now();
+        let mut gathered = Gathered::new(now);
+        let next = self.gather(confirmation, &mut gathered);
+        if let Some(queue) = &mut self.client.queue {
+            queue.detach();
         }
-        let expected = self.backlog.len().min(IDLE_BACKLOG);
-        pipeline.calls.reserve_exact(expected);
-        self.started.commands.reserve_exact(expected);
-        let next = self.gather(now, confirmation, &mut out, &mut pipeline);
         self.client.publish();
-        if !out.is_empty() {
-            let conn = &self.client.info.conn;
-            conn.say(|buffer| buffer.extend_from_slice(&out));
+        if gathered.batch.is_empty() {
+            gathered.send_local(&self.client);
         }
         match next {
-            Next::Pipeline => {
-                if let Some(first) = pipeline.calls.first() {
-                    // Copying millions of words for the slow log would stall the event loop.
-                    let words = first.words[..first.words.len().min(MAX_ARGS)].to_vec();
-                    let timer = self.timer(now, words, pipeline.calls.len() - 1);
-                    self.run(pipeline.calls, self.client.responder(timer));
-                    self.advance_reply_mode();
-                }
-            }
+            Next::Batch => self.start_batch(gathered),
             Next::Alone(plan, args) => {
                 let timer = self.timer(now, args, 0);
                 let outcome = self.begin(plan, timer, node);
@@ -385,17 +240,6 @@ impl Connection {
         self.begin(pubsub::await_confirmations(&self.client), timer, node)
     }
 
-    /// Sends the replies in `out` first, because the notifier thread will write the next ones.
-    fn change_subscriptions(&mut self, args: &[Bytes], change: Change, out: &mut Vec<u8>) {
-        if !out.is_empty() {
-            self.client.info.conn.say(|buffer| buffer.append(out));
-        }
-        let bytes = args.iter().map(|arg| arg.len() + 64).sum();
-        self.account(args, Instant::now(), &Value::OK);
-        confirmations::submit(&self.client, bytes, change);
-        self.advance_reply_mode();
-    }
-
     fn timer(&mut self, since: Instant, args: Vec<Bytes>, others: usize) -> Timer {
         // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
         let words = if self.may_block {
@@ -403,16 +247,6 @@ impl Connection {
         } else {
             self.backlog_words
         };
-        self.timer_for(words, since, args, others)
-    }
-
-    fn timer_for(
-        &mut self,
-        words: usize,
-        since: Instant,
-        args: Vec<Bytes>,
-        others: usize,
-    ) -> Timer {
         Timer {
             words: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),
@@ -424,34 +258,27 @@ impl Connection {
         }
     }
 
-    /// Enters an immediate reply into the statistics.
-    fn account(&mut self, args: &[Bytes], since: Instant, reply: &Value) {
-        let account = Account {
-            records: &self.client.server.records,
-            client: &self.client.info,
-            args,
-            since,
+    fn start_batch(&mut self, gathered: Gathered) {
+        let Some(first) = &gathered.batch.first else {
+            return;
         };
-        let started = mem::take(&mut self.started);
-        if !started.commands.is_empty() {
-            account.replied(&started, std::slice::from_ref(reply));
-        } else if let Value::Error(_) = reply {
-            account.refused(Command::named(&args[0]).map(|it| it.label(args)), reply);
+        let others = self.started.commands.len() - 1;
+        let timer = self.timer(gathered.since, gathered.first_args, others);
+        let mut responder = self.client.responder(timer);
+        responder.set_order(gathered.order);
+        // The replies up to `EXEC` wait for its result, which saves a write to the socket.
+        if !is_transaction(&first.job) {
+            responder.send_partial(&[]);
         }
-    }
-
-    fn run(&self, calls: Vec<Call<Bytes>>, responder: Responder) {
-        let job = Job::of(Mode::Pipeline, calls);
-        let task = Task::for_client(self.client.info.principal(), job, responder);
+        let task = Task::for_batch(self.client.info.principal(), gathered.batch, responder);
         let task = task.tracked_by(self.client.tracking.clone());
         self.client.server.router.run(task);
     }
 
-    /// Starts a command that is not part of a pipeline.
+    /// Starts a command that is not part of a batch.
     fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> ReadOutcome {
         let responder = self.client.responder(timer);
         match plan {
-            Plan::Call(call) => self.run(vec![call], responder),
             Plan::Node(ask, to_reply) => {
                 let reply = ReplyTo::function(move |answer, replies| {
                     let value = match answer {
@@ -476,7 +303,12 @@ impl Connection {
                 responder.send(&[value], &mut crate::net::Replies::new());
                 return ReadOutcome::Farewell(why);
             }
-            Plan::Reply(_) | Plan::Subscriptions(_) | Plan::LogIn(_) | Plan::UnknownSubcommand => {
+            Plan::Reply(_)
+            | Plan::Call(_)
+            | Plan::Transaction(..)
+            | Plan::Subscriptions(_)
+            | Plan::LogIn(_)
+            | Plan::UnknownSubcommand => {
                 unreachable!("these plans are carried out before")
             }
         }
@@ -505,21 +337,6 @@ impl Connection {
         ReadOutcome::Farewell(Some(error.to_string()))
     }
 
-    /// Writes the immediate reply to a command received at `at`.
-    fn answer(&mut self, args: &[Bytes], at: Instant, value: &Value, out: &mut Vec<u8>) {
-        if self.client.reply_mode == ReplyMode::All {
-            value.write(self.client.version, out);
-        }
-        // An `EXEC` may have recorded reads before it was aborted.
-        if let Some(tracking) = &self.client.tracking {
-            tracking.answered(out);
-        }
-        self.advance_reply_mode();
-        self.account(args, at, value);
-        let (log, info) = (&self.client.server.records.slow_log, &self.client.info);
-        log.record(info, at, args, 0);
-    }
-
     /// Advances `CLIENT REPLY SKIP` by one command.
     fn advance_reply_mode(&mut self) {
         self.client.reply_mode = match self.client.reply_mode {
@@ -528,10 +345,6 @@ impl Connection {
             answers => answers,
         };
     }
-}
-
-fn is_pipelined(client: &ClientState, command: Command) -> bool {
-    command.is_pipelined() && traced_scripts::wanted(client, command).is_none()
 }
 
 impl ConnectionHandler for Connection {

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::client::responder::Responder;
 use super::errors::unexpected_reply;
+use super::pipeline::Part;
 use super::pubsub::notifier::Change;
-use crate::kv::redis::request::Call;
+use crate::kv::redis::request::{Call, Tail};
 use crate::resp::Value;
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Login;
@@ -16,6 +17,8 @@ pub enum Plan {
     Reply(Value),
     /// Have the store execute a command, possibly in a pipeline or a transaction.
     Call(Call<Bytes>),
+    /// Have the store execute a transaction, which the tail continues.
+    Transaction(Part, Tail),
     /// Send a request to this node, leader or not.
     Node(Ask, MapAnswer),
     /// Start work that replies later. It must not block.

@@ -1,15 +1,17 @@
 //! Puts the jobs of many clients into few requests, and gives each its result.
 //!
-//! A job is one client's pipeline or transaction. The router batches the jobs of one event loop
-//! iteration, so that many clients share a log entry or a read. A batch has one user, because the
-//! store authorizes a request for one principal, and one kind of job (see `Task::needs`). The store
-//! limits the work per request; the router resends the commands that the store did not execute.
+//! A task is one client's [batch](super::pipeline) of jobs. The router groups those of one event
+//! loop iteration, so that many clients share a log entry or a read. A group has one user, because
+//! the store authorizes a request for one principal, and one kind of task (see `Task::needs`). The
+//! store limits the work per request; [`delivery`] resends the commands that it did not execute.
 
 pub(super) mod attached;
-mod chain;
+mod delivery;
 mod large;
 mod local;
+mod window;
 
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,26 +22,26 @@ use parking_lot::Mutex;
 use super::accounting::Records;
 use super::client::exec_reply::ExecReply;
 use super::client::responder::Responder;
-use super::errors::{cluster_error, failed, unexpected_reply};
+use super::errors::{cluster_error, unexpected_reply};
 use super::known_version::KnownVersion;
 use super::legacy;
-use super::pipeline::{MAX_BATCH_BYTES, MAX_BATCH_STEPS};
+use super::pipeline::{Batch, MAX_BATCH_BYTES, MAX_BATCH_STEPS, Part};
 use super::pubsub::tracking::Tracking;
 use super::time::{now_us, random_number};
-use crate::client::{Cause, Error, Kind, RequestKind, WINDOW};
+use crate::client::{Error, Kind, RequestKind, WINDOW};
 use crate::frontend::Frontend;
 use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
 use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
-use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::response::{self, JobResult};
 use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V7, SLOW, WRITE};
-use crate::kv::{MAX_STEPS, NOT_UPGRADED, Numbers, RESPONSE_LOST, Reply, Revision, SessionId};
+use crate::kv::{MAX_STEPS, NOT_UPGRADED, Numbers, Reply, Revision, SessionId};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{NodeContext, Replies};
-use crate::resp::{Failure, Value};
+use crate::resp::Value;
 use crate::users::Principal;
 use local::LocalRead;
 
@@ -62,26 +64,35 @@ pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Sen
 /// The flags of a request, and when it was sent.
 type Sent = (Flags, Duration);
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each request an allocation"
+)]
 enum Sink {
-    /// Gets the replies of a pipeline as they come.
+    /// Gets the replies of a batch as they come.
     Client(Responder),
-    /// Gets the result of a transaction.
-    Exec(ExecReply),
     /// Gets all replies at the end; the vector collects them.
     Callback(Callback, Vec<Value>),
 }
 
-/// A job in flight, with the receiver of its replies.
+/// Jobs in flight, with the receiver of their replies.
 pub struct Task {
     pub principal: Principal,
+    /// The first job that has no result yet.
     pub job: Job,
+    /// Completes the reply if that job is a client's transaction.
+    exec: ExecReply,
     /// The calls of a long transaction that follow those of the job.
     tail: Tail,
     /// The session and sequence number of a `ONCE` write.
     pub once: Option<(SessionId, u64)>,
     sink: Sink,
-    /// The steps not yet sent, after the store refused the whole job and it was split.
-    later: Vec<request::Step<bytes::Bytes>>,
+    /// The client's next jobs.
+    later: VecDeque<Part>,
+    /// How many of those are in the [`window`].
+    joined: usize,
+    /// Limits the window. A refusal halves it, and a result doubles it.
+    max_units: usize,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
     /// Whether it is an [`attached`] attempt, which is not worth a request of its own.
@@ -93,8 +104,6 @@ pub struct Task {
     must_not_stream: bool,
     /// Set if the client has to know which changes are its own (`NOLOOP`).
     tracking: Option<Arc<Tracking>>,
-    /// The same client's next transactions; see [`chain`].
-    chained: Vec<Task>,
 }
 
 /// Tasks that become one request.
@@ -135,14 +144,16 @@ impl Task {
             job,
             once: None,
             sink,
-            later: Vec::new(),
+            exec: ExecReply::default(),
+            later: VecDeque::new(),
+            joined: 0,
+            max_units: usize::MAX,
             is_logged: false,
             is_attached: false,
             local: None,
             tail: Tail::default(),
             must_not_stream: false,
             tracking: None,
-            chained: Vec::new(),
         }
     }
 
@@ -151,11 +162,20 @@ impl Task {
         Self::with_sink(principal, job, Sink::Client(responder))
     }
 
-    pub fn for_exec(principal: Principal, job: Job, tail: Tail, reply: ExecReply) -> Self {
-        Self {
-            tail,
-            ..Self::with_sink(principal, job, Sink::Exec(reply))
+    /// The batch must not be empty.
+    pub fn for_batch(principal: Principal, batch: Batch, responder: Responder) -> Self {
+        let first = batch.first.expect("the batch has a job");
+        let mut task = Self::for_client(principal, first.job, responder);
+        task.exec = first.exec;
+        task.tail = batch.tail;
+        task.later = batch.later;
+        let later = task.later.iter_mut().map(|it| &mut it.job);
+        for step in later.chain([&mut task.job]).flat_map(|it| &mut it.steps) {
+            if let request::Step::Call(call) = step {
+                call.prefer_read(bytes::Bytes::from_static);
+            }
         }
+        task
     }
 
     pub fn new(
@@ -183,7 +203,7 @@ impl Task {
         // The cost of a write depends on its words, not its bytes. In a batch with expensive
         // transactions, a SET of one large value would wait for all of its user's earlier ones.
         let is_long = match flags & WRITE {
-            0 => self.job.size() > HARMLESS_BYTES,
+            0 => self.jobs().map(Job::size).sum::<usize>() > HARMLESS_BYTES,
             _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
@@ -207,24 +227,6 @@ impl Task {
         match self.once {
             Some(number) => Outgoing::Native(RequestKind::Submit(numbered(number).command(&body))),
             None => Outgoing::Write(body.into()),
-        }
-    }
-
-    /// Ends the task with an error for each remaining command.
-    pub fn fail(self, error: Value, replies: &mut Replies) {
-        for task in self.unchain() {
-            task.fail_job(error.clone(), replies);
-        }
-    }
-
-    fn fail_job(self, error: Value, replies: &mut Replies) {
-        match self.sink {
-            Sink::Client(client) => client.send(
-                &vec![error; self.job.steps.len() + self.later.len()],
-                replies,
-            ),
-            Sink::Exec(exec) => exec.abort(error, replies),
-            Sink::Callback(then, _) => then(Err(error), replies),
         }
     }
 }
@@ -265,18 +267,14 @@ impl Router {
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
     pub fn run(&self, mut task: Task) {
-        for step in task.job.steps.iter_mut().filter(|_| task.once.is_none()) {
-            if let request::Step::Call(call) = step {
-                call.prefer_read(bytes::Bytes::from_static);
-            }
-        }
+        self.choose_window(&mut task);
         let (principal, needs) = (task.principal, task.needs());
         // Watched keys count against a request's limit as steps do.
-        let watched = match &task.job.mode {
-            Mode::Transaction(watched) => watched.len(),
-            _ => 0,
+        let steps_of = |job: &Job| match &job.mode {
+            Mode::Transaction(watched) => watched.len() + job.steps.len().max(1),
+            _ => job.steps.len().max(1),
         };
-        let steps = watched + task.jobs().map(|it| it.steps.len().max(1)).sum::<usize>();
+        let steps: usize = task.jobs().map(steps_of).sum();
         let bytes = task.jobs().map(Job::size).sum();
         if task.is_large(steps, bytes) {
             return self.run_large(task);
@@ -390,7 +388,7 @@ impl Router {
             table::spec(&call.words[0]).map_or(0, |spec| spec.keys(&call.words).count())
         };
         if task.job.calls().any(|call| keys(call) > MAX_STEPS) {
-            return task.fail(Value::error(format!("ERR {NOT_UPGRADED}")), replies);
+            return self.fail_job(task, Value::error(format!("ERR {NOT_UPGRADED}")), replies);
         }
         legacy::run(self, task, replies);
     }
@@ -461,146 +459,6 @@ impl Router {
         (self.forwarder).count(Protocol::Redis, needs & WRITE != 0, began, outcome);
     }
 
-    fn distribute(&self, mut tasks: Vec<Task>, sent: Sent, reply: Reply, replies: &mut Replies) {
-        let relayed = tasks.iter().flat_map(|task| {
-            let is_relayed = matches!(task.sink, Sink::Client(_));
-            task.jobs().map(move |_| is_relayed)
-        });
-        let relayed: Vec<bool> = relayed.collect();
-        let is_relayed = |place| relayed.get(place) == Some(&true);
-        let results = match response::decode_for(&reply, is_relayed) {
-            Some(results) => Some(results),
-            None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
-        };
-        let Some(results) = results.filter(|results| results.len() == relayed.len()) else {
-            let error = unexpected_reply("wrong reply type");
-            return tasks
-                .drain(..)
-                .for_each(|task| task.fail(error.clone(), replies));
-        };
-        let mut results = results.into_iter();
-        for (place, task) in tasks.into_iter().enumerate() {
-            let mut own = results.by_ref().take(task.jobs().count());
-            let mut chain = task.unchain();
-            while let Some((mut task, result)) = chain.next().zip(own.next()) {
-                if result.end == End::Stopped {
-                    task.chained.extend(chain.by_ref());
-                    own.by_ref().for_each(drop);
-                }
-                self.note_result(&mut task, &result, sent, place == 0);
-                self.deliver(task, result, replies);
-            }
-        }
-    }
-
-    fn note_result(&self, task: &mut Task, result: &JobResult, sent: Sent, is_first: bool) {
-        // A read has the revision of some other write.
-        if let Some(tracking) = task.tracking.as_ref().filter(|_| task.needs() & WRITE != 0) {
-            tracking.has_written(result.revision);
-        }
-        let is_left_out =
-            sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty();
-        if !is_left_out {
-            self.count(sent, outcome_of_job(result));
-        } else if is_first {
-            // The later tasks have not been tried.
-            task.local = Some(LocalRead::At(result.revision));
-        }
-    }
-
-    /// Handles a request that failed as a whole.
-    pub fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
-        if error.refusal() == Some(Cause::ResponseLost) {
-            let why = format!("{RESPONSE_LOST}; the command may have been executed");
-            return task.fail(failed(Failure::Unknown, why), replies);
-        }
-        let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
-        // Such a task was not executed, and has only shared a batch with the suspect.
-        if is_withdrawn && task.is_harmless() {
-            return self.run_and_wake(task);
-        }
-        let is_definite = matches!(error, Error::No { .. } | Error::Denied { .. });
-        let is_pipeline = matches!(
-            (&task.sink, &task.job.mode),
-            (Sink::Client(_), Mode::Pipeline)
-        );
-        if !is_definite || !is_pipeline || is_withdrawn {
-            return task.fail(cluster_error(error), replies);
-        }
-        // One command may be at fault. For example, a full disk still accepts deletes.
-        if task.job.steps.len() > 1 {
-            let half = task.job.steps.split_off(task.job.steps.len() / 2);
-            task.later.splice(..0, half);
-            return self.run_and_wake(task);
-        }
-        self.deliver(
-            task,
-            JobResult::of(0, vec![cluster_error(error)], End::Stopped),
-            replies,
-        );
-    }
-
-    /// Passes on a result, and resends the commands that the store did not execute.
-    pub fn deliver(&self, task: Task, mut result: JobResult, replies: &mut Replies) {
-        self.records.stats.count_lookups(result.lookups);
-        self.last_revision
-            .fetch_max(result.revision, Ordering::SeqCst);
-        let Some(mut task) = self.retry_as_stream(task, &result) else {
-            return;
-        };
-        if matches!(result.end, End::Stopped | End::Overdue) && !task.is_attached {
-            let done = result.replies.len().min(task.job.steps.len());
-            task.job.steps.drain(..done);
-            if task.job.steps.is_empty() {
-                let more = task.later.len().min(2 * done);
-                task.job.steps.extend(task.later.drain(..more));
-            }
-            // Even an empty transaction is resent: its watched keys were not checked.
-            if !task.job.steps.is_empty() || matches!(task.job.mode, Mode::Transaction(_)) {
-                task.is_logged = false;
-                if result.end == End::Overdue {
-                    // Every replica would run a logged read.
-                    let is_v7 = self.version.last() >= cluster_version::DATABASES;
-                    if task.needs() & SLOW != 0 && is_v7 && self.forwarder.node().is_some() {
-                        task.local = Some(LocalRead::AfterWrite);
-                    } else {
-                        task.is_logged = true;
-                    }
-                }
-                return self.resume(task, result.replies);
-            }
-        }
-        match task.sink {
-            Sink::Client(client) => client.send(&result.replies, replies),
-            Sink::Exec(exec) if result.end == End::Committed => {
-                exec.commit(result.replies, replies)
-            }
-            Sink::Exec(exec) => exec.abort(only_reply(Ok(result)), replies),
-            Sink::Callback(then, earlier) => {
-                result.replies.splice(..0, earlier);
-                then(Ok(result), replies);
-            }
-        }
-    }
-
-    fn resume(&self, mut task: Task, values: Vec<Value>) {
-        match &mut task.sink {
-            Sink::Exec(exec) if exec.responder.has_room() => {}
-            Sink::Callback(_, earlier) => earlier.extend(values),
-            Sink::Client(client) if client.send_partial(&values) => {}
-            Sink::Client(client)
-            | Sink::Exec(ExecReply {
-                responder: client, ..
-            }) => {
-                client.release_words();
-                self.paused.lock().push(task);
-                // The client may have caught up just after the event loop looked.
-                return (self.context.wake)();
-            }
-        }
-        self.run_and_wake(task);
-    }
-
     /// Drops all tasks, which closes their clients' connections.
     pub fn stop(&self) {
         let groups = mem::take(&mut *self.groups.lock());
@@ -624,20 +482,6 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
         let needed = if delay.is_in_doubt { count } else { 1 };
         delay.is_outage && clients.iter().filter(|it| it.has_hung_up()).count() >= needed
     }))
-}
-
-/// A job counts as refused if any of its commands was. Only the error codes show a refusal.
-fn outcome_of_job(result: &JobResult) -> Outcome {
-    let refusal = |reply: &Value| match reply {
-        Value::Error(text) if text.starts_with("NOPERM ") => Some(Outcome::Denied),
-        Value::Error(text) if text.starts_with("OOM ") => Some(Outcome::Refused),
-        _ => None,
-    };
-    result
-        .replies
-        .iter()
-        .find_map(refusal)
-        .unwrap_or(Outcome::Ok)
 }
 
 pub fn new_request(jobs: Vec<Job>) -> Request {

@@ -25,6 +25,7 @@ mod observing;
 mod once;
 pub mod oracle;
 mod outage;
+mod pipelines;
 mod protocol;
 mod publish;
 mod redirected;

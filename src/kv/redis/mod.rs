@@ -31,7 +31,6 @@ pub(crate) mod upload;
 mod v5;
 
 pub(crate) use commands::expiry::Unit;
-pub(crate) use commands::read_only_form;
 
 pub(crate) use commands::database;
 pub(crate) use commands::keyspace::hash_of as cursor_of;

@@ -14,6 +14,7 @@ pub(crate) mod operation;
 pub(crate) mod pause;
 pub(crate) mod push;
 pub(crate) mod queue;
+pub(crate) mod reply_order;
 pub(crate) mod responder;
 pub(crate) mod state;
 pub(crate) mod watched;

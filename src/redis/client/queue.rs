@@ -33,7 +33,8 @@ pub struct Queue {
     pub commands: Vec<Queued>,
     /// The commands of the store after the first [`MAX_STEPS`] commands or [`MAX_QUEUE`] bytes.
     pub tail: Tail,
-    /// The database that the next command will run in.
+    /// How many of `commands` no longer share the input buffer.
+    copied: usize,
     database: u8,
     /// The memory of `commands` and of the tail, and the limit on their sum.
     kept_bytes: usize,
@@ -107,11 +108,24 @@ impl Queue {
         }
         self.commands.push(Queued {
             command,
-            args: detached(args),
+            args: args.to_vec(),
             after: self.tail.count(),
             mark: self.tail.mark(),
         });
         Ok(())
+    }
+
+    /// Copies the new commands out of the input buffer. Call it before the transaction waits.
+    pub fn detach(&mut self) {
+        for queued in &mut self.commands[self.copied..] {
+            queued.args = detached(&queued.args);
+        }
+        self.copied = self.commands.len();
+    }
+
+    /// The database that the next command will run in.
+    pub fn database(&self) -> u8 {
+        self.database
     }
 
     /// The commands that are kept as words.

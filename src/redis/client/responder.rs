@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::info::ClientInfo;
+use super::reply_order::ReplyOrder;
 use crate::net::{ConnectionHandle, ReadPause, Replies};
 use crate::redis::accounting::Timer;
 use crate::redis::outage::{OutageErrors, UNKNOWN_OUTCOME};
@@ -17,16 +19,29 @@ const MAX_UNREAD: usize = 32 << 20;
 /// match later replies to the wrong commands.
 pub struct Responder {
     conn: ConnectionHandle,
-    version: Version,
-    is_muted: bool,
+    encoder: Encoder,
     is_answered: bool,
-    /// For a transaction whose `MULTI` has no reply yet, the number of its commands.
-    queued: Option<usize>,
     outage_errors: OutageErrors,
     tracking: Option<Arc<Tracking>>,
     timer: Timer,
     /// Pauses reading until the replies are in the output buffer.
     _hold: ReadPause,
+}
+
+struct Encoder {
+    version: Version,
+    is_muted: bool,
+    order: Option<Box<ReplyOrder>>,
+}
+
+impl Encoder {
+    fn write(&mut self, values: &[Value], out: &mut Vec<u8>) {
+        match &mut self.order {
+            Some(order) => order.write(values, self.version, out),
+            None if self.is_muted => {}
+            None => values.iter().for_each(|it| it.write(self.version, out)),
+        }
+    }
 }
 
 impl Responder {
@@ -40,10 +55,12 @@ impl Responder {
         let responder = Self {
             _hold: conn.hold(),
             conn: conn.clone(),
-            version,
-            is_muted,
+            encoder: Encoder {
+                version,
+                is_muted,
+                order: None,
+            },
             is_answered: false,
-            queued: None,
             outage_errors: OutageErrors::default(),
             tracking,
             timer,
@@ -57,18 +74,10 @@ impl Responder {
         self
     }
 
-    /// Makes the responder write `+OK` and one `+QUEUED` for each command before the reply to
-    /// `EXEC`. Sent earlier, those replies would overtake the previous transaction's result.
-    pub fn after_queuing(mut self, commands: usize) -> Self {
-        self.queued = Some(commands);
-        self
-    }
-
-    fn write_queued(&self, out: &mut Vec<u8>) {
-        if let Some(commands) = self.queued {
-            out.extend_from_slice(b"+OK\r\n");
-            (0..commands).for_each(|_| out.extend_from_slice(b"+QUEUED\r\n"));
-        }
+    /// Makes this the responder of a batch, whose order also says which replies are suppressed.
+    pub fn set_order(&mut self, order: ReplyOrder) {
+        self.encoder.is_muted = false;
+        self.encoder.order = (!order.is_plain()).then(|| Box::new(order));
     }
 
     /// Call before the request waits for its client to read, which must not hold up others.
@@ -84,31 +93,39 @@ impl Responder {
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;
-        self.conn.say(|out| self.write_queued(out));
+        self.conn.say(|out| self.encoder.write(&[], out));
         self.conn.flush_and_cut(why);
     }
 
-    /// Sends the replies that are ready. Returns whether the output buffer has room for more.
-    pub fn send_partial(&self, values: &[Value]) -> bool {
-        match self.outage_errors.translate(values) {
-            Some(values) if values.is_empty() => {}
-            Some(values) => {
-                self.timer.replied(&values);
-                self.conn.say(|out| self.write(&values, out));
-            }
-            None => self.conn.flush_and_cut(UNKNOWN_OUTCOME),
+    /// Sends the replies that are ready, and the batch's local replies up to the next missing one.
+    pub fn send_partial(&mut self, values: &[Value]) {
+        let order = self.encoder.order.as_ref();
+        if values.is_empty() && order.is_none_or(|it| it.due().is_empty()) {
+            return;
         }
-        self.has_room()
+        let Some(values) = self.outage_errors.translate(values) else {
+            return self.conn.flush_and_cut(UNKNOWN_OUTCOME);
+        };
+        self.timer.replied(&values);
+        self.conn.say(|out| self.encoder.write(&values, out));
     }
 
+    /// Whether the output buffer has room for more replies.
     pub fn has_room(&self) -> bool {
         self.conn.queued() <= MAX_UNREAD
     }
 
-    /// Whether a reply may be sent in pieces. A published message could get between them. If it
-    /// may, the client cannot become the target of a tracking redirect until the reply has ended.
-    pub fn can_stream(&self) -> bool {
-        !self.is_muted && !self.timer.client.has_subscribed() && self.timer.client.begin_streaming()
+    /// Whether the reply after the next `skipped` ones may be sent in pieces. A published message
+    /// could get between them. If it may, the client cannot become the target of a tracking
+    /// redirect until its replies have ended.
+    pub fn can_stream(&self, skipped: usize) -> bool {
+        let order = self.encoder.order.as_ref();
+        let is_muted = order.map_or(self.encoder.is_muted, |it| it.is_muted(skipped));
+        !is_muted && !self.client().has_subscribed() && self.client().begin_streaming()
+    }
+
+    pub fn client(&self) -> &ClientInfo {
+        &self.timer.client
     }
 
     pub fn connection(&self) -> &ConnectionHandle {
@@ -116,15 +133,7 @@ impl Responder {
     }
 
     pub fn version(&self) -> Version {
-        self.version
-    }
-
-    fn write(&self, values: &[Value], out: &mut Vec<u8>) {
-        if !self.is_muted {
-            values
-                .iter()
-                .for_each(|value| value.write(self.version, out));
-        }
+        self.encoder.version
     }
 
     /// Lets invalidations through while a blocked client has no read in flight.
@@ -153,8 +162,7 @@ impl Responder {
         self.timer.replied(values);
         self.timer.answered();
         let write = |out: &mut Vec<u8>| {
-            self.write_queued(out);
-            self.write(values, out);
+            self.encoder.write(values, out);
             if let Some(tracking) = &self.tracking {
                 tracking.answered(out);
             }

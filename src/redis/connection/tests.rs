@@ -219,9 +219,8 @@ fn a_blocking_command_does_not_keep_the_buffer_of_its_pipeline() {
     parse(&mut connection, &format!("*1\r\n$4\r\nPING\r\n{blpop}"));
     let earlier = connection.take_first().remove(0);
     assert!(!earlier.is_unique());
-    let command = Command::find(&connection.backlog[0]).unwrap();
-    let _plan = connection.plan_first(command, Instant::now());
-    assert_eq!(connection.backlog[0], ["BLPOP", "a", "0"]);
+    let next = connection.gather(None, &mut Gathered::new(Instant::now()));
+    assert!(matches!(&next, Next::Alone(_, args) if *args == ["BLPOP", "a", "0"]));
     assert!(earlier.is_unique());
 }
 

@@ -34,7 +34,7 @@ pub fn uses_keys(command: Command) -> bool {
         )
 }
 
-fn has_subcommand(args: &[Bytes], names: &[&str]) -> bool {
+pub fn has_subcommand(args: &[Bytes], names: &[&str]) -> bool {
     let is_named = |arg: &Bytes| {
         names
             .iter()

@@ -41,7 +41,8 @@ pub fn script(client: &mut ClientState, args: &[Bytes]) -> Plan {
 pub fn function(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let text = |word| String::from_utf8_lossy(shown(word));
     // Tools send `FLUSH` and `LIST` to clean up, and cluster version 5 cannot execute those.
-    let is_v5 = || (client.server.context.look)().status.level == cluster_version::REDIS;
+    let has_reached = |version| client.server.has_reached(version);
+    let is_v5 = || !has_reached(cluster_version::BUDGET) && has_reached(cluster_version::REDIS);
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"LOAD", [options @ .., code]) => {
             let is_unknown = |it: &&Bytes| !it.eq_ignore_ascii_case(b"REPLACE");

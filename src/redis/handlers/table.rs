@@ -179,8 +179,14 @@ impl Command {
     }
 }
 
+/// Whether a transaction passes the command to the store as it is.
+pub fn is_store_call(command: Command, args: &[Bytes]) -> bool {
+    command.is_of_store()
+        || Command::of_store(&args[0]).is_some() && local_subcommand(command.spec, args).is_none()
+}
+
 /// The handler of a subcommand that this node answers, even if the store has the command.
-pub fn local_subcommand(spec: &Spec, args: &[Bytes]) -> Option<Handler> {
+fn local_subcommand(spec: &Spec, args: &[Bytes]) -> Option<Handler> {
     if args.len() != 2 {
         return None;
     }

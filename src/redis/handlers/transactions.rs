@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::table::local_subcommand;
+use super::table::is_store_call;
 use crate::client::RequestKind;
 use crate::frontend::forwarder::Outgoing;
-use crate::kv::redis::request::{self, Job, Mode, Tail};
+use crate::kv::redis::request::{self, Job, Mode};
 use crate::kv::redis::response::JobResult;
 use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::exec_reply::ExecReply;
@@ -19,6 +19,7 @@ use crate::redis::client::state::ClientState;
 use crate::redis::client::watched::{MAX_WATCHED, Watched, WatchedKeys};
 use crate::redis::command::Command;
 use crate::redis::errors::{cluster_error, unexpected_reply};
+use crate::redis::pipeline::Part;
 use crate::redis::plan::Plan;
 use crate::redis::router::Task;
 use crate::resp::number::integer_arg;
@@ -120,11 +121,10 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let mut kept = 0;
     for queued in queue.commands {
         let (command, args) = (queued.command, queued.args);
-        let plan = match Command::of_store(&args[0]) {
-            Some(_) if local_subcommand(command.spec, &args).is_none() => {
-                Plan::Call(client.call(args))
-            }
-            _ => command.plan(client, &args),
+        let plan = if is_store_call(command, &args) {
+            Plan::Call(client.call(args))
+        } else {
+            command.plan(client, &args)
         };
         let value = match plan {
             Plan::Call(call) => {
@@ -155,10 +155,15 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
         Mode::Transaction(watched.keys.into_values().collect()),
         calls,
     );
-    commit(client, (job, queue.tail), known, selected)
+    let selected = (selected != client.info.database()).then_some(selected);
+    let exec = ExecReply { known, selected };
+    Plan::Transaction(Part { job, exec }, queue.tail)
 }
 
 fn check_node_wide(queue: &Queue) -> Result<(), Value> {
+    if queue.len() <= MAX_NODE_WIDE {
+        return Ok(());
+    }
     let is_node_wide = |command: &Command, args: &[Bytes]| match command.spec.name {
         // A filter searches all commands, and its reply may be too short for the limit on replies.
         "command" => args.len() > 2 && args[1].eq_ignore_ascii_case(b"LIST"),
@@ -176,29 +181,6 @@ fn check_node_wide(queue: &Queue) -> Result<(), Value> {
         "ERR a transaction takes at most {MAX_NODE_WIDE} commands of {names}, MEMORY STATS \
          and COMMAND LIST FILTERBY"
     )))
-}
-
-/// Runs a transaction, and merges its replies with the `known` ones. If it is not executed, the
-/// client returns to the database that it had `selected`.
-fn commit(
-    client: &ClientState,
-    (job, tail): (Job, Tail),
-    known: Vec<(usize, Value)>,
-    selected: u8,
-) -> Plan {
-    let tracking = client.tracking.clone();
-    let (server, client) = (client.server.clone(), client.info.clone());
-    Plan::handoff(move |responder| {
-        let principal = client.principal();
-        let reply = ExecReply {
-            responder,
-            known,
-            client,
-            selected,
-        };
-        let router = &server.router;
-        router.run(Task::for_exec(principal, job, tail, reply).tracked_by(tracking));
-    })
 }
 
 /// `WATCH key...`

@@ -26,6 +26,7 @@ use crate::memory::process::resident_bytes;
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed};
+use crate::redis::pipeline::is_transaction;
 use crate::redis::time::random_number;
 use crate::resp::{Failure, Value};
 
@@ -61,8 +62,13 @@ impl Task {
     pub(super) fn responder(&self) -> Option<&Responder> {
         match &self.sink {
             Sink::Client(responder) => Some(responder),
-            Sink::Exec(exec) => Some(&exec.responder),
             Sink::Callback(..) => None,
+        }
+    }
+
+    fn send_partial(&mut self, values: &[Value]) {
+        if let Sink::Client(responder) = &mut self.sink {
+            responder.send_partial(values);
         }
     }
 
@@ -74,11 +80,12 @@ impl Task {
         }
     }
 
-    fn is_streamable(&self) -> bool {
+    /// `unsent` replies precede that of the job.
+    fn is_streamable(&self, unsent: usize) -> bool {
         let mut calls = self.job.calls().take(self.streamed_steps());
         !self.tail.writes()
             && calls.all(|call| call.flags().is_some_and(|it| it & WRITE == 0))
-            && self.responder().is_some_and(Responder::can_stream)
+            && self.responder().is_some_and(|it| it.can_stream(unsent))
     }
 }
 
@@ -89,7 +96,8 @@ impl Router {
     }
 
     /// Queues a task for [`start_large`](Self::start_large), unless it exceeds a limit.
-    pub(super) fn run_large(&self, task: Task) {
+    pub(super) fn run_large(&self, mut task: Task) {
+        task.joined = 0;
         task.responder().inspect(|it| it.release_words());
         let bytes = task.job.size() + task.tail.size();
         let words = task.job.calls().flat_map(|call| &call.words);
@@ -121,7 +129,7 @@ impl Router {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
             };
-            let (router, is_stream) = (self.clone(), task.is_streamable());
+            let (router, is_stream) = (self.clone(), task.is_streamable(0));
             let conn = task.responder().map(|it| it.connection().clone());
             let owner = Owner {
                 user,
@@ -143,29 +151,29 @@ impl Router {
         }
     }
 
-    /// If a result ends with a read whose reply was too large, sends the replies before that read,
-    /// and runs it again as a stream. Returns any other task.
-    pub(super) fn retry_as_stream(&self, mut task: Task, result: &JobResult) -> Option<Task> {
+    /// Whether the result ends with a read whose reply was too large, and can be streamed. `unsent`
+    /// replies precede those of the result.
+    pub(super) fn must_stream(&self, task: &mut Task, result: &JobResult, unsent: usize) -> bool {
         let must_not_stream = std::mem::take(&mut task.must_not_stream);
         let Some((last, earlier)) = result.replies.split_last() else {
-            return Some(task);
+            return false;
         };
         if must_not_stream || !needs_streaming(last) || self.forwarder.node().is_none() {
-            return Some(task);
+            return false;
         }
-        match (&task.sink, task.job.steps.get(earlier.len())) {
-            (Sink::Exec(_), _) if result.end == End::Aborted && task.is_streamable() => {}
-            (Sink::Client(client), Some(Step::Call(call)))
-                if can_stream(&call.words[0]) && client.can_stream() =>
-            {
-                client.send_partial(earlier);
-                task.job.steps.drain(..earlier.len());
-            }
-            _ => return Some(task),
+        if is_transaction(&task.job) {
+            return result.end == End::Aborted && task.is_streamable(unsent);
         }
+        let step = task.job.steps.get(earlier.len());
+        matches!(step, Some(Step::Call(call)) if can_stream(&call.words[0]))
+            && (task.responder()).is_some_and(|it| it.can_stream(unsent + earlier.len()))
+    }
+
+    /// Sends the `earlier` replies, and runs the task's first unit again as a stream.
+    pub(super) fn retry_as_stream(&self, mut task: Task, earlier: &[Value]) {
+        task.send_partial(earlier);
         self.run_large(task);
         (self.context.wake)();
-        None
     }
 
     /// Sends a request for the task, and waits for its result. `None` if the node stops.
@@ -251,15 +259,14 @@ impl Router {
         let body = request.encode_with(&std::mem::take(&mut task.tail)).into();
         task.job = request.jobs.remove(0);
         task.job.steps.extend(later);
+        // The replies to `MULTI` and the queued commands may still be unsent.
+        task.send_partial(&[]);
         let responder = task.responder().expect("a streamed task has a client");
         let (router, conn) = (self.clone(), responder.connection().clone());
         let began = (Instant::now(), resident_bytes().unwrap_or(0));
         let stream = Stream {
             version: responder.version(),
-            known: match &task.sink {
-                Sink::Exec(exec) => &exec.known,
-                Sink::Client(_) | Sink::Callback(..) => &[],
-            },
+            known: &task.exec.known,
             send: Box::new(move |piece| router.send_piece(&conn, piece, began)),
         };
         let (revision, streamed) = (
@@ -269,15 +276,15 @@ impl Router {
         drop(state);
         let reply = match streamed {
             Streamed::Sent => Value::Encoded(Bytes::new()),
-            Streamed::Refused(reply) if matches!(task.sink, Sink::Exec(_)) => {
-                return task.fail(reply, replies);
+            Streamed::Refused(reply) if is_transaction(&task.job) => {
+                return self.fail_job(task, reply, replies);
             }
             Streamed::Refused(reply) => reply,
             // Dropping the task closes the connection.
             Streamed::Interrupted => return,
         };
-        if let Sink::Exec(exec) = task.sink {
-            return exec.responder.send(&[reply], replies);
+        if is_transaction(&task.job) {
+            return self.finish_job(task, vec![reply], replies);
         }
         task.must_not_stream = true;
         self.deliver(

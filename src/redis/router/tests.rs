@@ -6,6 +6,7 @@ use crate::frontend::forwarder::tests::lose_leader;
 use crate::frontend::local_state::tests::node_at;
 use crate::frontend::workers::{self, Owner};
 use crate::kv::Limits;
+use crate::kv::redis::response::End;
 use crate::net::TestConnection;
 use crate::redis::acceptor::{Acceptor, new_server};
 use crate::redis::pubsub::notifier::Notifier;
@@ -231,16 +232,6 @@ fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
          +OK +QUEUED +QUEUED *2 :3 $1 3 $1 3"
     );
     assert_eq!(node.log().len(), logged + 1);
-    ask(
-        &mut node,
-        client,
-        "MULTI;DEL a;EXEC;MULTI;DEL b;EXEC;MULTI;INCR n;EXEC",
-    );
-    assert_eq!(
-        node.log().len(),
-        logged + 3,
-        "deletes share a request with growth"
-    );
 }
 
 #[test]
@@ -263,6 +254,85 @@ fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
     assert_eq!(
         node.receive(other).unwrap(),
         b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"
+    );
+}
+
+#[test]
+fn scripts_share_a_request_with_transactions_and_commands() {
+    let mut node = FakeNode::new();
+    let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
+    let waker = Multiplexer::new(1, "").unwrap().waker().unwrap();
+    let acceptor = Acceptor {
+        server: Arc::new(new_server(frontend, Arc::new(Notifier::new(waker)))),
+        threads: Vec::new(),
+    };
+    let mut client = TestConnection::new(&acceptor, &mut node).unwrap();
+    let commands = "MULTI;EVAL return 0;EXEC;SCRIPT LOAD return;PING;FCALL f 0;DEL a;";
+    client.send(commands.replace(';', "\r\n").repeat(100).as_bytes());
+    client.hear(&mut node);
+    let task = (acceptor.server.router.groups.lock().remove(0).tasks).remove(0);
+    assert_eq!(task.jobs().flat_map(Job::calls).count(), 400);
+}
+
+#[test]
+fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
+    let mut node = FakeNode::new();
+    let host = crate::redis::host_alone(node.context()).unwrap();
+    let mut client = TestConnection::new(&*host, &mut node).unwrap();
+    for (commands, expected) in [
+        ("RPUSH a 1 2 3 4;", ":4 "),
+        (
+            "LPOP a;SET b 1;PING;MULTI;LPOP a;EXEC;MULTI;LPOP a;SET b 1;EXEC;LLEN a;SET b 1;DEL a;",
+            "$1 1 -OOM disk full +PONG +OK +QUEUED *1 $1 2 +OK +QUEUED +QUEUED -OOM disk full \
+             :2 -OOM disk full :1 ",
+        ),
+    ] {
+        client.send(commands.replace(';', "\r\n").as_bytes());
+        while client.hear(&mut node) | host.flush(&mut node) {}
+        let replies = String::from_utf8(client.receive().unwrap()).unwrap();
+        assert_eq!(replies.replace("\r\n", " "), expected);
+        node.is_disk_full = true;
+    }
+}
+
+#[test]
+fn the_reads_after_an_overdue_key_are_repeated_in_order() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "MSET a 1 b 2;SET due 3 PX 10");
+    node.advance(20);
+    let logged = node.log().len();
+    let commands = "GET a;PING;GET due;MULTI;GET b;EXEC;MULTI;GET due;EXEC;GET a";
+    assert_eq!(
+        ask(&mut node, client, commands),
+        "$1 1 +PONG $-1 +OK +QUEUED *1 $1 2 +OK +QUEUED *1 $-1 $1 1"
+    );
+    assert_eq!(node.log().len(), logged + 1);
+}
+
+#[test]
+fn many_reads_are_logged_only_between_writes() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "DEL n");
+    let logged = node.log().len();
+    let outer = "EXISTS n outer;".repeat(100);
+    let inner = "EXISTS n;".repeat(1500);
+    let commands = format!("{outer}INCR n;{inner}DEL n;{outer}");
+    let expected = [":0 ".repeat(100), ":1 ".repeat(1502), ":0 ".repeat(100)].concat();
+    assert_eq!(ask(&mut node, client, &commands), expected.trim_end());
+    assert_eq!(node.log().len(), logged + 1);
+    assert!(!node.log()[logged].1.windows(5).any(|it| it == b"outer"));
+}
+
+#[test]
+fn a_command_after_an_aborted_select_runs_in_the_earlier_database() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    let commands = "WATCH n;INCR n;MULTI;SELECT 1;EXEC;INCR n";
+    assert_eq!(
+        ask(&mut node, client, commands),
+        "+OK :1 +OK +QUEUED *-1 :2"
     );
 }
 

@@ -8,11 +8,13 @@ use parking_lot::Mutex;
 
 use super::Leader;
 use crate::kv::Limits;
+use crate::kv::redis::request;
+use crate::kv::redis::table::GROW;
 use crate::machine::StateMachine;
 use crate::net::{LoginCallback, LoginError, NodeContext, ReplyTo, Service};
 use crate::raft::{Envelope, NodeId};
 use crate::users::ConnectionIdentity;
-use crate::wire::client::{Answer, Request};
+use crate::wire::client::{Answer, Ask, DISK_FULL, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
 /// Executes every request at once. Clones share the store.
@@ -23,6 +25,8 @@ pub(crate) struct FakeNode {
     pub login: Option<ConnectionIdentity>,
     /// On whose behalf the last request was made.
     pub requester: Option<ConnectionIdentity>,
+    /// Whether Redis requests that may add data are refused.
+    pub is_disk_full: bool,
 }
 
 impl FakeNode {
@@ -34,6 +38,7 @@ impl FakeNode {
             ))),
             login: None,
             requester: None,
+            is_disk_full: false,
         }
     }
 
@@ -76,6 +81,12 @@ impl Service for FakeNode {
 
     fn request(&mut self, request: Request, reply: ReplyTo) {
         self.requester = Some(reply.who());
+        if self.is_disk_full
+            && let Ask::Submit(command) = &request.ask
+            && request::Envelope::open(command).is_some_and(|it| it.traits.are(GROW))
+        {
+            return reply.send(Answer::Invalid(DISK_FULL.into()));
+        }
         self.leader.lock().request(request, reply);
     }
 

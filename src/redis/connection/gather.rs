@@ -1,0 +1,289 @@
+//! Takes commands from a connection's backlog until one has to wait. Each gets a local reply, or a
+//! place in the batch.
+
+use std::mem;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::admission::{Verdict, admit};
+use super::login::Confirmation;
+use super::{Connection, IDLE_BACKLOG, batching, observers};
+use crate::kv::redis::request::Call;
+use crate::kv::redis::table::BLOCK;
+use crate::net::LARGE_REQUEST;
+use crate::redis::accounting::{Account, Executed};
+use crate::redis::client::reply_order::ReplyOrder;
+use crate::redis::client::state::{ClientState, ReplyMode};
+use crate::redis::command::Command;
+use crate::redis::handlers::limits::MAX_ARGS;
+use crate::redis::handlers::traced_scripts;
+use crate::redis::pipeline::{Batch, Size, detached};
+use crate::redis::plan::Plan;
+use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
+use crate::redis::pubsub::notifier::Change;
+use crate::resp::Value;
+use crate::wire::handshake::Login;
+
+/// The bytes of local replies after which the client's backpressure is checked again.
+const MAX_GATHERED: usize = 256 << 10;
+
+/// The time after which commands about the node give way to other connections. A short reply can
+/// be slow.
+const MAX_GATHER_TIME: Duration = Duration::from_millis(5);
+
+/// What a connection does with what it has gathered. Except for the first, the batch is empty.
+pub enum Next {
+    /// Run the batch, unless it is empty.
+    Batch,
+    /// Run a command that cannot be part of a batch.
+    Alone(Plan, Vec<Bytes>),
+    LogIn(Login),
+    Confirm(Command),
+    AwaitUnpause,
+    /// Wait until earlier subscription commands have their replies.
+    AwaitSubscriptions,
+}
+
+pub struct Gathered {
+    pub since: Instant,
+    pub batch: Batch,
+    pub order: ReplyOrder,
+    /// The batch's first command, for the slow log.
+    pub first_args: Vec<Bytes>,
+    /// The memory of the local replies within the batch's transactions.
+    known_bytes: usize,
+}
+
+impl Gathered {
+    pub fn new(since: Instant) -> Self {
+        Self {
+            since,
+            batch: Batch::default(),
+            order: ReplyOrder::default(),
+            first_args: Vec::new(),
+            known_bytes: 0,
+        }
+    }
+
+    /// Sends the local replies. The batch must be empty.
+    pub fn send_local(&mut self, client: &ClientState) {
+        let local = &mut self.order.local;
+        if !local.is_empty() {
+            client.info.conn.say(|buffer| buffer.append(local));
+        }
+    }
+}
+
+impl Connection {
+    /// `confirmation` counts for the first command.
+    pub(super) fn gather(
+        &mut self,
+        mut confirmation: Option<Confirmation>,
+        gathered: &mut Gathered,
+    ) -> Next {
+        while gathered.order.local.len() + gathered.known_bytes < MAX_GATHERED
+            && !self.client.is_closing
+            && !self.backlog.is_empty()
+        {
+            if let Break(next) = self.gather_first(confirmation.take(), gathered) {
+                return next;
+            }
+        }
+        Next::Batch
+    }
+
+    fn gather_first(
+        &mut self,
+        confirmation: Option<Confirmation>,
+        gathered: &mut Gathered,
+    ) -> ControlFlow<Next> {
+        let args = &self.backlog[0];
+        let command = Command::find(args);
+        let unconfirmed = self.client.info.unconfirmed.weight();
+        if unconfirmed > 0 {
+            if !gathered.batch.is_empty() {
+                return Break(Next::Batch);
+            }
+            let may_overtake = command.as_ref().is_ok_and(|it| it.changes_subscriptions());
+            if unconfirmed >= MAX_UNCONFIRMED || !may_overtake {
+                return Break(Next::AwaitSubscriptions);
+            }
+        }
+        let authenticator = &mut self.authenticator;
+        let plan = match admit(&mut self.client, authenticator, command, args, confirmation) {
+            Verdict::Run(command) => return self.run_first(command, gathered),
+            Verdict::Queue(command) => self.queue_first(command, gathered.since).into(),
+            Verdict::Refuse(error) => error.into(),
+            // The command is admitted again once the batch has its replies.
+            _ if !gathered.batch.is_empty() => return Break(Next::Batch),
+            Verdict::Confirm(command) => return Break(Next::Confirm(command)),
+            Verdict::Pause => return Break(Next::AwaitUnpause),
+            Verdict::Close(error) => Plan::Close(error),
+            Verdict::Disconnect(why) => Plan::handoff(move |responder| responder.close(why)),
+        };
+        self.finish_first(plan, None, gathered)
+    }
+
+    /// Runs the backlog's first command, unless it has to wait for the batch.
+    fn run_first(&mut self, command: Command, gathered: &mut Gathered) -> ControlFlow<Next> {
+        let client = &mut self.client;
+        let args = &mut self.backlog[0];
+        let traced = traced_scripts::wanted(client, command);
+        let is_independent = traced.is_none() && batching::is_independent(client, command, args);
+        let size = batching::size(client, command, args);
+        if !(gathered.batch.is_empty() || is_independent && gathered.batch.has_room_for(size)) {
+            return Break(Next::Batch);
+        }
+        self.may_block = !is_independent && command.spec.is(BLOCK);
+        // A blocked command would keep the buffer that it shares. A large one has its own.
+        if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
+            *args = detached(args);
+        }
+        observers::admitted(client, command, args, gathered.since);
+        observers::running(client, command, args, traced.is_some());
+        let mut executed = Executed {
+            label: command.label(args),
+            queued: Vec::new(),
+        };
+        if is_independent && command.is_of_store() {
+            let args = self.start_first(executed, gathered);
+            self.add_call(self.client.call(args), size, gathered);
+            return Continue(());
+        }
+        let plan = match traced {
+            Some(wanted) => traced_scripts::plan(client, args, wanted),
+            None => command.plan(client, args),
+        };
+        if command.spec.name == "exec" {
+            executed.queued = mem::take(&mut self.queued);
+        } else if client.queue.is_none() {
+            self.queued = Vec::new();
+        }
+        match plan {
+            Plan::Call(call) => {
+                self.start_first(executed, gathered);
+                self.add_call(call, size, gathered);
+            }
+            Plan::Transaction(transaction, tail) => {
+                self.start_first(executed, gathered);
+                let known = transaction.exec.known.iter();
+                gathered.known_bytes += known.map(|(_, it)| it.weight()).sum::<usize>();
+                gathered.batch.add_transaction(transaction, tail, size);
+            }
+            Plan::LogIn(login) => return Break(Next::LogIn(login)),
+            plan => self.finish_first(plan, Some(executed), gathered)?,
+        }
+        let has_time = || gathered.since.elapsed() < MAX_GATHER_TIME;
+        if is_independent || gathered.batch.is_empty() && has_time() {
+            Continue(())
+        } else {
+            Break(Next::Batch)
+        }
+    }
+
+    /// Adds the backlog's first command to the open transaction, and returns its reply.
+    fn queue_first(&mut self, command: Command, now: Instant) -> Value {
+        let args = &self.backlog[0];
+        observers::admitted(&mut self.client, command, args, now);
+        let queue = self.client.queue.get_or_insert_default();
+        let reply = queue.add(command, args);
+        if !queue.is_broken {
+            self.queued.push(command.label(args));
+        }
+        reply
+    }
+
+    /// Takes the backlog's first command, which the store will answer as part of the batch.
+    fn start_first(&mut self, executed: Executed, gathered: &mut Gathered) -> Vec<Bytes> {
+        let args = self.take_first();
+        if gathered.batch.is_empty() {
+            // Copying millions of words for the slow log would stall the event loop.
+            gathered.first_args = args[..args.len().min(MAX_ARGS)].to_vec();
+            let expected = self.expected_commands();
+            self.started.commands.reserve_exact(expected);
+        }
+        self.started.add(executed);
+        (gathered.order).reserve(self.client.reply_mode != ReplyMode::All);
+        self.advance_reply_mode();
+        args
+    }
+
+    fn add_call(&self, call: Call<Bytes>, size: Size, gathered: &mut Gathered) {
+        (gathered.batch).add_call(call, size, self.expected_commands());
+    }
+
+    /// The room to reserve for a batch whose first command was just taken.
+    fn expected_commands(&self) -> usize {
+        IDLE_BACKLOG.min(1 + self.backlog.len())
+    }
+
+    /// Takes the backlog's first command, which adds no job to the batch. It was not `executed` if
+    /// it was refused or queued.
+    fn finish_first(
+        &mut self,
+        plan: Plan,
+        executed: Option<Executed>,
+        gathered: &mut Gathered,
+    ) -> ControlFlow<Next> {
+        let args = self.take_first();
+        let is_unconfirmed = gathered.batch.is_empty() && self.client.info.unconfirmed.weight() > 0;
+        let change: Change = match plan {
+            Plan::Reply(value) if is_unconfirmed => Box::new(|_| vec![value]),
+            Plan::Subscriptions(change) => change,
+            Plan::Reply(value) => {
+                self.answer(&value, gathered);
+                self.account(executed, &args, gathered.since, &value);
+                let slow_log = &self.client.server.records.slow_log;
+                slow_log.record(&self.client.info, gathered.since, &args, 0);
+                return Continue(());
+            }
+            plan => {
+                assert!(gathered.batch.is_empty(), "the plan would overtake a batch");
+                if let Some(executed) = executed {
+                    self.started.add(executed);
+                }
+                return Break(Next::Alone(plan, args));
+            }
+        };
+        // The notifier thread will write the next replies.
+        gathered.send_local(&self.client);
+        let bytes = args.iter().map(|arg| arg.len() + 64).sum();
+        self.account(executed, &args, Instant::now(), &Value::OK);
+        confirmations::submit(&self.client, bytes, change);
+        self.advance_reply_mode();
+        Continue(())
+    }
+
+    /// Adds a local reply.
+    fn answer(&mut self, value: &Value, gathered: &mut Gathered) {
+        let out = &mut gathered.order.local;
+        if self.client.reply_mode == ReplyMode::All {
+            value.write(self.client.version, out);
+        }
+        // An `EXEC` may have recorded reads before it was aborted. The reads of a batch hold
+        // invalidations back until its last reply.
+        if let Some(tracking) = &self.client.tracking
+            && gathered.batch.is_empty()
+        {
+            tracking.answered(out);
+        }
+        self.advance_reply_mode();
+    }
+
+    /// Enters a local reply into the statistics.
+    fn account(&self, executed: Option<Executed>, args: &[Bytes], since: Instant, reply: &Value) {
+        let account = Account {
+            records: &self.client.server.records,
+            client: &self.client.info,
+            args,
+            since,
+        };
+        if let Some(executed) = executed {
+            account.replied_locally(&executed, reply);
+        } else if let Value::Error(_) = reply {
+            account.refused(Command::named(&args[0]).map(|it| it.label(args)), reply);
+        }
+    }
+}

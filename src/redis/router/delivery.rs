@@ -1,0 +1,248 @@
+//! Passes the results of a request on to its tasks, and resends what the store has not executed.
+//!
+//! A client's commands stay in order because results count only up to the first unfinished job.
+//! After such a job, a logged request executes nothing. A query goes on, but its later reads are
+//! repeated: they must not see an older state than the unfinished one will.
+
+use std::mem;
+use std::sync::atomic::Ordering;
+
+use super::local::LocalRead;
+use super::window::units;
+use super::{Router, Sent, Sink, Task, only_reply};
+use crate::client::{Cause, Error};
+use crate::kv::policy::cluster_version;
+use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::table::{SLOW, WRITE};
+use crate::kv::{RESPONSE_LOST, Reply};
+use crate::net::Replies;
+use crate::net::requests::Outcome;
+use crate::redis::errors::{cluster_error, failed, unexpected_reply};
+use crate::redis::legacy;
+use crate::redis::pipeline::is_transaction;
+use crate::resp::{Failure, Value};
+
+impl Task {
+    /// Ends the task with an error for each remaining command or transaction.
+    pub fn fail(self, error: Value, replies: &mut Replies) {
+        let count = self.all_jobs().map(units).sum();
+        match self.sink {
+            Sink::Client(responder) => {
+                // A transaction that changes the database is the only job of its batch.
+                self.exec.abort(responder.client());
+                responder.send(&vec![error; count], replies);
+            }
+            Sink::Callback(then, _) => then(Err(error), replies),
+        }
+    }
+
+    /// Removes the steps that the result answers. Returns whether that finishes the job.
+    fn advance(&mut self, result: &JobResult) -> bool {
+        if !matches!(result.end, End::Stopped | End::Overdue) || self.is_attached {
+            return true;
+        }
+        let done = result.replies.len().min(self.job.steps.len());
+        self.job.steps.drain(..done);
+        // Even an empty transaction is resent: its watched keys were not checked.
+        self.job.steps.is_empty() && !is_transaction(&self.job)
+    }
+}
+
+impl Router {
+    pub(super) fn distribute(
+        &self,
+        tasks: Vec<Task>,
+        sent: Sent,
+        reply: Reply,
+        replies: &mut Replies,
+    ) {
+        let relayed = tasks.iter().flat_map(|task| {
+            let is_relayed = matches!(task.sink, Sink::Client(_));
+            task.jobs().map(move |_| is_relayed)
+        });
+        let relayed: Vec<bool> = relayed.collect();
+        let is_relayed = |place| relayed.get(place) == Some(&true);
+        let results = match response::decode_for(&reply, is_relayed) {
+            Some(results) => Some(results),
+            None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
+        };
+        let Some(results) = results.filter(|results| results.len() == relayed.len()) else {
+            for task in tasks {
+                task.fail(unexpected_reply("wrong reply type"), replies);
+            }
+            return;
+        };
+        let is_left_out = |result: &JobResult| {
+            sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty()
+        };
+        let revision = results[0].revision;
+        // Only the first job has had the whole budget of a brief query.
+        let mut local = is_left_out(&results[0]).then_some(LocalRead::At(revision));
+        let mut results = results.into_iter();
+        for mut task in tasks {
+            task.local = local.take();
+            // A read has the revision of some other write.
+            if let Some(tracking) = task.tracking.as_ref().filter(|_| sent.0 & WRITE != 0) {
+                tracking.has_written(revision);
+            }
+            let mut own = results.by_ref().take(1 + task.joined);
+            let counted = own.by_ref().inspect(|result| {
+                if !is_left_out(result) {
+                    self.count(sent, outcome_of_job(result));
+                }
+            });
+            self.deliver_all(task, counted, replies);
+            own.for_each(drop);
+        }
+    }
+
+    /// Handles a request that failed as a whole.
+    pub fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
+        if error.refusal() == Some(Cause::ResponseLost) {
+            let why = format!("{RESPONSE_LOST}; the command may have been executed");
+            return task.fail(failed(Failure::Unknown, why), replies);
+        }
+        let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
+        // Such a task was not executed, and has only shared a batch with the suspect.
+        if is_withdrawn && task.is_harmless() {
+            return self.run_and_wake(task);
+        }
+        let is_definite = matches!(error, Error::No { .. } | Error::Denied { .. });
+        if !is_definite || task.responder().is_none() || is_withdrawn {
+            return task.fail(cluster_error(error), replies);
+        }
+        // One unit may be at fault. For example, a full disk still accepts deletes.
+        let count: usize = task.jobs().map(units).sum();
+        task.max_units = count.div_ceil(2);
+        if count > 1 {
+            return self.run_and_wake(task);
+        }
+        self.fail_job(task, cluster_error(error), replies);
+    }
+
+    /// Answers the first job with an error, and goes on with the later ones.
+    pub(super) fn fail_job(&self, task: Task, error: Value, replies: &mut Replies) {
+        let Some(responder) = task.responder() else {
+            return task.fail(error, replies);
+        };
+        task.exec.abort(responder.client());
+        let errors = vec![error; units(&task.job)];
+        self.finish_job(task, errors, replies);
+    }
+
+    /// Sends a client the last replies of its first job, and goes on with the later ones.
+    pub(super) fn finish_job(&self, mut task: Task, values: Vec<Value>, replies: &mut Replies) {
+        task.is_logged = false;
+        if task.next_job() {
+            self.resume(task, values);
+        } else if let Sink::Client(responder) = task.sink {
+            responder.send(&values, replies);
+        }
+    }
+
+    /// Passes on the result of the task's first job, and sends what remains of the task.
+    pub fn deliver(&self, task: Task, result: JobResult, replies: &mut Replies) {
+        self.deliver_all(task, [result], replies);
+    }
+
+    fn deliver_all(
+        &self,
+        mut task: Task,
+        results: impl IntoIterator<Item = JobResult>,
+        replies: &mut Replies,
+    ) {
+        task.is_logged = false;
+        task.max_units = task.max_units.saturating_mul(2);
+        let mut values = Vec::new();
+        for mut result in results {
+            self.records.stats.count_lookups(result.lookups);
+            (self.last_revision).fetch_max(result.revision, Ordering::SeqCst);
+            if self.must_stream(&mut task, &result, values.len()) {
+                result.replies.pop();
+                task.job.steps.drain(..result.replies.len());
+                append(&mut values, result.replies);
+                return self.retry_as_stream(task, &values);
+            }
+            if !task.advance(&result) {
+                if result.end == End::Overdue {
+                    self.prepare_expiry(&mut task);
+                }
+                append(&mut values, result.replies);
+                break;
+            }
+            match task.sink {
+                Sink::Callback(then, earlier) => {
+                    result.replies.splice(..0, earlier);
+                    return then(Ok(result), replies);
+                }
+                Sink::Client(ref responder) if result.end == End::Committed => {
+                    let exec = mem::take(&mut task.exec);
+                    values.push(exec.commit(result.replies, responder.version()));
+                }
+                Sink::Client(ref responder) if result.end == End::Aborted => {
+                    task.exec.abort(responder.client());
+                    values.push(only_reply(Ok(result)));
+                }
+                Sink::Client(_) => append(&mut values, result.replies),
+            }
+            if !task.next_job() {
+                return self.finish_job(task, values, replies);
+            }
+        }
+        self.resume(task, values);
+    }
+
+    /// Makes the next attempt of a read follow a log entry, at whose time overdue keys are missing.
+    fn prepare_expiry(&self, task: &mut Task) {
+        // Every replica would run a logged read.
+        let is_v7 = self.version.last() >= cluster_version::DATABASES;
+        if task.needs() & SLOW != 0 && is_v7 && self.forwarder.node().is_some() {
+            task.local = Some(LocalRead::AfterWrite);
+        } else {
+            task.is_logged = true;
+        }
+    }
+
+    fn resume(&self, mut task: Task, values: Vec<Value>) {
+        match &mut task.sink {
+            Sink::Callback(_, earlier) => earlier.extend(values),
+            Sink::Client(responder) => {
+                responder.send_partial(&values);
+                // The rest of a pipeline must not run after a command that got no reply.
+                if responder.connection().is_cut() {
+                    return;
+                }
+                if !responder.has_room() {
+                    responder.release_words();
+                    self.paused.lock().push(task);
+                    // The client may have caught up just after the event loop looked.
+                    return (self.context.wake)();
+                }
+            }
+        }
+        self.run_and_wake(task);
+    }
+}
+
+/// Saves an allocation for a batch of one job.
+fn append(values: &mut Vec<Value>, more: Vec<Value>) {
+    if values.is_empty() {
+        *values = more;
+    } else {
+        values.extend(more);
+    }
+}
+
+/// A job counts as refused if any of its commands was. Only the error codes show a refusal.
+fn outcome_of_job(result: &JobResult) -> Outcome {
+    let refusal = |reply: &Value| match reply {
+        Value::Error(text) if text.starts_with("NOPERM ") => Some(Outcome::Denied),
+        Value::Error(text) if text.starts_with("OOM ") => Some(Outcome::Refused),
+        _ => None,
+    };
+    result
+        .replies
+        .iter()
+        .find_map(refusal)
+        .unwrap_or(Outcome::Ok)
+}

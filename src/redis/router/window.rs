@@ -1,0 +1,120 @@
+//! Chooses the part of a client's batch that goes into its next request: the *window*.
+//!
+//! The window always begins with the first command that has no reply, and only one is in flight,
+//! because separate requests could overtake each other. It is measured in *units*, which are the
+//! commands and transactions that each get one reply.
+
+use std::iter;
+
+use bytes::Bytes;
+
+use super::{Router, Sink, Task};
+use crate::kv::policy::cluster_version;
+use crate::kv::redis::request::{Job, Step};
+use crate::kv::redis::table::WRITE;
+use crate::redis::pipeline::{Part, is_transaction};
+
+/// More reads than this before a batch's first write, or after its last, are sent as a query. That
+/// costs a round trip but no commit, and spares the replicas their execution.
+const FEW_READS: usize = 64;
+
+pub(super) fn units(job: &Job) -> usize {
+    if is_transaction(job) {
+        1
+    } else {
+        job.steps.len()
+    }
+}
+
+/// For each unit of the job, whether it writes.
+fn writes(job: &Job) -> impl DoubleEndedIterator<Item = bool> {
+    let is_write = |step: &Step<Bytes>| match step {
+        Step::Call(call) => call.flags().is_some_and(|it| it & WRITE != 0),
+        Step::Effects(_) => true,
+    };
+    (0..units(job)).map(move |place| {
+        if is_transaction(job) {
+            job.steps.iter().any(is_write)
+        } else {
+            is_write(&job.steps[place])
+        }
+    })
+}
+
+impl Task {
+    /// The jobs that have no result yet.
+    pub(super) fn all_jobs(&self) -> impl DoubleEndedIterator<Item = &Job> + Clone {
+        iter::once(&self.job).chain(self.later.iter().map(|it| &it.job))
+    }
+
+    /// The jobs of the window.
+    pub(super) fn jobs(&self) -> impl Iterator<Item = &Job> + Clone {
+        self.all_jobs().take(1 + self.joined)
+    }
+
+    pub(super) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
+        let joined = self.later.iter_mut().take(self.joined);
+        iter::once(&mut self.job).chain(joined.map(|it| &mut it.job))
+    }
+
+    /// Goes on to the next job. Returns false if there is none.
+    pub(super) fn next_job(&mut self) -> bool {
+        let Some(next) = self.later.pop_front() else {
+            return false;
+        };
+        self.job = next.job;
+        self.exec = next.exec;
+        self.joined = self.joined.saturating_sub(1);
+        true
+    }
+
+    /// The number of units up to the first cut that [`FEW_READS`] asks for.
+    fn units_before_cut(&self) -> usize {
+        let count: usize = self.all_jobs().map(units).sum();
+        if count.min(self.max_units) <= FEW_READS || self.is_logged {
+            return count;
+        }
+        let all = || self.all_jobs().flat_map(writes);
+        let leading = all().take_while(|is_write| !is_write).count();
+        if leading > FEW_READS {
+            return leading;
+        }
+        let trailing = all().rev().take_while(|is_write| !is_write).count();
+        count - if trailing > FEW_READS { trailing } else { 0 }
+    }
+
+    /// Makes the first `count` units the window. Splits the job in which they end.
+    fn set_window(&mut self, mut count: usize) {
+        let mut last = &mut self.job;
+        self.joined = 0;
+        for next in &mut self.later {
+            if count <= units(last) {
+                break;
+            }
+            count -= units(last);
+            last = &mut next.job;
+            self.joined += 1;
+        }
+        if count < units(last) {
+            let rest = Part::pipeline(last.steps.split_off(count));
+            // Repeated splits would otherwise keep the capacity of each longer job.
+            last.steps.shrink_to_fit();
+            self.later.insert(self.joined, rest);
+        }
+    }
+}
+
+impl Router {
+    pub(super) fn choose_window(&self, task: &mut Task) {
+        if matches!(task.sink, Sink::Callback(..)) {
+            return;
+        }
+        let mut count = task.units_before_cut().min(task.max_units);
+        // Earlier cluster versions limit a request differently, or have no Redis requests.
+        let can_join = || (self.version).has_reached(cluster_version::BUDGET, &self.context);
+        if !task.later.is_empty() && (task.local.is_some() || !can_join()) {
+            count = count.min(units(&task.job));
+        }
+        task.set_window(count);
+    }
+}
