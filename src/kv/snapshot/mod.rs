@@ -158,6 +158,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Whether replicas compare this state by XXH3 instead of SHA-256.
+    pub(crate) fn has_xxh3_digest(&self) -> bool {
+        self.version >= cluster_version::ISOLATION
+    }
+
     pub(super) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut out = Writer(BufWriter::with_capacity(BUFFER, out));
         let result = out.state(self);

@@ -9,14 +9,17 @@
 //! A replica that has installed a snapshot has the leader's state, right or wrong. Its digest does
 //! not count towards that majority until all members have had equal digests, or it restarts.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::digests::Results;
 use super::handshake::check_claimant;
+use crate::kv;
 use crate::latency::FIRST_BYTES;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
@@ -122,7 +125,7 @@ impl Verifier {
                 Pace::under(shared.replica().copy_pressure(resident))
             }
         };
-        let mut out = Throttled::new(Hasher(Context::new(&SHA256)), shared.clock(), pace);
+        let mut out = Throttled::new(Hasher::of(&state), shared.clock(), pace);
         if S::write_snapshot(&state, &mut out).is_err() {
             if !shared.is_stopping() {
                 log::warn!(
@@ -222,20 +225,42 @@ fn agreed(digests: &BTreeMap<NodeId, u64>, members: &Configuration) -> Option<u6
     candidates.find(|digest| members.has_quorum(|voter| digests.get(&voter.id) == Some(digest)))
 }
 
-/// SHA-256, because a CRC is blind to changes in values that end with their own CRC.
-struct Hasher(Context);
+/// Not a CRC, which is blind to changes in values that end with their own CRC.
+enum Hasher {
+    Sha256(Box<Context>),
+    Xxh3(Box<Xxh3Default>),
+}
 
 impl Hasher {
+    /// The checkpoint decides, because the node's cluster version may have risen since. The version
+    /// of another state machine does not show whether all members know XXH3.
+    fn of(state: &dyn Any) -> Self {
+        let store = state.downcast_ref::<kv::Snapshot>();
+        if store.is_some_and(kv::Snapshot::has_xxh3_digest) {
+            Self::Xxh3(Box::new(Xxh3Default::new()))
+        } else {
+            Self::Sha256(Box::new(Context::new(&SHA256)))
+        }
+    }
+
     fn finish(self) -> u64 {
-        let hash = self.0.finish();
-        let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
-        gauge::shorten(u64::from_be_bytes(*first))
+        gauge::shorten(match self {
+            Self::Sha256(context) => {
+                let hash = context.finish();
+                let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+                u64::from_be_bytes(*first)
+            }
+            Self::Xxh3(hasher) => hasher.digest(),
+        })
     }
 }
 
 impl io::Write for Hasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
+        match self {
+            Self::Sha256(context) => context.update(bytes),
+            Self::Xxh3(hasher) => hasher.update(bytes),
+        }
         Ok(bytes.len())
     }
 
@@ -247,6 +272,26 @@ impl io::Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::At;
+
+    #[test]
+    fn the_digest_is_sha_256_before_cluster_version_8() {
+        let mut store = kv::Kv::new(kv::Limits::default());
+        for level in 2..=8 {
+            let index = u64::from(level);
+            store.apply(
+                At { index, time_ms: 0 },
+                &kv::Command::Raise { level }.to_bytes(),
+            );
+            let mut hasher = Hasher::of(&store.snapshot());
+            io::Write::write_all(&mut hasher, b"abc").unwrap();
+            let expected = match level {
+                8 => xxhash_rust::xxh3::xxh3_64(b"abc"),
+                _ => 0xba78_16bf_8f01_cfea,
+            };
+            assert_eq!(hasher.finish(), gauge::shorten(expected), "at {level}");
+        }
+    }
 
     #[test]
     fn only_a_majority_of_all_voters_decides_which_digest_is_right() {
