@@ -1,6 +1,7 @@
 //! The [`StateMachine`] trait: implement it to replicate any deterministic state.
 
 mod events;
+pub(crate) mod speculation;
 
 use std::io;
 use std::sync::Arc;
@@ -176,6 +177,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.
+    /// The leader may keep it for many [evaluations](Self::evaluate).
     fn copy(&self) -> Option<Self>
     where
         Self: Sized,
@@ -416,6 +418,8 @@ pub struct Resources {
     pub(crate) user_commands: Option<Decoder>,
     /// `None` unless the state machine is the store.
     pub(crate) caches: Option<Caches>,
+    /// `None` unless the state machine is the store.
+    pub(crate) speculation: Option<speculation::Factory>,
 }
 
 /// The data that a state machine can evict when a member is short of memory.

@@ -72,6 +72,9 @@ pub enum Outgoing {
     Query(Bytes),
     /// The body of a Redis request that writes.
     Write(Bytes),
+    /// The same with scripts, from cluster version 8. If they change nothing, the result may have
+    /// the revision of another write, as that of a query does.
+    Scripts(Bytes),
     /// The body of an etcd request that writes.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
@@ -155,6 +158,7 @@ impl Forwarder {
             Outgoing::Native(request) => dispatcher.begin_for(principal, now, request, pending),
             Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, pending),
             Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, pending),
+            Outgoing::Scripts(body) => dispatcher.begin_scripts(principal, now, body, pending),
             #[cfg(feature = "cli")]
             Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, pending),
             #[cfg(feature = "cli")]

@@ -1,114 +1,216 @@
 //! The `evaluate` thread, on which the leader runs scripts before they enter the log.
 //!
-//! A round copies the state machine, applies the log's unapplied entries to the copy, and then
-//! evaluates the queued commands one after the other. It holds no lock meanwhile, so heartbeats,
-//! commits and reads go on. The replica [reserves](super::replica::evaluation) the end of the log.
+//! A round brings the speculative [`state`] to the end of the log, and then evaluates the queued
+//! commands in it, one after the other. It holds no lock meanwhile, so heartbeats, commits and
+//! reads go on. The replica [reserves](super::replica::evaluation) the end of the log.
+//!
+//! The next round reuses the state only if all results have entered the log exactly as they were
+//! evaluated. Otherwise it starts from a new copy of the state machine.
 
+mod state;
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::NodeError;
-use super::replica::evaluation::Round;
+use super::replica::apply_batch::Prepared;
+use super::replica::evaluation::{Round, Verdict};
 use super::runtime::sync::{self, Mutex, Nudger};
 use super::shared::Shared;
-use crate::machine::{At, StateMachine};
-use crate::raft::Payload;
+use crate::machine::StateMachine;
+use crate::machine::speculation::{Copied, Evaluation, Factory, Options, Progress, Speculation};
+use state::State;
 
 /// After this time a round takes no further command, because other writes wait for it.
 const ROUND_TIME: Duration = Duration::from_millis(20);
-/// How often the thread looks whether the pause of a user with slow scripts has ended.
-const PAUSE_POLL: Duration = Duration::from_millis(10);
+/// How often the thread looks whether a user's pause has ended, or the state is to be dropped.
+const POLL: Duration = Duration::from_millis(10);
+/// For this long after a state was lost, evaluations keep a backup. In a full store many scripts
+/// fail, and each would otherwise make the next repeat all unapplied entries.
+const BACKUP_TIME: Duration = Duration::from_secs(1);
 
-/// Wakes the thread, once it runs.
-#[derive(Default)]
-pub(super) struct Signal(Mutex<Option<Nudger>>);
+/// Finds the store in a state machine.
+pub(super) type StoreOf<S> = fn(&S) -> &dyn Any;
 
-impl Signal {
+/// What the evaluator keeps between rounds.
+pub(super) struct Evaluator<S> {
+    /// `None` until the thread runs.
+    nudger: Mutex<Option<Nudger>>,
+    /// `None` during a round.
+    state: Mutex<Option<State>>,
+    /// The uptime at which [`BACKUP_TIME`] ends.
+    backups_until: Mutex<Duration>,
+    /// Only the simulator, whose machine wraps the store, changes this.
+    pub store_of: Mutex<StoreOf<S>>,
+}
+
+impl<S: StateMachine> Evaluator<S> {
+    pub fn new() -> Self {
+        let store_of: StoreOf<S> = |machine| machine;
+        Self {
+            nudger: Mutex::new(None),
+            state: Mutex::new(None),
+            backups_until: Mutex::new(Duration::ZERO),
+            store_of: Mutex::new(store_of),
+        }
+    }
+
     pub fn wake(&self) {
-        if let Some(nudger) = &*self.0.lock() {
+        if let Some(nudger) = &*self.nudger.lock() {
             nudger.nudge();
+        }
+    }
+
+    fn copy(&self, machine: &S, factory: Option<Factory>) -> Option<Box<dyn Speculation>> {
+        let store_of = *self.store_of.lock();
+        match factory.and_then(|it| (it.0)(store_of(machine))) {
+            Some(own) => Some(own),
+            None => Some(Box::new(Copied(machine.copy()?))),
         }
     }
 }
 
 /// A round whose results are not logged yet.
-pub struct Evaluated {
+pub struct Evaluated(AssertUnwindSafe<Results>);
+
+struct Results {
     round: Round,
-    results: Vec<Bytes>,
-    /// How long each result took.
+    verdicts: Vec<Verdict>,
+    /// How long each verdict took.
     times: Vec<Duration>,
+    /// `None` if it is lost. The lock only keeps [`Evaluated`] `Sync`, as it was released.
+    state: Mutex<Option<State>>,
 }
 
-/// Implements [`Shared::begin_evaluation`].
-pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
+/// Begins a round on the kept state, or else on a new copy. Drops a state that should not stay,
+/// even if there is nothing to evaluate.
+fn begin_round<S: StateMachine>(shared: &Shared<S>) -> Option<(State, Round)> {
+    let kept = shared.evaluator.state.lock().take();
+    if let Some(state) = kept {
+        let now = shared.uptime();
+        let mut replica = shared.replica_now();
+        if state.should_stay(&replica, now) {
+            let round = replica.begin_round(state.index());
+            drop(replica);
+            let Some(round) = round else {
+                *shared.evaluator.state.lock() = Some(state);
+                return None;
+            };
+            return Some((state, round));
+        }
+        // Freeing the state can take long.
+        drop(replica);
+    }
     if !shared.replica().awaits_evaluation() {
         return None;
     }
     // Under the machine's lock, the log cannot lose the entries that the copy lacks.
-    let (mut copy, mut round) = shared.execution.with_position(|machine, applied| {
-        let copy = machine.copy()?;
-        Some((copy, shared.update(|replica| replica.begin_round(applied))?))
-    })?;
-    for entry in &round.unapplied {
-        if let Payload::Command(command) = &entry.payload {
-            copy.apply(
-                At {
-                    index: entry.id.index,
-                    time_ms: entry.time_ms,
-                },
-                command,
-            );
-        }
-    }
-    let (began, mut results, mut times) = (shared.uptime(), Vec::new(), Vec::new());
-    for (index, (_, command)) in (round.last.index + 1..).zip(&round.commands) {
-        let at = At {
-            index,
-            time_ms: round.time_ms,
-        };
-        let before = shared.uptime();
-        // A result that the gate refuses would stop every follower.
-        let mut parts = copy.evaluate_in_parts(at, command);
-        if parts.iter().any(|it| shared.execution.gate()(it).is_err()) {
-            parts.clear();
-        }
-        let result = parts.pop().unwrap_or_else(|| command.clone());
-        times.push(shared.uptime() - before);
-        results.push(result.clone());
-        if !parts.is_empty() {
-            round.parts = parts;
-            break;
-        }
-        if results.len() == round.commands.len() || shared.uptime() - began > ROUND_TIME {
-            break;
-        }
-        copy.apply(at, &result);
-    }
-    Some(Evaluated {
-        round,
-        results,
-        times,
+    shared.execution.with_position(|machine, applied| {
+        let resources = machine.resources().unwrap_or_default();
+        let copy = shared.evaluator.copy(machine, resources.speculation)?;
+        let round = shared.replica_now().begin_round(applied)?;
+        let state = State::new(copy, round.term, applied, resources.memory_limit);
+        Some((state, round))
     })
+}
+
+/// Implements [`Shared::begin_evaluation`].
+pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
+    let (mut state, mut round) = begin_round(shared)?;
+    let deadline = shared.uptime() + round.time_left;
+    state.catch_up(&round.unapplied);
+    let began = shared.uptime();
+    let keeps_backup = began < *shared.evaluator.backups_until.lock();
+    let mut now = began;
+    let mut verdicts = Vec::with_capacity(round.commands.len());
+    let mut times = Vec::with_capacity(round.commands.len());
+    let mut progress = Progress::Unchanged;
+    for (_, command) in &round.commands {
+        let mut claim = None;
+        // After its deadline a client retries, and would run a slow script again unless the log
+        // has its reply.
+        let mut may_bypass_log = |bytes: usize| {
+            claim = round.memory.claim_unless_short(bytes).ok();
+            claim.is_some() && shared.uptime() < deadline
+        };
+        let options = Options {
+            keeps_backup,
+            may_bypass_log: &mut may_bypass_log,
+        };
+        let evaluation = state.evaluate(round.time_ms, command, options);
+        let mut evaluation = checked(shared, evaluation, command);
+        let before = std::mem::replace(&mut now, shared.uptime());
+        times.push(now - before);
+        progress = evaluation.progress;
+        let result = evaluation.commands.pop();
+        round.parts = evaluation.commands;
+        let is_last = progress == Progress::Lost
+            || !round.parts.is_empty()
+            || times.len() == round.commands.len()
+            || now - began > ROUND_TIME;
+        // The last result must not wait for this. The next round finds it in the log.
+        if let (Some(result), Progress::Unchanged, false) = (&result, progress, is_last) {
+            state.apply(round.time_ms, result);
+            now = shared.uptime();
+        }
+        verdicts.push(match evaluation.reply {
+            Some(reply) => Verdict::Read {
+                reply: Prepared::new(reply, claim.flatten()),
+                after: result,
+            },
+            None => Verdict::Write(result.expect("an evaluation without a reply has a command")),
+        });
+        if is_last {
+            break;
+        }
+    }
+    state.end_round(now);
+    if progress == Progress::Lost {
+        *shared.evaluator.backups_until.lock() = now + BACKUP_TIME;
+    }
+    Some(Evaluated(AssertUnwindSafe(Results {
+        round,
+        verdicts,
+        times,
+        state: Mutex::new((progress != Progress::Lost).then_some(state)),
+    })))
+}
+
+/// Replaces an unusable result by the command itself. One that the gate refuses would stop every
+/// follower.
+fn checked<S: StateMachine>(shared: &Shared<S>, result: Evaluation, command: &Bytes) -> Evaluation {
+    let gate = shared.execution.gate();
+    let is_empty = result.commands.is_empty() && result.reply.is_none();
+    if is_empty || result.commands.iter().any(|it| gate(it).is_err()) {
+        return Evaluation::logged(vec![command.clone()], Progress::Lost);
+    }
+    result
 }
 
 /// Implements [`Shared::finish_evaluation`].
 pub fn finish<S: StateMachine>(shared: &Shared<S>, evaluated: Evaluated) {
-    shared.update_and_send(|replica| {
-        replica.charge_round(&evaluated.round, &evaluated.times);
-        replica.finish_round(&evaluated.round, evaluated.results);
+    let Evaluated(AssertUnwindSafe(results)) = evaluated;
+    let state = results.state.lock().take();
+    let is_as_evaluated = shared.update_and_send(|replica| {
+        replica.charge_round(&results.round, &results.times);
+        replica.finish_round(&results.round, results.verdicts)
     });
+    *shared.evaluator.state.lock() = state.filter(|_| is_as_evaluated);
 }
 
 /// Runs until the node stops.
 pub(super) fn run<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError> {
     let (nudger, nudged) = sync::nudges();
-    *shared.evaluator.0.lock() = Some(nudger);
+    *shared.evaluator.nudger.lock() = Some(nudger);
+    let has_state = || shared.evaluator.state.lock().is_some();
     while !shared.is_stopping() {
         if let Some(evaluated) = begin(shared) {
             finish(shared, evaluated);
-        } else if shared.replica().may_await_evaluation() {
-            nudged.wait_for(PAUSE_POLL);
+        } else if has_state() || shared.replica().may_await_evaluation() {
+            nudged.wait_for(POLL);
         } else {
             nudged.wait();
         }

@@ -97,7 +97,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) watches: Inbox<S::Reply>,
     pub(super) stall: Mutex<Stall>,
     pub(super) verification: Verification<S>,
-    pub(super) evaluator: evaluator::Signal,
+    pub(super) evaluator: evaluator::Evaluator<S>,
     pub(super) stages: Stages,
     pub(super) slow_log: SlowLog,
     pub(super) counters: Counters,
@@ -142,7 +142,7 @@ impl<S: StateMachine> Shared<S> {
             backup_status: Mutex::new(None),
             copied: Mutex::new(None),
             verification: Verification::new(),
-            evaluator: evaluator::Signal::default(),
+            evaluator: evaluator::Evaluator::new(),
             stages: Stages::new(sync::now()),
             counters: Counters::default(),
             scheduling: Scheduling::default(),
@@ -154,7 +154,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Locks the replica and advances its clock.
-    fn replica_now(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
+    pub(super) fn replica_now(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
         let mut replica = self.replica.lock();
         // Read under the lock, so that the clock never goes back for the replica.
         replica.clock_shows(self.uptime());

@@ -413,6 +413,8 @@ impl Router {
             Outgoing::Query(request::brief_query(&body))
         } else if needs & WRITE == 0 {
             Outgoing::Query(request::query(&body))
+        } else if needs & SCRIPT == SCRIPT && self.may_bypass_log(&tasks) {
+            Outgoing::Scripts(body.into())
         } else {
             tasks[0].as_write(body)
         };
@@ -429,6 +431,13 @@ impl Router {
                 }
             }
         });
+    }
+
+    /// Whether no task needs a revision of its own, or a reply that its session keeps.
+    fn may_bypass_log(&self, tasks: &[Task]) -> bool {
+        let needs_entry = |it: &Task| it.once.is_some() || it.tracking.is_some() || it.is_logged;
+        !tasks.iter().any(needs_entry)
+            && (self.version).has_reached(cluster_version::ISOLATION, &self.context)
     }
 
     fn can_read_locally(&self) -> bool {

@@ -20,6 +20,7 @@ use crate::users::Principal;
 pub struct RedisRequest {
     body: Bytes,
     is_write: bool,
+    is_sole: bool,
 }
 
 impl RedisRequest {
@@ -48,7 +49,25 @@ impl RedisRequest {
         Some(Self {
             is_write: request.traits()?.are(WRITE),
             body: request.encode().into(),
+            is_sole: false,
         })
+    }
+
+    /// Marks a request with scripts as a front end does from cluster version 8. It then needs no
+    /// log entry if it changes nothing.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub fn as_sole_copy(&self) -> Self {
+        Self {
+            is_sole: request::Traits(self.body[0]).are(table::SCRIPT),
+            ..self.clone()
+        }
+    }
+
+    /// Whether a command has that mark. The network may delay such a command, but not repeat it.
+    #[cfg(feature = "unstable")]
+    pub fn is_sole_copy(command: &[u8]) -> bool {
+        Envelope::open(command).is_some_and(|it| it.is_sole)
     }
 
     /// The names of all commands of the store, including those that only nodes send.
@@ -63,6 +82,9 @@ impl RedisRequest {
             seq,
             lowest_unanswered: seq,
         };
+        if self.is_sole {
+            return numbers.sole_copy(&self.body);
+        }
         numbers.command(&self.body)
     }
 
@@ -75,6 +97,9 @@ impl RedisRequest {
     pub fn begin<T>(self, dispatcher: &mut Dispatcher<T>, now: Duration, context: T) {
         match self.query() {
             Some(query) => dispatcher.begin_query(Principal::Nobody, now, query, context),
+            None if self.is_sole => {
+                dispatcher.begin_scripts(Principal::Nobody, now, self.body, context)
+            }
             None => dispatcher.begin_redis(Principal::Nobody, now, self.body, context),
         }
     }

@@ -142,6 +142,8 @@ enum Write {
     Op(Op),
     /// The body of a Redis request.
     Redis(Bytes),
+    /// The same, sent as the [sole copy](crate::kv::redis::request::SOLE) until it is in doubt.
+    Scripts(Bytes),
     /// The body of an etcd request.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
@@ -166,6 +168,7 @@ impl Write {
         match self {
             Self::Op(op) => ticket.command(op.clone()),
             Self::Redis(body) => numbers.command(body),
+            Self::Scripts(body) => numbers.sole_copy(body),
             #[cfg(feature = "cli")]
             Self::Etcd(body) => crate::kv::etcd::request::command(numbers, body),
             #[cfg(feature = "cli")]
@@ -189,7 +192,7 @@ impl Work {
     fn large_bytes(&self) -> usize {
         let bytes = match self {
             Self::Write(_, Write::Op(op), _) => codec::encoded_len(op),
-            Self::Write(_, Write::Redis(body), _) => body.len(),
+            Self::Write(_, Write::Redis(body) | Write::Scripts(body), _) => body.len(),
             #[cfg(feature = "cli")]
             Self::Write(_, Write::Etcd(body), _) => body.len(),
             #[cfg(feature = "cli")]
@@ -306,6 +309,19 @@ impl<T> Dispatcher<T> {
     /// As [`begin_for`](Self::begin_for), for the body of a Redis request that writes.
     pub(crate) fn begin_redis(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
         let work = Work::Write(user, Write::Redis(body), None);
+        self.begin_work(0, now, (Idempotency::Once, work), context);
+    }
+
+    /// As [`begin_redis`](Self::begin_redis), for a request that needs no log entry if its scripts
+    /// change nothing. Needs cluster version 8.
+    pub(crate) fn begin_scripts(
+        &mut self,
+        user: Principal,
+        now: Duration,
+        body: Bytes,
+        context: T,
+    ) {
+        let work = Work::Write(user, Write::Scripts(body), None);
         self.begin_work(0, now, (Idempotency::Once, work), context);
     }
 
@@ -464,8 +480,11 @@ impl<T> Dispatcher<T> {
     fn failed(&mut self, now: Duration, id: usize, error: Error) {
         if let Some(request) = self.in_flight.get_mut(&id)
             && request.call.withdrawal(&self.routes).is_some()
-            && let Work::Write(principal, write @ Write::Redis(_), Some((issued, ask))) =
-                &mut request.work
+            && let Work::Write(
+                principal,
+                write @ (Write::Redis(_) | Write::Scripts(_)),
+                Some((issued, ask)),
+            ) = &mut request.work
         {
             *write = Write::Inquiry;
             *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
@@ -563,6 +582,13 @@ impl<T> Dispatcher<T> {
         {
             *issued = fresh;
             *ask = Ask::Submit(principal.with_header(&write.command(fresh.ticket)));
+        }
+        if request.call.in_doubt()
+            && let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
+            && let Write::Scripts(body) = &*write
+        {
+            *write = Write::Redis(body.clone());
+            *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
         }
         let ask = match &mut request.work {
             Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),

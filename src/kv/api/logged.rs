@@ -28,7 +28,7 @@ impl<'a> Logged<'a> {
             return Self::Native;
         };
         let opened = match *prefix {
-            redis::request::PREFIX | redis::request::EVALUATED => {
+            redis::request::PREFIX | redis::request::EVALUATED | redis::request::SOLE => {
                 redis::request::Envelope::open(command).map(Self::Redis)
             }
             etcd::request::PREFIX => etcd::request::Envelope::open(command).map(Self::Etcd),

@@ -81,6 +81,11 @@ impl History {
         }
     }
 
+    /// Sets the time of the next changes, for a command whose [tick](Self::tick) follows it.
+    pub fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
     /// Call before each command, which has `command_bytes`. `spare` is `None` if the history has an
     /// explicit size.
     pub fn tick(&mut self, now_ms: u64, size: usize, spare: Option<Spare>, command_bytes: usize) {

@@ -203,6 +203,11 @@ impl Eviction {
         self.uses.len() as u64 * USE_BYTES
     }
 
+    /// The time, in half-lives of the counts of uses.
+    pub fn period(&self) -> u32 {
+        self.period
+    }
+
     pub fn set_time(&mut self, time_ms: u64) {
         self.period = u32::try_from(time_ms / HALF_LIFE_MS).unwrap_or(u32::MAX);
     }

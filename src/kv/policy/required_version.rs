@@ -49,6 +49,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
             _ => REDIS,
         },
         Ok(variant) if variant == u32::from(request::EVALUATED) => DATABASES,
+        Ok(variant) if variant == u32::from(request::SOLE) => ISOLATION,
         Ok(variant) if variant == u32::from(administration::PREFIX) => of_administration(command),
         Ok(variant) if variant == u32::from(etcd::request::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(read_sample::PREFIX) => BUDGET,

@@ -111,6 +111,17 @@ struct Saved<K = Savepoint> {
     audited: usize,
 }
 
+/// The result of [`Executor::evaluate`].
+pub(in crate::kv) struct Run {
+    pub response: Vec<u8>,
+    /// See [`Traits::is_costly`](super::request::Traits::is_costly).
+    pub is_costly: bool,
+    /// Whether the jobs may have changed the state.
+    pub has_effects: bool,
+    /// Whether executing the rewritten request gives the same state and response.
+    pub is_replayable: bool,
+}
+
 pub(in crate::kv) struct Executor<'a> {
     pub(super) cx: Context<'a>,
     /// The store's contents before the current unit, in bytes; `u64::MAX` if it is not checked.
@@ -144,6 +155,9 @@ pub(in crate::kv) struct Executor<'a> {
     /// Whether the remaining commands are left for another request.
     is_full: bool,
     has_met_limit: bool,
+    /// True only during an evaluation, while the notices show all changes.
+    are_changes_noticed: bool,
+    has_failed_script: bool,
     /// Set while the leader evaluates the request.
     pub(super) engine: Option<scripts::Engine>,
 }
@@ -209,6 +223,8 @@ impl<'a> Executor<'a> {
             exceeded: None,
             is_full: false,
             has_met_limit: false,
+            are_changes_noticed: false,
+            has_failed_script: false,
             engine: None,
         }
     }
@@ -223,10 +239,18 @@ impl<'a> Executor<'a> {
     ) -> (Bytes, Option<Vec<u8>>) {
         self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
         let pace = self.expire(is_evaluated);
-        self.cx.keyspace.clock.advance(self.cx.at);
+        // The caller then advances the clock and trims the history after the request.
+        let is_deferred = is_evaluated && self.cx.version >= cluster_version::ISOLATION;
+        if !is_deferred {
+            self.cx.keyspace.clock.advance(self.cx.at);
+        }
         self.cx.keyspace.first.begin();
         self.run(body);
-        self.cx.keyspace.first.settle(self.cx.at, self.cx.limits);
+        if is_deferred {
+            self.settle_history();
+        } else {
+            self.cx.keyspace.first.settle(self.cx.at, self.cx.limits);
+        }
         self.keep_pace(pace);
         *audited = self.audited.into_vec();
         let notices = (!self.has_lost_notices).then_some(self.notices);
@@ -234,34 +258,49 @@ impl<'a> Executor<'a> {
         (self.out.into_boxed_slice().into(), notices)
     }
 
-    /// Executes a request on a copy of the state, and rewrites it so that it has the same result
+    /// Executes a request ahead of the log, and rewrites it so that it has the same result
     /// without running Lua. Scripts are off without a time limit. `room` limits the bytes of the
     /// rewritten request.
-    ///
-    /// Returns whether the request is [costly](super::request::Traits::is_costly).
     pub fn evaluate(
         mut self,
         request: &mut Request<&[u8]>,
         time_limit: Option<Duration>,
         room: usize,
-    ) -> bool {
+    ) -> Run {
         // The effects take the place of a script's text and arguments.
         let is_script = |call: &&Call<_>| call.flags().is_some_and(|it| it & SCRIPT == SCRIPT);
         let scripts = request.jobs.iter().flat_map(Job::calls).filter(is_script);
         let replaced: usize = scripts.flat_map(|it| &it.words).map(|it| it.len()).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
-        self.cx.keyspace.clock.advance(self.cx.at);
+        if self.cx.version < cluster_version::ISOLATION {
+            self.cx.keyspace.clock.advance(self.cx.at);
+        }
         let unix_us = self.cx.unix_us_or(request.unix_us);
         self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
         self.cx.script_cursor = Some(Cell::new(None));
         let pace = self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
+        let notices = self.notice_bytes();
+        let databases = self.cx.keyspace.others.len();
+        self.are_changes_noticed = true;
         for (number, job) in (0..).zip(&mut request.jobs) {
             self.run_job(job, request.seed, number);
         }
+        self.settle_history();
         self.keep_pace(pace);
-        self.budget.is_some() && self.work > FULL_WORK
+        Run {
+            is_costly: self.budget.is_some() && self.work > FULL_WORK,
+            has_effects: !self.are_changes_noticed || self.notice_bytes() > notices,
+            // Even a write that changes no key, and is therefore not logged, creates its database.
+            is_replayable: !self.has_failed_script && self.cx.keyspace.others.len() == databases,
+            response: self.out,
+        }
+    }
+
+    /// Grows with each change of a key.
+    pub(super) fn notice_bytes(&self) -> usize {
+        self.notices.len()
     }
 
     fn on_overdue(&mut self, overdue: Overdue) {
@@ -391,6 +430,7 @@ impl<'a> Executor<'a> {
             self.out.truncate(start);
             put_value(&mut self.out, &error);
             if is_script {
+                self.has_failed_script = true;
                 // The failed script's writes are not logged, but remain on this copy of the state,
                 // so no further command may run on it.
                 *step = Step::Effects(Effects::encode(&self.out[start..], b""));
@@ -465,6 +505,10 @@ impl<'a> Executor<'a> {
     }
 
     fn abort(&mut self, job: &mut Job<&[u8]>, reply: &Value) -> End {
+        if self.engine.is_some() {
+            // Replicas do not execute the aborted commands, so their response counts no lookups.
+            self.cx.lookups.take();
+        }
         let start = self.out.len();
         put_value(&mut self.out, reply);
         *job = Job {
@@ -616,6 +660,7 @@ impl<'a> Executor<'a> {
         if !spec.is(WRITE) {
             return handler(&mut self.cx, &call.words);
         }
+        self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, &call.words);
         self.check_write(spec, &call.words)?;
         if self.cx.overdue == Overdue::IsMissing {
             spec.keys(&call.words)
@@ -699,6 +744,16 @@ impl<'a> Executor<'a> {
 
     fn contents(&self) -> u64 {
         self.cx.keyspace.contents()
+    }
+}
+
+/// Whether each change that this write makes causes a notice. Changes of consumer groups, scripts
+/// and settings cause none.
+pub(super) fn has_notices(spec: &Spec, words: &[&[u8]]) -> bool {
+    match spec.group {
+        "string" | "bitmap" | "list" | "hash" | "set" | "sorted-set" | "geo" => true,
+        "generic" => spec.keys(words).next().is_some(),
+        _ => matches!(spec.name, "xdel" | "xtrim"),
     }
 }
 

@@ -27,6 +27,12 @@ pub const PREFIX: u8 = 248;
 /// The first byte of a command whose scripts the leader has evaluated, from cluster version 7. The
 /// cluster time of the evaluation follows, then the command from its [`PREFIX`] on.
 pub const EVALUATED: u8 = 244;
+/// Before the [`PREFIX`] of a command with scripts, from cluster version 8: no earlier copy of it
+/// can be executed, and the sender makes no later one if it gets the answer to this one.
+///
+/// Only such a command may be answered without a log entry. Its session does not record that
+/// answer, so another copy could run on a later state, and write.
+pub const SOLE: u8 = 240;
 /// In the place of [`PREFIX`]: a query that leaves out expensive commands. Their sender runs those
 /// on its own copy of the state. Only nodes that support cluster version 7 know it.
 pub const BRIEF: u8 = 243;
@@ -210,13 +216,17 @@ pub struct Envelope<'a> {
     pub body: &'a [u8],
     /// See [`EVALUATED`].
     pub evaluated_ms: Option<u64>,
+    /// See [`SOLE`].
+    pub is_sole: bool,
 }
 
 impl<'a> Envelope<'a> {
     /// `None` for a command of another kind.
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
-        let (mut input, mut evaluated_ms) = (Reader(command), None);
+        let after_mark = command.strip_prefix(&[SOLE]);
+        let mut input = Reader(after_mark.unwrap_or(command));
+        let mut evaluated_ms = None;
         if let Some(rest) = command.strip_prefix(&[EVALUATED]) {
             input = Reader(rest);
             evaluated_ms = Some(input.number()?);
@@ -234,6 +244,7 @@ impl<'a> Envelope<'a> {
             traits: Traits(*input.0.first()?),
             body: input.0,
             evaluated_ms,
+            is_sole: after_mark.is_some(),
         })
     }
 }
@@ -244,6 +255,11 @@ impl Numbers {
         self.command_after(Vec::new(), body)
     }
 
+    /// The [sole copy](SOLE) of the command with this body.
+    pub(crate) fn sole_copy(self, body: &[u8]) -> Bytes {
+        self.command_after(vec![SOLE], body)
+    }
+
     /// The command with a body that was evaluated at this cluster time.
     pub(in crate::kv) fn evaluated(self, time_ms: u64, body: &[u8]) -> Bytes {
         let mut head = vec![EVALUATED];
@@ -252,6 +268,7 @@ impl Numbers {
     }
 
     fn command_after(self, mut head: Vec<u8>, body: &[u8]) -> Bytes {
+        head.reserve(32);
         head.push(PREFIX);
         for number in [self.session, self.seq, self.lowest_unanswered] {
             put_number(&mut head, number);
@@ -432,7 +449,12 @@ impl<B: AsRef<[u8]>> Request<B> {
     /// Encodes the body, in which `tail` continues the last job.
     pub fn encode_with(&self, tail: &Tail) -> Vec<u8> {
         let size = self.jobs.iter().map(Job::size).sum::<usize>() + tail.size();
-        let mut out = Vec::with_capacity(24 + size);
+        let steps = self.jobs.iter().flat_map(|job| &job.steps);
+        let effects = steps.map(|step| match step {
+            Step::Effects(effects) => effects.len() + 8,
+            Step::Call(_) => 0,
+        });
+        let mut out = Vec::with_capacity(24 + size + effects.sum::<usize>());
         out.push(self.traits_after(tail.tally).unwrap_or_default().0);
         put_number(&mut out, self.unix_us);
         put_number(&mut out, self.seed);

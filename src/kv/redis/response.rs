@@ -110,6 +110,23 @@ impl End {
     }
 }
 
+/// The response to a request of this many empty jobs.
+pub(in crate::kv) fn unexecuted(revision: Revision, jobs: usize) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_number(&mut out, revision);
+    (0..jobs).for_each(|_| End::Stopped.encode((0, 0), &mut out));
+    out
+}
+
+/// Replaces the revision of a response.
+pub(in crate::kv) fn with_revision(mut response: Vec<u8>, revision: Revision) -> Bytes {
+    let mut rest = Reader(&response);
+    rest.number().expect("a response begins with its revision");
+    let len = response.len() - rest.0.len();
+    response.splice(..len, unexecuted(revision, 0));
+    response.into()
+}
+
 /// The result of each job; `None` if the reply is of another kind.
 pub fn decode(reply: &Reply) -> Option<Vec<JobResult>> {
     decode_for(reply, |_| false)

@@ -39,11 +39,13 @@ use super::store::defragment::Cursor;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
+use crate::machine::speculation::Factory;
 use crate::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
 use crate::users::pending::Decoder;
 use crate::users::{Principal, Users};
 use crate::wire::codec;
 
+use evaluation::Speculative;
 use native_requests::logged_users;
 
 mod administration;
@@ -53,6 +55,7 @@ mod consumer_groups;
 mod database_gauges;
 mod early_renewals;
 mod etcd_requests;
+mod evaluation;
 mod eviction;
 mod eviction_threshold;
 mod history_size;
@@ -383,9 +386,18 @@ impl StateMachine for Kv {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         let at = self.advance(at);
-        self.size_history(command.len());
         let logged = Logged::open(command);
         self.settle_time(&logged, command);
+        if let Logged::Redis(envelope) = &logged
+            && envelope.evaluated_ms.is_some()
+            && self.version >= cluster_version::ISOLATION
+        {
+            self.begin_evaluated(at.time_ms);
+            let reply = self.apply_redis(at, command, envelope);
+            self.end_evaluated(command.len());
+            return reply;
+        }
+        self.size_history(command.len());
         let reply = match logged {
             Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
             Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
@@ -486,6 +498,7 @@ impl StateMachine for Kv {
             snapshot_bytes,
             is_shared: self.quota().is_some(),
             caches: Some(self.caches()),
+            speculation: Some(Factory(Speculative::of)),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
             user_commands: (self.version >= cluster_version::BUDGET)

@@ -1,4 +1,4 @@
-//! How the state machine admits, applies, answers and evaluates [Redis requests](crate::kv::redis).
+//! How the state machine admits, applies and answers [Redis requests](crate::kv::redis).
 
 use bytes::Bytes;
 
@@ -10,12 +10,11 @@ use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
-use crate::kv::redis::request::{Body, Envelope, Job, Request, Traits};
+use crate::kv::redis::request::{Body, Envelope};
 use crate::kv::redis::state::RedisState;
 use crate::kv::redis::state::uploads::LOST;
-use crate::kv::redis::table::{SCRIPT, SINCE_V7, WRITE};
+use crate::kv::redis::table::{SINCE_V7, WRITE};
 use crate::kv::redis::upload::{Name, Upload, execution_traits};
-use crate::kv::sessions::session::Admission;
 use crate::machine::At;
 use crate::resp::Value;
 use crate::users::Principal;
@@ -31,10 +30,6 @@ pub(crate) const RESPONSE_LOST: &str = "the replies to this request do not fit i
 const TOO_MANY_WORDS: &str = "the number of commands and arguments exceeds the budget of a \
     request; split the request, or give the smallest node more memory";
 
-/// The most bytes of an evaluated request. Its parts enter the log at once, so they must stay below
-/// the leader's limit on uncommitted commands.
-const MAX_EVALUATED: u64 = 48 << 20;
-
 /// The gate's check. Only the leader's evaluation may see a script, but the gate cannot tell
 /// whether a request is for evaluation. So scripts pass, and the store answers them with an error.
 pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
@@ -49,7 +44,7 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
         .ok_or_else(|| MALFORMED.into())
 }
 
-fn response(bytes: Bytes) -> Reply {
+pub(super) fn response(bytes: Bytes) -> Reply {
     match bytes.len() {
         ..=MAX_RESPONSE => Reply::Value(Some(bytes)),
         _ => Reply::Refused(RESPONSE_LOST.into()),
@@ -57,14 +52,14 @@ fn response(bytes: Bytes) -> Reply {
 }
 
 /// The bytes that hold a request's body: its log entry, or its upload.
-struct Source {
-    bytes: Bytes,
-    upload: Option<Name>,
+pub(super) struct Source {
+    pub bytes: Bytes,
+    pub upload: Option<Name>,
 }
 
 impl Source {
     /// Removes the request's upload from the state. `None` if that is incomplete.
-    fn take(state: &mut RedisState, entry: &Bytes, envelope: &Envelope) -> Option<Self> {
+    pub fn take(state: &mut RedisState, entry: &Bytes, envelope: &Envelope) -> Option<Self> {
         let (bytes, upload) = match Upload::open(envelope.body) {
             Some(Upload::Execute(name)) => {
                 let owner = envelope.principal.owner();
@@ -76,7 +71,7 @@ impl Source {
     }
 
     /// Checks an uploaded body as the gate checks others. The error is a refusal.
-    fn body<'a>(
+    pub fn body<'a>(
         &'a self,
         envelope: &Envelope<'a>,
         memory: u64,
@@ -251,78 +246,5 @@ impl Kv {
         };
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
             .stream(&body, to)
-    }
-
-    /// Implements [`evaluate_in_parts`](crate::machine::StateMachine::evaluate_in_parts). Without
-    /// `may_split`, the result is one command.
-    pub(super) fn evaluate_redis(
-        &self,
-        at: At,
-        entry: &Bytes,
-        may_split: bool,
-    ) -> Option<Vec<Bytes>> {
-        let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
-        (self.redis_hook)(entry);
-        let (mut copy, principal, numbers) = (self.clone(), envelope.principal, envelope.numbers);
-        let (at, memory) = (copy.advance(at), self.budget().memory);
-        let state = (self.version >= REDIS).then_some(&mut copy.redis)?;
-        let may_split = may_split && self.version >= BUDGET;
-        let source = Source::take(state, entry, &envelope)?;
-        if source.upload.is_some() && !may_split {
-            return None;
-        }
-        let body = source.body(&envelope, memory, self.version).ok()?;
-        let mut request = Request::decode(&body, &|part| source.bytes.slice_ref(part))?;
-        let (limits, users) = (&self.limits, &self.users);
-        let number = (numbers.seq, numbers.lowest_unanswered);
-        let admission = copy
-            .sessions
-            .admission(at, (principal, numbers.session), number, limits);
-        let mut is_costly = false;
-        if admission == Some(Admission::Execute) && users.allow_any(principal).is_ok() {
-            let setting = Setting {
-                version: self.version,
-                limits,
-                users,
-                principal,
-                source: &source.bytes,
-                at,
-                quota: self.quota_bytes(),
-                budget: self.logged_budget(),
-            };
-            let free = state.uploads.free(principal.owner(), memory);
-            let in_parts = if may_split {
-                free.min(MAX_EVALUATED)
-            } else {
-                0
-            };
-            let room = MAX_RESPONSE.max(in_parts as usize);
-            let executor = Executor::new(&mut copy.keyspace, state, setting);
-            is_costly = executor.evaluate(&mut request, self.script_time_limit, room);
-        } else if self.version >= DATABASES {
-            // A renewal that is logged first can make the session admit the request after all. Its
-            // sender then finds that no command has run, and sends them again.
-            request.jobs.fill_with(Job::empty);
-        } else {
-            // The session will answer without executing anything, as it does for a retry.
-            request.jobs.clear();
-        }
-        let mut body = request.encode();
-        if is_costly {
-            Traits::mark_costly(&mut body);
-        }
-        let command = |body: Vec<u8>| {
-            principal.with_header(&match self.version {
-                DATABASES.. => numbers.evaluated(at.time_ms, &body),
-                _ => numbers.command(&body),
-            })
-        };
-        if !may_split || source.upload.is_none() && body.len() <= MAX_RESPONSE {
-            return Some(vec![command(body)]);
-        }
-        // With the same id, the result replaces the request's own upload.
-        let name = Name::of(source.upload.map_or(at.index, |name| name.id), &body);
-        let bodies = name.parts(&body).chain([name.execution(&body)]);
-        Some(bodies.map(command).collect())
     }
 }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::kv::Numbers;
 use crate::kv::api::command::{Reply, SessionId};
 use crate::kv::data::digest::Digest;
 use crate::kv::policy::limits::Limits;
@@ -193,21 +194,16 @@ impl Sessions {
         reply
     }
 
-    /// What [`once`](Self::once) would decide; `None` without the session.
-    pub fn admission(
-        &mut self,
-        at: At,
-        session: (Principal, SessionId),
-        (seq, lowest_unanswered): (u64, u64),
+    /// Whether [`once`](Self::once) would execute the operation.
+    pub fn would_execute(
+        &self,
+        now_ms: u64,
+        principal: Principal,
+        numbers: Numbers,
         limits: &Limits,
-    ) -> Option<Admission> {
-        let mut admission = None;
-        self.using(at, session, limits, |session| {
-            session.forget_below(lowest_unanswered);
-            admission = Some(session.admit(seq, limits));
-            Reply::Done
-        });
-        admission
+    ) -> bool {
+        self.is_open(now_ms, (principal, numbers.session), limits)
+            && self.by_id[&numbers.session].would_execute(numbers, limits)
     }
 
     /// Removes the least recently used sessions until the rest keep at most `bytes` of replies. The

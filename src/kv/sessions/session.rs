@@ -25,6 +25,7 @@ use std::ops::{AddAssign, SubAssign};
 
 use bytes::Bytes;
 
+use crate::kv::Numbers;
 use crate::kv::api::command::Reply;
 use crate::kv::data::digest::Digest;
 use crate::kv::policy::limits::Limits;
@@ -185,6 +186,18 @@ impl SessionState {
         } else {
             Admission::Refused(Reply::TooManyInFlight)
         }
+    }
+
+    /// Whether [`admit`](Self::admit) would execute the operation once the bound is raised.
+    pub fn would_execute(&self, numbers: Numbers, limits: &Limits) -> bool {
+        let executes = |session: &Self| session.admit(numbers.seq, limits) == Admission::Execute;
+        // Raising the bound up to the operation's number only makes room, so most need no copy.
+        if numbers.lowest_unanswered <= numbers.seq && executes(self) {
+            return true;
+        }
+        let mut raised = self.clone();
+        raised.forget_below(numbers.lowest_unanswered);
+        executes(&raised)
     }
 
     /// Keeps the reply to operation `seq`, which was just executed, for repeated copies of the

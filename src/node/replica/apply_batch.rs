@@ -1,12 +1,15 @@
 //! The batches that a replica hands to the state machine, and their size limits.
 
+use std::any::Any;
 use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::fair_queue::{User, user_of};
 use crate::machine::StateMachine;
+use crate::memory::Claim;
 use crate::raft::{Entry, Index, Payload, ReadId, SnapshotMeta};
 
 /// Larger answers are left to the `apply` thread. Finding that out costs about ten small reads.
@@ -165,7 +168,11 @@ impl<W> ReadyReads<W> {
         while has_room(produced, began)
             && let Some(read) = self.untried.pop_front()
         {
-            if let Some(answer) = machine.query_within(now_ms, &read.query, budget.large_from) {
+            let answer = match read.prepared::<S>() {
+                Some(answer) => (S::weight(&answer) <= budget.large_from).then_some(answer),
+                None => machine.query_within(now_ms, &read.query, budget.large_from),
+            };
+            if let Some(answer) = answer {
                 // A long query costs time even if its answer is short.
                 produced += S::weight(&answer).max(read.query.len());
                 reply((read.waiter, read.query), answer);
@@ -179,7 +186,8 @@ impl<W> ReadyReads<W> {
         while has_room(produced, began)
             && let Some(read) = self.large.pop_front()
         {
-            let answer = machine.query(now_ms, &read.query);
+            let prepared = read.prepared::<S>();
+            let answer = prepared.unwrap_or_else(|| machine.query(now_ms, &read.query));
             produced += S::weight(&answer).max(1);
             self.charge = Some((user_of(&read.query), clock().saturating_sub(began)));
             reply((read.waiter, read.query), answer);
@@ -199,13 +207,39 @@ impl<W> ReadyReads<W> {
 #[derive(Debug)]
 pub struct Read<W> {
     pub(super) id: ReadId,
-    /// The read index; 0 until it is confirmed.
+    /// The index that must be applied first. The confirmation raises it to the read index.
     pub(super) index: Index,
     pub(super) deadline: u64,
     /// The client's query.
     pub query: Bytes,
     /// The waiter for the answer.
     pub waiter: W,
+    /// Set if `query` is a command that the leader has evaluated.
+    pub(super) prepared: Option<Box<Prepared>>,
+}
+
+impl<W> Read<W> {
+    fn prepared<S: StateMachine>(&self) -> Option<S::Reply> {
+        let reply = self.prepared.as_ref()?.reply.0.downcast_ref::<S::Reply>();
+        Some(reply.expect("the machine has made this reply").clone())
+    }
+}
+
+/// The reply to a command whose evaluation has changed nothing. It never changes, so [`Read`] stays
+/// unwind safe.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    reply: AssertUnwindSafe<Box<dyn Any + Send + Sync>>,
+    _claim: Option<Claim>,
+}
+
+impl Prepared {
+    pub fn new(reply: Box<dyn Any + Send + Sync>, claim: Option<Claim>) -> Self {
+        Self {
+            reply: AssertUnwindSafe(reply),
+            _claim: claim,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,9 @@
 //! so that leases are renewed. Only its first result is then logged: those commands may have ended
 //! its session, and the later results assume that it is executed.
 //!
+//! A command without effects becomes a read with a prepared reply. It waits until a quorum has
+//! confirmed the leadership and the entries that it saw are applied, and fails if the term ends.
+//!
 //! A [`FairQueue`] chooses among the users. One whose slow command kept another user waiting then
 //! pauses, so that the other's retries and further writes find the log free.
 
@@ -18,6 +21,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
+use super::admission::{Admission, Source};
+use super::apply_batch::Prepared;
 use super::output::End;
 use crate::fair_queue::{FairQueue, User, user_of};
 use crate::machine::StateMachine;
@@ -70,14 +75,29 @@ pub(super) struct Evaluations<W> {
 /// What a round starts from.
 #[derive(Debug)]
 pub struct Round {
-    /// The entries that the copy of the state machine has yet to apply.
+    /// The entries that the speculative state has yet to apply.
     pub(crate) unapplied: Vec<Entry>,
     pub(crate) commands: Vec<(u64, Bytes)>,
     /// The commands that enter the log just before the round's last result.
     pub(crate) parts: Vec<Bytes>,
-    term: Term,
+    pub(crate) term: Term,
     pub(crate) last: EntryId,
     pub(crate) time_ms: u64,
+    /// The time until the first deadline of the commands.
+    pub(crate) time_left: Duration,
+    /// The pool for the replies that bypass the log.
+    pub(crate) memory: Pool,
+}
+
+/// What an evaluated command has become.
+pub(crate) enum Verdict {
+    /// This command is logged, and the client gets its reply.
+    Write(Bytes),
+    Read {
+        reply: Prepared,
+        /// A command to log first, on which the reply depends.
+        after: Option<Bytes>,
+    },
 }
 
 impl<W> Evaluations<W> {
@@ -189,7 +209,9 @@ impl<W> Replica<W> {
     /// Whether [`begin_round`](Self::begin_round) has anything to do.
     pub(crate) fn awaits_evaluation(&self) -> bool {
         let all = &self.evaluations;
-        !all.is_reserved() && !all.ready_users().is_empty()
+        !all.is_reserved()
+            && !all.queue.is_empty()
+            && (all.paused_until_ms.is_empty() || !all.ready_users().is_empty())
     }
 
     /// Whether a round may become due without a further command, because a user's pause ends.
@@ -201,8 +223,8 @@ impl<W> Replica<W> {
         MAX_ROUND_MS / self.raft.tick_ms().max(1)
     }
 
-    /// Reserves the end of the log for the queued commands. `applied` is where the copy of the
-    /// state machine stands.
+    /// Reserves the end of the log for the queued commands. `applied` is where the speculative
+    /// state stands.
     pub(crate) fn begin_round(&mut self, applied: Index) -> Option<Round> {
         let is_ready = self.awaits_evaluation()
             && self.raft.role() == RoleName::Leader
@@ -220,14 +242,18 @@ impl<W> Replica<W> {
         let quick = users.partition_point(|user| all.queue.cost(*user) < SLOW);
         users.truncate(quick.max(1));
         let queue = &all.queue;
-        let queued = users.iter().flat_map(|user| queue.items(*user));
+        let queued = || users.iter().flat_map(|user| queue.items(*user));
+        let deadline = queued().map(|it| it.deadline).min().unwrap_or(0);
+        let ticks_left = deadline.saturating_sub(self.ticks);
         Some(Round {
             unapplied,
-            commands: queued.map(|it| (it.number, it.command.clone())).collect(),
+            commands: queued().map(|it| (it.number, it.command.clone())).collect(),
             parts: Vec::new(),
             term: self.raft.term(),
             last,
             time_ms: self.raft.time_ms(),
+            time_left: Duration::from_millis(ticks_left.saturating_mul(self.raft.tick_ms().max(1))),
+            memory: all.memory.clone(),
         })
     }
 
@@ -245,15 +271,16 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Logs the results for the first commands of a round, and ends the reservation.
-    pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Bytes>) {
+    /// Logs the results for the first commands of a round, and ends the reservation. Returns
+    /// whether all have entered the log at the index and the time of their evaluation.
+    pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Verdict>) -> bool {
         self.evaluations.reserved_until = None;
         let (mut last, mut left) = (self.evaluations.base, results.len());
         let (time_ms, valid) = match last == round.last {
             true => (Some(round.time_ms), results.len()),
             false => (None, 1),
         };
-        for ((number, request), command) in round.commands.iter().zip(results).take(valid) {
+        for ((number, request), verdict) in round.commands.iter().zip(results).take(valid) {
             // Each result assumes that all before it, and nothing else, has entered the log.
             if self.raft.last() != last || self.raft.term() != round.term {
                 break;
@@ -263,12 +290,22 @@ impl<W> Replica<W> {
                 break;
             };
             let timeout = queued.deadline.saturating_sub(self.ticks).max(1);
-            left -= 1;
-            let parts = if left == 0 { &round.parts[..] } else { &[] };
-            let Some(id) = self.submit_at(parts, command, time_ms, timeout, queued.waiter) else {
+            let parts = if left == 1 { &round.parts[..] } else { &[] };
+            let logged = match verdict {
+                Verdict::Write(command) => {
+                    self.submit_at(parts, command, time_ms, timeout, queued.waiter)
+                }
+                Verdict::Read { reply, after } => {
+                    let seen = after.map_or(Some(last), |it| self.log_for_read(it, time_ms));
+                    self.answer_after(seen, reply, timeout, queued);
+                    seen
+                }
+            };
+            let Some(id) = logged else {
                 break;
             };
             last = id;
+            left -= 1;
         }
         // Rounds may follow each other without a tick between them. The clients of these commands
         // have given up or sent another copy.
@@ -276,6 +313,35 @@ impl<W> Replica<W> {
         self.refuse_due_by(self.ticks.saturating_sub(late), End::Busy);
         self.release_held();
         self.propose_timed();
+        left == 0 && time_ms.is_some()
+    }
+
+    fn log_for_read(&mut self, command: Bytes, time_ms: Option<u64>) -> Option<EntryId> {
+        if self.admission(&command, Source::Local) != Admission::Log {
+            return None;
+        }
+        let bytes = command.len();
+        let id = self.raft.propose_at(command, time_ms).ok()?;
+        self.disk_health.note_proposal(bytes);
+        Some(id)
+    }
+
+    /// Turns a command into a read. `seen` is the last entry on which its reply depends; `None` if
+    /// that was refused.
+    fn answer_after(
+        &mut self,
+        seen: Option<EntryId>,
+        reply: Prepared,
+        timeout: u64,
+        queued: Queued<W>,
+    ) {
+        let Some(seen) = seen else {
+            self.refuse(queued.waiter, End::Busy);
+            return;
+        };
+        if let Some(id) = self.begin_read(queued.command, timeout, queued.waiter) {
+            self.reads.prepare(id, seen.index, reply);
+        }
     }
 
     /// Refuses the queued commands that are overdue, or all if this node does not lead.

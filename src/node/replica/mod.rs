@@ -55,8 +55,8 @@ use crate::memory::pressure::Pressure;
 use crate::memory::{Memory, Plan, Pool, Purpose};
 use crate::raft::{
     Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
-    MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta,
-    StoredSnapshot, Term, WriteId,
+    MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, ReadId, RoleName,
+    SnapshotMeta, StoredSnapshot, Term, WriteId,
 };
 use crate::users::pending::Decoder;
 use crate::wire::client::Doubt;
@@ -334,9 +334,14 @@ impl<W> Replica<W> {
 
     /// Starts a linearizable read with a timeout in ticks.
     pub fn query(&mut self, query: Bytes, timeout: u64, waiter: W) {
+        self.begin_read(query, timeout, waiter);
+    }
+
+    /// `None` if the read is refused.
+    fn begin_read(&mut self, query: Bytes, timeout: u64, waiter: W) -> Option<ReadId> {
         if self.stopped {
             self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
-            return;
+            return None;
         }
         let id = self.reads.fresh_id();
         let accepted = if self.is_overloaded() || self.is_forking() {
@@ -349,6 +354,7 @@ impl<W> Replica<W> {
             Err(ReadError::Busy) => drop(self.refuse(waiter, End::Busy)),
             Err(ReadError::NotLeader) => drop(self.refuse(waiter, self.not_leader())),
         }
+        accepted.is_ok().then_some(id)
     }
 
     pub(super) fn is_forking(&self) -> bool {
@@ -709,13 +715,14 @@ impl<W> Replica<W> {
         self.ended.extend(ends);
     }
 
-    /// After a loss of leadership, ends the uncommitted writes as unknown.
+    /// After a loss of leadership, ends the requests that depend on uncommitted entries.
     fn settle(&mut self) {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {
             let lost = End::Unknown(Doubt::LeadershipLost);
             self.slow_commands.clear();
             let waiters = self.writes.take_uncommitted(self.raft.commit());
+            let waiters = waiters.chain(self.reads.take_prepared());
             self.ended.extend(waiters.map(|waiter| (waiter, lost)));
         }
         self.led = leads;
@@ -738,4 +745,4 @@ impl<W> Replica<W> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

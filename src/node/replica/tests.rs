@@ -6,7 +6,7 @@ mod stalled_transfer;
 use super::*;
 use crate::raft::{Config, Configuration, HardState, LoggedConfiguration, Message, Payload};
 
-pub(super) fn leader() -> Replica<&'static str> {
+pub(in crate::node) fn leader() -> Replica<&'static str> {
     let config = Config::new(1, Configuration::of_voters([1]), 1);
     let raft = Raft::new(config, HardState::default(), Vec::new());
     let mut replica = Replica::new(raft, 10, None);

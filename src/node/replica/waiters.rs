@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::apply_batch::{ApplyBudget, ApplyScope, Read, ReadyReads};
+use super::apply_batch::{ApplyBudget, ApplyScope, Prepared, Read, ReadyReads};
 use crate::fair_queue::{FairQueue, user_of};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
@@ -144,14 +144,31 @@ impl<W> Reads<W> {
             deadline,
             query,
             waiter,
+            prepared: None,
         };
         self.unconfirmed.insert(id, read);
+    }
+
+    /// Gives an unconfirmed read its reply, which depends on the log up to `index`.
+    pub fn prepare(&mut self, id: ReadId, index: Index, reply: Prepared) {
+        if let Some(read) = self.unconfirmed.get_mut(&id) {
+            read.index = index;
+            read.prepared = Some(Box::new(reply));
+        }
+    }
+
+    /// Takes the reads whose replies depend on entries that another leader may replace.
+    pub fn take_prepared(&mut self) -> impl Iterator<Item = W> {
+        let unconfirmed = (self.unconfirmed).extract_if(.., |_, read| read.prepared.is_some());
+        let confirmed = (self.confirmed).extract_if(.., |_, read| read.prepared.is_some());
+        (unconfirmed.map(|(_, read)| read.waiter)).chain(confirmed.map(|(_, read)| read.waiter))
     }
 
     /// The read may be answered once `index` is applied.
     pub fn confirm(&mut self, id: ReadId, index: Index) {
         // A missing read has timed out.
         if let Some(read) = self.unconfirmed.remove(&id) {
+            let index = index.max(read.index);
             let read = Read { index, ..read };
             self.confirmed.insert((index, id), read);
         }

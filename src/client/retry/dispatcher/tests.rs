@@ -333,3 +333,26 @@ fn a_request_that_a_server_finds_invalid_is_not_prolonged() {
     dispatcher.prolong(PATIENCE, id, Ok(&late), || true);
     assert_eq!(dispatcher.in_flight[&id].call.deadline(), PATIENCE);
 }
+
+#[test]
+fn a_script_is_the_sole_copy_only_until_an_attempt_is_in_doubt() {
+    let mut dispatcher = dispatcher();
+    dispatcher.begin_scripts(Principal::Nobody, Duration::ZERO, "body".into(), "script");
+    let opening = asked(&mut dispatcher);
+    answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
+    for (is_sole, result) in [
+        (true, Answer::Busy),
+        (true, Answer::Unknown(Doubt::Timeout)),
+        (false, Answer::Busy),
+        (false, reply(Reply::Done)),
+    ] {
+        dispatcher.wake(PATIENCE / 2);
+        let attempt = asked(&mut dispatcher);
+        let Ask::Submit(command) = &attempt.ask else {
+            panic!("{attempt:?}");
+        };
+        let envelope = crate::kv::redis::request::Envelope::open(command).unwrap();
+        assert_eq!((envelope.is_sole, envelope.numbers.seq), (is_sole, 1));
+        answer(&mut dispatcher, &attempt, result);
+    }
+}

@@ -28,6 +28,8 @@ mod renewals;
 mod reservations;
 mod resumption;
 mod snapshots;
+#[cfg(feature = "lua")]
+mod speculation;
 mod transactions;
 mod twins;
 mod uploads;

@@ -1,5 +1,7 @@
 use super::*;
+use crate::node::replica::apply_batch::ApplyBudget;
 use crate::node::replica::output::ReadyFilter;
+use crate::raft::{Config, Configuration, Envelope, HardState, Message, Raft};
 use crate::users::{Principal, UserId};
 
 const GUEST: UserId = 1;
@@ -29,10 +31,14 @@ fn users(round: &Round) -> Vec<UserId> {
     users.collect()
 }
 
+fn write(command: &'static str) -> Verdict {
+    Verdict::Write(command.into())
+}
+
 /// Ends a round whose first command took this long.
 fn finish(replica: &mut Leader, round: &Round, took: Duration) {
     replica.charge_round(round, &[took]);
-    replica.finish_round(round, vec!["effects".into()]);
+    replica.finish_round(round, vec![write("effects")]);
 }
 
 fn pass(replica: &mut Leader, time: Duration) {
@@ -121,7 +127,7 @@ fn a_long_round_admits_renewals_and_then_logs_only_its_first_result() {
         submit(&mut replica, ADMIN, "renewal");
         submit(&mut replica, ADMIN, "write");
         pass(&mut replica, took);
-        replica.finish_round(&round, vec!["first".into(), "second".into()]);
+        replica.finish_round(&round, vec![write("first"), write("second")]);
         assert_eq!(
             logged_since(&replica, &round),
             expected,
@@ -144,4 +150,102 @@ fn a_renewal_does_not_hide_another_change_of_the_log_from_a_round() {
         ["embedded", "renewal"],
         "stale effects are logged"
     );
+}
+
+#[test]
+fn a_round_is_as_evaluated_only_if_all_its_results_directly_follow_its_start() {
+    // The leader refuses the eleventh waiting write.
+    for (scripts, other, expected) in [(2, "write", true), (1, "renewal", false), (11, "", false)] {
+        let mut replica = leader();
+        (0..scripts).for_each(|_| submit(&mut replica, GUEST, "script"));
+        let round = begin(&mut replica).unwrap();
+        pass(&mut replica, SECOND / 5);
+        submit(&mut replica, ADMIN, other);
+        let results = (0..scripts).map(|_| write("effects")).collect();
+        assert_eq!(replica.finish_round(&round, results), expected, "{other}");
+    }
+}
+
+fn hear(replica: &mut Leader, term: Term, message: Message) {
+    replica.step(Envelope {
+        from: 2,
+        from_folder: 2,
+        to: 1,
+        to_folder: Some(1),
+        term,
+        message,
+    });
+    while let Some(write) = replica.output(ReadyFilter::WRITE).write {
+        replica.durable(write.id);
+    }
+}
+
+/// The leader of three nodes, with a script that has read the uncommitted last entry. Also returns
+/// the messages that commit that entry and confirm the leadership.
+fn reading_leader() -> (Leader, [Message; 2]) {
+    let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
+    let raft = Raft::new(config, HardState::default(), Vec::new());
+    let mut replica = Replica::new(raft, 10, None);
+    replica.evaluations.is_needed = |_| true;
+    while replica.raft().role() == RoleName::Follower {
+        replica.tick();
+    }
+    let next_term = 1;
+    let granted = true;
+    hear(
+        &mut replica,
+        0,
+        Message::PreVoteReply { next_term, granted },
+    );
+    hear(&mut replica, 1, Message::VoteReply { granted });
+    let matched = replica.raft().last().index;
+    hear(&mut replica, 1, Message::Accepted { matched });
+    let matched = replica.enter("write".into()).unwrap().index;
+    submit(&mut replica, GUEST, "script");
+    let round = begin(&mut replica).unwrap();
+    let verdict = Verdict::Read {
+        reply: Prepared::new(Box::new(()), None),
+        after: None,
+    };
+    assert!(replica.finish_round(&round, vec![verdict]));
+    assert_eq!(replica.raft().last().index, matched);
+    let _heartbeats = replica.output(ReadyFilter::MESSAGES);
+    let confirmation = Message::HeartbeatReply { round: 1, level: 1 };
+    (replica, [Message::Accepted { matched }, confirmation])
+}
+
+fn answered(replica: &mut Leader) -> usize {
+    let ready = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING));
+    ready.work.reads.into_waiters().count()
+}
+
+#[test]
+fn a_reading_script_waits_for_the_commit_of_what_it_saw_and_for_a_quorum() {
+    for first in 0..2 {
+        let (mut replica, mut messages) = reading_leader();
+        messages.rotate_left(first);
+        for (expected, message) in messages.into_iter().enumerate() {
+            hear(&mut replica, 1, message);
+            assert_eq!(answered(&mut replica), expected);
+        }
+    }
+}
+
+#[test]
+fn a_reading_script_is_not_answered_if_another_leader_replaces_what_it_saw() {
+    let (mut replica, [_, confirmation]) = reading_leader();
+    hear(&mut replica, 1, confirmation);
+    let index = replica.raft().last().index;
+    let append = Message::Append {
+        prev: replica.raft().entry(index - 1).unwrap().id,
+        commit: index,
+        entries: vec![Entry {
+            id: EntryId { term: 2, index },
+            time_ms: 0,
+            payload: crate::raft::Payload::Command("other".into()),
+        }],
+    };
+    hear(&mut replica, 2, append);
+    assert_eq!(answered(&mut replica), 0);
+    assert_eq!((replica.applying(), replica.waiting()), (index, (0, 0)));
 }

@@ -190,6 +190,7 @@ impl Running {
             ticker,
             scrubber,
         } = parts;
+        shared.evaluate_on(|machine| &machine.kv);
         Self {
             checked: shared.executed().index,
             configuration: shared.with_raft(|raft| raft.configuration().clone()),
