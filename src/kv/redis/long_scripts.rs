@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::context::{Context, Outcome};
 use super::request::Call;
-use super::table::WRITE;
+use super::table;
 use crate::lua;
 use crate::resp::Value;
 
@@ -15,8 +15,12 @@ const ELEMENTS_PER_CALL: usize = 10;
 /// The most time that the scripts of one request can earn.
 const MAX_OVERTIME: Duration = Duration::from_secs(15);
 
-/// Commands that have changed no live data if they reply 0.
-const REMOVALS: [&str; 6] = ["del", "hdel", "lrem", "srem", "unlink", "zrem"];
+/// The groups of commands, and further commands, that cause a notice whenever they change anything.
+/// Those for consumer groups, for example, do not.
+const NOTIFYING_GROUPS: [&str; 5] = ["hash", "list", "set", "sorted-set", "string"];
+const NOTIFYING: [&str; 7] = [
+    "del", "expire", "persist", "pexpire", "unlink", "xdel", "xtrim",
+];
 
 /// Commands whose replies can be long without any data.
 const SAMPLES: [&str; 3] = ["hrandfield", "srandmember", "zrandmember"];
@@ -59,7 +63,13 @@ impl Overtime {
         self
     }
 
-    pub fn count_call(&mut self, cx: &Context, call: &Call<&[u8]>, result: &Outcome) {
+    pub fn count_call(
+        &mut self,
+        cx: &Context,
+        call: &Call<&[u8]>,
+        is_write: bool,
+        result: &Outcome,
+    ) {
         let elements = match result {
             Err(_) => return,
             _ if is_one_of(call, &SAMPLES) => 0,
@@ -70,13 +80,15 @@ impl Overtime {
         let deleted = self.keys_before.saturating_sub(key_count(cx));
         self.grant(elements.saturating_sub(self.allowed) / ELEMENTS_PER_CALL);
         self.allowed = self.allowed.max(elements).max(deleted);
-        let is_write = call.flags().is_some_and(|flags| flags & WRITE == WRITE);
         if is_write && self.granted < self.allowed {
             self.grant(1);
         }
     }
 
     fn grant(&mut self, calls: usize) {
+        if calls == 0 {
+            return;
+        }
         let time = (self.step * u32::try_from(calls).unwrap_or(u32::MAX)).min(self.left);
         (self.left, self.granted) = (self.left - time, self.granted + calls);
         #[cfg(test)]
@@ -106,13 +118,76 @@ pub(super) fn without_missing_keys<'a>(
     })
 }
 
-/// Whether the result proves that a write has changed no live data.
-pub(super) fn has_no_effect(call: &Call<&[u8]>, result: &Outcome) -> bool {
-    matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS)
+/// Whether the result proves that a write which caused no notice has changed nothing.
+pub(super) fn reports_no_change(call: &Call<&[u8]>, result: &Outcome) -> bool {
+    let is_nothing = match result {
+        Ok(Value::Int(0) | Value::Null | Value::NullArray) => true,
+        Ok(Value::Array(items) | Value::Set(items)) => items.is_empty(),
+        Ok(Value::Pairs(pairs)) => pairs.is_empty(),
+        _ => false,
+    };
+    let notifies =
+        |it: &table::Spec| NOTIFYING_GROUPS.contains(&it.group) || NOTIFYING.contains(&it.name);
+    is_nothing && table::spec(call.words[0]).is_some_and(notifies)
 }
 
 #[cfg(test)]
 thread_local! {
     /// The time that the scripts of this thread have earned.
     pub(crate) static EARNED: std::cell::Cell<Duration> = std::cell::Cell::default();
+}
+
+#[cfg(all(test, feature = "lua"))]
+mod tests {
+    use crate::kv::Limits;
+    use crate::kv::data::digest::mix;
+    use crate::testkit::{RedisNode, scaled};
+
+    /// Writes to one key `@`, for each type. `?` is a small number, and `#` a new one.
+    const WRITES: [&str; 6] = [
+        "SET @ # NX;SET @ # XX;SET @ # GET;SETNX @ #;GETDEL @;PERSIST @;EXPIRE @ #000",
+        "HSET @ ? #;HSETNX @ ? #;HDEL @ ?;UNLINK @",
+        "LPUSH @ ?;LPUSHX @ ?;LREM @ 0 ?;RPOP @;RPOPLPUSH @ other;LPOP @ ?;BLPOP @ 1",
+        "SADD @ ?;SREM @ ?;SMOVE @ other ?;SINTERSTORE @ missing",
+        "ZADD @ ? 1;ZADD @ GT ? ?;ZREM @ ?;ZPOPMIN @;ZPOPMAX @ ?;ZREMRANGEBYRANK @ ? 9",
+        "XADD @ # a b;XTRIM @ MAXLEN ?;XTRIM @ MAXLEN ~ ?;XDEL @ 1;DEL @",
+    ];
+    const STATE: &str = "DUMP the-key\r\nTTL the-key";
+    const SCRIPT: &str = "EVAL \"return redis.call(unpack(ARGV))\" 0";
+
+    #[test]
+    fn a_script_logs_exactly_the_writes_that_change_something() {
+        for (seed, writes) in (0_u64..).zip(WRITES) {
+            let writes: Vec<_> = writes.split(';').collect();
+            let mut node = RedisNode::new(Limits::default()).unwrap();
+            let client = node.connect().unwrap();
+            // Returns the replies, and whether the key has entered the log.
+            let mut ask = |database: u8, command: &str| {
+                let start = node.log().len();
+                node.send(
+                    client,
+                    format!("SELECT {database}\r\n{command}\r\n").as_bytes(),
+                );
+                node.run();
+                let mut parts = node.log()[start..].iter().flat_map(|it| it.1.windows(7));
+                let is_logged = parts.any(|part| part == b"the-key");
+                (node.receive(client).unwrap(), is_logged)
+            };
+            let mut before = ask(0, STATE).0;
+            for step in 1..scaled(50, 400) {
+                let random = mix(seed << 32 | step) as usize;
+                let write = writes[random % writes.len()]
+                    .replace('@', "the-key")
+                    .replace('?', &(random / 1000 % 3).to_string())
+                    .replace('#', &step.to_string());
+                // Database 1 gets the same command without a script.
+                ask(1, &format!("MULTI\r\n{write}\r\nEXEC"));
+                let (_, is_logged) = ask(0, &format!("{SCRIPT} {write}"));
+                let after = ask(0, STATE).0;
+                assert_eq!(after, ask(1, STATE).0, "a write is lost: {step}, {write}");
+                assert_eq!(is_logged, after != before, "{step}, {write}");
+                before = after;
+            }
+        }
+    }
 }

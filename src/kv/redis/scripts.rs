@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::commands::database;
 use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Room, Stop};
 use super::execute::Executor;
-use super::long_scripts::{Overtime, has_no_effect, without_missing_keys};
+use super::long_scripts::{Overtime, reports_no_change, without_missing_keys};
 use super::request::{Call, Effects, MAX_WORDS};
 use super::state::libraries::{Libraries, Library};
 use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, WRITE};
@@ -139,7 +139,7 @@ impl Recorder<'_, '_> {
         }
         let (is_write, room) = (flags & WRITE == WRITE, self.executor.cx.room);
         let shortened = without_missing_keys(&self.executor.cx, call);
-        let usage = is_write.then(|| self.executor.cx.usage());
+        let notices = self.executor.notice_bytes();
         if !is_write && !self.executor.cx.is_v5() {
             self.executor.cx.room = READ_ROOM;
         }
@@ -147,10 +147,11 @@ impl Recorder<'_, '_> {
         let seed = self.seed.wrapping_add(mix(self.calls));
         let result = self.executor.call(call, seed);
         self.executor.cx.room = room;
-        self.overtime.count_call(&self.executor.cx, call, &result);
-        // A removal that replies 0 may have deleted expired data, and replicas need that room too.
-        let is_void = has_no_effect(call, &result) && usage == Some(self.executor.cx.usage());
-        if is_write && !is_void {
+        self.overtime
+            .count_call(&self.executor.cx, call, is_write, &result);
+        // A write that replies 0 may have changed a score, or deleted expired data.
+        let is_silent = notices == self.executor.notice_bytes();
+        if is_write && !(is_silent && reports_no_change(call, &result)) {
             let shortened = shortened.filter(|_| result.is_ok());
             self.record(shortened.as_ref().unwrap_or(call))?;
         }
@@ -320,7 +321,7 @@ impl Recorder<'_, '_> {
         engine: &mut Engine,
     ) -> Outcome {
         let time = engine.time.as_mut().ok_or(SCRIPTS_OFF)?;
-        let must_read = call.words[0].to_ascii_lowercase().ends_with(b"_ro");
+        let must_read = matches!(call.words[0], [.., b'_', b'r' | b'R', b'o' | b'O']);
         let is_read_only = flags.map_or(must_read, Flags::is_read_only);
         if must_read && !is_read_only {
             return Err(MAY_WRITE.into());
