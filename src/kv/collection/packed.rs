@@ -123,7 +123,12 @@ fn head(key: &[u8]) -> u64 {
 impl Packed {
     /// A sequence of the entries that [`as_leaf`](Self::as_leaf) has returned.
     pub fn from_leaf(bytes: &[u8]) -> Self {
-        Self::leaf(bytes, Entries(Reader(bytes)).count())
+        Self::leaf(bytes, Self::len_of_leaf(bytes))
+    }
+
+    /// The length of what [`from_leaf`](Self::from_leaf) would return.
+    pub fn len_of_leaf(bytes: &[u8]) -> usize {
+        Entries(Reader(bytes)).count()
     }
 
     fn leaf(bytes: &[u8], len: usize) -> Self {

@@ -437,6 +437,19 @@ impl Value {
         }
     }
 
+    /// The type and the length of a collection, mostly without copying it; `None` for a string.
+    #[inline]
+    pub fn kind_and_len(&self) -> Option<(Kind, usize)> {
+        match self {
+            Self::Small(bytes) => match inline_collection(bytes)? {
+                // One entry may hold all integers of a set.
+                (Kind::Set, _) => Some((Kind::Set, self.collection()?.len())),
+                (kind, leaf) => Some((kind, Packed::len_of_leaf(leaf))),
+            },
+            Self::Large(large) => large.collection().map(|it| (it.kind, it.len())),
+        }
+    }
+
     /// A copy of the collection, made in O(1); `None` for a string.
     pub fn collection(&self) -> Option<Collection> {
         match self {

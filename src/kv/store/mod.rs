@@ -346,8 +346,8 @@ impl Store {
             is_new: previous.is_none(),
             sets_ttl: self.event.is_empty() && matches!(until, Some(Until::Time(_))),
         };
-        let effect = value.collection().map_or(Effect::Set, |it| {
-            Effect::Changed(it.kind, it.len() as u64, self.event.as_bytes())
+        let effect = value.kind_and_len().map_or(Effect::Set, |(kind, len)| {
+            Effect::Changed(kind, len as u64, self.event.as_bytes())
         });
         match place {
             Some(place) => *place = value,
