@@ -113,6 +113,11 @@ fn safety_and_liveness_hold_under_random_faults() {
     assert!(per_hundred(|report| report.stats.transactions) > 1000);
     assert!(per_hundred(|report| report.stats.redis) > 1000);
     assert!(per_hundred(|report| report.stats.scripts) > 200);
+    assert!(per_hundred(|report| report.stats.script_coverage.unlogged) > 20);
+    assert!(per_hundred(|report| report.stats.script_coverage.condition_false) > 20);
+    assert!(per_hundred(|report| report.stats.script_coverage.saw_expiry) > 20);
+    assert!(per_hundred(|report| report.stats.script_coverage.failed_after_write) > 20);
+    assert!(per_hundred(|report| report.stats.script_coverage.on_lost_entry) > 1);
     assert!(per_hundred(|report| report.stats.early_renewals) > 20);
     assert!(per_hundred(|report| report.stats.woken) > 15);
     assert!(per_hundred(|report| report.stats.watched) > 1000);

@@ -241,6 +241,8 @@ struct Total {
     transactions: u64,
     redis: u64,
     scripts: u64,
+    unlogged_scripts: u64,
+    rounds_on_lost_entries: u64,
     woken: u64,
     watched: u64,
     elections: u64,
@@ -272,6 +274,8 @@ impl Total {
         self.transactions += stats.transactions;
         self.redis += stats.redis;
         self.scripts += stats.scripts;
+        self.unlogged_scripts += stats.script_coverage.unlogged;
+        self.rounds_on_lost_entries += stats.script_coverage.on_lost_entry;
         self.woken += stats.woken;
         self.watched += stats.watched;
         self.elections += stats.elections;
@@ -363,7 +367,8 @@ fn details(total: &Total) -> String {
         return counts.collect::<Vec<_>>().join("; ");
     }
     format!(
-        "{} transactions; {} Redis commands, {} of them scripts; {} blocked clients served; \
+        "{} transactions; {} Redis commands, {} of them scripts, {} of those unlogged; \
+         {} evaluations on lost entries; {} blocked clients served; \
          {} watch replies; {} elections; {} crashes; {} disk failures, {} disk hangs; \
          {} snapshots taken, {} installed; {} log compactions; {} data directories lost, \
          {} self-repairs, {} handshakes refused; {} of {} requested membership changes made; \
@@ -371,6 +376,8 @@ fn details(total: &Total) -> String {
         total.transactions,
         total.redis,
         total.scripts,
+        total.unlogged_scripts,
+        total.rounds_on_lost_entries,
         total.woken,
         total.watched,
         total.elections,

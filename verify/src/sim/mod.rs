@@ -28,7 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub use check::script_coverage::ScriptCoverage;
 pub use check::seen;
 pub use client::history::{Action, End, Record};
-pub use redis::{Op as RedisOp, Variant};
+pub use redis::{LOCK_TTL_MS, Op as RedisOp, Variant};
 pub use scenarios::{lab, moments};
 pub use world::Stats;
 pub use world::trace::Trace;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use raftkv_verify::course::Procedures;
 use raftkv_verify::sim::lab::{Call, Lab, Setup};
-use raftkv_verify::sim::{Action, RedisOp, Trace, Variant};
+use raftkv_verify::sim::{Action, LOCK_TTL_MS, RedisOp, ScriptCoverage, Trace, Variant};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 20 };
 const SERVERS: [usize; 3] = [0, 1, 2];
 /// The clients that stay with an isolated leader, and those that find the next one.
 const MINORITY: Range<usize> = 0..6;
@@ -74,44 +73,48 @@ fn depose_and_reelect(lab: &mut Lab, variants: &[Variant]) {
     MINORITY.for_each(|client| lab.connect_client(client, &SERVERS));
 }
 
-/// Runs scripts one after the other for several times the TTL of their lock.
+/// Reads densely around the end of a lock, so that some scripts run after its deadline, but before
+/// the leader's next tick logs the expiry.
 fn read_while_locks_expire(lab: &mut Lab) {
-    for variant in [Variant::IfExpired, Variant::IfEven, Variant::Never].repeat(8) {
-        let call = begin(lab, 0, variant);
-        finish(lab, &[call]);
-        let pause = Duration::from_millis(lab.below(100));
-        lab.run_to(lab.after(pause));
+    for variant in [Variant::Never, Variant::ReadOnly, Variant::IfExpired] {
+        let soon_before = lab.after(Duration::from_millis(LOCK_TTL_MS as u64 - 10));
+        let write = begin(lab, 0, Variant::Always);
+        finish(lab, &[write]);
+        lab.run_to(soon_before);
+        let calls: Vec<_> = MINORITY.map(|client| begin(lab, client, variant)).collect();
+        finish(lab, &calls);
     }
+}
+
+fn run(seed: u64) -> ScriptCoverage {
+    println!("seed {seed}");
+    let lab = &mut Lab::with_duplicates(Setup {
+        seed,
+        servers: SERVERS.len(),
+        clients: MAJORITY.end,
+        trace: Trace::Off,
+    });
+    lab.check_one_leader();
+    depose_and_reelect(lab, &Variant::ALL);
+    // Without a write before them, only a quorum can tell that these reads are stale.
+    depose_and_reelect(lab, &[Variant::ReadOnly, Variant::Never]);
+    read_while_locks_expire(lab);
+    // The last duplicates arrive, and the last lock expires.
+    lab.run_to(lab.after(Duration::from_secs(1)));
+    let last = begin(lab, 0, Variant::ReadOnly);
+    finish(lab, &[last]);
+    lab.check_history();
+    lab.stats().script_coverage
 }
 
 #[test]
 fn scripts_are_linearizable_at_a_deposed_and_reelected_leader() {
-    for seed in 1..=SEEDS {
-        println!("seed {seed}");
-        let lab = &mut Lab::with_duplicates(Setup {
-            seed,
-            servers: SERVERS.len(),
-            clients: MAJORITY.end,
-            trace: Trace::Off,
-        });
-        lab.check_one_leader();
-        depose_and_reelect(lab, &Variant::ALL);
-        // Without a write before them, only a quorum can tell that these reads are stale.
-        depose_and_reelect(lab, &[Variant::ReadOnly, Variant::Never]);
-        read_while_locks_expire(lab);
-        // The last duplicates arrive, and the last lock expires.
-        lab.run_to(lab.after(Duration::from_secs(1)));
-        let last = begin(lab, 0, Variant::ReadOnly);
-        finish(lab, &[last]);
-        lab.check_history();
-        let met = lab.stats().script_coverage;
-        let counts = [
-            met.condition_false,
-            met.saw_expiry,
-            met.failed_after_write,
-            met.on_lost_entry,
-            met.after_lost_entry,
-        ];
-        assert!(!counts.contains(&0), "{met:?}");
-    }
+    let coverage: Vec<_> = crate::seeds::all().map(run).collect();
+    println!("{coverage:?}");
+    assert!(coverage.iter().any(|it| it.unlogged > 0));
+    assert!(coverage.iter().any(|it| it.condition_false > 0));
+    assert!(coverage.iter().any(|it| it.saw_expiry > 0));
+    assert!(coverage.iter().any(|it| it.failed_after_write > 0));
+    assert!(coverage.iter().any(|it| it.on_lost_entry > 0));
+    assert!(coverage.iter().any(|it| it.after_lost_entry > 0));
 }

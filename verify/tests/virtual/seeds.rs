@@ -25,7 +25,7 @@ impl Test {
             self.from(seed, Trace::Print);
             return;
         }
-        for seed in 1..=number("RAFTKV_LAB_SEEDS").unwrap_or(SEEDS) {
+        for seed in all() {
             let run = || self.from(seed, Trace::Off);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
                 let profile = if IS_SHORT { "dev" } else { "verify" };
@@ -51,6 +51,11 @@ impl Test {
         lab.check_end();
         lab.trace_hash()
     }
+}
+
+/// The seeds from which each test runs.
+pub fn all() -> impl Iterator<Item = u64> {
+    1..=number("RAFTKV_LAB_SEEDS").unwrap_or(SEEDS)
 }
 
 fn number(name: &str) -> Option<u64> {

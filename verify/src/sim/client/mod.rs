@@ -28,6 +28,7 @@ use raftkv::client::{
     Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
 };
 use raftkv::kv::{Query, Reply};
+use raftkv::machine::StateMachine;
 use raftkv::testkit::{ForwardingPolicy, RedisRequest, etcd};
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::members::MemberList;
@@ -177,7 +178,16 @@ impl World {
             Action::Get(key) => begin(RequestKind::Read(Query::Get { key })),
             Action::Scan(scan) => begin(RequestKind::Read(Query::Scan(scan))),
             Action::Read(transaction) => begin(RequestKind::Read(Query::Transact(transaction))),
-            Action::Redis(op) => workload::redis::request(&op).begin(dispatcher, now, record),
+            Action::Redis(op) => {
+                let mut request = workload::redis::request(&op);
+                // A front end leaves some requests unmarked, such as those of `ONCE`.
+                if self.checks.latest().level() >= workload::redis::SOLE_COPIES
+                    && !record.is_multiple_of(5)
+                {
+                    request = request.as_sole_copy();
+                }
+                request.begin(dispatcher, now, record);
+            }
             Action::Etcd(request) => etcd::begin(&request, dispatcher, now, record),
         }
         self.drive_dispatcher(c);
@@ -325,7 +335,9 @@ impl World {
         let ended = self.drive_dispatcher(c);
         let executed = record.is_some_and(|record| ended.contains(&(record, true)));
         let is_numbered = matches!(&attempt.ask, Ask::Submit(bytes) if number_of(bytes).is_some());
-        if is_numbered && (in_doubt || executed) {
+        // The sender of a sole copy never repeats it after its answer, and neither does TCP.
+        let is_sole = matches!(&attempt.ask, Ask::Submit(it) if RedisRequest::is_sole_copy(it));
+        if is_numbered && (in_doubt || executed && !is_sole) {
             self.repeat(c, &attempt.ask);
         }
     }

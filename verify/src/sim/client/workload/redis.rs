@@ -7,6 +7,8 @@ use raftkv::testkit::RedisRequest;
 
 /// The first cluster version with Redis requests.
 pub(crate) const LEVEL: u32 = 5;
+/// The first one in which a script without writes needs no log entry.
+pub(crate) const SOLE_COPIES: u32 = 8;
 
 pub(crate) const DATABASE: u8 = 1;
 const LISTS: [&str; 2] = ["list:0", "list:1"];
