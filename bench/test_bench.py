@@ -1,6 +1,7 @@
 """Run with `python3 -B -m unittest discover -s bench`."""
 
 import io
+import random
 import socket
 import unittest
 from contextlib import redirect_stderr
@@ -10,14 +11,14 @@ from threading import Thread
 from unittest.mock import Mock, patch
 from xml.etree import ElementTree
 
-from raftkv_bench import builds, cgroup, chart, report, resp
+from raftkv_bench import builds, cgroup, chart, relay, report, resp
 from raftkv_bench.__main__ import parse
 from raftkv_bench.host import ROOT
 from raftkv_bench.load import GRPC, REDIS, Load
 from raftkv_bench.run import Options, Run
-from raftkv_bench.suites import SUITES, quota, reads
+from raftkv_bench.suites import SUITES, quota, reads, rewrites
 from raftkv_bench.writers import Timeline
-from testbed.processes import RunError
+from testbed.processes import RunError, free_ports
 
 
 class Parsing(unittest.TestCase):
@@ -45,6 +46,12 @@ class Parsing(unittest.TestCase):
 
     def test_bad_usage_is_refused(self) -> None:
         for line in ("nope", "compare", "redis --only kill", "--rounds 0", "--systems etcd"):
+            with self.subTest(line), redirect_stderr(io.StringIO()):
+                self.assertRaises(SystemExit, parse, line.split())
+
+    def test_a_second_build_is_refused_where_it_would_be_ignored(self) -> None:
+        self.assertEqual(parse(["apps", "shapes", "--old", "x"]).old, "x")
+        for line in ("apps tls --old x", "apps --new x"):
             with self.subTest(line), redirect_stderr(io.StringIO()):
                 self.assertRaises(SystemExit, parse, line.split())
 
@@ -76,6 +83,42 @@ class RedisClient(unittest.TestCase):
                 figures = resp.offer(server.getsockname()[1], Load(clients=1, keys=1, rate=100), 1)
         self.assertEqual([figures[n] for n in ("throughput", "failures", "not_begun")], [2, 3, 95])
 
+    def test_a_closed_loop_sends_a_batch_only_after_all_replies(self) -> None:
+        def batches(*received: bytes) -> list[bytes]:
+            key, selector = Mock(), Mock()
+            key.data.recv.side_effect = received
+            selector.get_map.return_value = {0: key}
+            selector.select.return_value = [(key, 0)]
+            resp.ClosedLoop(1, depth=2).send(selector, [b"a", b"b", b"c"])
+            return [call.args[0] for call in key.data.sendall.call_args_list]
+
+        self.assertEqual(batches(b":1\r\n:", b"2\r\n", b":3\r\n"), [b"ab", b"c"])
+        for wrong in (b"", b":1\r\n-OOM\r\n", b":1\r\n" * 3):
+            self.assertRaises(RunError, batches, wrong)
+
+
+class Relay(unittest.TestCase):
+    def test_both_directions_are_delayed(self) -> None:
+        ports = free_ports(Options.ports)
+        port, target = next(ports), next(ports)
+        with relay.running(1000, {port: target}):
+            self.assertGreaterEqual(relay.round_trip_us(port, target), 2000)
+
+    def test_a_stream_longer_than_the_queue_arrives_whole_before_its_end(self) -> None:
+        data, port = random.Random(0).randbytes(20 << 20), next(free_ports(Options.ports))
+
+        def send() -> None:
+            with socket.create_connection(("127.0.0.1", port)) as near:
+                near.sendall(data)
+
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            relay.running(50_000, {port: server.getsockname()[1]}),
+        ):
+            Thread(target=send, daemon=True).start()
+            with server.accept()[0] as far, far.makefile("rb") as stream:
+                self.assertTrue(stream.read() == data)
+
 
 class Reporting(unittest.TestCase):
     def test_ratios_pair_rounds_instead_of_dividing_medians(self) -> None:
@@ -95,6 +138,21 @@ class Reporting(unittest.TestCase):
         for name, body in (("b", "kept"), ("a", "old"), ("a", "new")):
             page = report.replace_section(page, name, body, ["a", "b"])
         self.assertEqual(page, report.HEADER + "\n## a\n\nnew\n\n## b\n\nkept\n")
+
+    def test_a_partial_run_keeps_other_cases_under_their_own_command(self) -> None:
+        def run(name: str, *tables: str) -> str:
+            parts = [f"\n\n```sh\n{name}\n```", "setup"]
+            for cases in tables:
+                table = report.Table(["keys"], caption=f"Caption of {cases[0]}.")
+                for case in cases:
+                    table.add(case, "", {"keys": len(name)})
+                parts.append(table.render())
+            return "\n\n".join(parts)
+
+        merged = report.merge_runs("Old." + run("first", "ab", "c"), "New." + run("second", "bc"))
+        self.assertEqual(merged, "New." + run("first", "a") + run("second", "bc"))
+        whole = "New." + run("third", "abc")
+        self.assertEqual(report.merge_runs(merged, whole), whole)
 
     def test_every_published_section_belongs_to_a_suite(self) -> None:
         lines = (ROOT / "bench/RESULTS.md").read_text("utf-8").splitlines()
@@ -145,6 +203,12 @@ class Measuring(unittest.TestCase):
         with patch.object(resp, "exchange", side_effect=replies), redirect_stderr(io.StringIO()):
             self.assertEqual(trial.write([0, 1, 2]), 2)
         self.assertEqual((trial.retries, trial.timeline.failures), (1, 1))
+
+    def test_a_node_is_killed_near_the_end_of_even_a_shorter_snapshot_cycle(self) -> None:
+        writer = rewrites.Overwriter(Mock(), [])
+        for cycle, expected in ((110, 100), (95, 90)):
+            with patch.object(writer, "write", side_effect=[*range(cycle)] * 2):
+                self.assertEqual(writer.grow_log(100), expected)
 
     def test_the_memory_cgroup_is_found_in_both_versions(self) -> None:
         self.assertEqual(cgroup.own("4:cpu,memory:/a\n0::/b\n"), cgroup.MOUNT / "memory/a")

@@ -2,7 +2,8 @@
 
 A suite (`suites`) gets a `run.Run`, starts servers (`systems`) and fills tables (`report`).
 `builds` provides the binaries; `host` reads kernel counters; `resp` generates Redis load; `writers`
-time pauses; `cgroup` limits memory; `chart` draws the results. scripts/testbed runs the processes.
+time pauses; `cgroup` limits memory; `chart` draws the results; `relay` delays peer traffic; `usage`
+counts syncs; `grpc` makes single etcd calls. scripts/testbed runs the processes.
 """
 
 import sys

@@ -16,7 +16,7 @@ from testbed.processes import RunError
 
 from . import chart
 from .host import ROOT, say
-from .report import replace_section
+from .report import merge_runs, replace_section, sections
 from .run import Options, Run
 from .suites import SUITES
 
@@ -25,6 +25,7 @@ QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000)
 QUICK_ROWS = (
     "floor,put1,put64,put256x8,get1,get64,SET64,GET64,half,mixed,kill,term,restart,idle,degraded"
 )
+PAIRED = [name for name, suite in SUITES.items() if suite.paired]
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 NUMBERS = {
     "seconds": (3600, "duration of each load"),
@@ -35,6 +36,7 @@ NUMBERS = {
     "rate": (10**6, "puts per second in members and snapshots (5000), and in scans (500)"),
     "scans": (1000, "scanning clients"),
     "limit_mib": (1 << 20, "quota: each node's memory limit in MiB, besides 512"),
+    "delay_us": (20_000, "apps: microseconds between nodes, in each direction"),
     "ports": (60000, "first port to try"),
 }
 
@@ -73,8 +75,9 @@ def make_parser() -> argparse.ArgumentParser:
         default = f" ({value})" if (value := getattr(Options, name)) else ""
         add("--" + name.replace("_", "-"), type=up_to(limit), metavar="N", help=text + default)
     add("--huge", action="store_true", help="add ten million keys to the keys and restart rows")
-    add("--old", metavar="BUILD", help="compare: a git revision or a directory of binaries")
-    add("--new", metavar="BUILD", help="compare: the other build (this tree)")
+    builds = f"a git revision or a directory of binaries to interleave, in {', '.join(PAIRED)}"
+    add("--old", metavar="BUILD", help=builds)
+    add("--new", metavar="BUILD", help="with --old: the other build (this tree)")
     add("--out", type=Path, help="page to update (bench/RESULTS.md; none with --quick or --only)")
     return parser
 
@@ -94,8 +97,10 @@ def parse(arguments: Sequence[str]) -> Options:
     check("system", options.systems, Options.systems)
     if "ours" not in options.systems:
         parser.error("--systems must include ours")
-    if ("compare" in suites) != bool(options.old):
-        parser.error("compare and --old must be used together")
+    if ("compare" in suites or options.new) and not options.old:
+        parser.error("compare and --new need --old")
+    if options.old and not set(suites) <= set(PAIRED):
+        parser.error(f"--old works only with these suites: {', '.join(PAIRED)}")
     only = options.only or (names(QUICK_ROWS) if options.quick and not options.suites else ())
     suites = [name for name in suites if not only or set(only) & set(SUITES[name].rows)]
     out = options.out or (None if only or options.quick else RESULTS)
@@ -113,13 +118,15 @@ def run_suite(name: str, options: Options) -> None:
         body = run.section(name, suite.measure.__doc__ or "")
     print(f"## {suite.title}\n\n{body}\n", flush=True)
     if options.out and (suite.published or options.out.resolve() != RESULTS):
-        publish(options.out, suite.title, body)
+        publish(options.out, suite.title, body, is_partial=bool(only))
 
 
-def publish(out: Path, title: str, body: str) -> None:
+def publish(out: Path, title: str, body: str, is_partial: bool) -> None:
     """Updates one section of a page, and the chart beside it."""
     out.parent.mkdir(parents=True, exist_ok=True)
     page = out.read_text("utf-8") if out.is_file() else ""
+    if is_partial:
+        body = merge_runs(sections(page).get(title, ""), body)
     page = replace_section(page, title, body, [suite.title for suite in SUITES.values()])
     out.write_text(page, "utf-8")
     if image := chart.draw(page):

@@ -67,6 +67,14 @@ def tool(name: str) -> str | None:
     return shutil.which(name)
 
 
+@cache
+def node_modules(*packages: str) -> Path:
+    """Installs npm packages in the versions of scripts/versions.txt."""
+    prefix = TARGET / "tools/bench-node"
+    call("bash", "-c", 'source "$0" && from_npm "$@"', ROOT / "scripts/lib.sh", prefix, *packages)
+    return prefix / "node_modules"
+
+
 def build(revision: str, disabled: str = "") -> Path:
     """Builds a git object in a scratch tree, optionally with one optimisation disabled."""
     scratch = TARGET / "versions"

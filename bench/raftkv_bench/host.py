@@ -80,9 +80,13 @@ def counters(pids: Sequence[int], data: Path) -> dict[str, float]:
     return totals
 
 
+def file_system(data: Path) -> str:
+    return call("df", "--output=fstype", data).split()[-1]
+
+
 def hardware(data: Path) -> str:
     return (
         f"{len(os.sched_getaffinity(0))} CPUs ({proc_field('cpuinfo', 'model name')}), "
         f"{int(proc_field('meminfo', 'MemTotal')) / 2**20:.0f} GiB, "
-        f"{call('df', '--output=fstype', data).split()[-1]}, Linux {platform.release()}"
+        f"{file_system(data)}, Linux {platform.release()}"
     )

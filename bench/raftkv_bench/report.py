@@ -22,6 +22,8 @@ the loads and columns.
 # A median would hide a single bad round in these columns.
 TOTALS = ("failures", "elections", "unrecovered", "crashes", "retries", "slow_rounds")
 COLUMNS = {
+    "added": "jobs added/s",
+    "amplification": "disk bytes per byte",
     "after_election_ms": "resumed after the election, ms",
     "ready_ms": "copy and comparison, ms",
     "downtime_ms": "downtime, ms",
@@ -36,7 +38,8 @@ COLUMNS = {
     "keys_per_second": "keys/s",
     "leader_cpu_us": "leader CPU, µs",
     "max_gap_ms": "worst round, ms",
-    "max_restart_ms": "worst round, ms",
+    "max_replayed_mib": "values to replay, MiB",
+    "max_restart_ms": "worst restart, ms",
     "max_us": "slowest, µs",
     "memory_mib": "memory per node, MiB",
     "not_begun": "not begun",
@@ -48,15 +51,23 @@ COLUMNS = {
     "p999_us": "p99.9, µs",
     "peak_percent": "peak memory, % of limit",
     "pipeline_ms": "slowest pipeline, ms",
+    "processed": "jobs processed/s",
+    "push_us": "a push alone, µs",
+    "pushes": "median ÷ a push alone",
     "quota_percent": "quota, % of limit",
+    "relay_us": "relay CPU, µs",
     "restart_ms": "restart, ms",
     "serving_cpu_us": "serving node CPU, µs",
     "slow_rounds": "rounds of 100 ms or more",
+    "slowdown": "with ÷ without",
     "snapshot_kib": "size, KiB",
     "snapshot_ms": "snapshot, ms",
     "snapshots": "snapshots installed",
+    "syncs": "leader syncs",
     "throughput": "requests/s",
     "used_percent": "used, % of limit",
+    "with_us": "with, µs",
+    "without_us": "without, µs",
     "written_bytes": "bytes written",
 }
 
@@ -140,8 +151,34 @@ class Table:
         return f"{wrap(self.caption)}\n\n{table}".lstrip()
 
 
+def sections(page: str) -> dict[str, str]:
+    parts = re.split(r"^## (.*)\n", page, flags=re.MULTILINE)
+    return dict(zip(parts[1::2], parts[2::2]))
+
+
 def replace_section(page: str, name: str, body: str, order: Sequence[str]) -> str:
     """Returns the results page with one suite's section replaced, and the others kept."""
-    parts = re.split(r"^## (.*)\n", page, flags=re.MULTILINE)
-    sections = dict(zip(parts[1::2], parts[2::2])) | {name: body}
-    return HEADER + "".join(f"\n## {s}\n\n{sections[s].strip()}\n" for s in order if s in sections)
+    bodies = sections(page) | {name: body}
+    return HEADER + "".join(f"\n## {s}\n\n{bodies[s].strip()}\n" for s in order if s in bodies)
+
+
+def merge_runs(old: str, new: str) -> str:
+    """Returns the section `new`, with the cases that only `old` has under their own commands."""
+    measured = tuple(re.findall(r"^\| .*? \|", new, re.MULTILINE))
+    description, latest = new.split("```sh", 1)
+    parts = [description.strip()]
+    for run in old.split("```sh")[1:]:
+        command, setup, *paragraphs = run.rstrip().split("\n\n")
+        kept: list[str] = []
+        caption = []
+        for paragraph in paragraphs:
+            if not paragraph.startswith("|"):
+                caption.append(paragraph)
+                continue
+            head, rule, *rows = paragraph.splitlines()
+            if rows := [row for row in rows if not row.startswith(measured)]:
+                kept += [*caption, "\n".join([head, rule, *rows])]
+            caption = []
+        if kept:
+            parts += ["```sh" + command, setup, *kept, *caption]
+    return "\n\n".join([*parts, "```sh" + latest])

@@ -5,20 +5,47 @@ import socket
 import time
 from array import array
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
+from typing import NamedTuple
 
 from testbed.processes import RunError, wait_for
-from testbed.resp import Connection
+from testbed.resp import Connection, encode
 
 from .load import PATIENCE_SECONDS, VALUE_BYTES, Load
 from .report import Figures
 
 OK = b"+OK\r\n"
 BATCH = 1000
+
+
+def command(*words: object) -> bytes:
+    return encode([word if isinstance(word, bytes) else str(word).encode() for word in words])
+
+
+def checked(connection: Connection, commands: Sequence[bytes]) -> list[bytes]:
+    """Sends a pipeline, in which no command may fail."""
+    replies = connection.exchange(commands)
+    for reply in replies:
+        if reply[:1] in (b"-", b"") or (reply[:1] == b"*" and b"\r\n-" in reply):
+            raise RunError(f"unexpected Redis reply: {reply!r}")
+    return replies
+
+
+def hand_over_us(producer: Connection, worker: Connection, pause_seconds: float) -> float:
+    """Lets a worker wait for a job, and returns the time from the push until it has the job."""
+    worker.socket.sendall(b"BRPOP jobs 0\r\n")
+    time.sleep(pause_seconds)
+    start = time.monotonic()
+    producer.socket.sendall(b"LPUSH jobs job\r\n")
+    popped = worker.read()
+    elapsed = time.monotonic() - start
+    if (replies := [producer.read(), popped]) != [b":1\r\n", command("jobs", "job")]:
+        raise RunError(f"unexpected Redis replies: {replies!r}")
+    return elapsed * 1e6
 
 
 def random_set(key: int, size: int) -> bytes:
@@ -52,6 +79,58 @@ def fill(port: int, keys: int) -> None:
     # One batch is encoded while the server works on another.
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(write, range(0, keys, BATCH)))
+
+
+class ClosedLoop(NamedTuple):
+    """Sends encoded requests from one thread, and only counts the lines of their replies.
+
+    A slower client would shrink the servers' batches, and so hide a command's cost behind syncs.
+    """
+
+    connections: int = 16
+    # The requests that a connection sends together.
+    depth: int = 16
+    # The lines of the replies to one request. None but an error may contain a hyphen.
+    lines: int = 1
+
+    @contextmanager
+    def connected(self, port: int) -> Iterator[Callable[[Sequence[bytes]], None]]:
+        """Yields a function that sends requests. Connecting stays outside the measurement."""
+        with ExitStack() as stack:
+            selector = stack.enter_context(DefaultSelector())
+            for _ in range(self.connections):
+                connection = stack.enter_context(closing(Connection(port)))
+                checked(connection, [b"PING\r\n"])
+                peer = connection.socket
+                peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                # A timeout would cost a further system call per operation.
+                peer.settimeout(None)
+                selector.register(peer, EVENT_READ, peer)
+            yield partial(self.send, selector)
+
+    def send(self, selector: DefaultSelector, requests: Sequence[bytes]) -> None:
+        batches = (requests[at : at + self.depth] for at in range(0, len(requests), self.depth))
+        awaited: dict[socket.socket, int] = {}
+
+        def send_next(peer: socket.socket) -> None:
+            if batch := next(batches, None):
+                awaited[peer] = len(batch) * self.lines
+                peer.sendall(b"".join(batch))
+
+        for key in selector.get_map().values():
+            send_next(key.data)
+        while awaited:
+            if not (ready := selector.select(PATIENCE_SECONDS)):
+                raise RunError(f"no Redis reply within {PATIENCE_SECONDS} s")
+            for key, _ in ready:
+                received = key.data.recv(1 << 16)
+                left = awaited.pop(key.data, 0) - received.count(b"\n")
+                if not received or left < 0 or b"-" in received:
+                    raise RunError(f"unexpected Redis replies: {received[-300:]!r}")
+                if left:
+                    awaited[key.data] = left
+                else:
+                    send_next(key.data)
 
 
 class Writer:

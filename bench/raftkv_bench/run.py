@@ -39,6 +39,7 @@ class Options:
     rate: int | None = None
     scans: int = 40
     limit_mib: int = 2048
+    delay_us: int = 1000
     ports: int = 7201
     quick: bool = False
     huge: bool = False
@@ -85,6 +86,14 @@ class Run:
             self.missing.add(program)
         return program not in self.missing
 
+    def builds(self, make: Callable[..., S]) -> list[S]:
+        """Returns raftkv and, with --old, the build to compare it with."""
+        old, new = self.options.old, self.options.new
+        systems = [make(binaries=builds.version(new) if new else None)]
+        if old:
+            systems.append(make(binaries=builds.version(old), name="old build"))
+        return systems
+
     def etcd(self, *flags: object) -> list[Etcd]:
         """Returns etcd, or nothing if it is deselected or not installed."""
         usable = "etcd" in self.options.systems and all(map(self.has, ("etcd", "etcd-load")))
@@ -107,9 +116,9 @@ class Run:
         self.tables.append(Table(columns, caption, subject, ratios, control))
         return self.tables[-1]
 
-    def turns(self, items: Sequence[T]) -> Iterator[T]:
+    def turns(self, items: Sequence[T], rounds: int = 0) -> Iterator[T]:
         """Yields every item once per round. The order rotates, as a run can slow the next one."""
-        for first in range(self.options.rounds):
+        for first in range(rounds or self.options.rounds):
             for offset in range(len(items)):
                 yield items[(first + offset) % len(items)]
 
@@ -125,6 +134,13 @@ class Run:
             if run_in:
                 self.run_in(system, keys)
             yield system
+
+    @contextmanager
+    def all_started(
+        self, systems: Sequence[S], keys: int = 0, run_in: bool = False
+    ) -> Iterator[Sequence[S]]:
+        with ExitStack() as stack:
+            yield [stack.enter_context(self.started(it, keys, run_in)) for it in systems]
 
     def run_in(self, system: System, keys: int = KEYS) -> None:
         system.measure(Load("put", 256, 8, keys=keys), self.options.run_in)
@@ -144,15 +160,14 @@ class Run:
         label: Callable[[Load], str] = lambda load: load.label,
     ) -> None:
         """Starts systems side by side and measures the selected loads."""
-        with ExitStack() as stack:
-            for system in systems:
-                stack.enter_context(self.started(system, KEYS, run_in=True))
+        with self.all_started(systems, KEYS, run_in=True):
             for load in self.select(loads).values():
                 self.measure(table, label(load), load, *systems)
 
     def section(self, suite: str, description: str) -> str:
         command = " ".join(["scripts/bench.sh", suite, *self.options.flags()])
-        binaries = "prebuilt binaries" if builds.PREBUILT else "release build"
+        is_prebuilt = Path(self.options.new).is_dir() if self.options.new else builds.PREBUILT
+        binaries = "prebuilt binaries" if is_prebuilt else "release build"
         facts = [f"{date.today()}, commit {builds.commit()}, {binaries}", *sorted(self.versions)]
         setup = f"{', '.join(facts)}. {host.hardware(self.data)}."
         if self.missing:

@@ -7,13 +7,17 @@ from ..builds import OPTIMISATIONS
 from ..load import BASIC, COORDINATION, GRPC, REDIS, RESP
 from ..run import Run
 from . import (
+    apps,
     capacity,
     collections,
+    compare,
     failover,
     faults,
     neighbours,
+    overhead,
     quota,
     reads,
+    rewrites,
     shapes,
     speed,
     state,
@@ -31,16 +35,33 @@ class Suite(NamedTuple):
     on_request: Sequence[str] = ()
     # False keeps a suite that only repeats others out of bench/RESULTS.md.
     published: bool = True
+    # Whether it also measures the build that --old names.
+    paired: bool = False
 
 
 SUITES = {
     "grpc": Suite("Against etcd", speed.grpc, [*GRPC, "list", "memory"], on_request=["memory"]),
     "redis": Suite("Against Redis", speed.redis, REDIS),
+    "apps": Suite("Against replicated Redis", apps.apps, apps.ROWS, default=False, paired=True),
+    "overhead": Suite(
+        "Extra commits and repeated work",
+        overhead.overhead,
+        overhead.ROWS,
+        default=False,
+        paired=True,
+    ),
     "throughput": Suite("Native clients", speed.throughput, BASIC),
     "failover": Suite("Losing the leader", failover.failover, failover.ROWS),
     "reads": Suite("Reads at followers", reads.reads, reads.SIZES),
     "memory": Suite("Memory and restart", state.memory, ("restart", "leased", "idle")),
     "quota": Suite("A full store under a memory limit", quota.quota, ("quota",), default=False),
+    "rewrites": Suite(
+        "Disk writes and restart of a full store",
+        rewrites.rewrites,
+        rewrites.ROWS,
+        default=False,
+        paired=True,
+    ),
     "collections": Suite(
         "Redis collections",
         collections.collections,
@@ -48,7 +69,7 @@ SUITES = {
         default=False,
         on_request=["default"],
     ),
-    "shapes": Suite("Realistic data", shapes.shapes, shapes.ROWS, default=False),
+    "shapes": Suite("Realistic data", shapes.shapes, shapes.ROWS, default=False, paired=True),
     "coordination": Suite(
         "Native transactions, leases and watches", speed.coordination, COORDINATION
     ),
@@ -67,7 +88,11 @@ SUITES = {
     "snapshots": Suite("Snapshots", state.snapshots, ("keys", "steady", "behind"), default=False),
     "scans": Suite("Writes during scans", state.scans, ("scans",), default=False),
     "neighbours": Suite(
-        "Writes beside expensive requests", neighbours.neighbours, neighbours.ROWS, default=False
+        "Writes beside expensive requests",
+        neighbours.neighbours,
+        neighbours.ROWS,
+        default=False,
+        paired=True,
     ),
     "verify": Suite("Replica verification", state.verify, ("verify",)),
     "migration": Suite(
@@ -80,6 +105,8 @@ SUITES = {
     "cost": Suite(
         "Cost of one node", capacity.cost, ("cpu", "get", "restart"), default=False, published=False
     ),
-    "compare": Suite("Two builds compared", speed.compare, BASIC, default=False),
+    "compare": Suite(
+        "Two builds compared", compare.compare, compare.ROWS, default=False, paired=True
+    ),
     "tuning": Suite("Automatic optimisations", speed.tuning, OPTIMISATIONS, default=False),
 }

@@ -85,10 +85,14 @@ def handovers(run: Run) -> None:
 def fail_leaders(run: Run, cluster: Cluster, signal: int, observe: Callable[[Fault], None]) -> None:
     with run.started(cluster):
         for _ in range(run.options.kills):
-            leader = cluster.leader()
-            observe(partial(cluster.nodes[leader].send_signal, signal))
-            cluster.kill(leader)
-            cluster.catch_up(leader)
+            fail_leader(cluster, signal, observe)
+
+
+def fail_leader(cluster: Cluster, signal: int, observe: Callable[[Fault], None]) -> None:
+    leader = cluster.leader()
+    observe(partial(cluster.nodes[leader].send_signal, signal))
+    cluster.kill(leader)
+    cluster.catch_up(leader)
 
 
 def watch(seconds: float, fault: Fault) -> None:

@@ -4,16 +4,17 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import closing
+from functools import partial
 from hashlib import sha1
 from itertools import count
 from typing import NamedTuple
 
-from testbed.processes import RunError
 from testbed.resp import Connection
 
 from ..host import process_cpu_us, say
 from ..load import PATIENCE_SECONDS
+from ..resp import ClosedLoop, checked, command
 from ..run import Run
 from ..systems.base import System
 from ..systems.redis import RaftkvResp
@@ -31,9 +32,19 @@ def session(number: int) -> str:
 class Requests(NamedTuple):
     # Returns the inline commands of a request for the key with this number.
     make: Callable[[int], Sequence[str]]
-    connections: int = 16
-    # The requests that a connection sends together.
-    depth: int = 16
+    loop: ClosedLoop = ClosedLoop()
+    # For requests that change their data's shape: the commands that restore it before each round,
+    # and the number of requests in a round.
+    reset: Callable[[], Sequence[bytes]] = list
+    total: int | None = None
+
+
+def strings(prefix: str, keys: int, size: int) -> list[bytes]:
+    return [command("SET", f"{prefix}:{key}", random.randbytes(size)) for key in range(keys)]
+
+
+def visitors() -> list[bytes]:
+    return [command("DEL", "visitors"), command("PFADD", "visitors", *range(20_000))]
 
 
 def transaction(key: int) -> list[str]:
@@ -41,15 +52,28 @@ def transaction(key: int) -> list[str]:
 
 
 REQUESTS = {
-    "GET": Requests(lambda key: [f"GET {session(key)}"]),
+    "GET": Requests(lambda key: [f"GET {session(key)}"], ClosedLoop(lines=2)),
     "INCR": Requests(lambda key: [f"INCR {session(key)}"]),
     "SET with a TTL": Requests(lambda key: [f"SET {session(key)} 1 EX 9000"]),
-    "APPEND to 3 KB": Requests(lambda key: [f"APPEND log:{key % 1000} {'a' * 8}"]),
-    "a transaction": Requests(transaction, 64, 1),
-    "the same as a script": Requests(
-        lambda key: [f"EVALSHA {sha1(SCRIPT.encode()).hexdigest()} 1 {session(key)}"], 64, 1
+    "APPEND to 3 KB": Requests(
+        lambda key: [f"APPEND log:{key % 1000} {random.randbytes(16).hex()}"],
+        reset=partial(strings, "log", 1000, 3000),
+        total=8000,
     ),
-    "transactions in one pipeline": Requests(transaction, 1, 100),
+    "SETBIT in 30 KB": Requests(
+        lambda key: [f"SETBIT bits:{key % 200} {random.randrange(8 * 30_000)} 1"],
+        reset=partial(strings, "bits", 200, 30_000),
+        total=4000,
+    ),
+    "a transaction": Requests(transaction, ClosedLoop(64, depth=1, lines=6)),
+    "the same as a script": Requests(
+        lambda key: [f"EVALSHA {sha1(SCRIPT.encode()).hexdigest()} 1 {session(key)}"],
+        ClosedLoop(64, depth=1),
+    ),
+    "transactions in one pipeline": Requests(transaction, ClosedLoop(1, depth=100, lines=6)),
+    "PFADD": Requests(
+        lambda _: [f"PFADD visitors {random.randrange(10**9)}"], reset=visitors, total=4000
+    ),
     "PFCOUNT": Requests(lambda _: ["PFCOUNT visitors"]),
 }
 # The commands that add an entry, and the divisor of the number of entries.
@@ -73,9 +97,7 @@ def send(system: System, requests: Sequence[Sequence[str]], connections: int, de
         with closing(Connection(port, PATIENCE_SECONDS)) as connection:
             for start in range(0, len(own), depth):
                 lines = [f"{it}\r\n".encode() for all_ in own[start : start + depth] for it in all_]
-                for reply in connection.exchange(lines):
-                    if reply[:1] in (b"-", b""):
-                        raise RunError(f"unexpected Redis reply: {reply!r}")
+                checked(connection, lines)
 
     with ThreadPoolExecutor(connections) as pool:
         list(pool.map(run, (requests[first::connections] for first in range(connections))))
@@ -86,7 +108,9 @@ def shapes(run: Run) -> None:
     with a TTL. Unless stated, 16 connections send pipelines of 16. Single transactions and scripts
     come from 64 connections. Snapshots and rewrites of Redis's log run as by default.
 
-    A load is a fixed number of requests, 3,000 times `--seconds`, instead of a duration.
+    A load is a fixed number of requests, 3,000 times `--seconds`, instead of a duration. Those
+    that change their data's shape start from new data in each round: 8,000 `APPEND`s of 32 bytes,
+    4,000 `SETBIT`s, and 4,000 `PFADD`s to a count of 20,000.
     """
     if run.wants("requests"):
         cpu_time(run, max(1000, run.options.keys // 5))
@@ -100,20 +124,20 @@ def cpu_time(run: Run, keys: int) -> None:
     def measure(name: str, load: Requests, number: Callable[[], int]) -> None:
         say(f"  {name}")
         for system in run.turns(systems):
-            requests = [load.make(number()) for _ in range(3000 * run.options.seconds)]
-            pid = system.nodes[system.leader()].pid
-            before = process_cpu_us(pid)
-            send(system, requests, load.connections, load.depth)
-            spent = process_cpu_us(pid) - before
+            texts = (load.make(number()) for _ in range(load.total or 3000 * run.options.seconds))
+            requests = [b"".join(command(*line.split()) for line in lines) for lines in texts]
+            leader = system.leader()
+            with closing(Connection(system.port(leader))) as connection:
+                checked(connection, load.reset())
+            with load.loop.connected(system.port(leader)) as drive:
+                before = process_cpu_us(system.nodes[leader].pid)
+                drive(requests)
+                spent = process_cpu_us(system.nodes[leader].pid) - before
             table.add(name, system.name, {"serving_cpu_us": spent / len(requests)})
 
-    with ExitStack() as stack:
-        systems = [RaftkvResp(), *run.redis()]
+    with run.all_started([*run.builds(RaftkvResp), *run.redis()]) as systems:
         data = [[f"SET {session(key)} 1 EX 9000"] for key in range(keys)]
-        data += [[f"SET log:{key} {'a' * 3000}"] for key in range(1000)]
-        data += [[f"PFADD visitors {key}"] for key in range(10_000)]
         for system in systems:
-            stack.enter_context(run.started(system))
             send(system, [*data, [f'SCRIPT LOAD "{SCRIPT}"']], 2, 500)
         for name, load in REQUESTS.items():
             measure(name, load, lambda: random.randrange(keys))
@@ -135,7 +159,7 @@ def memory(run: Run) -> None:
     table = run.table("entry_bytes", caption=caption)
     for name, (make, weight) in ENTRIES.items():
         half = max(1, run.options.keys // 2 // weight)
-        for system in (RaftkvResp(size=1), *run.redis()):
+        for system in (*run.builds(partial(RaftkvResp, size=1)), *run.redis()):
             sizes = []
             with run.started(system):
                 # The first half also fills the history and the buffers.

@@ -125,17 +125,6 @@ def tls(run: Run) -> None:
     run.contest(run.table(*SPEED, control="plain TCP"), BASIC, secure, Raftkv(name="plain TCP"))
 
 
-def compare(run: Run) -> None:
-    """Two builds in interleaved runs, each loaded by its own kvcli. If the range of the ratio
-    includes 1, these rounds show no difference.
-    """
-    old = Raftkv(name="old", binaries=builds.version(run.options.old))
-    new = Raftkv(name="new", binaries=builds.version(run.options.new) if run.options.new else None)
-    for build in (old, new):
-        build.name += f" ({build.version()})"
-    run.contest(run.table(*SPEED, "generator_us"), BASIC, new, old)
-
-
 def tuning(run: Run) -> None:
     """Builds with one optimisation disabled. Shared: three nodes and the load on two CPUs. Alone:
     one node and the load on a CPU each. The fresh case starts from an empty log.

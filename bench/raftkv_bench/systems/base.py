@@ -10,7 +10,7 @@ from statistics import mean
 
 from testbed.processes import Command, Process, RunError, Servers, call, finish, spawn, wait_for
 
-from .. import host
+from .. import host, relay
 from ..load import Load
 from ..report import Figures, parse_figures
 
@@ -22,6 +22,8 @@ class System(ABC):
 
     name: str
     size = 3
+    # The delay between nodes in each direction, for systems that dial `peer_port`.
+    delay_us = 0
 
     def __init__(self, *flags: object) -> None:
         self.flags = flags
@@ -32,6 +34,10 @@ class System(ABC):
         self.servers = cleanup.enter_context(Servers(data))
         self.nodes = self.servers.running
         self.ports: dict[tuple[int, str], int] = defaultdict(lambda: next(ports))
+        if self.delay_us:
+            # There is no node 0: its route serves to measure the round trip.
+            routes = {self.peer_port(node): self.port(node) for node in (0, *self.founders)}
+            self.relay = cleanup.enter_context(relay.running(self.delay_us, routes))
         self.boot()
 
     @abstractmethod
@@ -61,6 +67,16 @@ class System(ABC):
 
     def port(self, node: int, purpose: str = "client") -> int:
         return self.ports[node, purpose]
+
+    def leader_port(self) -> int:
+        return self.port(self.leader())
+
+    def peer_port(self, node: int) -> int:
+        """Returns the port at which the other nodes reach this one."""
+        return self.port(node, "relay" if self.delay_us else "client")
+
+    def round_trip_us(self) -> float:
+        return relay.round_trip_us(self.peer_port(0), self.port(0))
 
     def address(self, node: int, purpose: str = "client") -> str:
         return f"127.0.0.1:{self.port(node, purpose)}"
@@ -126,6 +142,8 @@ class System(ABC):
 
     def counters(self) -> Figures:
         each = {f"node{n}_cpu_us": host.process_cpu_us(c.pid) for n, c in self.nodes.items()}
+        if self.delay_us:
+            each["relay_us"] = host.process_cpu_us(self.relay.pid)
         return host.counters(self.pids(), self.data) | each
 
     def measure(self, load: Load, seconds: float) -> Figures:

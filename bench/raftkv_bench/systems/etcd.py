@@ -26,6 +26,15 @@ def grpc_load(cluster: Cluster, load: Load, seconds: float) -> Command:
     ]
 
 
+def post(address: str, path: str, **body: object) -> dict[str, Any]:
+    with closing(HTTPConnection(address, timeout=5)) as connection:
+        connection.request("POST", f"/v3/{path}", json.dumps(body))
+        response = connection.getresponse()
+        if response.status != 200:
+            raise RunError(f"{address} refused {path}: {response.read().decode()}")
+        return dict(json.load(response))
+
+
 class Etcd(Cluster):
     name = "etcd"
     settle_seconds = 5
@@ -51,12 +60,7 @@ class Etcd(Cluster):
         return self.node_command(node, self.founders, "new")
 
     def post(self, node: int, path: str, **body: object) -> dict[str, Any]:
-        with closing(HTTPConnection(self.address(node), timeout=5)) as connection:
-            connection.request("POST", f"/v3/{path}", json.dumps(body))
-            response = connection.getresponse()
-            if response.status != 200:
-                raise RunError(f"etcd refused {path}: {response.read().decode()}")
-            return dict(json.load(response))
+        return post(self.address(node), path, **body)
 
     def leads(self, node: int) -> bool:
         status = self.post(node, "maintenance/status")

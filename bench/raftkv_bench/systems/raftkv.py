@@ -4,7 +4,9 @@ import json
 import math
 import re
 import shutil
+from contextlib import closing
 from datetime import datetime
+from http.client import HTTPConnection
 from pathlib import Path
 
 from testbed.processes import Command, RunError, call, member_list, spawn, wait_for
@@ -36,7 +38,9 @@ class Raftkv(Cluster):
 
     def server_command(self, node: int) -> Command:
         members = member_list(map(self.address, self.founders))
-        return self.node_command(node, "--cluster", members)
+        peers = ",".join(f"{n}=127.0.0.1:{self.peer_port(n)}" for n in self.founders if n != node)
+        reach = ["--reach", peers] if self.delay_us else []
+        return self.node_command(node, "--cluster", members, *reach)
 
     def kvcli(self, *args: object, servers: str = "", timeout: str = "60s") -> Command:
         servers = servers or ",".join(map(self.address, self.nodes))
@@ -57,6 +61,14 @@ class Raftkv(Cluster):
             return self.describe(node, "status", servers=self.address(node)).get(field)
 
         return wait_for(f"{field} of node {node}", read)
+
+    def metrics(self, node: int) -> Figures:
+        """Returns the last sample of each metric, by its name without `raftkv_`."""
+        with closing(HTTPConnection(self.address(node), timeout=PATIENCE_SECONDS)) as connection:
+            connection.request("GET", "/metrics")
+            text = connection.getresponse().read().decode()
+        samples = re.findall(r"^raftkv_(\w+).* (\S+)$", text, re.MULTILINE)
+        return {name: float(value) for name, value in samples}
 
     def leads(self, node: int) -> bool:
         return self.status(node, "role") == "leader"

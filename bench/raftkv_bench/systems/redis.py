@@ -1,8 +1,9 @@
-"""Redis clients, against one redis-server or against raftkv."""
+"""Redis clients, against redis-server or against raftkv."""
 
 from collections.abc import Sequence
 from contextlib import ExitStack
 from hashlib import sha1
+from pathlib import Path
 from typing import Literal
 
 from testbed.processes import Command, RunError, call, finish, spawn
@@ -98,6 +99,31 @@ class Redis(System):
         return self.benchmark.run([self.port(1)], load, seconds)
 
 
+class ReplicatedRedis(Redis):
+    """A primary with two replicas. All sync every write, but the primary waits for no replica."""
+
+    name = "replicated Redis"
+    size = 3
+
+    def server_command(self, node: int) -> Command:
+        self.servers.data(node).mkdir(exist_ok=True)
+        own = ["--dir", self.servers.data(node), "--repl-diskless-sync-delay", 0]
+        primary = ["--replicaof", "127.0.0.1", self.peer_port(1)] if node > 1 else []
+        return [*super().server_command(node), *own, *primary]
+
+    def probe(self) -> bool:
+        # A replica syncs no write until it has rewritten its log after the first transfer.
+        ready = {b"aof_enabled:1", b"aof_rewrite_in_progress:0", b"aof_rewrite_scheduled:0"}
+        infos = [resp.exchange(self.port(node), [b"INFO\r\n"])[0] for node in self.founders]
+        if not all(ready <= set(info.split()) for info in infos):
+            return False
+        replies = resp.exchange(self.port(1), [b"SET probe x\r\n", b"WAIT 2 100\r\n"])
+        return replies == [resp.OK, b":2\r\n"]
+
+    def has_waitaof(self) -> bool:
+        return resp.exchange(self.port(1), [b"WAITAOF 0 0 1\r\n"])[0].startswith(b"*")
+
+
 class RaftkvResp(Raftkv):
     """raftkv under Redis clients."""
 
@@ -106,8 +132,10 @@ class RaftkvResp(Raftkv):
         via: Literal["leader", "follower", "all"] = "leader",
         size: int = 3,
         name: str = "raftkv",
+        binaries: Path | None = None,
+        flags: Command = (),
     ) -> None:
-        super().__init__(name=name, size=size)
+        super().__init__(*flags, name=name, size=size, binaries=binaries)
         self.via, self.benchmark = via, RedisBenchmark()
 
     def probe(self) -> bool:
