@@ -44,7 +44,8 @@ pub fn capped(bytes: &[u8]) -> &[u8] {
 
 /// Executes the arguments of `redis.call`.
 pub fn with_words(arguments: &MultiValue, host: &mut Host<'_>) -> Result<Value, String> {
-    let (mut bytes, mut ends) = (Vec::with_capacity(128), Vec::with_capacity(arguments.len()));
+    let mut bytes = Vec::with_capacity(512);
+    let mut ends = Vec::with_capacity(arguments.len());
     for argument in arguments {
         match (argument, number(argument)) {
             (mlua::Value::String(text), _) => bytes.extend_from_slice(capped(&text.as_bytes())),

@@ -287,7 +287,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     let encode = move |lua: &Lua, values: MultiValue| {
         let value = only(values, "encode")?;
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(128);
         json(&shared, &value, 0, &mut out)?;
         lua.create_string(out)
     };
@@ -471,7 +471,7 @@ pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
         if values.is_empty() {
             return Err(Error::runtime("MessagePack pack needs input."));
         }
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(128);
         values
             .iter()
             .try_for_each(|value| pack(&shared, value, 0, &mut out))?;

@@ -38,10 +38,10 @@ end
 local function operands(a: any, b: any, c: any, d: any, e: any, f: any): ...any
     if type(a) == "number" then a = as_text(a) end
     if type(b) == "number" then b = as_text(b) end
-    if type(c) == "number" then c = as_text(c) end
-    if type(d) == "number" then d = as_text(d) end
-    if type(e) == "number" then e = as_text(e) end
-    if type(f) == "number" then f = as_text(f) end
+    if c and type(c) == "number" then c = as_text(c) end
+    if d and type(d) == "number" then d = as_text(d) end
+    if e and type(e) == "number" then e = as_text(e) end
+    if f and type(f) == "number" then f = as_text(f) end
     return a, b, c, d, e, f
 end
 

@@ -21,6 +21,8 @@ pub const SCRIPTS_OFF: &str = "ERR scripting is turned off (--script-time-limit)
 const MAY_WRITE: &str = "ERR Can not execute a script with write flag using *_ro command.";
 /// Once the effects of a request's scripts have this many bytes, the rest are left for another.
 const FULL_EFFECTS: usize = 1 << 20;
+/// The initial capacity for the writes of a script, in bytes.
+const USUAL_EFFECTS: usize = 1024;
 /// The room for a read's reply to a script. No message holds it, and the budget bounds its memory.
 const READ_ROOM: Room = Room(128 << 20);
 
@@ -386,7 +388,7 @@ pub(super) fn run(
         executor,
         seed,
         calls: 0,
-        writes: Vec::new(),
+        writes: Vec::with_capacity(USUAL_EFFECTS),
         words: 0,
         room,
         trace,
