@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::context::{Context, Outcome};
+use super::execute::has_notices;
 use super::request::Call;
 use super::table;
 use crate::lua;
@@ -14,13 +15,6 @@ const CALLS_PER_LIMIT: u32 = 10_000;
 const ELEMENTS_PER_CALL: usize = 10;
 /// The most time that the scripts of one request can earn.
 const MAX_OVERTIME: Duration = Duration::from_secs(15);
-
-/// The groups of commands, and further commands, that cause a notice whenever they change anything.
-/// Those for consumer groups, for example, do not.
-const NOTIFYING_GROUPS: [&str; 5] = ["hash", "list", "set", "sorted-set", "string"];
-const NOTIFYING: [&str; 7] = [
-    "del", "expire", "persist", "pexpire", "unlink", "xdel", "xtrim",
-];
 
 /// Commands whose replies can be long without any data.
 const SAMPLES: [&str; 3] = ["hrandfield", "srandmember", "zrandmember"];
@@ -126,9 +120,7 @@ pub(super) fn reports_no_change(call: &Call<&[u8]>, result: &Outcome) -> bool {
         Ok(Value::Pairs(pairs)) => pairs.is_empty(),
         _ => false,
     };
-    let notifies =
-        |it: &table::Spec| NOTIFYING_GROUPS.contains(&it.group) || NOTIFYING.contains(&it.name);
-    is_nothing && table::spec(call.words[0]).is_some_and(notifies)
+    is_nothing && table::spec(call.words[0]).is_some_and(|spec| has_notices(spec, &call.words))
 }
 
 #[cfg(test)]
