@@ -103,6 +103,11 @@ impl Protocol for ClientProtocol {
     fn slot(&self) -> Slot {
         self.slot
     }
+
+    /// Watches can keep a throttled client above half of its limit for minutes.
+    fn needs_retry(&self) -> bool {
+        self.client.is_throttled()
+    }
 }
 
 /// On what terms a plug-in's connection is served.

@@ -109,6 +109,10 @@ impl Client {
         over && !(self.is_relieved() && self.throttled.swap(false, Ordering::SeqCst))
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        self.throttled.load(Ordering::SeqCst)
+    }
+
     /// Whether the client has [`MANY_UNREAD`] bytes of output. If not, it gets a turn when it has.
     pub(super) fn has_many_unread(&self) -> bool {
         // Set first, so that either this thread sees the output or its writer sees the flag.

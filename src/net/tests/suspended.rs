@@ -168,3 +168,20 @@ fn input_that_arrives_during_a_request_is_read_before_the_next_one() {
     drop(first);
     assert_eq!(requests.recv_timeout(PATIENCE).unwrap().behind, 5);
 }
+
+#[test]
+fn a_throttled_client_goes_on_although_most_of_its_requests_keep_waiting() {
+    let limits = Limits {
+        max_in_flight: 8,
+        ..Limits::default()
+    };
+    let node = Node::with_limits(limits, false);
+    let mut client = node.client();
+    let frames = (0..9).flat_map(|id| frame_of(&submit(id, "x")));
+    client.write(&Vec::from_iter(frames));
+    let mut waiting = Vec::from_iter((0..8).map(|_| node.next_request()));
+    // The client's turn has ended by the time another one is welcomed.
+    node.client();
+    waiting.pop();
+    assert_eq!(node.next_request().0.id, 8);
+}
