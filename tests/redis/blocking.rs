@@ -1,6 +1,6 @@
 //! Blocking commands at any node, while leaders change and clients leave.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use raftkv::kv::Op;
@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::common::resp::Client;
-use crate::common::{Nodes, add_users, scaled, wait_for, wait_until};
+use crate::common::{Nodes, add_users, scaled, wait_until};
 
 /// Sends a blocking command, and waits until the node has this many blocked clients.
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
@@ -401,108 +401,6 @@ fn a_wait_ends_when_the_input_behind_it_exceeds_the_limit() {
     }
     assert!(client.answer().starts_with("-ERR the wait was ended"));
     assert_eq!(client.answer(), "+OK\r\n");
-}
-
-/// A wait, and a write that satisfies it. K stands for the key.
-const HANDOVERS: [(&str, &str); 6] = [
-    ("BRPOP other K 0", "LPUSH K job"),
-    ("BLMOVE K done LEFT LEFT 0", "RPUSH K job"),
-    ("BLMPOP 0 1 K LEFT", "RPUSH K job"),
-    ("BZPOPMIN K 0", "ZADD K 1 job"),
-    ("BZMPOP 0 1 K MAX", "ZINCRBY K 1 job"),
-    ("XREADGROUP GROUP g c BLOCK 0 STREAMS K >", "XADD K * f job"),
-];
-
-/// Returns how many entries `action` logs, with those that it makes any node send.
-fn entries_of(nodes: &Nodes, action: impl FnOnce()) -> u64 {
-    let last = || nodes.nodes[nodes.leader()].status().last_index;
-    let before = last();
-    action();
-    for place in 0..nodes.nodes.len() {
-        nodes.client(place).ask("SET barrier 1");
-    }
-    last() - before - nodes.nodes.len() as u64
-}
-
-#[test]
-fn a_push_and_the_pop_of_a_waiter_at_the_same_node_share_one_entry() {
-    let nodes = Nodes::steady(3);
-    let mut random = ChaCha8Rng::seed_from_u64(1);
-    let mut blocked = [0; 3];
-    let mut waiters = Vec::new();
-    for (number, (wait, write)) in HANDOVERS.into_iter().enumerate() {
-        let key = format!(" key{number} ");
-        let wait = wait.replace(" K ", &key);
-        let write = write.replace(" K ", &key);
-        if write.starts_with('X') {
-            nodes
-                .client(0)
-                .ask(&format!("XGROUP CREATE{key}g $ MKSTREAM"));
-        }
-        let mut queues = [0, 1, 2].map(|place| {
-            VecDeque::from([(); 2].map(|()| {
-                blocked[place] += 1;
-                block(&nodes, place, &wait, blocked[place])
-            }))
-        });
-        for form in ["command", "transaction", "script"] {
-            let place = random.next_u32() as usize % 3;
-            let mut producer = nodes.client(place);
-            let mut hand_over = || {
-                let entries = entries_of(&nodes, || {
-                    match form {
-                        "command" => producer.ask(&write),
-                        "script" => producer.eval(
-                            "return redis.call(unpack(ARGV))",
-                            &format!("2 other{key}{write}"),
-                        ),
-                        _ => {
-                            for line in ["MULTI", "SADD queues name", &write] {
-                                producer.ask(line);
-                            }
-                            producer.ask("EXEC")
-                        }
-                    };
-                });
-                // Which node's waiter has got the job depends on a race only if none was attached.
-                let is_served = |it: &usize| {
-                    !nodes
-                        .client(*it)
-                        .ask("INFO clients")
-                        .contains(&format!("blocked_clients:{}\r", blocked[*it]))
-                };
-                let served = wait_for(|| (0..3).find(is_served).ok_or("no waiter was served"));
-                assert!(queues[served].pop_front().unwrap().answer().contains("job"));
-                queues[served].push_back(block(&nodes, served, &wait, blocked[served]));
-                entries == 1 && served == place
-            };
-            // A node also logs entries of its own, and attaches nothing while its feed is busy.
-            assert!(
-                (0..5).any(|_| hand_over()),
-                "{wait} took an entry of its own after a {form}"
-            );
-        }
-        waiters.push(queues);
-    }
-}
-
-#[test]
-fn a_write_that_leaves_nothing_to_pop_adds_no_entry_and_ends_no_wait() {
-    let nodes = Nodes::steady(1);
-    let mut waiter = block(&nodes, 0, "BZPOPMIN marker 0", 1);
-    let mut client = nodes.client(0);
-    for script in [
-        "return redis.call('INCR', 'count')",
-        "redis.call('ZADD', KEYS[1], 1, 'early') return redis.call('DEL', KEYS[1])",
-        "return redis.call('SET', KEYS[1], 'string')",
-        "redis.call('DEL', KEYS[1]) error('failed')",
-    ] {
-        let is_alone = |_| entries_of(&nodes, || drop(client.eval(script, "1 marker"))) <= 1;
-        assert!((0..3).any(is_alone), "{script}");
-    }
-    client.ask("DEL marker");
-    client.ask("ZADD marker 1 job");
-    assert!(waiter.answer().contains("job"));
 }
 
 #[test]

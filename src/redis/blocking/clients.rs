@@ -42,9 +42,6 @@ const KEY_BYTES: usize = 640;
 const MAX_ATTACHED: usize = 256;
 const MAX_ATTACHED_BYTES: usize = 64 << 10;
 
-/// How long the event loop waits for the `feed` thread before it sends a push without attempts.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(2);
-
 /// Why a request is sent for a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
@@ -95,9 +92,8 @@ impl WaitingClients for Handle {
 
     fn attempts(&self, pushes: &[Push], joining: Option<Principal>) -> Vec<Task> {
         let clients = self.clients.upgrade();
-        let clients = clients
-            .as_ref()
-            .and_then(|it| it.try_lock_for(LOCK_TIMEOUT));
+        // The event loop must not wait for the `feed` thread, which will see the push anyway.
+        let clients = clients.as_ref().and_then(|it| it.try_lock());
         clients.map_or_else(Vec::new, |mut it| it.attach(pushes, joining))
     }
 }

@@ -422,3 +422,6 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
     let may_track = |client: &ClientInfo| may_read(client, client.subscriber());
     subscriptions.trackers.changed(notice, may_track, replies);
 }
+
+#[cfg(test)]
+mod tests;

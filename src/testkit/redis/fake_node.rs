@@ -54,7 +54,6 @@ impl FakeNode {
         self.leader.lock().execute(command)
     }
 
-    #[cfg(feature = "cli")]
     pub fn store(&self) -> crate::kv::Kv {
         self.leader.lock().kv.clone()
     }

@@ -1,0 +1,199 @@
+//! Blocked clients at several front ends of one store. One thread runs them all, so that the
+//! number of log entries is exact.
+
+use std::collections::VecDeque;
+
+use super::*;
+use crate::frontend::Frontend;
+use crate::frontend::local_state::tests::node_at;
+use crate::kv::Command;
+use crate::kv::policy::cluster_version;
+use crate::machine::StateMachine;
+use crate::net::{ProtocolServer, TestConnection};
+use crate::redis::acceptor::{Acceptor, new_server};
+use crate::testkit::FakeNode;
+
+/// A wait, and a write that satisfies it. K stands for the key.
+const HANDOVERS: [(&str, &str); 6] = [
+    ("BRPOP other K 0", "LPUSH K job"),
+    ("BLMOVE K done LEFT LEFT 0", "RPUSH K job"),
+    ("BLMPOP 0 1 K LEFT", "RPUSH K job"),
+    ("BZPOPMIN K 0", "ZADD K 1 job"),
+    ("BZMPOP 0 1 K MAX", "ZINCRBY K 1 job"),
+    ("XREADGROUP GROUP g c BLOCK 0 STREAMS K >", "XADD K * f job"),
+];
+
+/// A callback that waits for a log index.
+type Reader = (u64, Box<dyn FnOnce() + Send>);
+
+struct Node {
+    acceptor: Acceptor,
+    listeners: Listeners,
+}
+
+struct Cluster {
+    store: FakeNode,
+    nodes: Vec<Node>,
+    readers: Arc<Mutex<Vec<Reader>>>,
+    now: Arc<Mutex<Duration>>,
+}
+
+impl Cluster {
+    fn new(size: usize) -> Self {
+        let mut cluster = Self {
+            store: FakeNode::new(),
+            nodes: Vec::new(),
+            readers: Arc::default(),
+            now: Arc::default(),
+        };
+        let level = cluster_version::ISOLATION;
+        cluster.store.execute(Command::Raise { level }.to_bytes());
+        for place in 0..size {
+            cluster.nodes.push(cluster.new_node());
+            // Opens the node's session.
+            cluster.run(place, "DEL other");
+        }
+        cluster
+    }
+
+    fn local_node(&self) -> LocalNode {
+        let readers = self.readers.clone();
+        let watched = self.store.clone();
+        let copied = self.store.clone();
+        LocalNode {
+            events: Arc::new(move |index, then| {
+                let node = watched.clone();
+                let call = move || then(node.last_index(), Box::new(node.store().events()));
+                let reader: Reader = (index, Box::new(call));
+                readers.lock().push(reader);
+            }),
+            copy: Arc::new(move || Some(Box::new(copied.store()))),
+            ..node_at(1)
+        }
+    }
+
+    fn new_node(&self) -> Node {
+        let now = self.now.clone();
+        let clock = Box::new(move || *now.lock());
+        let frontend = Frontend::without_thread(self.store.context(), clock).unwrap();
+        let notifier = Notifier::new(Multiplexer::new(1, "").unwrap().waker().unwrap());
+        notifier.node.get_or_init(|| self.local_node());
+        let server = Arc::new(new_server(frontend, Arc::new(notifier)));
+        let threads = Vec::new();
+        Node {
+            listeners: Listeners::new(&server.notifier, &server.router),
+            acceptor: Acceptor { server, threads },
+        }
+    }
+
+    /// Gives each node's event loop and `feed` thread a round. Returns whether any had work.
+    fn step(&mut self) -> bool {
+        let mut has_work = false;
+        let replies = &mut Replies::new();
+        for node in &mut self.nodes {
+            let server = &node.acceptor.server;
+            let listeners = &mut node.listeners;
+            has_work |= server
+                .notifier
+                .run_jobs(listeners, replies, Duration::default);
+            has_work |= listeners.reader.has_undelivered();
+            listeners.deliver(&server.router.context, replies);
+            listeners.blocked.lock().advance(listeners.now, replies);
+            listeners.request_feed();
+            has_work |= server.router.flush() | node.acceptor.flush(&mut self.store);
+        }
+        replies.flush();
+        let last = self.store.last_index();
+        let due: Vec<Reader> = self
+            .readers
+            .lock()
+            .extract_if(.., |it| it.0 <= last)
+            .collect();
+        has_work |= !due.is_empty();
+        due.into_iter().for_each(|(_, call)| call());
+        has_work
+    }
+
+    /// Starts inline commands, separated by semicolons, on a new connection.
+    fn start(&mut self, place: usize, commands: &str) -> TestConnection {
+        let mut client = TestConnection::new(&self.nodes[place].acceptor, &mut self.store).unwrap();
+        client.send((commands.replace(';', "\r\n") + "\r\n").as_bytes());
+        client.hear(&mut self.store);
+        client
+    }
+
+    /// As [`start`](Self::start), and carries out all that follows.
+    fn run(&mut self, place: usize, commands: &str) -> TestConnection {
+        let mut client = self.start(place, commands);
+        while self.step() | client.hear(&mut self.store) {}
+        client
+    }
+
+    fn entries_of(&mut self, place: usize, commands: &str) -> u64 {
+        let before = self.store.last_index();
+        self.run(place, commands);
+        self.store.last_index() - before
+    }
+}
+
+fn received(client: &mut TestConnection) -> String {
+    String::from_utf8(client.receive().unwrap()).unwrap()
+}
+
+#[test]
+fn a_push_and_the_pop_of_a_waiter_at_the_same_node_share_one_entry() {
+    for (wait, write) in HANDOVERS {
+        let mut cluster = Cluster::new(2);
+        if write.starts_with('X') {
+            cluster.run(0, "XGROUP CREATE K g $ MKSTREAM");
+        }
+        let mut queues = [0, 1].map(|place| VecDeque::from([cluster.run(place, wait)]));
+        for form in [
+            "WRITE",
+            "MULTI;SADD queues name;WRITE;EXEC",
+            "INCR n;MULTI;INCR n;EXEC;WRITE;GET n",
+            #[cfg(feature = "lua")]
+            "EVAL \"return redis.call(unpack(ARGV))\" 2 other K WRITE",
+        ] {
+            let commands = form.replace("WRITE", write);
+            for (place, queue) in queues.iter_mut().enumerate() {
+                queue.push_back(cluster.run(place, wait));
+                assert_eq!(cluster.entries_of(place, &commands), 1, "{commands}");
+                let reply = received(&mut queue.pop_front().unwrap());
+                assert!(reply.contains("job"), "{commands}: {reply}");
+                assert_eq!(received(&mut queue[0]), "", "{commands}");
+            }
+        }
+    }
+}
+
+#[test]
+#[cfg(feature = "lua")]
+fn a_write_that_leaves_nothing_to_pop_adds_no_entry_and_ends_no_wait() {
+    let mut cluster = Cluster::new(1);
+    let mut waiter = cluster.run(0, "BZPOPMIN marker 0");
+    for script in [
+        "return redis.call('INCR', 'count')",
+        "redis.call('ZADD', KEYS[1], 1, 'early') return redis.call('DEL', KEYS[1])",
+        "return redis.call('SET', KEYS[1], 'string')",
+        "redis.call('DEL', KEYS[1]) error('failed')",
+    ] {
+        let command = format!("EVAL \"{script}\" 1 marker");
+        assert_eq!(cluster.entries_of(0, &command), 1, "{script}");
+    }
+    cluster.run(0, "DEL marker;ZADD marker 1 job");
+    assert!(received(&mut waiter).contains("job"));
+}
+
+#[test]
+fn a_push_goes_ahead_while_the_feed_thread_holds_the_waiters() {
+    let mut cluster = Cluster::new(1);
+    let mut waiter = cluster.run(0, "BLPOP jobs 0");
+    let mut producer = cluster.start(0, "RPUSH jobs job");
+    let held = cluster.nodes[0].listeners.blocked.lock();
+    cluster.nodes[0].acceptor.flush(&mut cluster.store);
+    drop(held);
+    assert_eq!(received(&mut producer), ":1\r\n");
+    while cluster.step() {}
+    assert!(received(&mut waiter).contains("job"));
+}
