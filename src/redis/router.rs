@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::accounting::Records;
 use super::client::exec_reply::ExecReply;
+use super::client::info::ClientInfo;
 use super::client::responder::Responder;
 use super::errors::{cluster_error, unexpected_reply};
 use super::known_version::KnownVersion;
@@ -40,7 +41,7 @@ use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V7, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, Numbers, Reply, Revision, SessionId};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
-use crate::net::{NodeContext, Replies};
+use crate::net::{ConnectionHandle, NodeContext, Replies};
 use crate::resp::Value;
 use crate::users::Principal;
 use local::LocalRead;
@@ -97,6 +98,8 @@ pub struct Task {
     is_logged: bool,
     /// Whether it is an [`attached`] attempt, which is not worth a request of its own.
     is_attached: bool,
+    /// The client whose blocking command it is.
+    waiter: Option<Arc<ClientInfo>>,
     /// Set if the next attempt of a read runs on a copy of this node's state.
     local: Option<LocalRead>,
     /// Whether the next result must not be retried as a stream: it comes from one, or the upload
@@ -150,6 +153,7 @@ impl Task {
             max_units: usize::MAX,
             is_logged: false,
             is_attached: false,
+            waiter: None,
             local: None,
             tail: Tail::default(),
             must_not_stream: false,
@@ -218,8 +222,21 @@ impl Task {
         })
     }
 
+    /// Lets the router give up a blocking command whose client leaves during an outage. The
+    /// element that it took afterwards would be lost.
+    pub fn awaited_by(mut self, client: Arc<ClientInfo>) -> Self {
+        self.waiter = Some(client);
+        self
+    }
+
+    fn client_connection(&self) -> Option<&ConnectionHandle> {
+        let waiter = self.waiter.as_ref().map(|it| &it.conn);
+        self.responder().map(Responder::connection).or(waiter)
+    }
+
     fn has_hung_up(&self) -> bool {
-        (self.responder()).is_some_and(|it| it.connection().has_hung_up())
+        self.client_connection()
+            .is_some_and(ConnectionHandle::has_hung_up)
     }
 
     /// The request that logs this body for the task.
@@ -457,11 +474,12 @@ impl Router {
         if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(Task::has_hung_up) {
             return tasks;
         }
-        let (departed, present): (Vec<_>, _) = tasks.into_iter().partition(Task::has_hung_up);
+        let is_dropped = |task: &Task| task.is_attached || task.has_hung_up();
+        let (dropped, present): (Vec<_>, _) = tasks.into_iter().partition(is_dropped);
         for task in present {
             self.run_and_wake(task);
         }
-        departed
+        dropped
     }
 
     fn count(&self, (needs, began): Sent, outcome: Outcome) {
@@ -484,8 +502,8 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;
     }
-    let clients = tasks.iter().filter_map(Task::responder);
-    let clients: Vec<_> = clients.map(|it| it.connection().clone()).collect();
+    let clients = tasks.iter().filter_map(Task::client_connection);
+    let clients: Vec<_> = clients.cloned().collect();
     let count = tasks.len();
     Some(Box::new(move |delay| {
         let needed = if delay.is_in_doubt { count } else { 1 };

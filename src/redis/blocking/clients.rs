@@ -194,6 +194,7 @@ impl Client {
                 it.blocked.lock().on_result(id, purpose, result, replies);
             });
         })
+        .awaited_by(self.info.clone())
     }
 
     fn is_gone(&self) -> bool {

@@ -142,8 +142,8 @@ fn without_waiting(state: &ClientState, call: Call<Bytes>) -> Plan {
 fn attempt(server: &Arc<Server>, mut client: Client) {
     let job = Job::of(Mode::Blocking, [client.call.clone()]);
     let (shared, principal, began) = (server.clone(), client.info.principal(), Instant::now());
-    let router = &server.router;
-    router.run(Task::new(principal, job, move |result, replies| {
+    let info = client.info.clone();
+    let task = Task::new(principal, job, move |result, replies| {
         if let Ok(result) = &result
             && let Some(unseen) = client.found_nothing(result)
         {
@@ -160,5 +160,6 @@ fn attempt(server: &Arc<Server>, mut client: Client) {
             }
             _ => client.responder.send(&[only_reply(result)], replies),
         }
-    }));
+    });
+    server.router.run(task.awaited_by(info));
 }

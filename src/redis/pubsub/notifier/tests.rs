@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::frontend::Frontend;
+use crate::frontend::forwarder::OUTAGE;
+use crate::frontend::forwarder::tests::lose_leader;
 use crate::frontend::local_state::tests::node_at;
 use crate::kv::Command;
 use crate::kv::policy::cluster_version;
@@ -196,4 +198,27 @@ fn a_push_goes_ahead_while_the_feed_thread_holds_the_waiters() {
     assert_eq!(received(&mut producer), ":1\r\n");
     while cluster.step() {}
     assert!(received(&mut waiter).contains("job"));
+}
+
+#[test]
+fn a_waiter_that_leaves_during_an_outage_takes_nothing() {
+    for [first, delayed] in [
+        ["BLPOP jobs 0", "RPUSH jobs job"],
+        ["RPUSH jobs job", "BLPOP jobs 0"],
+    ] {
+        let mut cluster = Cluster::new(1);
+        let _clients = [cluster.run(0, first), cluster.start(0, delayed)];
+        let server = cluster.nodes[0].acceptor.server.clone();
+        server.router.flush();
+        *cluster.now.lock() = OUTAGE;
+        lose_leader(&server.router.forwarder, OUTAGE);
+        let mut clients = server.clients();
+        clients.sort_by_key(|it| it.id);
+        let waiter = &clients[usize::from(delayed.starts_with('B'))];
+        waiter.conn.cut("it has left");
+        server.frontend.flush(&mut cluster.store);
+        while cluster.step() {}
+        let length = received(&mut cluster.run(0, "LLEN jobs"));
+        assert_eq!(length, ":1\r\n", "the job is lost with a delayed {delayed}");
+    }
 }
