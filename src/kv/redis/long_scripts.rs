@@ -6,6 +6,7 @@ use super::context::{Context, Outcome};
 use super::execute::has_notices;
 use super::request::Call;
 use super::table;
+use crate::kv::policy::cluster_version::ISOLATION;
 use crate::lua;
 use crate::resp::Value;
 
@@ -15,6 +16,9 @@ const CALLS_PER_LIMIT: u32 = 10_000;
 const ELEMENTS_PER_CALL: usize = 10;
 /// The most time that the scripts of one request can earn.
 const MAX_OVERTIME: Duration = Duration::from_secs(15);
+
+/// Below cluster version 8, only these writes are left out of the log.
+const REMOVALS: [&str; 6] = ["del", "hdel", "lrem", "srem", "unlink", "zrem"];
 
 /// Commands whose replies can be long without any data.
 const SAMPLES: [&str; 3] = ["hrandfield", "srandmember", "zrandmember"];
@@ -113,7 +117,10 @@ pub(super) fn without_missing_keys<'a>(
 }
 
 /// Whether the result proves that a write which caused no notice has changed nothing.
-pub(super) fn reports_no_change(call: &Call<&[u8]>, result: &Outcome) -> bool {
+pub(super) fn reports_no_change(cx: &Context, call: &Call<&[u8]>, result: &Outcome) -> bool {
+    if cx.version < ISOLATION {
+        return matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS);
+    }
     let is_nothing = match result {
         Ok(Value::Int(0) | Value::Null | Value::NullArray) => true,
         Ok(Value::Array(items) | Value::Set(items)) => items.is_empty(),
@@ -129,7 +136,8 @@ thread_local! {
     pub(crate) static EARNED: std::cell::Cell<Duration> = std::cell::Cell::default();
 }
 
-#[cfg(all(test, feature = "lua"))]
+#[cfg(feature = "lua")]
+#[cfg(test)]
 mod tests {
     use crate::kv::Limits;
     use crate::kv::data::digest::mix;

@@ -153,7 +153,7 @@ impl Recorder<'_, '_> {
             .count_call(&self.executor.cx, call, is_write, &result);
         // A write that replies 0 may have changed a score, or deleted expired data.
         let is_silent = notices == self.executor.notice_bytes();
-        if is_write && !(is_silent && reports_no_change(call, &result)) {
+        if is_write && !(is_silent && reports_no_change(&self.executor.cx, call, &result)) {
             let shortened = shortened.filter(|_| result.is_ok());
             self.record(shortened.as_ref().unwrap_or(call))?;
         }
