@@ -1,6 +1,7 @@
 //! Reads the whole log on disk, which reaches back to the older snapshot: to list its entries, and
 //! to find the state before one of them. Nothing is changed, and no lock is taken.
 
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -80,8 +81,7 @@ impl LogReader {
             file.read_all(&mut bytes)?;
             let header = replay::read_header(&file, &bytes, number, &self.owner)?;
             let mut part = Replay::starting_with(&header);
-            part.records(number, &bytes, header.marks)
-                .map_err(replay::damaged_in(&file))?;
+            let decoded = part.records(number, &bytes, header.marks);
             for entry in &part.entries {
                 if entry.id.index > visited && self.outline.agrees(entry.id) {
                     visited = entry.id.index;
@@ -90,6 +90,7 @@ impl LogReader {
                     }
                 }
             }
+            decoded.map_err(replay::damaged_in(&file))?;
         }
         Ok(())
     }
@@ -179,19 +180,27 @@ pub(super) fn rewind(
                      Nothing was changed",
         });
     }
-    let is_whole = base + entries.len() as Index == last;
-    if base.max(1) < index && is_whole {
-        entries.retain(|entry| entry.id.index < index);
+    if base.max(1) < index {
+        let mut earlier = Vec::new();
+        let mut abridger = Abridger::after(log_memory);
+        let Ok(()) = visit_all(folder, snapshot.as_ref(), entries, |entry| {
+            if entry.id.index < index {
+                abridger.push(&mut earlier, entry.clone());
+            }
+            Ok::<(), Infallible>(())
+        })?;
+        *entries = earlier;
     } else {
         (*snapshot, *entries) = LogReader::of(folder.clone())?.before(index, log_memory)?;
     }
     Ok(())
 }
 
-/// Visits each entry of an abridged log, and reads those from disk that it lacks. The inner error
-/// is the first one of `visit`.
+/// Visits each entry of the abridged log after `snapshot`, and reads those from disk that it lacks.
+/// Damage elsewhere in the log does not matter. The inner error is the first one of `visit`.
 pub(super) fn visit_all<E>(
     folder: &Folder,
+    snapshot: Option<&SnapshotInfo>,
     abridged: &[Entry],
     mut visit: impl FnMut(&Entry) -> Result<(), E>,
 ) -> Result<Result<(), E>, StorageError> {
@@ -202,15 +211,27 @@ pub(super) fn visit_all<E>(
     if next + abridged.len() as Index > last.id.index {
         return Ok(abridged.iter().try_for_each(visit));
     }
-    let reader = LogReader::of(folder.clone())?;
+    let (owner, identity) = identity::look(folder)?;
+    let base = snapshot.map_or(EntryId::ZERO, |info| info.meta.last);
+    let log = replay::salvage(folder, &owner, base, 0)?;
     let mut result = Ok(());
-    if reader.outline.agrees(last.id) {
+    if let Some(log) = log.filter(|log| log.outline.agrees(last.id)) {
+        let reader = LogReader {
+            folder: folder.clone(),
+            owner,
+            identity,
+            outline: log.outline,
+            segments: log.extents.into(),
+        };
         reader.for_each_after(next - 1, |entry| {
-            if result.is_err() || entry.id.index != next || next > last.id.index {
+            if entry.id.index != next {
                 return ControlFlow::Break(());
             }
             result = visit(entry);
             next += 1;
+            if result.is_err() || next > last.id.index {
+                return ControlFlow::Break(());
+            }
             ControlFlow::Continue(())
         })?;
     }

@@ -54,7 +54,7 @@ impl StoredState {
         Self::read_abridged(disk, usize::MAX)
     }
 
-    /// As [`read`](Self::read), with about `log_memory` bytes of an intact log in memory.
+    /// As [`read`](Self::read), with about `log_memory` bytes of the log in memory.
     pub(crate) fn read_abridged(
         disk: Arc<dyn Disk>,
         log_memory: usize,
@@ -102,7 +102,8 @@ impl StoredState {
             Err(error) if is_denied(&error) => return Err(error),
             Err(error) => {
                 damage.push(error.damage().unwrap_or_else(|| error.to_string()));
-                replay::salvage(folder, &owner, base)?
+                let salvaged = replay::salvage(folder, &owner, base, log_memory)?;
+                salvaged.map_or(Vec::new(), |log| log.entries)
             }
         };
         Ok(Self {
@@ -153,7 +154,12 @@ impl StoredState {
         &self,
         visit: impl FnMut(&Entry) -> Result<(), E>,
     ) -> Result<Result<(), E>, StorageError> {
-        crate::storage::log_reader::visit_all(&self.folder, &self.entries, visit)
+        crate::storage::log_reader::visit_all(
+            &self.folder,
+            self.snapshot.as_ref(),
+            &self.entries,
+            visit,
+        )
     }
 
     /// The last entry of the log, or of the snapshot if none follows it.

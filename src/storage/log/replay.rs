@@ -120,8 +120,8 @@ fn torn_bytes(last: &LastSegment, bytes: &[u8], sequence: u64) -> Result<usize, 
         .map_err(damaged_in(&last.file))
 }
 
-/// The entries of a damaged log that follow `base` without a gap. Only for backups: a node must not
-/// vote with them, because later records may be lost.
+/// The part of a damaged log that follows `base` without a gap, abridged after `log_memory` bytes.
+/// Only for backups: a node must not vote with it, because later records may be lost.
 ///
 /// Reading starts again at the next segment after each damage, so damage in a segment that the
 /// snapshot covers costs nothing.
@@ -129,7 +129,9 @@ pub(in crate::storage) fn salvage(
     folder: &Folder,
     owner: &FolderOwner,
     base: EntryId,
-) -> Result<Vec<Entry>, StorageError> {
+    log_memory: usize,
+) -> Result<Option<Replay>, StorageError> {
+    let fits = |run: &Replay| run.outline.agrees(base);
     let mut runs: Vec<Replay> = Vec::new();
     let mut bytes = Vec::new();
     for number in numbers(folder)? {
@@ -143,7 +145,9 @@ pub(in crate::storage) fn salvage(
         let continued = runs.pop_if(|run| {
             run.sequence == header.first_sequence && run.outline.last() == header.previous
         });
+        runs.retain(fits);
         let mut run = continued.unwrap_or_else(|| Replay {
+            abridger: Abridger::after(log_memory),
             covered: base.index,
             ..Replay::starting_with(&header)
         });
@@ -151,11 +155,7 @@ pub(in crate::storage) fn salvage(
         let _ = run.records(number, &bytes, header.marks);
         runs.push(run);
     }
-    let fits = |run: &Replay| run.outline.agrees(base);
-    Ok(runs
-        .into_iter()
-        .rfind(fits)
-        .map_or(Vec::new(), |run| run.entries))
+    Ok(runs.into_iter().rfind(fits))
 }
 
 impl LastSegment {

@@ -182,7 +182,8 @@ impl Survivor {
         &self,
         visit: impl FnMut(&Entry) -> Result<(), E>,
     ) -> Result<Result<(), E>, StorageError> {
-        crate::storage::log_reader::visit_all(&Folder::new(self.disk.clone()), &self.entries, visit)
+        let folder = Folder::new(self.disk.clone());
+        crate::storage::log_reader::visit_all(&folder, self.snapshot.as_ref(), &self.entries, visit)
     }
 
     /// The last entry of the log, or of the snapshot if there is none after it.

@@ -50,6 +50,28 @@ fn a_damaged_log_is_salvaged_up_to_the_first_gap_after_the_snapshot() {
     }
 }
 
+#[cfg(feature = "cli")]
+#[test]
+fn a_damaged_log_is_salvaged_without_loading_it() {
+    for at in (0..5).chain(10..20) {
+        let disk = used();
+        disk.flip_bit(&segments(&disk)[at / 5], 4096 + at % 5 * 512 + 60, 0);
+        let mut expected = stored(&disk).entries().to_vec();
+        let mut state = StoredState::read_abridged(Arc::new(disk), 0).unwrap();
+        while !expected.is_empty() {
+            assert!(state.entries().len() <= 2, "damage at {at}");
+            let mut entries = Vec::new();
+            let visited = state.visit_entries(|entry| {
+                entries.push(entry.clone());
+                Ok::<(), ()>(())
+            });
+            assert_eq!(visited.unwrap(), Ok(()));
+            assert_eq!(entries, expected, "damage at {at}");
+            state.stop_before(expected.pop().unwrap().id.index).unwrap();
+        }
+    }
+}
+
 #[test]
 fn the_log_substitutes_for_a_damaged_snapshot() {
     let disk = used();
