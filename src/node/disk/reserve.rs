@@ -39,10 +39,15 @@ pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
     files.note_reserve(reserve);
     if free >= reserve {
         // Backups stop above the reserve, so an idle node could leave them without room for ever.
-        if archive.is_some_and(|it| it.wants_compaction) {
-            let is_freeing =
-                files.spares.release_surplus() || files.is_cutting() || give_up_fallback(shared);
-            if !is_freeing && outlook.frees >= outlook.bytes.max(for_log / 4) {
+        let is_wanted = archive.is_some_and(|it| it.wants_compaction);
+        // A log that grew into the reserve would make writes wait for a whole snapshot.
+        let is_log_too_long = free - reserve < outlook.bytes / 4
+            && outlook.frees >= (outlook.bytes / 8).max(LOG_RESERVE / 4);
+        if is_wanted || is_log_too_long {
+            let is_worthwhile = is_log_too_long || outlook.frees >= outlook.bytes.max(for_log / 4);
+            if files.spares.release_surplus() {
+                files.want_space_check();
+            } else if !files.is_cutting() && !give_up_fallback(shared) && is_worthwhile {
                 shared.update(|replica| replica.snapshot_pending() || replica.want_snapshot());
             }
         }
