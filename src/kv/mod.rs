@@ -88,7 +88,7 @@ pub(crate) use policy::quota::{
 };
 pub(crate) use policy::quota::{MIN_QUOTA, OVER_QUOTA};
 pub use replicated::Kv;
-pub(crate) use replicated::native_requests::concerns_users;
+pub(crate) use replicated::native_requests::{LoggedUsers, concerns_users};
 pub(crate) use replicated::redis_requests::{NOT_UPGRADED, RESPONSE_LOST};
 
 pub use api::transaction::{

@@ -265,23 +265,25 @@ fn execute(
     }
 }
 
-/// Whether a start keeps this command for [`logged_users`] even in a long log. Imports are left
-/// out because they can be as large as the store, and they only shift the ids of later users.
+/// Whether this command may change the users, or is a fork, which shifts the ids of later ones.
 pub(crate) fn concerns_users(command: &[u8]) -> bool {
     if let Some((_, command)) = Administration::decode(command) {
-        return !matches!(command, Administration::Import(..));
+        return command.user_change().is_some()
+            || matches!(command, Administration::ChangeRoles(..));
     }
     let native = Principal::read(command).map(|(_, body)| CommandOf::<&[u8]>::decode(body));
-    Maintenance::decode(command).is_some()
-        || matches!(
-            native,
-            Ok(Ok(CommandOf::Raise { .. }
-                | CommandOf::Begin { .. }
-                | CommandOf::Execute {
-                    op: OpOf::ChangeUsers(_),
-                    ..
-                }))
-        )
+    matches!(
+        Maintenance::decode(command),
+        Some((_, Maintenance::Fork { .. } | Maintenance::ShortFork { .. }))
+    ) || matches!(
+        native,
+        Ok(Ok(CommandOf::Raise { .. }
+            | CommandOf::Begin { .. }
+            | CommandOf::Execute {
+                op: OpOf::ChangeUsers(_),
+                ..
+            }))
+    )
 }
 
 /// Returns the user table as it would be after the log's unapplied commands. A node that restarts
@@ -289,40 +291,69 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
 /// Only changes to users are replayed, without their sessions, so a change counts even if its
 /// session had expired.
 pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
-    let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
-    for (index, command) in commands {
-        // A new user gets the command's revision as its id, and later commands name their sender by
-        // that id. So the replay must compute revisions as `apply` does, also across a fork.
-        let revision = index + offset;
-        if let Some((Principal::Node, command)) = Maintenance::decode(command) {
-            offset = command.revision(revision) - index;
+    let mut users = LoggedUsers::of(kv);
+    users.note(commands);
+    users.finish()
+}
+
+/// Computes [`logged_users`] from a log that is read in pieces.
+pub(crate) struct LoggedUsers<'a> {
+    kv: &'a Kv,
+    users: Users,
+    /// The revision minus the log index.
+    offset: u64,
+}
+
+impl<'a> LoggedUsers<'a> {
+    pub fn of(kv: &'a Kv) -> Self {
+        Self {
+            kv,
+            users: kv.users.clone(),
+            offset: kv.index_offset(),
         }
-        // A refused change leaves the users as they are.
-        if let Some((principal, command)) = Administration::decode(command) {
-            if users.allow_all(principal).is_ok() {
-                offset = command.last_revision(revision) - index;
-            }
-            if let Some(change) = command.user_change() {
-                let _ = users.change_in(revision, principal, change);
-            } else if let Administration::ChangeRoles(_, change) = &command {
-                let _ = users.change_roles(revision, principal, change);
-            }
-        }
-        let _ = match kv.limits.admit(command) {
-            Ok((_, CommandOf::Raise { level })) if level >= cluster_version::ISOLATION => {
-                users.raise_to_v8();
-                Ok(())
-            }
-            Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
-            Ok((
-                principal,
-                CommandOf::Execute {
-                    op: OpOf::ChangeUsers(change),
-                    ..
-                },
-            )) => users.change(revision, principal, &change),
-            _ => Ok(()),
-        };
     }
-    users
+
+    pub fn note<'b>(&mut self, commands: impl IntoIterator<Item = (u64, &'b Bytes)>) {
+        let users = &mut self.users;
+        for (index, command) in commands {
+            // A new user gets the command's revision as its id, by which later commands name their
+            // sender. So revisions must be computed as `apply` does, also across a fork.
+            let revision = index + self.offset;
+            if let Some((Principal::Node, command)) = Maintenance::decode(command) {
+                self.offset = command.revision(revision) - index;
+            }
+            // A refused change leaves the users as they are.
+            if let Some((principal, command)) = Administration::decode(command) {
+                if users.allow_all(principal).is_ok() {
+                    self.offset = command.last_revision(revision) - index;
+                }
+                if let Some(change) = command.user_change() {
+                    let _ = users.change_in(revision, principal, change);
+                } else if let Administration::ChangeRoles(_, change) = &command {
+                    let _ = users.change_roles(revision, principal, change);
+                }
+            }
+            let _ = match self.kv.limits.admit(command) {
+                Ok((_, CommandOf::Raise { level })) if level >= cluster_version::ISOLATION => {
+                    users.raise_to_v8();
+                    Ok(())
+                }
+                Ok((_, CommandOf::Begin { name, password })) => {
+                    users.begin(revision, &name, &password)
+                }
+                Ok((
+                    principal,
+                    CommandOf::Execute {
+                        op: OpOf::ChangeUsers(change),
+                        ..
+                    },
+                )) => users.change(revision, principal, &change),
+                _ => Ok(()),
+            };
+        }
+    }
+
+    pub fn finish(self) -> Users {
+        self.users
+    }
 }

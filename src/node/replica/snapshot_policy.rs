@@ -1,7 +1,9 @@
 //! Decides when to take a snapshot.
 
+use std::any::Any;
 use std::time::Duration;
 
+use crate::kv::Kv;
 use crate::machine::Resources;
 use crate::memory::Plan;
 
@@ -19,6 +21,12 @@ const IDLE_REPLAY: (Duration, u32) = (Duration::from_secs(1), 1);
 /// Writes pause if applying them takes less than a thousandth of this time.
 const PAUSE_MS: u64 = 30_000;
 
+/// Whether a start may leave a part of this state machine's log on disk. Only the store allows it,
+/// because [`users_after`](crate::machine::StateMachine::users_after) borrows all commands at once.
+pub(crate) fn replays_from_disk(machine: &dyn Any) -> bool {
+    machine.is::<Kv>()
+}
+
 /// Counts the bytes of the entries that were applied since the last snapshot, and their time.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
@@ -35,6 +43,8 @@ pub(crate) struct SnapshotPolicy {
     wanted: bool,
     /// This node's memory limit.
     memory: Option<u64>,
+    /// Whether a start holds all entries after the snapshot in memory.
+    pub loads_whole_log: bool,
     /// The bytes of all entries applied since the start.
     total: u64,
     /// When the last snapshot began, and when the newest durable one did.
@@ -210,8 +220,10 @@ impl SnapshotPolicy {
     /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
+        let memory = self.memory.filter(|_| self.loads_whole_log);
+        let most = Plan::new(memory).recovered_log() as u64;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
-        Some(bytes.max(self.last_bytes).max(1))
+        Some(bytes.max(self.last_bytes).min(most).max(1))
     }
 
     /// Whether a snapshot is being taken, or asked for.
@@ -254,6 +266,16 @@ impl SnapshotPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_log_that_a_start_loads_whole_is_kept_to_a_tenth_of_the_memory() {
+        let mut policy = SnapshotPolicy::new(Some(5000));
+        policy.memory = Some(1000);
+        policy.applied(100);
+        assert!(!policy.is_due());
+        policy.loads_whole_log = true;
+        assert!(policy.is_due());
+    }
 
     #[test]
     fn the_snapshots_of_a_full_store_write_no_more_than_its_log_at_any_memory_size() {

@@ -11,6 +11,7 @@ use crate::node::config::Config;
 use crate::node::membership::join::{Joiner, explain_waiting};
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::registry::PeerRegistry;
+use crate::node::replica::snapshot_policy::replays_from_disk;
 use crate::raft::{Index, LoggedConfiguration, NodeId, Payload};
 use crate::storage::{self, Abridger, Disk, Identity, Recovered, Storage, StorageError};
 
@@ -115,7 +116,11 @@ pub(crate) fn open(
     };
     let options = storage::Options::default();
     let plan = Plan::new(machine.resources().and_then(|it| it.memory_limit));
-    let abridger = abridger(machine, plan.recovered_log());
+    let abridger = if replays_from_disk(machine) {
+        abridger(machine, plan.recovered_log())
+    } else {
+        Abridger::after(usize::MAX)
+    };
     let (storage, recovered) = Storage::open_abridged(disk.clone(), &identity, options, abridger)?;
     for note in &recovered.notes {
         log::warn!("{note}");

@@ -2,6 +2,7 @@
 //! its threads.
 
 pub(crate) mod data_dir;
+mod logged_users;
 mod open_files;
 pub(crate) mod parts;
 

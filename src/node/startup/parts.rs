@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::logged_users;
 use crate::machine::StateMachine;
 use crate::node::apply_loop::applier::{Applier, restore};
 use crate::node::apply_loop::state::Machine;
@@ -20,9 +21,8 @@ use crate::node::snapshot::writer::Snapshotter;
 use crate::node::ticker::Ticker;
 use crate::node::watch::Watcher;
 use crate::node::{NodeError, StartError};
-use crate::raft::{self, Entry, EntryId, MemberId, Payload, Raft, SnapshotMeta};
+use crate::raft::{self, MemberId, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
-use crate::users::Users;
 
 /// An assembled node that is not running yet.
 pub struct Parts<S: StateMachine> {
@@ -61,7 +61,10 @@ pub fn assemble<S: StateMachine>(
     let identity = machine.identity();
     let (machine, meta) = restore_newest(machine, &files.snapshots, recovered.snapshot.as_ref())?;
     let applier = Applier::after(meta);
-    let logged = logged_users(&machine, applier.last(), &recovered.entries);
+    let log = &recovered.entries;
+    let unapplied = &log[log.partition_point(|entry| entry.id.index <= applier.last().index)..];
+    let users = logged_users::after(&machine, unapplied, storage.old_entries())?;
+    let logged = unapplied.last().map(|entry| (entry.id, users));
     let snapshot = recovered.snapshot.clone().map(stored_as);
     let core = raft::Config {
         folder: storage.own_folder(),
@@ -106,20 +109,6 @@ pub fn assemble<S: StateMachine>(
         ticker,
         scrubber,
     })
-}
-
-/// The last entry after `applied`, and the users that the log leads to; `None` if there is none.
-fn logged_users<S: StateMachine>(
-    machine: &S,
-    applied: EntryId,
-    log: &[Entry],
-) -> Option<(EntryId, Users)> {
-    let unapplied = &log[log.partition_point(|entry| entry.id.index <= applied.index)..];
-    let mut commands = unapplied.iter().filter_map(|entry| match &entry.payload {
-        Payload::Command(command) => Some((entry.id.index, command)),
-        _ => None,
-    });
-    Some((unapplied.last()?.id, machine.users_after(&mut commands)))
 }
 
 /// Restores the machine from `snapshot`, if there is one.
