@@ -281,8 +281,7 @@ impl<'a> Executor<'a> {
         let pace = self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
-        let notices = self.notice_bytes();
-        let databases = self.cx.keyspace.others.len();
+        let changes = self.changes();
         self.are_changes_noticed = true;
         for (number, job) in (0..).zip(&mut request.jobs) {
             self.run_job(job, request.seed, number);
@@ -291,16 +290,19 @@ impl<'a> Executor<'a> {
         self.keep_pace(pace);
         Run {
             is_costly: self.budget.is_some() && self.work > FULL_WORK,
-            has_effects: !self.are_changes_noticed || self.notice_bytes() > notices,
-            // Even a write that changes no key, and is therefore not logged, creates its database.
-            is_replayable: !self.has_failed_script && self.cx.keyspace.others.len() == databases,
+            has_effects: !self.are_changes_noticed || self.changes() > changes,
+            is_replayable: !self.has_failed_script,
             response: self.out,
         }
     }
 
-    /// Grows with each change of a key.
-    pub(super) fn notice_bytes(&self) -> usize {
-        self.notices.len()
+    /// Grows with each change of a key. From cluster version 8 it also grows with each new database,
+    /// which even a write that changes no key creates.
+    pub(super) fn changes(&self) -> usize {
+        if self.cx.version < cluster_version::ISOLATION {
+            return self.notices.len();
+        }
+        self.notices.len() + self.cx.keyspace.others.len()
     }
 
     fn on_overdue(&mut self, overdue: Overdue) {

@@ -141,7 +141,7 @@ impl Recorder<'_, '_> {
         }
         let (is_write, room) = (flags & WRITE == WRITE, self.executor.cx.room);
         let shortened = without_missing_keys(&self.executor.cx, call);
-        let notices = self.executor.notice_bytes();
+        let changes = self.executor.changes();
         if !is_write && !self.executor.cx.is_v5() {
             self.executor.cx.room = READ_ROOM;
         }
@@ -152,7 +152,7 @@ impl Recorder<'_, '_> {
         self.overtime
             .count_call(&self.executor.cx, call, is_write, &result);
         // A write that replies 0 may have changed a score, or deleted expired data.
-        let is_silent = notices == self.executor.notice_bytes();
+        let is_silent = changes == self.executor.changes();
         if is_write && !(is_silent && reports_no_change(&self.executor.cx, call, &result)) {
             let shortened = shortened.filter(|_| result.is_ok());
             self.record(shortened.as_ref().unwrap_or(call))?;

@@ -259,3 +259,14 @@ fn a_reading_script_that_may_have_seen_an_expiry_logs_its_time_but_not_its_reply
     // A retry learns that the script has not run, and its node sends a new request.
     assert_eq!(shown(&leader.evaluate(&command, false).reply), "");
 }
+
+#[test]
+fn polling_an_unused_database_is_logged_once_and_keeps_the_state() {
+    let mut leader = leader_with_key();
+    for expected in [Progress::Applied, Progress::Unchanged] {
+        let job = Job::of(Mode::Pipeline, [script(5, ["ZREM z a".to_string()])]);
+        let command = leader.client.numbers().sole_copy(&body(job));
+        assert_eq!(leader.evaluate(&command, false).progress, expected);
+        assert_eq!(leader.state.kv.digest(), leader.client.replica.kv.digest());
+    }
+}
