@@ -37,7 +37,7 @@ use crate::frontend::workers::Workers;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
 use crate::kv::redis::response::{self, JobResult};
-use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V7, SLOW, WRITE};
+use crate::kv::redis::table::{self, Flags, READ, SCRIPT, SINCE_V7, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, Numbers, Reply, Revision, SessionId};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
@@ -200,6 +200,7 @@ impl Task {
     /// as a whole. In a mixed batch, a read would wait for the log, a write for a script, and a
     /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
     /// write, and a cluster in mid-upgrade would refuse an old command along with a new one.
+    /// Read-only scripts get [`READ`], because beside a write their replies would be logged.
     fn needs(&self) -> Flags {
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
@@ -211,7 +212,9 @@ impl Task {
             _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
-        flags & (SCRIPT | SINCE_V7 | WRITE | SLOW) | logged | long
+        let has_reading_scripts = flags & SCRIPT == SCRIPT && calls().all(|it| it.only_reads());
+        let reading = if has_reading_scripts { READ } else { 0 };
+        flags & (SCRIPT | SINCE_V7 | WRITE | SLOW) | logged | long | reading
     }
 
     /// Whether the task costs too little to kill a leader.

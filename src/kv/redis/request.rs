@@ -303,6 +303,12 @@ impl<B: AsRef<[u8]>> Call<B> {
             .then(|| spec.flags_with(self.words.len()))
     }
 
+    /// Whether it is a read, or runs a script that must not write.
+    pub(crate) fn only_reads(&self) -> bool {
+        let spec = self.words.first().and_then(|it| table::spec(it.as_ref()));
+        spec.is_some_and(|it| !it.is(WRITE) || it.name.ends_with("_ro"))
+    }
+
     /// Turns a `SORT` or `GEORADIUS` without `STORE` into a read, which needs no log entry.
     pub fn prefer_read(&mut self, word: impl FnOnce(&'static [u8]) -> B) {
         if let Some(name) = read_only_form(&self.words) {

@@ -79,6 +79,25 @@ fn a_sort_without_store_is_not_logged() {
     assert!(!entry.windows(5).any(|part| part == b"store"), "{entry:?}");
 }
 
+#[cfg(feature = "lua")]
+#[test]
+fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [first, second] = [(); 2].map(|()| node.connect().unwrap());
+    ask(&mut node, first, "SET a 1");
+    for (commands, requests) in [
+        ("EVAL return 0", 2),
+        ("EVAL_RO return 0;SET a 2", 2),
+        ("EVAL_RO return 0;GET a", 1),
+    ] {
+        // This node logs every request with scripts.
+        let logged = node.log().len();
+        node.send(first, b"EVAL_RO return 0\r\n");
+        ask(&mut node, second, commands);
+        assert_eq!(node.log().len() - logged, requests, "{commands}");
+    }
+}
+
 /// The response to a blocking command repeats its keys.
 #[test]
 fn a_long_blocking_command_does_not_lose_what_another_client_has_popped() {
