@@ -456,8 +456,9 @@ impl Router {
     /// Whether no task needs a revision of its own, or a reply that its session keeps.
     fn may_bypass_log(&self, tasks: &[Task]) -> bool {
         let needs_entry = |it: &Task| it.once.is_some() || it.tracking.is_some() || it.is_logged;
+        let now = self.forwarder.now();
         !tasks.iter().any(needs_entry)
-            && (self.version).has_reached(cluster_version::ISOLATION, &self.context)
+            && (self.version).had_reached(cluster_version::ISOLATION, &self.context, now)
     }
 
     fn can_read_locally(&self) -> bool {
