@@ -36,6 +36,16 @@ impl Records {
             users: context.users.clone(),
         }
     }
+
+    /// Enters the error for a command that was not started. An unknown command has no label.
+    pub fn refused(&self, label: Option<Label>, reply: &Value) {
+        if let Some(text) = reply.error_text() {
+            self.stats.count_error(text);
+            if let Some(label) = label {
+                self.stats.count_rejection(label);
+            }
+        }
+    }
 }
 
 /// The commands that a client has started together, in the order of their replies.
@@ -113,7 +123,9 @@ impl Account<'_> {
         let first = started.answered;
         started.answered += replies.len();
         let Some(labels) = started.commands.get(first..).filter(|it| !it.is_empty()) else {
-            return replies.iter().for_each(|reply| self.refused(None, reply));
+            return replies
+                .iter()
+                .for_each(|reply| self.records.refused(None, reply));
         };
         let timing = self.timing(started.commands.len() + started.queued);
         self.count(labels, replies, timing, "toplevel");
@@ -158,16 +170,6 @@ impl Account<'_> {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// Enters the error for a command that was not started. An unknown command has no label.
-    pub fn refused(&self, label: Option<Label>, reply: &Value) {
-        if let Some(text) = reply.error_text() {
-            self.records.stats.count_error(text);
-            if let Some(label) = label {
-                self.records.stats.count_rejection(label);
-            }
         }
     }
 

@@ -56,7 +56,7 @@ impl Queue {
     }
 
     /// Queues a command and returns its reply.
-    pub fn add(&mut self, command: Command, args: &[Bytes]) -> Value {
+    pub fn add(&mut self, command: Command, args: Vec<Bytes>) -> Value {
         if command.spec.is(NO_MULTI) {
             self.is_broken = true;
             return Value::error("ERR Command not allowed inside a transaction");
@@ -76,12 +76,12 @@ impl Queue {
     }
 
     /// The error names the limit that the command exceeds.
-    fn push(&mut self, command: Command, args: &[Bytes]) -> Result<(), String> {
+    fn push(&mut self, command: Command, args: Vec<Bytes>) -> Result<(), String> {
         let size = args.iter().map(Bytes::len).sum::<usize>();
         let kept_bytes = self.kept_bytes + size + 32 * args.len();
         let is_long = self.tail.count() > 0 || self.len() >= MAX_STEPS || kept_bytes > MAX_QUEUE;
         // The node answers some subcommands of the store's commands, such as `MEMORY STATS`.
-        let is_local = !command.is_of_store() && subcommands::find(command.spec, args).is_some();
+        let is_local = !command.is_of_store() && subcommands::find(command.spec, &args).is_some();
         let is_encoded = is_long && Command::of_store(&args[0]).is_some() && !is_local;
         if is_encoded {
             self.tail_bytes += size + 4 * args.len();
@@ -95,7 +95,7 @@ impl Queue {
             return Err(format!("{MAX_QUEUED} commands"));
         }
         if is_encoded {
-            self.tail.push(self.database, args);
+            self.tail.push(self.database, &args);
             return Ok(());
         }
         if self.commands.len() == MAX_QUEUED_LOCAL {
@@ -108,7 +108,7 @@ impl Queue {
         }
         self.commands.push(Queued {
             command,
-            args: args.to_vec(),
+            args,
             after: self.tail.count(),
             mark: self.tail.mark(),
         });

@@ -114,7 +114,10 @@ impl Connection {
         let authenticator = &mut self.authenticator;
         let plan = match admit(&mut self.client, authenticator, command, args, confirmation) {
             Verdict::Run(command) => return self.run_first(command, gathered),
-            Verdict::Queue(command) => self.queue_first(command, gathered.since).into(),
+            Verdict::Queue(command) => {
+                self.queue_first(command, gathered);
+                return Continue(());
+            }
             Verdict::Refuse(error) => error.into(),
             // The command is admitted again once the batch has its replies.
             _ if !gathered.batch.is_empty() => return Break(Next::Batch),
@@ -123,7 +126,7 @@ impl Connection {
             Verdict::Close(error) => Plan::Close(error),
             Verdict::Disconnect(why) => Plan::handoff(move |responder| responder.close(why)),
         };
-        self.finish_first(plan, None, gathered)
+        self.finish_first(plan, None, Instant::now(), gathered)
     }
 
     /// Runs the backlog's first command, unless it has to wait for the batch.
@@ -152,6 +155,7 @@ impl Connection {
             self.add_call(self.client.call(args), size, gathered);
             return Continue(());
         }
+        let since = Instant::now();
         let plan = match traced {
             Some(wanted) => traced_scripts::plan(client, args, wanted),
             None => command.plan(client, args),
@@ -173,7 +177,7 @@ impl Connection {
                 gathered.batch.add_transaction(transaction, tail, size);
             }
             Plan::LogIn(login) => return Break(Next::LogIn(login)),
-            plan => self.finish_first(plan, Some(executed), gathered)?,
+            plan => self.finish_first(plan, Some(executed), since, gathered)?,
         }
         let has_time = || gathered.since.elapsed() < MAX_GATHER_TIME;
         if is_independent || gathered.batch.is_empty() && has_time() {
@@ -183,16 +187,18 @@ impl Connection {
         }
     }
 
-    /// Adds the backlog's first command to the open transaction, and returns its reply.
-    fn queue_first(&mut self, command: Command, now: Instant) -> Value {
-        let args = &self.backlog[0];
-        observers::admitted(&mut self.client, command, args, now);
+    /// Adds the backlog's first command to the open transaction.
+    fn queue_first(&mut self, command: Command, gathered: &mut Gathered) {
+        let args = self.take_first();
+        let label = command.label(&args);
+        observers::admitted(&mut self.client, command, &args, gathered.since);
         let queue = self.client.queue.get_or_insert_default();
         let reply = queue.add(command, args);
         if !queue.is_broken {
-            self.queued.push(command.label(args));
+            self.queued.push(label);
         }
-        reply
+        self.client.server.records.refused(Some(label), &reply);
+        self.answer(&reply, gathered);
     }
 
     /// Takes the backlog's first command, which the store will answer as part of the batch.
@@ -220,11 +226,12 @@ impl Connection {
     }
 
     /// Takes the backlog's first command, which adds no job to the batch. It was not `executed` if
-    /// it was refused or queued.
+    /// it was refused. `since` is its own start, so that earlier commands do not make it slow.
     fn finish_first(
         &mut self,
         plan: Plan,
         executed: Option<Executed>,
+        since: Instant,
         gathered: &mut Gathered,
     ) -> ControlFlow<Next> {
         let args = self.take_first();
@@ -234,9 +241,9 @@ impl Connection {
             Plan::Subscriptions(change) => change,
             Plan::Reply(value) => {
                 self.answer(&value, gathered);
-                self.account(executed, &args, gathered.since, &value);
+                self.account(executed, &args, since, &value);
                 let slow_log = &self.client.server.records.slow_log;
-                slow_log.record(&self.client.info, gathered.since, &args, 0);
+                slow_log.record(&self.client.info, since, &args, 0);
                 return Continue(());
             }
             plan => {
@@ -250,7 +257,7 @@ impl Connection {
         // The notifier thread will write the next replies.
         gathered.send_local(&self.client);
         let bytes = args.iter().map(|arg| arg.len() + 64).sum();
-        self.account(executed, &args, Instant::now(), &Value::OK);
+        self.account(executed, &args, since, &Value::OK);
         confirmations::submit(&self.client, bytes, change);
         self.advance_reply_mode();
         Continue(())
@@ -283,7 +290,8 @@ impl Connection {
         if let Some(executed) = executed {
             account.replied_locally(&executed, reply);
         } else if let Value::Error(_) = reply {
-            account.refused(Command::named(&args[0]).map(|it| it.label(args)), reply);
+            let label = Command::named(&args[0]).map(|it| it.label(args));
+            account.records.refused(label, reply);
         }
     }
 }

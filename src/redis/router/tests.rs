@@ -277,6 +277,16 @@ fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
 }
 
 #[test]
+fn queuing_a_command_adds_nothing_to_the_slow_log() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "CONFIG SET slowlog-log-slower-than 0");
+    ask(&mut node, client, "MULTI;INCR n;DISCARD");
+    let log = ask(&mut node, client, "SLOWLOG GET");
+    assert!(log.contains("DISCARD") && !log.contains("INCR"), "{log}");
+}
+
+#[test]
 fn scripts_share_a_request_with_transactions_and_commands() {
     let mut node = FakeNode::new();
     let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
