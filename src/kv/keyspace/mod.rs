@@ -160,14 +160,18 @@ impl Keyspace {
         }
     }
 
-    /// The `count` of the leader's [expiry](Self::expire) command. Writes wait for that command, so
-    /// from cluster version 8 it is shorter, and the databases with overdue keys share it.
-    pub fn expiry_step(&self, at: At) -> usize {
+    /// Runs the leader's expiry command. Writes wait for it, so from cluster version 8 the
+    /// databases share half a step. The rest is for leases, so that no lock waits for a cache.
+    pub fn run_expiry_step(&mut self, at: At, limits: &Limits) {
         if self.first.version < ISOLATION {
-            return EXPIRED_AT_ONCE;
+            return self.expire(at, EXPIRED_AT_ONCE, limits);
         }
         let firsts = self.all().filter_map(|it| it.details()?.deadlines.first());
-        EXPIRED_AT_ONCE / 2 / firsts.filter(|first| *first <= at.time_ms).count().max(1)
+        let databases = firsts.filter(|first| *first <= at.time_ms).count();
+        let share = EXPIRED_AT_ONCE / 2 / databases.max(1);
+        self.expire(at, share, limits);
+        self.first
+            .expire_leases(at, EXPIRED_AT_ONCE - share, limits);
     }
 
     fn age_uses(&mut self, at: At) {

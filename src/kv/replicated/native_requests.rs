@@ -98,8 +98,7 @@ impl Kv {
 
     fn expire(&mut self, at: At) -> Reply {
         if self.version >= cluster_version::QUOTA {
-            let count = self.keyspace.expiry_step(at);
-            self.keyspace.expire(at, count, &self.limits);
+            self.keyspace.run_expiry_step(at, &self.limits);
         } else {
             self.keyspace.first.expire_keys_first(at, &self.limits);
         }

@@ -204,10 +204,13 @@ impl Deadlines {
 
     /// A key or else a lease that has expired at `now_ms`.
     pub fn due_key_first(&self, now_ms: u64) -> Option<Due> {
-        self.due_key(now_ms).or_else(|| {
-            let ((end, id), ()) = self.leases_by_end.nth(0)?;
-            (*end < now_ms).then_some(Due::Lease(*id))
-        })
+        self.due_key(now_ms).or_else(|| self.due_lease(now_ms))
+    }
+
+    /// The lease that has expired first at `now_ms`.
+    pub fn due_lease(&self, now_ms: u64) -> Option<Due> {
+        let ((end, id), ()) = self.leases_by_end.nth(0)?;
+        (*end < now_ms).then_some(Due::Lease(*id))
     }
 
     /// The key that has expired first at `now_ms`.

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use super::{EXPIRED_AT_ONCE, Store};
 use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
+use crate::kv::data::stamp::Until;
+use crate::kv::history::Now;
+use crate::kv::policy::cluster_version::ISOLATION;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::LEASE_OVERHEAD;
 use crate::machine::At;
@@ -46,14 +49,37 @@ impl Store {
     /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can
     /// create. The leader proposes those commands one at a time, so writes could outrun them.
     pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {
-        self.keep_pace_with(at, op.steps(), limits);
+        if self.has_backlog(at) {
+            if self.version >= ISOLATION {
+                self.expire_compared(at, op);
+            }
+            self.expire_earliest(at, 2 * op.steps(), limits);
+        }
     }
 
     /// As [`keep_pace`](Self::keep_pace), for a request that can create this many keys.
     pub fn keep_pace_with(&mut self, at: At, keys: usize, limits: &Limits) {
-        let deadlines = self.details().map(|details| &details.deadlines);
-        if deadlines.is_some_and(|it| it.are_more_due(EXPIRED_AT_ONCE, at.time_ms)) {
+        if self.has_backlog(at) {
             self.expire_earliest(at, 2 * keys, limits);
+        }
+    }
+
+    fn has_backlog(&self, at: At) -> bool {
+        let deadlines = self.details().map(|details| &details.deadlines);
+        deadlines.is_some_and(|it| it.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
+    }
+
+    /// Deletes the overdue keys that `op` compares. Such a key may be a lock whose holder has died.
+    fn expire_compared(&mut self, at: At, op: &OpOf<&[u8]>) {
+        let mut expire = |key: &[u8]| {
+            if matches!(self.until(key), Some(Until::Time(end)) if end < at.time_ms) {
+                self.remove(at, key, Now::Expired);
+            }
+        };
+        match op {
+            OpOf::Cas { key, .. } => expire(key),
+            OpOf::Transact(it) => it.conditions.iter().for_each(|it| expire(it.key)),
+            _ => {}
         }
     }
 }

@@ -223,6 +223,11 @@ impl Store {
         self.expire(at, count, Deadlines::due_key, limits);
     }
 
+    /// Ends expired leases until `count` keys are deleted. An empty lease counts as one key.
+    pub fn expire_leases(&mut self, at: At, count: usize, limits: &Limits) {
+        self.expire(at, count, Deadlines::due_lease, limits);
+    }
+
     fn expire(
         &mut self,
         at: At,

@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{Life, OVER_QUOTA, Quota, Step};
+use crate::kv::{Condition, Life, OVER_QUOTA, OnFailure, Quota, Step, Transaction};
 
 impl Replica {
     fn at_level(level: u32) -> Self {
@@ -217,6 +217,46 @@ fn from_cluster_version_4_a_lease_does_not_wait_for_keys_that_expire_later() {
         replica.at.time_ms = 100;
         replica.apply(&Command::Expire);
         assert_eq!(replica.gauge("leases"), leases_left, "{level}");
+    }
+}
+
+#[test]
+fn from_cluster_version_8_a_lease_does_not_wait_for_keys_that_expire_earlier() {
+    for (level, leases_left) in [(7, 2), (8, 1)] {
+        let mut replica = Replica::at_level(level);
+        replica.put_expiring(0, 1100, 10);
+        for ttl_ms in [99, 100] {
+            replica.take_steps(vec![Step::Grant { ttl_ms }]);
+        }
+        replica.at.time_ms += 100;
+        replica.apply(&Command::Expire);
+        assert_eq!(replica.gauge("leases"), leases_left, "{level}");
+    }
+}
+
+#[test]
+fn from_cluster_version_8_a_lock_with_a_ttl_can_be_taken_during_a_mass_expiry() {
+    let swap = Op::Cas {
+        key: "lock".into(),
+        expected: None,
+        value: "11".into(),
+    };
+    let transaction = Op::Transact(Transaction {
+        conditions: vec![Condition::missing("lock")],
+        then: vec![put("lock", 2, Life::For(100))],
+        otherwise: Vec::new(),
+        on_failure: OnFailure::default(),
+    });
+    for op in [swap, transaction] {
+        for (level, ttl_ms, holder) in [(7, 99, "1"), (8, 99, "11"), (8, 100, "1")] {
+            let mut replica = Replica::at_level(level);
+            replica.put_expiring(0, 1100, 10);
+            replica.take_steps(vec![put("lock", 1, Life::For(ttl_ms))]);
+            replica.at.time_ms += 100;
+            let session = replica.open();
+            replica.apply(&numbered(session, 1, 1, op.clone()));
+            assert_eq!(replica.read("lock").unwrap(), holder, "{level}, {ttl_ms}");
+        }
     }
 }
 
