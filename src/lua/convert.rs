@@ -42,10 +42,24 @@ pub fn capped(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len().min(MAX_OUTPUT + 1)]
 }
 
+/// The words of a command. A script reuses them for all its calls, because a new buffer is rarely
+/// in the CPU's cache.
+#[derive(Default)]
+pub struct Words {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
 /// Executes the arguments of `redis.call`.
-pub fn with_words(arguments: &MultiValue, host: &mut Host<'_>) -> Result<Value, String> {
-    let mut bytes = Vec::with_capacity(512);
-    let mut ends = Vec::with_capacity(arguments.len());
+pub fn with_words(
+    arguments: &MultiValue,
+    Words { bytes, ends }: &mut Words,
+    host: &mut Host<'_>,
+) -> Result<Value, String> {
+    bytes.clear();
+    bytes.reserve(512);
+    ends.clear();
+    ends.reserve(arguments.len());
     for argument in arguments {
         match (argument, number(argument)) {
             (mlua::Value::String(text), _) => bytes.extend_from_slice(capped(&text.as_bytes())),
@@ -71,8 +85,8 @@ pub fn with_words(arguments: &MultiValue, host: &mut Host<'_>) -> Result<Value, 
     }
     let mut start = 0;
     let words = ends
-        .into_iter()
-        .map(|end| &bytes[std::mem::replace(&mut start, end)..end]);
+        .iter()
+        .map(|&end| &bytes[std::mem::replace(&mut start, end)..end]);
     host(&words.collect::<Vec<_>>())
 }
 

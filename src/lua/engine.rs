@@ -410,10 +410,11 @@ impl Engine {
         let headroom = Headroom::for_strings(&self.lua, keys.iter().chain(arguments))?;
         let keys = self.list(keys)?;
         let arguments = self.list(arguments)?;
+        let mut words = convert::Words::default();
         let result = self.lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 self.run.check()?;
-                let reply = convert::with_words(&arguments, &mut *host)
+                let reply = convert::with_words(&arguments, &mut words, &mut *host)
                     .map_err(|why| self.run.stop(why))?;
                 let is_error = matches!(reply, Value::Error(_));
                 let _headroom = Headroom::for_reply(lua, &reply)?;

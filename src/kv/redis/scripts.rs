@@ -60,7 +60,7 @@ pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), V
     let error = "ERR Number of keys can't be greater than number of args";
     words[1..]
         .split_at_checked(count)
-        .ok_or(Value::error(error))
+        .ok_or_else(|| Value::error(error))
 }
 
 /// Answers a script's call if it needs no keys, or if scripts may not make it. `None` if the store
