@@ -10,13 +10,21 @@ use super::Value;
 /// The deepest nesting of a reply. It bounds recursion.
 pub const MAX_DEPTH: usize = 128;
 
+/// The size of the longest encoded number.
+pub(crate) const MAX_NUMBER_BYTES: usize = 10;
+
 #[inline]
-pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub fn put_number(out: &mut Vec<u8>, number: u64) {
+    write_number(number, |byte| out.push(byte));
+}
+
+#[inline]
+pub(crate) fn write_number(mut number: u64, mut push: impl FnMut(u8)) {
     while number >= 0x80 {
-        out.push(number as u8 | 0x80);
+        push(number as u8 | 0x80);
         number >>= 7;
     }
-    out.push(number as u8);
+    push(number as u8);
 }
 
 #[inline]

@@ -10,11 +10,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{fmt, mem};
 
+use crate::kv::data::key::copy_parts;
 use crate::kv::data::value::MAX_REALLOCATED;
 use crate::kv::policy::budget;
-use crate::resp::binary::{Reader, put_number};
+use crate::resp::binary::{MAX_NUMBER_BYTES, Reader, write_number};
 
-/// The maximum size of a leaf with several entries. Each change copies its leaf.
+/// The maximum size of a leaf with several entries. Most changes copy their leaf.
 const LEAF_BYTES: usize = if cfg!(test) { 48 } else { 1024 };
 /// The maximum number of entries in a leaf, which is searched linearly.
 const LEAF_LEN: usize = if cfg!(test) { 6 } else { 128 };
@@ -49,12 +50,30 @@ enum Node {
 
 /// Writes twice the key's length, plus one if there is a value; the value's length; key; value.
 pub fn encode((key, value): Entry, out: &mut Vec<u8>) {
-    put_number(out, 2 * key.len() as u64 + u64::from(!value.is_empty()));
-    if !value.is_empty() {
-        put_number(out, value.len() as u64);
-    }
+    write_lengths((key, value), |byte| out.push(byte));
     out.extend_from_slice(key);
     out.extend_from_slice(value);
+}
+
+#[inline]
+fn write_lengths((key, value): Entry, mut push: impl FnMut(u8)) {
+    write_number(
+        2 * key.len() as u64 + u64::from(!value.is_empty()),
+        &mut push,
+    );
+    if !value.is_empty() {
+        write_number(value.len() as u64, push);
+    }
+}
+
+/// The parts of what [`encode`] writes. The lengths go to `buffer`.
+fn encoded<'a>(entry: Entry<'a>, buffer: &'a mut [u8]) -> [&'a [u8]; 3] {
+    let mut len = 0;
+    write_lengths(entry, |byte| {
+        buffer[len] = byte;
+        len += 1;
+    });
+    [&buffer[..len], entry.0, entry.1]
 }
 
 /// Charges the memory of a new entry, with its share of the tree's nodes.
@@ -132,12 +151,20 @@ impl Packed {
     }
 
     fn leaf(bytes: &[u8], len: usize) -> Self {
-        let first = Entries(Reader(bytes)).next();
+        if len == 0 {
+            return Self::default();
+        }
+        Self::of_leaf(bytes.into(), len)
+    }
+
+    /// The leaf must not be empty.
+    fn of_leaf(leaf: triomphe::Arc<[u8]>, len: usize) -> Self {
+        let first = Entries(Reader(&leaf[..])).next();
         Self {
             len,
-            bytes: bytes.len(),
+            bytes: leaf.len(),
             head: first.map_or(0, |(key, _)| head(key)),
-            node: first.map(|_| Node::Leaf(bytes.into())),
+            node: Some(Node::Leaf(leaf)),
         }
     }
 
@@ -388,19 +415,32 @@ impl Packed {
             after(old, ranks.start)
         };
         let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
-        let mut bytes = Vec::with_capacity(before.len() + added + rest.len());
-        bytes.extend_from_slice(before);
-        new.inspect(|entry| encode(*entry, &mut bytes));
-        bytes.extend_from_slice(rest);
+        let mut buffer = [0; 2 * MAX_NUMBER_BYTES];
+        let entry: [&[u8]; 3] = match new {
+            Some(entry) => encoded(entry, &mut buffer),
+            None => Default::default(),
+        };
+        let parts = [before, entry[0], entry[1], entry[2], rest];
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
         let len = self.len - ranks.len() + usize::from(new.is_some());
-        if fits(bytes.len(), len) {
-            *self = Self::leaf(&bytes, len);
-            return Vec::new();
+        if !fits(bytes, len) {
+            let mut leaves = Vec::new();
+            split_leaf(&parts.concat(), len, &mut leaves);
+            *self = leaves.remove(0);
+            return leaves;
         }
-        let mut leaves = Vec::new();
-        split_leaf(&bytes, len, &mut leaves);
-        *self = leaves.remove(0);
-        leaves
+        let offset = before.len();
+        let is_unshared = matches!(&self.node, Some(Node::Leaf(leaf)) if leaf.is_unique());
+        if len == 0 {
+            *self = Self::default();
+        } else if bytes != old.len() || !is_unshared {
+            *self = Self::of_leaf(joined(&parts, bytes), len);
+        } else if let Some(Node::Leaf(mut leaf)) = self.node.take() {
+            let place = triomphe::Arc::get_mut(&mut leaf).expect("the leaf is unshared");
+            copy_parts(&entry, &mut place[offset..]);
+            *self = Self::of_leaf(leaf, len);
+        }
+        Vec::new()
     }
 
     /// Moves the leaf that holds `rank` to new memory, and the branches that begin with that leaf.
@@ -446,6 +486,17 @@ fn moved(children: &mut Vec<Packed>) -> Vec<Packed> {
     let mut moved = Vec::with_capacity(children.len());
     moved.append(children);
     moved
+}
+
+/// Concatenates parts that have `bytes` bytes together. Only a large entry needs a temporary
+/// allocation.
+fn joined(parts: &[&[u8]], bytes: usize) -> triomphe::Arc<[u8]> {
+    if bytes > LEAF_BYTES {
+        return parts.concat().as_slice().into();
+    }
+    let mut buffer = [0_u8; LEAF_BYTES];
+    copy_parts(parts, &mut buffer);
+    triomphe::Arc::from(&buffer[..bytes])
 }
 
 fn fits(bytes: usize, len: usize) -> bool {

@@ -49,21 +49,14 @@ impl<const INLINE: usize> KeyOf<INLINE> {
     /// The bytes of all parts, with at most one allocation.
     #[inline]
     pub fn concat(parts: &[&[u8]]) -> Self {
-        let fill = |mut rest: &mut [u8]| {
-            for part in parts {
-                let (place, behind) = rest.split_at_mut(part.len());
-                place.copy_from_slice(part);
-                rest = behind;
-            }
-        };
-        let len = parts.iter().map(|part| part.len()).sum();
+        let len: usize = parts.iter().map(|part| part.len()).sum();
         if len > INLINE {
             let mut bytes: Arc<[u8]> = iter::repeat_n(0, len).collect();
-            fill(Arc::get_mut(&mut bytes).expect("it was just made"));
+            copy_parts(parts, Arc::get_mut(&mut bytes).expect("it was just made"));
             return Self::Shared(bytes);
         }
         let (len, mut bytes) = (len as u8, [0; INLINE]);
-        fill(&mut bytes);
+        copy_parts(parts, &mut bytes);
         Self::Inline { len, bytes }
     }
 
@@ -76,6 +69,16 @@ impl<const INLINE: usize> KeyOf<INLINE> {
     /// Moves a long key to new memory.
     pub fn reallocate(&mut self) {
         *self = Self::new(self);
+    }
+}
+
+/// Copies the parts to the start of `out`, one after another.
+#[inline]
+pub(in crate::kv) fn copy_parts(parts: &[&[u8]], mut out: &mut [u8]) {
+    for part in parts.iter().filter(|part| !part.is_empty()) {
+        let (place, behind) = out.split_at_mut(part.len());
+        place.copy_from_slice(part);
+        out = behind;
     }
 }
 
