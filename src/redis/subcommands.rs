@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::redis::table::{Spec, arity};
+use crate::kv::redis::table::{Keys, Spec, arity};
 use crate::resp::Value;
 
 /// One subcommand. Its command's handler checks the arguments.
@@ -168,8 +168,8 @@ pub fn of(spec: &Spec) -> &'static [Subcommand] {
 }
 
 fn places(spec: &Spec) -> std::ops::Range<usize> {
-    // Most commands begin with a key, and so skip the search.
-    if spec.syntax.starts_with("key") {
+    // Most commands begin with a key or count their keys, and so skip the search.
+    if spec.syntax.starts_with("key") || matches!(spec.keys, Keys::Counted(_)) {
         return 0..0;
     }
     let start = ALL.partition_point(|it| it.parts().0 < spec.name);

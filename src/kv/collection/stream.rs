@@ -215,7 +215,10 @@ impl Collection {
 
     /// Also creates the stream.
     pub(in crate::kv) fn set_counters(&mut self, counters: Counters) {
-        self.index.put(b"m", &codec::to_bytes(&counters));
+        // Five numbers of at most nine bytes each.
+        let mut bytes = [0; 45];
+        let len = codec::encode_into(&counters, &mut bytes);
+        self.index.put(b"m", &bytes[..len]);
         self.is_changed = true;
     }
 

@@ -281,6 +281,7 @@ impl<'a> Executor<'a> {
         let pace = self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
+        self.notices.reserve(BUFFER);
         let changes = self.changes();
         self.are_changes_noticed = true;
         for (number, job) in (0..).zip(&mut request.jobs) {

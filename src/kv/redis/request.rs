@@ -680,7 +680,9 @@ impl<'a> Effects<'a> {
         &self,
         mut visit: impl FnMut(u64, &Call<&'a [u8]>) -> Option<()>,
     ) -> Option<()> {
-        let (mut input, mut buffer) = (Reader(self.calls), Vec::new());
+        let mut input = Reader(self.calls);
+        // Enough for most commands, so that the buffer does not grow in steps.
+        let mut buffer = Vec::with_capacity(self.calls.len().min(16));
         while !input.0.is_empty() {
             let number = input.number()?;
             let mut decoder = Decoder::new(input.0);

@@ -1,5 +1,6 @@
 //! Streams: adding, trimming and reading ranges. See also `groups`, `claims` and `stream_info`.
 
+use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use super::lists::length;
@@ -80,7 +81,11 @@ pub(super) fn interval(start: &[u8], end: &[u8]) -> Outcome<RangeInclusive<Id>> 
 
 impl From<Id> for Value {
     fn from(id: Id) -> Self {
-        Self::text(id.to_string())
+        // With the exact capacity, neither formatting nor `Bytes` allocates again.
+        let digits = |number: u64| number.max(1).ilog10() as usize + 1;
+        let mut text = String::with_capacity(digits(id.0) + 1 + digits(id.1));
+        write!(text, "{id}").expect("writing to a string does not fail");
+        Self::text(text)
     }
 }
 
