@@ -20,7 +20,7 @@ use crate::kv::data::value::ValueRef;
 use crate::kv::policy::budget::{self, Exceeded};
 
 /// Blocks belong to one span if the numbers of their first changes have the same quotient by this.
-const SPAN: u64 = if cfg!(test) { 64 } else { 1024 };
+const SPAN: u64 = if cfg!(test) { 64 } else { 512 };
 /// The work of visiting a change, besides comparing its key.
 const VISIT: usize = 60;
 
@@ -181,9 +181,14 @@ impl Past<'_> {
         let index = history.span_index(blocks)?;
         let rank = |key: &[u8]| {
             budget::search(index.len(), key.len());
-            index.partition_point(|it| {
+            let is_below = |it: &Indexed| {
                 history.blocks[first_block + usize::from(it.block)].key_at(it.offset.into()) < key
-            })
+            };
+            // The end of a list often lies beyond all keys of a span.
+            if index.last().is_none_or(is_below) {
+                return index.len();
+            }
+            index.partition_point(is_below)
         };
         let start = rank(start);
         let end = end.map_or(index.len(), rank).max(start);

@@ -26,6 +26,9 @@ const QUERY: Budget = Budget {
     memory: 256 << 10,
 };
 
+/// A page with at least this many keys is long. Kubernetes asks for 500.
+const LONG_PAGE: u64 = 256;
+
 /// The largest encoded outcome of a write, which leaves room for the rest of its reply.
 const MAX_OUTCOME: usize = MAX_RESPONSE - 64;
 
@@ -35,6 +38,12 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
         return Err(format!("an etcd request may have {MAX_REQUEST} bytes"));
     }
     check_seq(envelope.numbers.seq, envelope.numbers.lowest_unanswered)
+}
+
+/// Whether a request asks for a further page of a long list. Such a page is nearly always a large
+/// read, so an attempt on the event loop would only be repeated.
+fn continues_long_list(request: &Request) -> bool {
+    matches!(request, Request::Op(Op::Range(it)) if it.revision != 0 && it.limit >= LONG_PAGE)
 }
 
 impl Kv {
@@ -117,6 +126,9 @@ impl Kv {
         let Some(request) = Request::decode(body).filter(|request| !request.writes()) else {
             return Some(response::encode(&Err(Refusal::TooManyOps)));
         };
+        if (room as u64) < QUERY.memory && continues_long_list(&request) {
+            return None;
+        }
         let result = match self.read_within(QUERY, now_ms, principal, &request) {
             Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally {
                 index: self.last().index,
