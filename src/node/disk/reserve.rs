@@ -16,7 +16,7 @@ use crate::node::snapshot::reader::keep_sent_files;
 const LOG_RESERVE: u64 = 256 << 20;
 
 /// Compares the free space with the reserve, and takes the next step of compaction.
-pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
+pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
     let files = &shared.files;
     // Read before the free space, which then includes whatever an empty archive has freed.
     let archive = shared

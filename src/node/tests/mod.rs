@@ -86,13 +86,13 @@ impl StateMachine for Machine {
 }
 
 /// A transport that drops all messages.
-struct Nowhere;
+pub(super) struct Nowhere;
 
 impl Transport for Nowhere {
     fn send(&self, _: Vec<Envelope>) {}
 }
 
-fn config() -> Config {
+pub(super) fn config() -> Config {
     let mut config = Config::new(1, [(1, "node-1:1".to_string())], "in memory");
     config.timing.heartbeat = Duration::from_millis(10);
     config.timing.election = Duration::from_millis(30);

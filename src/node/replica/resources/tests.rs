@@ -1,5 +1,7 @@
 //! A leader of the store whose followers say what the test wants.
 
+mod small_disk;
+
 use super::*;
 use crate::kv::{Command, Kv, Limits, Op};
 use crate::machine::At;
