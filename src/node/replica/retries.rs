@@ -45,7 +45,8 @@ impl Retries {
 
     /// Entries up to `applying` have been handed to the state machine.
     pub fn tick(&mut self, raft: &Raft, applying: Index) {
-        if raft.role() != RoleName::Leader {
+        // During a replay, millions of unapplied entries may be on disk only.
+        if raft.role() != RoleName::Leader || raft.replay_position().is_some() {
             *self = Self::with(self.request_id);
             return;
         }
