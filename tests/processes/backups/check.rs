@@ -268,6 +268,8 @@ impl Check {
 
     /// A leader sets the cluster's clock back only after two seconds of readings.
     fn await_right_clock(&self) {
+        // Until a node has applied its log, it answers `TIME` from its own clock.
+        self.cluster.clerk().get("any").unwrap();
         let mut client = resp::Client::connect(self.cluster.address(1));
         self.cluster.await_that("the cluster's clock is right", || {
             let time = resp::strings(&client.ask("TIME"));
