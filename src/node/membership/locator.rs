@@ -1,16 +1,22 @@
 //! Finds members that do not answer at their recorded addresses.
 //!
 //! Recording an address needs a quorum, so a cluster whose majority has moved must first reconnect
-//! without the log. The candidates come from `--cluster`, from `--join`, and from requests to move
-//! a member. They only change where this node dials: votes count by data directory, so only a
-//! [copy](super::copies) of a member can be mistaken for it.
+//! without the log. The candidates come from `--cluster`, `--join`, requests to move a member, and
+//! the logs of peers. They only change where this node dials: votes count by data directory, so
+//! only a [copy](super::copies) of a member can be mistaken for it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::machine::StateMachine;
+use crate::node::Transport;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
 use crate::raft::{Contact, FolderId, NodeId, Raft};
+use crate::wire::client::{Answer, Ask};
+
+/// How long a peer may take to report its status.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Probes the members that this node does not hear, and those that it dials at a fallback address.
 /// Blocks until the probes have ended.
@@ -18,6 +24,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
     let config = &shared.config;
     let membership = &shared.membership;
     let contacts = shared.with_raft(Raft::contacts);
+    let leader = shared.with_raft(Raft::leader);
     let mut requested = membership.take_requested_addresses();
     let working = working_addresses(shared, tcp, &contacts);
     for peer in contacts
@@ -30,6 +37,9 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
             candidates.extend(requested.remove(&peer.id));
             candidates.extend(config.members.get(&peer.id).cloned());
             candidates.extend(config.join.iter().cloned());
+            if leader == Some(peer.id) {
+                candidates.extend(recorded_by_peers(shared, tcp, &working, peer.id));
+            }
             candidates.retain(|it| *it != peer.address && *it != tcp.address);
             candidates.retain(|it| working.values().all(|taken| taken != it));
         }
@@ -75,6 +85,25 @@ fn working_addresses<S: StateMachine>(
     ids.filter(|id| is_heard(id) && tcp.peers.is_connected(*id))
         .filter_map(|id| Some((id, shared.membership.address_of(id)?)))
         .collect()
+}
+
+/// The addresses that other members have recorded for the leader. A follower that has missed the
+/// leader's move cannot answer it, and so never receives the entry with the new address.
+fn recorded_by_peers<S: StateMachine>(
+    shared: &Shared<S>,
+    tcp: &Tcp,
+    peers: &BTreeMap<NodeId, String>,
+    leader: NodeId,
+) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for (id, address) in peers.iter().take_while(|_| !shared.is_stopping()) {
+        let address = shared.config.dials(*id, address);
+        if let Ok(Answer::Status(status)) = tcp.ask(&address, &Ask::Status, TIMEOUT) {
+            let recorded = status.members.into_iter().find(|(id, _)| *id == leader);
+            addresses.extend(recorded.map(|(_, address)| address));
+        }
+    }
+    addresses
 }
 
 /// The first address at which the member answers with its data directory. The recorded address
