@@ -222,3 +222,15 @@ fn a_waiter_that_leaves_during_an_outage_takes_nothing() {
         assert_eq!(length, ":1\r\n", "the job is lost with a delayed {delayed}");
     }
 }
+
+#[test]
+fn a_refused_push_ends_no_wait() {
+    let mut cluster = Cluster::new(1);
+    let mut waiter = cluster.run(0, "BLPOP jobs 0");
+    cluster.store.is_disk_full = true;
+    assert!(received(&mut cluster.run(0, "RPUSH jobs early")).starts_with("-OOM"));
+    assert_eq!(received(&mut waiter), "");
+    cluster.store.is_disk_full = false;
+    cluster.run(0, "RPUSH jobs late");
+    assert!(received(&mut waiter).contains("late"));
+}
