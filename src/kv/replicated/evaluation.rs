@@ -82,7 +82,9 @@ impl Kv {
         Some(self.commands_for(&input, &request, is_costly))
     }
 
-    /// `None`, with the state unchanged, for a request that has to be evaluated on a copy.
+    /// Runs the scripts in this state, which saves a copy and a second execution of their writes.
+    /// Returns `None` and changes nothing below cluster version 8, for an upload, and for a request
+    /// that would not be executed. The caller then evaluates the request on a copy.
     fn evaluate_in_place(&mut self, at: At, entry: &Bytes, options: Options) -> Option<Evaluation> {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
         if self.version < ISOLATION || Upload::open(envelope.body).is_some() {

@@ -32,8 +32,8 @@ pub(super) fn check(
     then: impl FnOnce(Vec<Consumer>) + Send + 'static,
 ) {
     let copy = node.copy.clone();
-    // A copy waits while a command is applied, which the `feed` thread must not do. The thread
-    // that hands out events waits for the same lock anyway.
+    // Copying the store takes the state machine's lock, so a slow command would stall the `feed`
+    // thread. The copy is made in this callback, whose thread needs that lock anyway.
     (node.events)(
         0,
         Box::new(move |_, _| {

@@ -62,7 +62,8 @@ fn elements(spec: &Spec, words: &[Bytes]) -> Option<usize> {
     }
 }
 
-/// Calls `found` for each awaited key that a command of the task may push to.
+/// Calls `found` for each key that the task may push to and that a blocked client waits for, so
+/// that the client's pop can share the push's log entry.
 fn find_pushes(task: &Task, clients: &dyn WaitingClients, mut found: impl FnMut(Push)) {
     for job in task.jobs() {
         let may_abort = matches!(&job.mode, Mode::Transaction(watched) if !watched.is_empty());
