@@ -81,6 +81,12 @@ pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry
     }
 }
 
+/// Whether a node disconnects a peer that it has `told` one standing, and that `now` has another.
+#[cfg(feature = "unstable")]
+pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {
+    now.supersedes(told)
+}
+
 /// The subsystems' entry points, for callers outside this crate.
 impl<S: StateMachine> Shared<S> {
     /// The membership as this node sees it.

@@ -217,6 +217,23 @@ pub enum Standing {
     },
 }
 
+impl Standing {
+    /// Whether a peer that was `told` another standing must reconnect to learn this one: on its
+    /// removal; when that commits, since it acts only on a committed removal; and when its id is
+    /// listed with another data directory, since a founder asks to rejoin only then.
+    pub(crate) fn supersedes(&self, told: &Self) -> bool {
+        let rank = |standing: &Self| match standing {
+            Self::Witness | Self::Member => 0,
+            Self::Stranger {
+                configuration: 0, ..
+            } => 1,
+            Self::Stranger { known: None, .. } => 2,
+            Self::Stranger { known: Some(_), .. } => 3,
+        };
+        rank(self) > rank(told)
+    }
+}
+
 /// Why the first frame of a connection cannot be used as a hello.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {

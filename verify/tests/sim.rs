@@ -149,6 +149,11 @@ fn safety_and_liveness_hold_under_random_faults() {
     );
 }
 
+#[test]
+fn a_founder_rejoins_if_its_id_is_added_with_a_directory_that_it_has_lost() {
+    run_checked(Scenario::Drawn, 178_982_222);
+}
+
 /// See `Plan::focus_on_membership`.
 #[test]
 fn safety_and_liveness_hold_under_frequent_membership_changes() {

@@ -211,18 +211,6 @@ pub(crate) struct AcceptedPeer {
     pub(crate) standing: Standing,
 }
 
-impl AcceptedPeer {
-    /// Whether the peer must reconnect to learn its status: on its removal, and again when that
-    /// commits, since it acts only on a committed removal.
-    pub(crate) fn must_reconnect(&self, standing: &Standing) -> bool {
-        let rank = |standing: &Standing| match standing {
-            Standing::Witness | Standing::Member => 0,
-            Standing::Stranger { configuration, .. } => 1 + u8::from(*configuration > 0),
-        };
-        rank(standing) > rank(&self.standing)
-    }
-}
-
 /// Discards input after a final response, until EOF or the deadline. Closing with unread input
 /// would reset the connection, and the response could be lost.
 pub(crate) struct Refused;

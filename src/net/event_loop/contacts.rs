@@ -144,7 +144,7 @@ impl EventLoop {
                 caller: Caller::Peer(called.hello.clone()),
             };
             let stays = match service.hello(&hello, connection.address) {
-                Some(Welcome::Peer(welcome)) => !called.must_reconnect(&welcome.standing),
+                Some(Welcome::Peer(welcome)) => !welcome.standing.supersedes(&called.standing),
                 Some(Welcome::Refused(_) | Welcome::Denied(_)) => false,
                 Some(Welcome::Accepted { .. }) | None => true,
             };

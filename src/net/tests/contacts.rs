@@ -362,4 +362,14 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     let mut knows = Remote::open(node.address, &stranger(2, address));
     change();
     still_heard(&mut knows, 4);
+    // Its id is added with a data directory that it has lost.
+    *node.standing.lock().unwrap() = Standing::Stranger {
+        configuration: 7,
+        known: Some((Some(9), address.to_string())),
+    };
+    change();
+    knows.expect_closed();
+    let mut rejoining = Remote::open(node.address, &stranger(2, address));
+    change();
+    still_heard(&mut rejoining, 5);
 }

@@ -13,7 +13,7 @@ use raftkv::machine::StateMachine;
 use raftkv::net::Advertised;
 use raftkv::node::NodeError;
 use raftkv::node::steps::{
-    self, Exclusion, HandshakeConfig, PeerRegistry, RegistryWriter, Shared, Written,
+    self, Exclusion, HandshakeConfig, HelloVerdict, PeerRegistry, RegistryWriter, Shared, Written,
     founding_digest,
 };
 use raftkv::raft::{FolderId, NodeId};
@@ -34,7 +34,8 @@ use crate::sim::world::{Event, World};
 pub(crate) const DIALS: f64 = 0.3;
 
 /// The probability per tick that a node redials all peers, if one of them knew no committed
-/// configuration and so could not tell whether the node is a member.
+/// configuration and so could not tell whether the node is a member. The peers that have excluded
+/// the node recheck its standing at the same ticks.
 pub(crate) const REDIALS: f64 = 0.01;
 
 /// The first message of a handshake.
@@ -88,6 +89,8 @@ pub(crate) struct Handshakes {
     pub is_unknown: bool,
     /// Whether a peer could not tell if this node is a member.
     is_unsure: bool,
+    /// The standing from each peer whose last welcome excluded this node.
+    exclusions: BTreeMap<usize, Standing>,
 }
 
 impl Handshakes {
@@ -139,6 +142,7 @@ impl Handshakes {
             was_seated: book.seated() > 0,
             is_unknown: false,
             is_unsure: false,
+            exclusions: BTreeMap::new(),
         }
     }
 
@@ -218,7 +222,9 @@ impl Handshakes {
         );
         let learned = shared.with_raft(|raft| self.judge.learn(welcome, raft));
         self.judge.conclude(learned, welcome, &address(from));
+        self.exclusions.remove(&from);
         let exclusion = outbox.take_exclusion()?;
+        self.exclusions.insert(from, welcome.standing.clone());
         self.is_unknown |= !exclusion.was_member && exclusion.known.is_some();
         shared.estranged(&exclusion);
         Some(exclusion)
@@ -281,6 +287,12 @@ impl World {
             handshakes.hang_up(&targets, redials);
         }
         for (to, to_folder) in targets {
+            if redials
+                && self.has_outdated_exclusion(n, to)
+                && let Some(handshakes) = self.handshakes(n)
+            {
+                handshakes.connections.remove(&to);
+            }
             if self.is_connected(n, to) || !self.random.chance(DIALS) {
                 continue;
             }
@@ -297,6 +309,26 @@ impl World {
                     }),
                 );
             }
+        }
+    }
+
+    /// Whether node `by` has excluded node `n`, and would now disconnect it to report a change.
+    fn has_outdated_exclusion(&self, n: usize, by: usize) -> bool {
+        let recheck = || {
+            let caller = self.nodes[n].running.as_ref()?.handshakes.as_ref()?;
+            let told = caller.exclusions.get(&by)?;
+            let peer = self.nodes[by].running.as_ref()?;
+            let judge = &peer.handshakes.as_ref()?.judge;
+            Some((
+                told,
+                peer.shared.judge_hello(judge, &caller.hello(n, by, None)),
+            ))
+        };
+        match recheck() {
+            Some((told, HelloVerdict::Peer { welcome, .. })) => {
+                steps::must_reconnect(told, &welcome.standing)
+            }
+            _ => false,
         }
     }
 
