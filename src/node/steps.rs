@@ -81,6 +81,12 @@ pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry
     }
 }
 
+/// Whether a node has yet to replay entries from its log on disk.
+#[cfg(feature = "unstable")]
+pub fn is_replaying(raft: &crate::raft::Raft) -> bool {
+    raft.replay_position().is_some()
+}
+
 /// Whether a node disconnects a peer that it has `told` one standing, and that `now` has another.
 #[cfg(feature = "unstable")]
 pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {

@@ -154,6 +154,11 @@ fn a_founder_rejoins_if_its_id_is_added_with_a_directory_that_it_has_lost() {
     run_checked(Scenario::Drawn, 178_982_222);
 }
 
+#[test]
+fn a_quorum_converges_without_a_node_that_has_yet_to_replay_a_corrupt_log() {
+    run_checked(Scenario::Drawn, 178_981_750);
+}
+
 /// See `Plan::focus_on_membership`.
 #[test]
 fn safety_and_liveness_hold_under_frequent_membership_changes() {

@@ -1,6 +1,6 @@
 //! Bit rot and read errors on the disks of running nodes.
 //!
-//! A running node reads its files only to scrub them or to send a snapshot, so a flipped bit may go
+//! A running node reads its files only to scrub, replay or send them, so a flipped bit may go
 //! unnoticed for a while. Damage is repaired from memory unless the node crashes first. The outcome
 //! is known only once the node is down: see [`World::predict_start`].
 //!
@@ -25,7 +25,7 @@ use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, World};
 use crate::sim::{Failure, Time};
 use raftkv::node::NodeError;
-use raftkv::node::steps::{Shared, Task};
+use raftkv::node::steps::{self, Shared, Task};
 use raftkv::raft::{EntryId, Envelope, Index, Message};
 use raftkv::storage::{Disk, StorageError, Unreadable, inspect};
 
@@ -274,13 +274,16 @@ impl World {
         })
     }
 
-    /// Whether a running node may still stop on a corrupt snapshot that it has received but not yet
-    /// installed. It does not depend on any other snapshot.
+    /// Whether a running node may still stop on a corrupt log that it has yet to replay, or on a
+    /// corrupt snapshot that it has received but not yet installed. It has the rest in memory.
     pub(crate) fn may_still_stop(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let Some(running) = &node.running else {
             return false;
         };
+        if node.at_risk && running.shared.with_raft(steps::is_replaying) && self.is_log_damaged(n) {
+            return true;
+        }
         let executed = running.shared.executed().index;
         let snapshots = self.snapshots_on_disk(n).into_iter();
         let mut not_taken_over = snapshots.filter(|last| last.index > executed);

@@ -13,8 +13,8 @@ impl World {
     /// must then rejoin.
     ///
     /// A live node may have flipped bits on its disk. If it is down, it can start from what is
-    /// intact. If it is running, it needs neither its log files nor its snapshots, except one that
-    /// it has received and not yet installed; that one must be intact.
+    /// intact. If it is running, it needs only a log that it has yet to replay, and a snapshot that
+    /// it has received and not yet installed; those must be intact.
     ///
     /// If bootstrap is unfinished and the admitted nodes are not a quorum, more than a quorum must
     /// be up (`storage/voter/peers.rs`). Then all nodes start, the damaged ones with an empty
