@@ -226,3 +226,50 @@ fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
     });
     assert_eq!(cluster.status(1).members[1], (2, moved));
 }
+
+#[test]
+fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() {
+    // Node 2 never campaigns, and reaches node 1 whatever its recorded address is.
+    let cluster = Cluster::start_as(2, |cluster| {
+        cluster.give(2, &["--election-ms", "30000"]);
+        cluster.link(2, 1, &Cable::default()).unwrap();
+    });
+    cluster.settle();
+    let proxy = cluster.proxy(1, &Cable::default()).unwrap();
+    cluster.change(&["move", &format!("1={}", proxy.address())]);
+
+    // The settings of node 3 do not name the leader.
+    let address = new_address(false).to_string();
+    let mut command = kvnode();
+    command.current_dir(cluster.folder());
+    command.args([
+        "--id=3",
+        "--data=learner",
+        "--learner",
+        "--listen",
+        &address,
+    ]);
+    command.arg(format!("--join={}", cluster.address(2)));
+    let clerk = cluster.clerk();
+    let await_applied = |index| {
+        wait_for(|| match clerk.status_of(&address) {
+            Ok(it) if it.leader == Some(1) && it.applied >= index => Ok(()),
+            status => Err(format!("{status:?}")),
+        });
+    };
+    let learner = Process::spawn(&mut command).unwrap();
+    cluster.await_members(1, |it| it.contact(3).is_some());
+    await_applied(cluster.status(1).commit);
+    learner.signal("KILL").unwrap();
+    learner.end().unwrap();
+
+    // After a missed entry, node 3 gets no later one until the leader has its response.
+    clerk.put("k", "v").unwrap();
+    cluster.await_silence(3);
+    drop(proxy);
+    let learner = Process::spawn(&mut command).unwrap();
+    await_applied(0);
+    cluster.change(&["move", &format!("1={}", cluster.address(1))]);
+    learner.line(&format!("dialling it at {}", cluster.address(1)));
+    await_applied(cluster.status(1).commit);
+}
