@@ -200,7 +200,9 @@ impl Leader {
         if let Err(why) = (self.gate)(&command) {
             return Answer::Invalid(why);
         }
-        if self.kv.level() > 1 && Kv::level_of(&command) > self.kv.level() {
+        let level = Kv::level_of(&command);
+        let is_too_new = self.kv.level() > 1 && level > self.kv.level();
+        if is_too_new && Kv::raise(level).as_ref() != Some(&command) {
             return Answer::Invalid("this command needs a higher cluster version".into());
         }
         let at = At {

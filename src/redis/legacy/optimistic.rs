@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::fragment::{delete, expire, get, put};
 use super::{transacted, turns, unchanged};
-use crate::client::RequestKind;
+use crate::client::{Cause, RequestKind};
 use crate::frontend::forwarder::{Outgoing, REQUEST_TIMEOUT};
 use crate::kv::redis::request::{Call, Job, Mode, Watched};
 use crate::kv::redis::response::{self, End, JobResult};
@@ -328,6 +328,9 @@ impl Attempt {
             move |answer, replies| match answer.map(transacted) {
                 Ok(Some(done)) => then(self, done, replies),
                 Ok(None) => self.finish(Err(unexpected_reply("wrong reply type")), replies),
+                Err(error) if error.refusal() == Some(Cause::WrongType) => {
+                    self.router.refused(self.task, &error, replies)
+                }
                 Err(error) => self.finish(Err(cluster_error(&error)), replies),
             },
         );

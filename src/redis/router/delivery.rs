@@ -102,6 +102,11 @@ impl Router {
             let why = format!("{RESPONSE_LOST}; the command may have been executed");
             return task.fail(failed(Failure::Unknown, why), replies);
         }
+        // Only a `legacy` request gets this refusal, if the version was raised after its probe and
+        // the key has become a collection. The session of a `ONCE` write would repeat the refusal.
+        if error.refusal() == Some(Cause::WrongType) && task.once.is_none() {
+            return self.run_and_wake(task);
+        }
         let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
         // Such a task was not executed, and has only shared a batch with the suspect.
         if is_withdrawn && task.is_harmless() {

@@ -31,11 +31,12 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     pub fn new() -> Self {
+        Self::at_cluster_version(crate::kv::policy::cluster_version::DATABASES)
+    }
+
+    pub fn at_cluster_version(level: u32) -> Self {
         Self {
-            leader: Arc::new(Mutex::new(Leader::new(
-                Limits::default(),
-                crate::kv::policy::cluster_version::DATABASES,
-            ))),
+            leader: Arc::new(Mutex::new(Leader::new(Limits::default(), level))),
             login: None,
             requester: None,
             is_disk_full: false,

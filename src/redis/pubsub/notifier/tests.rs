@@ -42,14 +42,16 @@ struct Cluster {
 
 impl Cluster {
     fn new(size: usize) -> Self {
+        Self::at_version(size, cluster_version::ISOLATION)
+    }
+
+    fn at_version(size: usize, level: u32) -> Self {
         let mut cluster = Self {
-            store: FakeNode::new(),
+            store: FakeNode::at_cluster_version(level),
             nodes: Vec::new(),
             readers: Arc::default(),
             now: Arc::default(),
         };
-        let level = cluster_version::ISOLATION;
-        cluster.store.execute(Command::Raise { level }.to_bytes());
         for place in 0..size {
             cluster.nodes.push(cluster.new_node());
             // Opens the node's session.
@@ -233,4 +235,28 @@ fn a_refused_push_ends_no_wait() {
     cluster.store.is_disk_full = false;
     cluster.run(0, "RPUSH jobs late");
     assert!(received(&mut waiter).contains("late"));
+}
+
+#[test]
+fn a_command_that_began_before_the_version_was_raised_accepts_a_new_list() {
+    for (command, expected) in [
+        ("BRPOP jobs 0", "*2\r\n$4\r\njobs\r\n$3\r\njob\r\n"),
+        ("LPUSH jobs next", ":2\r\n"),
+        ("RENAME jobs other", "+OK\r\n"),
+        ("MGET jobs", "*1\r\n$-1\r\n"),
+        ("GET jobs", "-WRONGTYPE"),
+    ] {
+        let mut cluster = Cluster::at_version(2, cluster_version::REDIS - 1);
+        let mut client = cluster.start(1, command);
+        // This node stalls once its probe has found the old version.
+        let stalled = cluster.nodes.pop().unwrap();
+        stalled.acceptor.flush(&mut cluster.store);
+        let level = cluster_version::ISOLATION;
+        cluster.store.execute(Command::Raise { level }.to_bytes());
+        cluster.run(0, "LPUSH jobs job");
+        cluster.nodes.push(stalled);
+        while cluster.step() {}
+        let reply = received(&mut client);
+        assert!(reply.starts_with(expected), "{command}: {reply}");
+    }
 }
