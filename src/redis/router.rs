@@ -109,6 +109,20 @@ pub struct Task {
     tracking: Option<Arc<Tracking>>,
 }
 
+/// Tells whether a task's client still waits for its reply.
+struct Presence {
+    connection: ConnectionHandle,
+    is_blocked: bool,
+}
+
+impl Presence {
+    /// A client that has hung up may have closed only its sending half. That ends a blocking
+    /// command, whereas other commands are owed their replies unless there is an outage.
+    fn has_left(&self, is_outage: bool) -> bool {
+        (is_outage || self.is_blocked) && self.connection.has_hung_up()
+    }
+}
+
 /// Tasks that become one request.
 struct Group {
     principal: Principal,
@@ -225,21 +239,24 @@ impl Task {
         })
     }
 
-    /// Lets the router give up a blocking command whose client leaves during an outage. The
+    /// Lets the router give up a blocking command whose client leaves before a retry. The
     /// element that it took afterwards would be lost.
     pub fn awaited_by(mut self, client: Arc<ClientInfo>) -> Self {
         self.waiter = Some(client);
         self
     }
 
-    fn client_connection(&self) -> Option<&ConnectionHandle> {
+    fn presence(&self) -> Option<Presence> {
         let waiter = self.waiter.as_ref().map(|it| &it.conn);
-        self.responder().map(Responder::connection).or(waiter)
+        let connection = self.responder().map(Responder::connection).or(waiter)?;
+        Some(Presence {
+            connection: connection.clone(),
+            is_blocked: waiter.is_some(),
+        })
     }
 
-    fn has_hung_up(&self) -> bool {
-        self.client_connection()
-            .is_some_and(ConnectionHandle::has_hung_up)
+    fn has_left(&self, is_outage: bool) -> bool {
+        self.presence().is_some_and(|it| it.has_left(is_outage))
     }
 
     /// The request that logs this body for the task.
@@ -371,6 +388,7 @@ impl Router {
             self.clone(),
             request::query(&new_request(Vec::new()).encode()),
         );
+        let sent = (group.needs, self.forwarder.now());
         self.forwarder.request_for(
             group.principal,
             Outgoing::Query(query),
@@ -378,9 +396,7 @@ impl Router {
             move |answer, replies| {
                 let tasks = match &answer {
                     Ok(_) => group.tasks,
-                    Err(error) => {
-                        router.resend_for_present_clients(group.needs, group.tasks, error)
-                    }
+                    Err(error) => router.resend_for_present_clients(sent, group.tasks, error),
                 };
                 let tasks = tasks.into_iter();
                 match answer {
@@ -444,7 +460,7 @@ impl Router {
             match answer {
                 Ok(reply) => router.distribute(tasks, (needs, began), reply, replies),
                 Err(error) => {
-                    for task in router.resend_for_present_clients(needs, tasks, &error) {
+                    for task in router.resend_for_present_clients((needs, began), tasks, &error) {
                         router.count((needs, began), outcome_of(&error));
                         router.refused(task, &error, replies);
                     }
@@ -470,15 +486,16 @@ impl Router {
     /// tasks of the other clients again. Returns the tasks that have failed.
     fn resend_for_present_clients(
         &self,
-        needs: Flags,
+        (needs, began): Sent,
         tasks: Vec<Task>,
         error: &Error,
     ) -> Vec<Task> {
         let is_unexecuted = matches!(error.kind(), Kind::Unavailable | Kind::Refused);
-        if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(Task::has_hung_up) {
+        let is_outage = self.forwarder.has_met_outage(began);
+        if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(|it| it.has_left(is_outage)) {
             return tasks;
         }
-        let is_dropped = |task: &Task| task.is_attached || task.has_hung_up();
+        let is_dropped = |task: &Task| task.is_attached || task.has_left(is_outage);
         let (dropped, present): (Vec<_>, _) = tasks.into_iter().partition(is_dropped);
         for task in present {
             self.run_and_wake(task);
@@ -501,17 +518,18 @@ impl Router {
 }
 
 /// Tells the forwarder when to give up a batch of writes. A batch that may have been executed
-/// cannot be split, so the forwarder resends it for as long as any of its clients waits.
+/// cannot be split, so the forwarder resends it for as long as any of its clients waits. That
+/// includes the client of an [`attached`] attempt, whose element may be in the lost reply.
 fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;
     }
-    let clients = tasks.iter().filter_map(Task::client_connection);
-    let clients: Vec<_> = clients.cloned().collect();
+    let clients: Vec<_> = tasks.iter().filter_map(Task::presence).collect();
     let count = tasks.len();
     Some(Box::new(move |delay| {
         let needed = if delay.is_in_doubt { count } else { 1 };
-        delay.is_outage && clients.iter().filter(|it| it.has_hung_up()).count() >= needed
+        let departed = clients.iter().filter(|it| it.has_left(delay.is_outage));
+        departed.count() >= needed
     }))
 }
 

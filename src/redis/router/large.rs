@@ -190,7 +190,7 @@ impl Router {
     /// Fails if the client has left during an outage. The forwarder judges each request by itself,
     /// and so misses an outage that passed while the task waited for a thread or was encoded.
     fn check_awaited(&self, task: &Task, began: Duration) -> Result<(), Value> {
-        if task.has_hung_up() && self.forwarder.has_met_outage(began) {
+        if task.has_left(self.forwarder.has_met_outage(began)) {
             return Err(no_leader());
         }
         Ok(())

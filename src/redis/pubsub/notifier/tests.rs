@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::client::OVERDUE;
 use crate::frontend::Frontend;
 use crate::frontend::forwarder::OUTAGE;
 use crate::frontend::forwarder::tests::lose_leader;
@@ -223,6 +224,22 @@ fn a_waiter_that_leaves_during_an_outage_takes_nothing() {
         let length = received(&mut cluster.run(0, "LLEN jobs"));
         assert_eq!(length, ":1\r\n", "the job is lost with a delayed {delayed}");
     }
+}
+
+#[test]
+fn a_short_delay_drops_the_pop_but_not_the_push_of_clients_that_have_hung_up() {
+    let mut cluster = Cluster::new(1);
+    let _waiter = cluster.run(0, "BLPOP jobs 0");
+    let _producer = cluster.start(0, "RPUSH jobs job");
+    let server = cluster.nodes[0].acceptor.server.clone();
+    server.router.flush();
+    *cluster.now.lock() = OVERDUE;
+    for client in server.clients() {
+        client.conn.cut("it has left");
+    }
+    server.frontend.flush(&mut cluster.store);
+    while cluster.step() {}
+    assert_eq!(received(&mut cluster.run(0, "LLEN jobs")), ":1\r\n");
 }
 
 #[test]
