@@ -1,10 +1,11 @@
 //! Pages of an etcd range at an earlier revision. The model is a copy of the store from then.
 
 use super::client::*;
-use crate::kv::etcd::request::{Field, Keys, Op, Range, Request};
+use crate::kv::etcd::request::{self, Field, Keys, Op, Range, Request};
 use crate::kv::etcd::response::{Outcome, Refusal};
 use crate::kv::policy::budget;
 use crate::kv::{Command, Maintenance};
+use crate::machine::StateMachine;
 use crate::raft::tests::dice::Dice;
 
 fn name(number: u64) -> String {
@@ -129,4 +130,23 @@ fn a_page_skips_the_changes_of_other_keys_unless_it_is_logged() {
     assert!(50 * search < scan, "{search} and {scan}");
     let again = work(&mut || logged(&client, range.clone()));
     assert_eq!(again, scan, "a write's work depends on earlier reads");
+}
+
+#[test]
+fn a_further_long_page_is_left_to_the_apply_thread_unread() {
+    let mut client = Client::newest();
+    client.run(put("k", "v")).unwrap();
+    let now = client.revision();
+    for (revision, limit, is_left) in [(now, 500, true), (now, 10, false), (0, 500, false)] {
+        let range = Range {
+            limit,
+            ..everything(revision)
+        };
+        let query = request::query(&Request::Op(Op::Range(range.clone())).encode());
+        let before = budget::total_work();
+        let answer = client.replica.kv.query_within(0, &query, 16 << 10);
+        assert_eq!(answer.is_none(), is_left, "{limit} keys at {revision}");
+        assert_eq!(budget::total_work() == before, is_left);
+        assert_eq!(client.read(range).len(), 1);
+    }
 }
