@@ -12,6 +12,7 @@
 //! | `/keys`, `/keys/KEY` | list, get, put and delete keys of any database, on the leader |
 //! | `/watch`, `/watch/KEY` | a stream of changes |
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
+//! | `/status/ID` | the same of any member, which this node asks |
 //! | `/v3/...`, `/version`, `/health` | etcd's JSON `gateway`, which has its own authentication |
 //!
 //! Most routes require a known host name. If the cluster has users, all routes except
@@ -30,6 +31,7 @@ mod hosts;
 mod key_requests;
 mod keys;
 mod listing;
+mod members;
 pub mod metrics;
 mod output;
 mod preview;
@@ -47,10 +49,12 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use bytes::Bytes;
+
 use connection::Connection;
 use request::MAX_HEAD;
 use response::Response;
-use worker::Worker;
+use worker::{Job, Worker};
 
 pub(crate) use gateway::{Gateway, Responder, call_name};
 pub(crate) use output::Output;
@@ -60,7 +64,7 @@ pub(crate) use streams::{Http2, Requests};
 
 use crate::frontend::Frontend;
 use crate::net::{
-    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, Service,
+    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReplyTo, Service,
 };
 
 /// Accepts HTTP connections and owns the worker thread.
@@ -141,6 +145,14 @@ impl ProtocolServer for Acceptor {
 
     fn flush(&self, node: &mut dyn Service) -> bool {
         self.worker.frontend.flush(node)
+    }
+
+    fn knows_node_request(&self, request: &[u8]) -> bool {
+        request.starts_with(members::MAGIC)
+    }
+
+    fn answer_node(&self, request: Bytes, reply: ReplyTo) {
+        self.worker.queue(Job::FromMember(request, reply));
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {

@@ -4,13 +4,14 @@ use super::gateway::call_name;
 use super::keys::is_watch;
 use super::request::{Method, Request};
 use super::response::{Response, Status};
+use crate::raft::NodeId;
 
 /// The body of a 404 response.
 const PATHS: &str = "not found. Available paths:\n\
                      /          web page\n\
                      /livez     liveness probe\n\
                      /readyz    readiness probe; details: /readyz?verbose\n\
-                     /status    node status as JSON\n\
+                     /status    node status as JSON; of another member: /status/ID\n\
                      /metrics   Prometheus metrics\n\
                      /user      current user and permissions\n\
                      /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
@@ -26,7 +27,8 @@ pub enum Route {
     Ready {
         is_verbose: bool,
     },
-    Status,
+    /// The status of this node, or of the member with this id.
+    Status(Option<NodeId>),
     Metrics,
     User,
     Keys,
@@ -64,7 +66,10 @@ impl Route {
             "/version" | "/health" if has_gateway => Self::Gateway,
             _ if is_at_metrics_port => return Err(Response::text(Status::NotFound, METRICS_PATHS)),
             "/" => Self::Page,
-            "/status" => Self::Status,
+            "/status" => Self::Status(None),
+            path if let Some(Ok(id)) = path.strip_prefix("/status/").map(str::parse::<NodeId>) => {
+                Self::Status(Some(id))
+            }
             "/user" => Self::User,
             "/keys" => Self::Keys,
             path if path.starts_with("/keys/") || is_watch(path) => Self::Keys,

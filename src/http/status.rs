@@ -10,15 +10,27 @@ use crate::kv::keyspace::eviction::Policy;
 use crate::net::{NodeContext, Overview, Times};
 use crate::raft::NodeId;
 use crate::users::{ConnectionIdentity, Grant, Principal, Users};
-use crate::wire::client::{Answer, Doubt};
+use crate::wire::client::{Answer, Doubt, Status};
 use crate::wire::json::fields;
-use crate::wire::members::MemberReport;
+use crate::wire::members::{MemberReport, MembersReport};
 use crate::wire::replica::gauge;
 use crate::wire::usage::DatabaseUsage;
 
 /// The node's `kvcli -o json status` fields, plus health, member progress and latencies.
 pub fn json(context: &NodeContext, overview: &Overview) -> Value {
-    let (status, report) = (&overview.status, &overview.members);
+    let mut all = of_reports(&overview.status, &overview.members);
+    all["version"] = json!(env!("CARGO_PKG_VERSION"));
+    all["http_port"] = json!(context.admin.map(|it| it.port()));
+    all["durable"] = json!(overview.durable);
+    all["clients"] = json!(overview.clients);
+    let executed = overview.totals.executed.iter();
+    let requests = executed.map(|(kind, times)| (kind.to_string(), durations(times)));
+    all["requests"] = Value::Object(requests.collect());
+    all
+}
+
+/// The fields that follow from a node's native reports.
+pub fn of_reports(status: &Status, report: &MembersReport) -> Value {
     let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
     let member = |(id, address): &(NodeId, String)| {
         let entry = report.members.iter().find(|member| member.id == *id);
@@ -33,10 +45,8 @@ pub fn json(context: &NodeContext, overview: &Overview) -> Value {
     };
     let mut all = fields(status);
     all.insert("id".into(), json!(status.id));
-    all.insert("version".into(), json!(env!("CARGO_PKG_VERSION")));
     let members: Vec<Value> = status.members.iter().map(member).collect();
     all.insert("members".into(), json!(members));
-    all.insert("http_port".into(), json!(context.admin.map(|it| it.port())));
     all.insert("health".into(), Health::seen_by(status).json());
     all.insert("keys".into(), json!(status.keys()));
     let is_near_quota = health::near_quota(status).is_some();
@@ -55,12 +65,7 @@ pub fn json(context: &NodeContext, overview: &Overview) -> Value {
     };
     let databases = status.databases().iter().map(database).collect();
     all.insert("databases".into(), databases);
-    all.insert("durable".into(), json!(overview.durable));
     all.insert("change".into(), json!(report.blocker));
-    all.insert("clients".into(), json!(overview.clients));
-    let executed = overview.totals.executed.iter();
-    let requests = executed.map(|(kind, times)| (kind.to_string(), durations(times)));
-    all.insert("requests".into(), Value::Object(requests.collect()));
     all.into()
 }
 

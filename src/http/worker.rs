@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
 use super::key_requests::{KeyRequest, Sent};
+use super::members::{self, Fetched, Members, StatusRequest};
 use super::request::split_at_user;
 use super::response::{Response, Status};
 use super::routes::Route;
@@ -25,7 +26,8 @@ use crate::frontend::Frontend;
 use crate::frontend::access::{Client, Verdict};
 use crate::kv::{Query, Reply};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
-use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview};
+use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview, ReplyTo};
+use crate::raft::NodeId;
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -57,6 +59,10 @@ pub enum Job {
     Result(KeyRequest, Sent, Result<Reply, Error>),
     /// The answer to the watch poll with this tag.
     Polled(usize, Answer),
+    /// Another member's status.
+    Fetched(Box<Fetched>),
+    /// Another member's request for this node's status.
+    FromMember(Bytes, ReplyTo),
 }
 
 /// A handle to the thread.
@@ -195,6 +201,7 @@ impl Worker {
     ) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
         let mut streams = Streams::new(&self.frontend);
+        let mut members = Members::default();
         while !self.is_stopping.load(Ordering::SeqCst) {
             let jobs = std::mem::take(&mut *self.inbox.lock());
             let mut inbox = Vec::new();
@@ -205,6 +212,11 @@ impl Worker {
                         request.finish(self, &mut streams, sent, result)
                     }
                     Job::Polled(tag, answer) => streams.on_answer(multiplexer.now(), tag, answer),
+                    Job::Fetched(fetched) => members.finish(multiplexer.now(), *fetched),
+                    Job::FromMember(request, reply) => {
+                        let context = self.context();
+                        reply.send(members::answer(context, &(context.look)(), &request));
+                    }
                 }
             }
             if !inbox.is_empty() {
@@ -213,6 +225,8 @@ impl Worker {
                     worker: self,
                     overview: &overview,
                     streams: &streams,
+                    members: &mut members,
+                    now: multiplexer.now(),
                     gateway: &mut gateway,
                     ready: Vec::new(),
                     metrics: None,
@@ -230,6 +244,7 @@ impl Worker {
             }
             streams.poll(multiplexer.now(), self);
             let due = (gateway.as_mut()).map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
+            let due = due.min(members.poll(multiplexer.now()));
             multiplexer.wait(due.min(streams.due()), &mut completions)?;
             for completion in completions.drain(..) {
                 if let Some((overview, probes)) = waiting.remove(&completion.tag) {
@@ -280,6 +295,8 @@ struct Batch<'a> {
     worker: &'a Arc<Worker>,
     overview: &'a Overview,
     streams: &'a Streams,
+    members: &'a mut Members,
+    now: Duration,
     gateway: &'a mut Option<Box<dyn Gateway>>,
     /// The readiness probes in this batch.
     ready: Vec<(Verbosity, Exchange)>,
@@ -359,7 +376,10 @@ impl Batch<'_> {
                 });
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }
-            Route::Status => json(
+            Route::Status(Some(id)) if id != overview.status.id => {
+                return self.ask_member(id, principal, exchange);
+            }
+            Route::Status(_) => json(
                 self.status
                     .get_or_insert_with(|| status::json(context, overview).to_string().into()),
             ),
@@ -379,6 +399,21 @@ impl Batch<'_> {
             Route::Gateway => return self.pass_to_gateway(exchange),
         };
         exchange.respond(response);
+    }
+
+    fn ask_member(&mut self, id: NodeId, principal: Principal, exchange: Exchange) {
+        let mut members = self.overview.status.members.iter();
+        let Some((_, address)) = members.find(|(member, _)| *member == id) else {
+            let why = format!("node {id} is not a member: /status lists the members");
+            return exchange.refuse(Status::NotFound, &why);
+        };
+        let request = StatusRequest {
+            id,
+            is_anonymous: principal == Principal::Nobody,
+        };
+        let address = self.worker.dialled(address);
+        self.members
+            .ask(self.worker, self.now, request, address, exchange);
     }
 
     fn pass_to_gateway(&mut self, mut exchange: Exchange) {

@@ -4,6 +4,7 @@ mod apart;
 mod databases;
 mod http2;
 mod keys;
+mod members;
 mod metrics;
 mod names;
 mod preview;

@@ -1,0 +1,237 @@
+//! `GET /status/ID`: another member's status, for a client that reaches only this node.
+//!
+//! The node asks over the native protocol, so it needs neither a leader nor the member's HTTP port.
+//! The client names an id and never an address. Concurrent requests for a member share one fetch.
+//! Each fetch has its own thread, because resolving the name of a stopped container can block for
+//! seconds, which must delay neither the probes nor the other members.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use bytes::Bytes;
+
+use super::exchange::Exchange;
+use super::response::{Response, Status};
+use super::status;
+use super::worker::{Job, Worker};
+use crate::client::Multiplexer;
+use crate::net::{NodeContext, Overview};
+use crate::raft::NodeId;
+use crate::users::LOG_IN;
+use crate::wire::client::{Answer, Ask};
+use crate::wire::codec;
+use crate::wire::handshake::Caller;
+
+/// How requests between nodes and their answers begin. No query of the store does.
+pub const MAGIC: &[u8] = b"http-status/1:";
+
+/// How long a client waits for a member.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long unused connections stay open.
+const IDLE: Duration = Duration::from_secs(30);
+
+/// What a node asks of a member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct StatusRequest {
+    pub id: NodeId,
+    /// Whether the client has not logged in. The member decides whether it must: a node that has
+    /// lost its data has no users, and admits everybody.
+    pub is_anonymous: bool,
+}
+
+/// The result of a fetch, which hands its connections back.
+pub struct Fetched {
+    request: StatusRequest,
+    connections: Connections,
+    result: Result<Bytes, Failure>,
+}
+
+enum Failure {
+    Denied(String),
+    Unavailable(String),
+}
+
+/// The fetches of the `http` thread: at most two for each member.
+#[derive(Default)]
+pub struct Members(BTreeMap<StatusRequest, Fetch>);
+
+enum Fetch {
+    Running {
+        until: Duration,
+        clients: Vec<Exchange>,
+    },
+    /// The clients have timed out, and the thread is still running.
+    Overdue,
+    Idle {
+        until: Duration,
+        connections: Box<Connections>,
+    },
+}
+
+impl Members {
+    /// Responds once the member at `address` has answered or timed out.
+    pub fn ask(
+        &mut self,
+        worker: &Arc<Worker>,
+        now: Duration,
+        request: StatusRequest,
+        address: String,
+        exchange: Exchange,
+    ) {
+        match self.0.get_mut(&request) {
+            Some(Fetch::Running { clients, .. }) => return clients.push(exchange),
+            Some(Fetch::Overdue) => return exchange.respond(unavailable(request.id, "timed out")),
+            Some(Fetch::Idle { .. }) | None => {}
+        }
+        let connections = match self.0.remove(&request) {
+            Some(Fetch::Idle { connections, .. }) => Ok(*connections),
+            _ => Connections::new(worker.context()),
+        };
+        // A fetch that waits for DNS must not keep a stopped node alive.
+        let worker = Arc::downgrade(worker);
+        let started = connections.and_then(|mut connections| {
+            thread::Builder::new().name("status".into()).spawn(move || {
+                let result = connections.fetch(&address, request);
+                if let Some(worker) = worker.upgrade() {
+                    worker.queue(Job::Fetched(Box::new(Fetched {
+                        request,
+                        connections,
+                        result,
+                    })));
+                }
+            })
+        });
+        if let Err(error) = started {
+            return exchange.respond(unavailable(request.id, &error.to_string()));
+        }
+        let running = Fetch::Running {
+            until: now + TIMEOUT,
+            clients: vec![exchange],
+        };
+        self.0.insert(request, running);
+    }
+
+    pub fn finish(&mut self, now: Duration, fetched: Fetched) {
+        let id = fetched.request.id;
+        let idle = Fetch::Idle {
+            until: now + IDLE,
+            connections: Box::new(fetched.connections),
+        };
+        let Some(Fetch::Running { clients, .. }) = self.0.insert(fetched.request, idle) else {
+            return;
+        };
+        for client in clients {
+            client.respond(match &fetched.result {
+                Ok(json) => Response::new(Status::Ok, "application/json", json.clone()),
+                Err(Failure::Denied(why)) => {
+                    Response::text(Status::Forbidden, format!("node {id} refuses: {why}\n"))
+                }
+                Err(Failure::Unavailable(why)) => unavailable(id, why),
+            });
+        }
+    }
+
+    /// Times out clients and closes idle connections. Returns when to call it again.
+    pub fn poll(&mut self, now: Duration) -> Duration {
+        let mut due = Duration::MAX;
+        self.0.retain(|request, fetch| {
+            match fetch {
+                Fetch::Running { until, .. } | Fetch::Idle { until, .. } if now < *until => {
+                    due = due.min(*until);
+                }
+                Fetch::Running { clients, .. } => {
+                    for client in clients.drain(..) {
+                        client.respond(unavailable(request.id, "timed out"));
+                    }
+                    *fetch = Fetch::Overdue;
+                }
+                Fetch::Idle { .. } => return false,
+                Fetch::Overdue => {}
+            }
+            true
+        });
+        due
+    }
+}
+
+fn unavailable(id: NodeId, why: &str) -> Response {
+    let why = format!("cannot get the status of node {id}: {why}\n");
+    Response::text(Status::Unavailable, why)
+}
+
+/// Serves another node's request.
+pub fn answer(context: &NodeContext, overview: &Overview, request: &[u8]) -> Answer {
+    match codec::decode::<StatusRequest>(&request[MAGIC.len()..]) {
+        Ok(request) if request.is_anonymous && context.turns_strangers_away() => {
+            Answer::Denied(LOG_IN.into())
+        }
+        Ok(request) if request.id == overview.status.id => {
+            let json = status::json(context, overview).to_string();
+            Answer::Reply([MAGIC, json.as_bytes()].concat().into())
+        }
+        _ => Answer::Invalid("not a request for the status of this node".into()),
+    }
+}
+
+/// The connections to one member. Each is opened on demand.
+struct Connections {
+    as_node: Multiplexer,
+    anonymous: Multiplexer,
+}
+
+impl Connections {
+    fn new(context: &NodeContext) -> io::Result<Self> {
+        let cluster = &context.cluster;
+        let of_node =
+            || Multiplexer::of_node(cluster.clone(), &context.address, context.tls.clone());
+        Ok(Self {
+            as_node: of_node()?,
+            anonymous: of_node()?.calling_as(Caller::Client),
+        })
+    }
+
+    fn fetch(&mut self, address: &str, request: StatusRequest) -> Result<Bytes, Failure> {
+        let query = [MAGIC, &codec::to_bytes(&request)[..]].concat();
+        if let Answer::Reply(reply) = call(&mut self.as_node, address, Ask::Query(query.into()))?
+            && reply.starts_with(MAGIC)
+        {
+            return Ok(reply.slice(MAGIC.len()..));
+        }
+        // A node of 0.5.0, or one without the HTTP front end, has only the native reports.
+        let link = if request.is_anonymous {
+            &mut self.anonymous
+        } else {
+            &mut self.as_node
+        };
+        let status = call(link, address, Ask::Status)?;
+        match (status, call(link, address, Ask::Members)?) {
+            (Answer::Status(status), Answer::Members(report)) if status.id == request.id => {
+                Ok(status::of_reports(&status, &report).to_string().into())
+            }
+            _ => Err(Failure::Unavailable(format!(
+                "the server at {address} does not answer as this node"
+            ))),
+        }
+    }
+}
+
+fn call(link: &mut Multiplexer, address: &str, ask: Ask) -> Result<Answer, Failure> {
+    let failed = |error: io::Error| Failure::Unavailable(error.to_string());
+    let mut completions = Vec::new();
+    // Drops the connection if the member has closed it since the last call.
+    link.wait(Duration::ZERO, &mut completions)
+        .map_err(failed)?;
+    link.ask(0, (0, address), 0, (ask, 0), TIMEOUT);
+    loop {
+        link.wait(Duration::MAX, &mut completions).map_err(failed)?;
+        if let Some(completion) = completions.pop() {
+            return match completion.result.map(|it| it.answer) {
+                Ok(Answer::Denied(why)) => Err(Failure::Denied(why)),
+                Ok(answer) => Ok(answer),
+                Err(error) => Err(Failure::Unavailable(error.to_string())),
+            };
+        }
+    }
+}
