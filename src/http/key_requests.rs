@@ -82,15 +82,20 @@ impl KeyRequest {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
                 return streams.open(self.exchange, self.principal, watch, read.revision);
             }
-            (KeyOp::List(listing), result) => match listing.page(result) {
-                Ok(page) if let Some(query) = page.query() => {
-                    let op = KeyOp::Types(page);
+            (KeyOp::List(mut listing), result) => match listing.add(result) {
+                Ok(false) => {
+                    let read = listing.read();
+                    let op = KeyOp::List(listing);
+                    return Self { op, ..self }.send(worker, read);
+                }
+                Ok(true) if let Some(query) = listing.query() => {
+                    let op = KeyOp::Types(listing);
                     return Self { op, ..self }.send(worker, StoreRequest::Redis(query));
                 }
-                Ok(empty) => empty.response(&[]),
+                Ok(true) => listing.response(&[]),
                 Err(response) => response,
             },
-            (KeyOp::Types(page), result) => page.answer(result),
+            (KeyOp::Types(listing), result) => listing.answer(result),
             (KeyOp::Preview, result) => preview::answer(result),
             (op, result) => keys::answer(&op, result),
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::listing::{Listing, Page};
+use super::listing::Listing;
 use super::preview;
 use super::request::{Method, Request};
 use super::response::{Response, Status};
@@ -22,10 +22,10 @@ use crate::kv::{
 /// What to do with the store's result.
 #[derive(Debug)]
 pub enum KeyOp {
-    /// The first read of a list.
+    /// A read of the keys of a list.
     List(Listing),
-    /// The second read of a list.
-    Types(Page),
+    /// The read of their types.
+    Types(Listing),
     /// Get, with the request's `If-None-Match`.
     Value(Option<String>),
     /// See [`preview`].
@@ -83,8 +83,9 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         if matches!(request.method, Method::Put | Method::Delete) {
             return Err("the key is missing: use /keys/KEY. To delete by prefix, use kvcli".into());
         }
-        let (listing, step) = Listing::of(request, database)?;
-        return Ok((KeyOp::List(listing), reading(database, step)));
+        let listing = Listing::of(request, database)?;
+        let read = listing.read();
+        return Ok((KeyOp::List(listing), read));
     };
     let is_preview = parameter(request, "preview").is_some();
     let step = match request.method {
@@ -121,7 +122,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
     Ok((KeyOp::Change, write))
 }
 
-fn reading(database: u8, step: Step) -> StoreRequest {
+pub fn reading(database: u8, step: Step) -> StoreRequest {
     let transaction = Transaction {
         then: vec![step],
         ..Transaction::default()

@@ -1,9 +1,12 @@
 //! Keys in the databases 1 to 15.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use raftkv::client::Clerk;
 use raftkv::kv::Quota;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 use super::keys::change_while_the_leader_is_killed;
@@ -143,4 +146,67 @@ fn the_quota_refuses_puts_in_another_database_but_not_deletes() {
 #[test]
 fn a_write_to_another_database_is_applied_once_while_the_leader_is_killed() {
     change_while_the_leader_is_killed(&Nodes::start(3), "PUT /keys/k?db=3");
+}
+
+/// The keys below a folded list, from all its pages and those of its prefixes.
+fn unfold(at: SocketAddr, prefix: &str, path: &str, limit: usize) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut next = Some(path.to_string());
+    while let Some(path) = next {
+        let page = json_at(at, &path);
+        let keys = page["keys"].as_array().unwrap();
+        let prefixes = page["prefixes"].as_array().unwrap();
+        next = page["next"].as_str().map(str::to_string);
+        let least = if next.is_some() { limit } else { 1 };
+        let entries = keys.len() + prefixes.len();
+        assert!((least..=limit).contains(&entries), "{path}: {page}");
+        for key in keys.iter().map(|it| it["key"].as_str().unwrap()) {
+            assert!(!key[prefix.len()..].contains(['/', ':']), "{path}: {key}");
+            all.push(key.to_string());
+        }
+        for entry in prefixes {
+            let inner = entry["prefix"].as_str().unwrap();
+            let part = inner.strip_prefix(prefix).unwrap();
+            assert_eq!(part.find(['/', ':']), Some(part.len() - 1), "{path}");
+            all.extend(unfold(at, inner, entry["path"].as_str().unwrap(), limit));
+        }
+    }
+    all
+}
+
+#[test]
+fn a_folded_list_leads_to_each_key_once() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    for db in 0..4 {
+        let mut random = ChaCha8Rng::seed_from_u64(db);
+        // The delimiters, and their neighbours in the order of keys.
+        let mut letter = || ['.', '/', '0', ':', ';', 'é'][random.next_u32() as usize % 6];
+        let keys = (0..60).map(|it| (0..=it % 4).map(|_| letter()).collect::<String>());
+        let keys: BTreeSet<String> = keys.collect();
+        let keys = Vec::from_iter(keys);
+        redis(
+            at,
+            &format!("SELECT {db}\r\nMSET {} v\r\n", keys.join(" v ")),
+        );
+        let limit = 1 << db;
+        let path = format!("/keys?db={db}&delimiters=/:&limit={limit}");
+        let mut found = unfold(at, "", &path, limit);
+        found.sort();
+        assert_eq!(found, keys, "seed {db}");
+    }
+}
+
+#[test]
+fn a_folded_page_takes_one_read_for_each_large_prefix_and_ends_after_32() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let keys = Vec::from_iter((0..3400).map(|it| format!("{}/{it}", it % 34)));
+    redis(at, &format!("MSET {} v\r\n", keys.join(" v ")));
+    let first = json_at(at, "/keys?delimiters=/&limit=40");
+    let second = json_at(at, first["next"].as_str().unwrap());
+    let sizes = [&first, &second].map(|it| it["prefixes"].as_array().unwrap().len());
+    assert_eq!(sizes, [32, 2]);
+    assert!(second["next"].is_null());
+    assert_eq!(get(at, "/keys?delimiters=%FF").status, 400);
 }
