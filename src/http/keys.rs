@@ -30,7 +30,7 @@ pub enum KeyOp {
     Value(Option<String>),
     /// See [`preview`].
     Preview,
-    /// Put or delete.
+    /// Put, delete, or a change of the expiry.
     Change,
     /// Start a stream. The read checks the permission, and finds the current revision.
     Watch(Watch),
@@ -79,8 +79,9 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         return watch(request, target);
     }
     let database = target.database;
+    let writes = matches!(request.method, Method::Put | Method::Patch | Method::Delete);
     let Some(key) = target.key else {
-        if matches!(request.method, Method::Put | Method::Delete) {
+        if writes {
             return Err("the key is missing: use /keys/KEY. To delete by prefix, use kvcli".into());
         }
         let listing = Listing::of(request, database)?;
@@ -89,11 +90,18 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
     };
     let is_preview = parameter(request, "preview").is_some();
     let step = match request.method {
-        Method::Put | Method::Delete if is_preview => return Err("preview is for GET only".into()),
+        _ if writes && is_preview => return Err("preview is for GET only".into()),
         Method::Put => Step::Put {
             key: key.clone(),
             value: request.body.clone(),
             life: life(request)?,
+        },
+        Method::Patch => match life(request)? {
+            Life::AsBefore => return Err("PATCH needs ttl=DURATION, ttl=none or lease=ID".into()),
+            life => Step::Expire {
+                key: key.clone(),
+                life,
+            },
         },
         Method::Delete => Step::Delete { key: key.clone() },
         _ if is_preview => {
@@ -143,6 +151,7 @@ pub fn after(key: &[u8]) -> Bytes {
 fn life(request: &Request) -> Result<Life, String> {
     match ["ttl", "lease"].map(|name| text_parameter(request, name)) {
         [None, None] => Ok(Life::AsBefore),
+        [Some(ttl), None] if ttl == "none" => Ok(Life::UntilDeleted),
         [Some(ttl), None] => match input::duration(&ttl, Duration::from_secs(1)) {
             Some(ttl) if ttl.as_millis() > 0 => Ok(Life::For(ttl.as_millis() as u64)),
             _ => Err("ttl must be a positive duration: seconds, or 500ms, 10m, 1h30m, 7d".into()),
@@ -155,7 +164,7 @@ fn life(request: &Request) -> Result<Life, String> {
     }
 }
 
-/// The preconditions from `If-Match` and `If-None-Match`.
+/// The preconditions from `If-Match`, `If-None-Match` and `if_ttl_ms`.
 fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> {
     let there = |is| Condition {
         key: key.clone(),
@@ -186,10 +195,28 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
         Some("*") => all.push(there(Comparison::Equal)),
         Some(_) => return Err("If-None-Match must be * (the key must not exist)".into()),
     }
+    // A change of the expiry keeps the key's revision, so the ETag does not show it.
+    let left = |is, ms| Condition {
+        key: key.clone(),
+        is,
+        test: Test::TimeLeft(ms),
+    };
+    match text_parameter(request, "if_ttl_ms").as_deref() {
+        None => {}
+        Some("none") => all.push(left(Comparison::Equal, u64::MAX)),
+        Some(range) => {
+            let (low, high) = range.split_once('-').unwrap_or_default();
+            let (Ok(low), Ok(high)) = (low.parse::<u64>(), high.parse::<u64>()) else {
+                return Err("if_ttl_ms must be none, or a range such as 50000-60000".into());
+            };
+            all.extend(low.checked_sub(1).map(|ms| left(Comparison::Greater, ms)));
+            all.push(left(Comparison::Less, high.saturating_add(1)));
+        }
+    }
     Ok(all)
 }
 
-/// Builds the response to a get, a put or a delete from the store's result.
+/// Builds the response to a get or a change from the store's result.
 pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
     let Transacted {
         revision,
@@ -220,8 +247,10 @@ pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
         (_, Some(Outcome::Put(version))) => Response::text(Status::NoContent, "")
             .with("etag", tag(revision))
             .with("kv-version", version),
-        (_, Some(Outcome::Deleted(true))) => Response::text(Status::NoContent, ""),
-        (_, Some(Outcome::Deleted(false))) => missing(),
+        (_, Some(Outcome::Deleted(true) | Outcome::Expiry(true))) => {
+            Response::text(Status::NoContent, "")
+        }
+        (_, Some(Outcome::Deleted(false) | Outcome::Expiry(false))) => missing(),
         (_, other) => unexpected(&other),
     }
 }

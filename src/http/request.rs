@@ -27,6 +27,8 @@ pub enum Method {
     Get,
     Head,
     Put,
+    /// Changes only the expiry of a key.
+    Patch,
     /// Only for the etcd gateway.
     Post,
     Delete,
@@ -175,6 +177,7 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
         "HEAD" => Ok(Method::Head),
         "OPTIONS" => Ok(Method::Options),
         "PUT" if is_for_keys => Ok(Method::Put),
+        "PATCH" if is_for_keys => Ok(Method::Patch),
         "DELETE" if is_for_keys => Ok(Method::Delete),
         "POST" if call_name(path).is_some() => Ok(Method::Post),
         _ if call_name(path).is_some() => {
@@ -182,10 +185,11 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
             Err(Response::text(Status::MethodNotAllowed, why).with("allow", "POST"))
         }
         _ => {
-            let why =
-                format!("method {name} not allowed: use GET, or PUT and DELETE for /keys/KEY\n");
+            let why = format!(
+                "method {name} not allowed: use GET, or PUT, PATCH and DELETE for /keys/KEY\n"
+            );
             let allowed = match is_for_keys {
-                true => "GET, HEAD, PUT, DELETE",
+                true => "GET, HEAD, PUT, PATCH, DELETE",
                 false => "GET, HEAD",
             };
             Err(Response::text(Status::MethodNotAllowed, why).with("allow", allowed))

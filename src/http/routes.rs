@@ -15,7 +15,7 @@ const PATHS: &str = "not found. Available paths:\n\
                      /metrics   Prometheus metrics\n\
                      /user      current user and permissions\n\
                      /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
-                     /keys/KEY  the value of a key; PUT and DELETE change it\n\
+                     /keys/KEY  the value of a key; PUT and DELETE change it, PATCH its TTL\n\
                      /watch     a stream of changes: /watch/KEY or /watch?prefix=P&from=REVISION\n\
                      For /keys and /keys/KEY, db=N selects a database from 0 to 15.\n";
 const METRICS_PATHS: &str =

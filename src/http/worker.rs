@@ -389,7 +389,7 @@ impl Batch<'_> {
                     .into(),
             ),
             Route::Preflight => Response::text(Status::NoContent, "")
-                .with("access-control-allow-methods", "GET, PUT, DELETE")
+                .with("access-control-allow-methods", "GET, PUT, PATCH, DELETE")
                 .with(
                     "access-control-allow-headers",
                     "authorization, if-match, if-none-match",

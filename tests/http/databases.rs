@@ -210,3 +210,50 @@ fn a_folded_page_takes_one_read_for_each_large_prefix_and_ends_after_32() {
     assert!(second["next"].is_null());
     assert_eq!(get(at, "/keys?delimiters=%FF").status, 400);
 }
+
+#[test]
+fn the_ttl_of_any_type_is_set_and_removed_without_a_lost_update() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let writes = [
+        "APPEND k",
+        "RPUSH k",
+        "SADD k",
+        "HSET k f",
+        "ZADD k 1",
+        "XADD k * f",
+    ];
+    for (db, write) in [0, 5].into_iter().flat_map(|db| writes.map(|it| (db, it))) {
+        let run = |command: &str| redis(at, &format!("SELECT {db}\r\n{command}\r\n"));
+        let preview = || json_at(at, &format!("/keys/k?preview&db={db}"));
+        let patch = |query: &str, seen: &Value| {
+            let unchanged = format!("if-match: \"{}\"", seen["revision"]);
+            ask(
+                at,
+                &format!("PATCH /keys/k?db={db}&{query}"),
+                &[&unchanged],
+                "",
+            )
+            .status
+        };
+        run(&format!("{write} a"));
+        let outdated = preview();
+        run(&format!("{write} b"));
+        let seen = preview();
+        assert_eq!(patch("ttl=1h", &outdated), 412, "{write}");
+        assert_eq!(patch("ttl=1h&if_ttl_ms=none", &seen), 204, "{write}");
+        for (expected, status) in [
+            ("none", 412),
+            ("0-1000", 412),
+            ("3600001-9000000", 412),
+            ("soon", 400),
+            ("1000-3600000", 204),
+        ] {
+            let query = format!("ttl=none&if_ttl_ms={expected}");
+            assert_eq!(patch(&query, &seen), status, "{write}: {query}");
+        }
+        assert_eq!(preview(), seen, "{write}");
+        run("DEL k");
+    }
+    assert_eq!(ask(at, "PATCH /keys/k?ttl=1h", &[], "").status, 404);
+}

@@ -271,7 +271,10 @@ fn standard_forms_of_requests_are_understood() {
     );
     assert_eq!(cached(), 200);
     let refused = ask(at, "POST /keys/a", &[], "");
-    assert_eq!(refused.header("allow"), Some("GET, HEAD, PUT, DELETE"));
+    assert_eq!(
+        refused.header("allow"),
+        Some("GET, HEAD, PUT, PATCH, DELETE")
+    );
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn a_partial_write_does_not_replace_the_value() {
         ("PUT /keys/k", &["content-range: bytes 0-9/10"], 400),
         ("PUT /keys/k", &["range: bytes=6-9"], 400),
         ("DELETE /keys/k", &["range: bytes=6-9"], 400),
-        ("PATCH /keys/k", &[], 405),
+        ("PATCH /keys/k", &[], 400),
     ];
     for (request, headers, status) in cases {
         let body = if request.starts_with("PUT") {

@@ -118,6 +118,8 @@ fn each_user_can_read_and_write_only_permitted_keys() {
                 "DELETE /keys/a/1",
                 "user \"eve\" may not write \"a/1\"\n",
             ),
+            ("eve", "PATCH /keys/a/1?ttl=1", "user \"eve\" may not write"),
+            ("ann", "GET /keys?delimiters=/", "user \"ann\" may not read"),
             ("ann", "GET /keys/b", "user \"ann\" may not read \"b\"\n"),
             (
                 "ann",
