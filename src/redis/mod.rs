@@ -29,6 +29,8 @@ mod failover;
 mod handlers;
 mod known_version;
 mod legacy;
+#[cfg(feature = "cli")]
+pub(crate) mod names;
 mod outage;
 mod parser;
 mod periodic;

@@ -27,12 +27,18 @@ const ADVICE: &[(&str, &str)] = &[
     ("sync", COPY),
 ];
 
+/// What to use instead, if raftkv leaves out the command of this name.
+pub fn advice(name: &[u8]) -> Option<&'static str> {
+    let is_named = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+    let (_, advice) = ADVICE.iter().find(|(known, _)| is_named(known))?;
+    Some(*advice)
+}
+
 /// The error for such a command. It begins like that for any unknown command, because libraries
 /// detect features by that text. It omits the arguments, among which `MIGRATE` has a password.
 pub fn error(args: &[Bytes]) -> Option<Value> {
     let name = args.first()?;
-    let is_named = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
-    let (_, advice) = ADVICE.iter().find(|(known, _)| is_named(known))?;
+    let advice = advice(name)?;
     let name = name.escape_ascii();
     Some(Value::error(format!(
         "ERR unknown command '{name}', because {advice}"

@@ -171,6 +171,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft::Configuration",
             "raft::Member",
             "raft::MemberRole",
+            // A Redis command gets a hint.
+            "redis::names",
             // An import is a client of etcd.
             "etcd::pb",
             "grpc::client",

@@ -6,8 +6,9 @@ use super::{
 };
 use crate::cli::parse::invocation::Action;
 use crate::cli::parse::request::{Command, Format};
-use crate::cli::parse::spec::{Arguments, Operand, Spec};
+use crate::cli::parse::spec::{Arguments, Operand, Spec, nearest};
 use crate::cli::parse::{lexer, values};
+use crate::redis::names;
 
 /// Finds a command by one of its names, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
@@ -15,6 +16,22 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
         spec.names()
             .any(|known| known.as_bytes().eq_ignore_ascii_case(name))
     })
+}
+
+/// The error for a name that [`find`] does not know. An exact Redis command is no typo, even if it
+/// resembles a command of kvcli, as `hset` resembles `set`.
+pub(crate) fn unknown(name: &[u8]) -> String {
+    let known = COMMANDS.iter().flat_map(Spec::names);
+    let hint = if names::is_served(name) {
+        "this is a Redis command: run it with redis-cli, on the same host and port".to_string()
+    } else if let Some(advice) = names::advice(name) {
+        format!("redis-cli cannot run it here either, because {advice}")
+    } else if let Some(near) = nearest(&String::from_utf8_lossy(name), known) {
+        format!("did you mean {near}?")
+    } else {
+        "run help for a list".to_string()
+    };
+    format!("unknown command {}: {hint}", lexer::word(name))
 }
 
 /// Builds a command from its arguments. `Spec::build` is released and returns only a [`Command`].
@@ -118,7 +135,7 @@ const HELP: Spec = Spec {
         None => Ok(Command::Help(None)),
         Some(name) => match find(&name) {
             Some(spec) => Ok(Command::Help(Some(spec.name))),
-            None => Err(format!("unknown command {}", lexer::word(&name))),
+            None => Err(unknown(&name)),
         },
     },
     ..Spec::BASE

@@ -12,6 +12,7 @@ use super::{transaction, values};
 use crate::cli::commands::catalog;
 use crate::cli::error::UsageError;
 use crate::kv::LeaseId;
+use crate::redis::names;
 
 /// Like [`parse`], for a line. `None` if the line is blank or a comment.
 pub fn parse_line(line: &[u8]) -> Result<Option<Request>, UsageError> {
@@ -194,7 +195,8 @@ fn parse_with<T: From<Command>>(
     if let Some(hint) = equivalent(name, rest) {
         return Err(UsageError(hint.into()));
     }
-    let spec = catalog::find(&name.bytes).ok_or_else(|| unknown_command(&name.bytes))?;
+    let spec =
+        catalog::find(&name.bytes).ok_or_else(|| UsageError(catalog::unknown(&name.bytes)))?;
     let usage = |problem: String| {
         UsageError(format!(
             "{problem} (usage: {}; more: help {})",
@@ -220,8 +222,13 @@ fn parse_with<T: From<Command>>(
     }
     if let Some(surplus) = spec.most().and_then(|most| arguments.operands.get(most)) {
         let surplus = lexer::word(surplus);
+        let redis = if names::is_served(&name.bytes) {
+            ", or use redis-cli for the Redis command of this name"
+        } else {
+            ""
+        };
         return Err(usage(format!(
-            "{} got the unexpected argument {surplus}; quote arguments that contain spaces",
+            "{} got the unexpected argument {surplus}; quote arguments that contain spaces{redis}",
             spec.name
         )));
     }
@@ -234,7 +241,9 @@ fn equivalent(name: &Word, rest: &[Word]) -> Option<&'static str> {
     let mut options = options.take_while(|word| word.bytes != b"--");
     let first = rest.first().map(|word| &word.bytes[..]);
     match (&name.bytes.to_ascii_lowercase()[..], first) {
-        (b"keys", _) => Some("unknown command keys: use scan [PREFIX] --keys --all"),
+        (b"keys", _) => {
+            Some("unknown command keys: use scan [PREFIX] --keys --all, or redis-cli for a pattern")
+        }
         (b"get", _) if options.any(|word| word.bytes == b"--prefix") => {
             Some("get has no option --prefix: use scan PREFIX")
         }
@@ -244,15 +253,6 @@ fn equivalent(name: &Word, rest: &[Word]) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-fn unknown_command(name: &[u8]) -> UsageError {
-    let shown = lexer::word(name);
-    let names = catalog::COMMANDS.iter().flat_map(Spec::names);
-    UsageError(match nearest(&String::from_utf8_lossy(name), names) {
-        Some(near) => format!("unknown command {shown}: did you mean {near}?"),
-        None => format!("unknown command {shown}: run help for a list"),
-    })
 }
 
 #[cfg(test)]

@@ -277,7 +277,7 @@ fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String>
 }
 
 /// The closest candidate by edit distance, if any is close enough to suggest.
-pub(super) fn nearest<'a>(
+pub(crate) fn nearest<'a>(
     typed: &str,
     candidates: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {

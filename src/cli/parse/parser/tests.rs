@@ -272,3 +272,24 @@ proptest! {
         prop_assert_eq!(parse(&words).unwrap().command, expected);
     }
 }
+
+#[test]
+fn every_redis_command_that_kvcli_lacks_points_to_redis_cli() {
+    let lacking = names::served().filter(|name| catalog::find(name.as_bytes()).is_none());
+    let lacking: Vec<_> = lacking.chain(["shutdown", "replicaof"]).collect();
+    assert!(lacking.contains(&"hset") && lacking.contains(&"ping"));
+    let lines = lacking.iter().flat_map(|name| {
+        [
+            name.to_uppercase(),
+            format!("{name} k -1 v"),
+            format!("help {name}"),
+        ]
+    });
+    let other_syntax = ["set k v EX 10", "SCAN 0 MATCH a*", "expire k 10 NX"];
+    for line in lines.chain(other_syntax.map(String::from)) {
+        let message = refused(&line);
+        assert!(message.contains("redis-cli"), "{line}: {message}");
+        assert!(!message.contains("did you mean"), "{line}: {message}");
+    }
+    assert!(!refused("put k two words").contains("redis-cli"));
+}
