@@ -26,7 +26,7 @@ use super::parse::lexer;
 use super::parse::request::{
     BackupCommand, Command, Extent, Format, Input, LeaseCommand, Range, Request,
 };
-use super::{confirm, defaults};
+use super::{confirm, defaults, globs};
 use crate::client::{CasOutcome, Clerk, Error};
 use crate::kv::{Life, Scan};
 use crate::wire::frame::MAX_PAYLOAD;
@@ -149,8 +149,9 @@ impl Session {
                 };
                 let answer = execute(&self.clerk, command, chosen, printer.is_piped())?;
                 printer.answer(&answer)?;
+                let note = user::note(&self.clerk, command).filter(|_| !printer.is_single());
                 Ok(Outcome {
-                    note: user::note(&self.clerk, command).filter(|_| !printer.is_single()),
+                    note: note.or_else(|| globs::for_grants(command)),
                     ..Outcome::default()
                 })
             }
@@ -172,18 +173,29 @@ impl Session {
             Action::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
             Action::Quota(args) => print(quota::run(&self.clerk, *args, chosen), printer),
             Action::History(args) => print(history::run(&self.clerk, *args), printer),
-            Action::Show(args) => print(show::run(&self.clerk, database, args), printer),
+            Action::Show(args) => {
+                let shown = show::run(&self.clerk, database, args)?;
+                let hint = globs::hint(&args.key).filter(|_| shown.is_no());
+                print_with_note(shown, hint, printer)
+            }
             Action::Tls(args) => print(args.run(), printer),
             Action::Export(args) => self.export(args, printer),
             Action::Import(args) => {
-                let imported = import::run(&self.clerk, args, printer.is_single(), &self.interrupt);
-                print(imported, printer)
+                let imported =
+                    import::run(&self.clerk, args, printer.is_single(), &self.interrupt)?;
+                let hint = globs::hint(&args.prefix).filter(|_| imported.keys == 0);
+                print_with_note(imported, hint, printer)
             }
             Action::Restore(args) => {
                 backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
-                let restored =
-                    backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt);
-                print(restored, printer)
+                match backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt) {
+                    // Unlike other commands, a restore fails if no key matches.
+                    Err(Failure::Unfinished { sentence, code }) => {
+                        let sentence = with_hint(&sentence, globs::hint(&args.start));
+                        Err(Failure::Unfinished { sentence, code })
+                    }
+                    restored => print(restored, printer),
+                }
             }
         }
     }
@@ -198,8 +210,13 @@ impl Session {
             args,
             interrupt: &self.interrupt,
         };
+        let hint = |keys: u64| globs::hint(&args.prefix).filter(|_| keys == 0);
         match &args.file {
-            Some(file) => print(export.to_file(file), printer),
+            Some(file) => {
+                let exported = export.to_file(file)?;
+                let note = hint(exported.keys);
+                print_with_note(exported, note, printer)
+            }
             None if printer.is_piped() => Err(Failure::Input(
                 "piped commands print one line each: name a FILE to export to".into(),
             )),
@@ -210,7 +227,7 @@ impl Session {
             )),
             None => export.to(printer.stream()).map(|exported| Outcome {
                 code: exported.code(),
-                note: Some(exported.table()),
+                note: Some(with_hint(&exported.table(), hint(exported.keys))),
                 ..Outcome::default()
             }),
         }
@@ -228,8 +245,17 @@ impl Session {
         }
         match command {
             Command::Scan(range) => return self.scan(range, database, printer),
+            Command::Transact(transaction) => {
+                let transacted = self.clerk.transact(transaction.clone())?;
+                let hint = globs::for_transaction(transaction, &transacted);
+                let reply = txn::TxnReply::new(transaction.clone(), transacted);
+                return print_with_note(reply, hint, printer);
+            }
             Command::Watch(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
+                if let Some(hint) = globs::for_watch(&self.clerk, &args.watch) {
+                    write_line(&mut io::stderr(), &format!("kvcli: {hint}"));
+                }
                 return watch::run(&self.clerk, args, &self.interrupt, printer);
             }
             Command::Backup(BackupCommand::Make { file, .. })
@@ -264,10 +290,11 @@ impl Session {
         let answer = self.ask(command, printer)?;
         let mut outcome = Outcome {
             code: answer.code(),
+            note: globs::for_answer(command, &answer),
             ..Outcome::default()
         };
         if matches!(answer, Answer::Value(None)) && printer.hides_missing() {
-            outcome.note = Some("(missing)".into());
+            outcome.note = Some(with_hint("(missing)", outcome.note.take()));
         }
         if let Answer::Status { report, .. } = &answer
             && report.statuses().next().is_none()
@@ -304,10 +331,6 @@ impl Session {
                 expected,
                 value,
             } => Answer::Swapped(self.cas(key, expected.as_deref(), value)?),
-            Command::Transact(transaction) => {
-                let transacted = clerk.transact(transaction.clone())?;
-                of(txn::TxnReply::new(transaction.clone(), transacted))
-            }
             Command::Expire { key, life } => of(Exists(clerk.expire(key, *life)?)),
             Command::Ttl { key } => of(RemainingTtl(clerk.expiry(key)?)),
             Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
@@ -332,6 +355,7 @@ impl Session {
             // Handled by the callers.
             Command::User(_)
             | Command::Scan(_)
+            | Command::Transact(_)
             | Command::Watch(_)
             | Command::Hold(_)
             | Command::Top
@@ -431,6 +455,7 @@ impl Session {
             Extent::Page | Extent::All => u64::MAX,
         };
         let mut start = range.start.clone();
+        let mut is_empty = true;
         printer.scan_begins()?;
         let next = loop {
             let page = self.clerk.scan(Scan {
@@ -448,6 +473,7 @@ impl Session {
             };
             let types = show::collection_types(&self.clerk, database, with_values)?;
             printer.scan_typed_items(&page.items, &types, range.keys_only)?;
+            is_empty &= page.items.is_empty();
             left = left.saturating_sub(page.items.len() as u64);
             match page.next {
                 Some(next) if range.extent != Extent::Page && left > 0 => start = next,
@@ -463,7 +489,7 @@ impl Session {
             format!("there are more keys: continue with --from {next}, or read all with --all")
         });
         Ok(Outcome {
-            note,
+            note: note.or_else(|| globs::hint(&range.start).filter(|_| is_empty)),
             ..Outcome::default()
         })
     }
@@ -473,12 +499,25 @@ fn print(
     result: Result<impl Forms + 'static, Failure>,
     printer: &mut Printer,
 ) -> Result<Outcome, Failure> {
-    let answer = of(result?);
+    print_with_note(result?, None, printer)
+}
+
+fn print_with_note(
+    result: impl Forms + 'static,
+    note: Option<String>,
+    printer: &mut Printer,
+) -> Result<Outcome, Failure> {
+    let answer = of(result);
     printer.answer(&answer)?;
     Ok(Outcome {
         code: answer.code(),
+        note,
         ..Outcome::default()
     })
+}
+
+fn with_hint(note: &str, hint: Option<String>) -> String {
+    hint.map_or_else(|| note.to_string(), |hint| format!("{note}; {hint}"))
 }
 
 fn of(answer: impl Forms + 'static) -> Answer {

@@ -11,7 +11,7 @@
 //! `interrupt` handles signals, `login` and `confirm` prompt the user, `defaults` has the default
 //! addresses, and `subprocess` runs the programs of `lock` and `watch`. `manual` feeds the man
 //! pages. `loader` writes keys in bulk, and `resp` is a Redis client over a `socket`.
-//! `bench` is the load generator, with its own options.
+//! `bench` is the load generator, with its own options. `globs` explains a pattern given as a key.
 
 pub mod args;
 pub mod batch;
@@ -23,6 +23,7 @@ mod confirm;
 mod defaults;
 mod dispatch;
 mod error;
+mod globs;
 pub mod interrupt;
 mod loader;
 pub mod login;

@@ -27,6 +27,7 @@ mod forks;
 mod founders;
 mod frozen_disk;
 mod full_disk;
+mod globs;
 mod health;
 mod holding;
 mod inadmissible;

@@ -31,7 +31,7 @@ pub const SPEC: Spec = Spec {
 };
 
 pub struct Args {
-    key: Bytes,
+    pub key: Bytes,
     limit: u32,
 }
 

@@ -19,6 +19,7 @@ use cluster::{SHORT_TIMEOUT, StoreCluster, Trouble};
 
 mod cluster;
 mod defaults;
+mod globs;
 mod held;
 mod live;
 mod member;

@@ -70,7 +70,7 @@ const FROM_SNAPSHOT: &str = "collections, databases other than 0, and more than 
 pub struct Args {
     /// `None`: standard output.
     pub file: Option<PathBuf>,
-    prefix: Bytes,
+    pub prefix: Bytes,
     has_libraries: bool,
     /// `None`: JSON Lines.
     rdb: Option<export_rdb::Options>,
@@ -101,7 +101,7 @@ impl Args {
 
 #[derive(Debug, Default)]
 pub struct Exported {
-    pub(super) keys: u64,
+    pub keys: u64,
     pub(super) revision: Revision,
     /// `None` for JSON Lines, which hold everything.
     pub(super) dialect: Option<Dialect>,

@@ -61,7 +61,7 @@ pub const SPEC: Spec = Spec {
 
 pub struct Args {
     pub(super) source: Source,
-    pub(super) prefix: Bytes,
+    pub prefix: Bytes,
     pub(super) database: Option<u8>,
     pub(super) is_dry_run: bool,
     pub(super) leased_ttl: Option<Duration>,

@@ -8,7 +8,7 @@ use crate::cli::output::Forms;
 
 #[derive(Debug)]
 pub struct Imported {
-    pub(super) keys: u64,
+    pub keys: u64,
     pub(super) skipped: u64,
     pub(super) is_dry_run: bool,
     /// The existing keys that a dry run would overwrite, if that is known.
