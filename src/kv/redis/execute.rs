@@ -344,6 +344,7 @@ impl<'a> Executor<'a> {
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
         self.seed = mix(seed ^ mix(number));
+        self.end_if_scripts_are_spent(job);
         let end = match &job.mode {
             // The leader logs no more of these than fit.
             Mode::Aborted(reply) if self.budget.is_none() || self.has_room_for(reply.len()) => {
@@ -366,6 +367,13 @@ impl<'a> Executor<'a> {
         };
         end.encode(self.cx.lookups.take(), &mut self.out);
         self.is_full |= self.budget.is_some() && self.out.len() > FULL_REPLY;
+    }
+
+    /// Leaves the rest of the request for later once its scripts have used their time or room.
+    /// A blocked client's pop still runs, so that it shares the commit of a slow script's push.
+    fn end_if_scripts_are_spent(&mut self, job: &Job<&[u8]>) {
+        let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
+        self.is_full |= is_spent && !matches!(job.mode, Mode::Woken);
     }
 
     fn has_room_for(&self, reply_len: usize) -> bool {
@@ -401,6 +409,7 @@ impl<'a> Executor<'a> {
             _ => Caller::Client,
         };
         for place in 0..job.steps.len() {
+            self.end_if_scripts_are_spent(job);
             if self.is_full {
                 job.steps.truncate(place);
                 break;
@@ -556,8 +565,7 @@ impl<'a> Executor<'a> {
     fn end_unit(&mut self, unit: Running, start: usize, result: Outcome<()>) -> Outcome<()> {
         self.exceeded = budget::check().err();
         let work = unit.finish();
-        let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
-        self.is_full |= is_spent || self.out.len() > FULL_REPLY;
+        self.is_full |= self.out.len() > FULL_REPLY;
         if self.budget.is_none() {
             self.work += v5::MAX_ELEMENTS - self.cx.elements_left.get();
             self.is_full |= self.work > v5::FULL_ELEMENTS;
