@@ -22,7 +22,6 @@ mod output;
 mod purge;
 mod recover;
 mod resource_limits;
-mod self_repair;
 mod settings;
 mod stderr;
 mod stop_point;
@@ -45,7 +44,6 @@ use signal_hook::flag;
 use signal_hook::iterator::Signals;
 
 use crate::kv::{Command, Kv};
-use crate::machine::StateMachine;
 use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError};
 use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
@@ -150,14 +148,19 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     let store = Kv::new(limits)
         .with_verify_interval(interval)
         .with_script_time_limit(script_time);
-    let node = start(
-        &config,
-        &store.with_memory_limit(memory),
+    let store = store.with_memory_limit(memory);
+    let front_ends = FrontEnds {
+        start: &|context| front_ends::start(context, &options),
+        metrics_listen: options.metrics_listen.as_deref(),
+    };
+    let node = Node::start_serving(
+        config.clone(),
+        store,
         max_clients,
-        &options,
+        Some(front_ends),
         open_disk,
-    )?;
-    let node = Arc::new(node);
+    );
+    let node = Arc::new(node.map_err(explain)?);
     let backups = schedule.map(|it| it.start(node.clone())).transpose();
     let backups =
         backups.map_err(|error| (Exit::Failed, format!("cannot start backups: {error}")))?;
@@ -250,32 +253,6 @@ fn check_config(args: Args) -> Exit {
             Exit::Usage
         }
     }
-}
-
-/// Starts the node, after a self-repair if its data directory is damaged.
-fn start(
-    config: &Config,
-    store: &Kv,
-    max_clients: usize,
-    options: &front_ends::Options,
-    open_disk: &OpenDisk<'_>,
-) -> Result<Handle<Kv>, (Exit, String)> {
-    let front_ends = FrontEnds {
-        start: &|context| front_ends::start(context, options),
-        metrics_listen: options.metrics_listen.as_deref(),
-    };
-    let start = || {
-        let (config, store) = (config.clone(), store.clone());
-        Node::start_serving(config, store, max_clients, Some(front_ends), open_disk)
-    };
-    let started = match start() {
-        Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
-            self_repair::set_aside(config, &store.identity(), &error)?;
-            start()
-        }
-        started => started,
-    };
-    started.map_err(explain)
 }
 
 /// Waits until a signal or a failure ends the node.

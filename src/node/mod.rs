@@ -69,6 +69,8 @@ pub use replica::output::End;
 #[cfg(feature = "cli")]
 pub(crate) use startup::FrontEnds;
 pub use startup::Node;
+#[cfg(all(feature = "cli", feature = "unstable"))]
+pub(crate) use startup::self_repair::opening_once;
 pub use transport::{ProbeCallback, Transport};
 
 // For the programs and the simulator.

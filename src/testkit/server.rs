@@ -31,5 +31,6 @@ pub fn start_with(
         metrics_listen: None,
     };
     let max_clients = Limits::default().max_clients;
+    let open_disk = crate::node::opening_once(open_disk);
     Node::start_serving(config, store, max_clients, Some(front_ends), open_disk)
 }

@@ -5,6 +5,7 @@ pub(crate) mod data_dir;
 mod logged_users;
 mod open_files;
 pub(crate) mod parts;
+pub(crate) mod self_repair;
 
 use std::io;
 use std::net::SocketAddr;
@@ -60,15 +61,20 @@ pub struct Node;
 impl Node {
     /// Starts a node that stores its data in `config.data` and serves peers and clients over TCP.
     ///
+    /// A damaged or diverged data directory is set aside, and the node is rebuilt from the others.
+    /// The call then waits about ten seconds at most for them to have a quorum.
+    ///
     /// # Errors
-    /// [`StartError`]: nothing was started, and only crash recovery has changed the disk.
+    /// [`StartError`]: nothing was started. Only crash recovery or that repair changes the disk.
     pub fn start<S: StateMachine>(config: Config, machine: S) -> Result<Handle<S>, StartError> {
-        Self::start_with(config, machine, |folder| {
+        let max_clients = net::Limits::default().max_clients;
+        Self::start_embedded(config, machine, max_clients, |folder| {
             Ok(Arc::new(RealDisk::open(folder)?))
         })
     }
 
-    /// Like [`start`](Self::start), with a custom disk, for fault injection.
+    /// Like [`start`](Self::start), with a custom disk, for fault injection. `open_disk` can be
+    /// called only once, so a start that sets a damaged directory aside fails and must be repeated.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -92,6 +98,17 @@ impl Node {
         max_clients: usize,
         open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
     ) -> Result<Handle<S>, StartError> {
+        let open_disk = self_repair::opening_once(open_disk);
+        Self::start_embedded(config, machine, max_clients, open_disk)
+    }
+
+    /// Starts the node of another program than `kvnode`, which lacks the options of that one.
+    fn start_embedded<S: StateMachine>(
+        config: Config,
+        machine: S,
+        max_clients: usize,
+        open_disk: impl FnMut(&Path) -> Result<Arc<dyn Disk>, StorageError>,
+    ) -> Result<Handle<S>, StartError> {
         Self::start_serving(config, machine, max_clients, None, open_disk)
     }
 
@@ -101,7 +118,7 @@ impl Node {
         machine: S,
         max_clients: usize,
         front_ends: Option<FrontEnds<'_>>,
-        open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
+        open_disk: impl FnMut(&Path) -> Result<Arc<dyn Disk>, StorageError>,
     ) -> Result<Handle<S>, StartError> {
         // Validate the settings before touching any file.
         config.raft(0)?;
@@ -118,8 +135,8 @@ impl Node {
         }
         let has_metrics_port = front_ends.is_some_and(|it| it.metrics_listen.is_some());
         let limits = open_files::connection_limits(&config, max_clients, has_metrics_port)?;
-        let disk = open_disk(&config.data)?;
-        Self::serve_within(config, machine, &disk, limits, front_ends)
+        let opened = self_repair::open(&config, &machine, open_disk)?;
+        Self::serve_within(config, machine, opened, limits, front_ends)
     }
 
     /// The checks of a start that need neither the data directory nor a listener. A host name need
@@ -154,18 +171,18 @@ impl Node {
         machine: S,
         disk: &Arc<dyn Disk>,
     ) -> Result<Handle<S>, StartError> {
-        Self::serve_within(config, machine, disk, net::Limits::default(), None)
+        let opened = open(&config, disk, &machine)?;
+        Self::serve_within(config, machine, opened, net::Limits::default(), None)
     }
 
-    /// Starts a node that talks over TCP, on a disk that the caller has opened.
+    /// Starts a node that talks over TCP, on a data directory that the caller has opened.
     fn serve_within<S: StateMachine>(
         config: Config,
         machine: S,
-        disk: &Arc<dyn Disk>,
+        mut opened: Opened,
         limits: net::Limits,
         front_ends: Option<FrontEnds<'_>>,
     ) -> Result<Handle<S>, StartError> {
-        let mut opened = open(&config, disk, &machine)?;
         let listen = listen_address(&config, opened.own_address(&config))?;
         let admin = admin_address(&config, listen)?;
         let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
