@@ -7,17 +7,30 @@ use std::path::{Path, PathBuf};
 
 use super::backups::Lineage;
 use super::entries::Log;
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, failed, of_offline};
 use super::output::say;
-use super::recover;
 use super::stop_point::search::Interval;
 use super::stop_point::{StopPoint, describe_cut_in};
 use crate::kv::Kv;
+use crate::node::offline;
 use crate::raft::{Entry, Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::storage::UnixMs;
 use crate::storage::archive::{Archive, Base, Span, merged};
 
 type Failure = (Exit, String);
+
+/// The store that a backup holds.
+fn load(base: &Base) -> Result<Kv, Failure> {
+    let machine = &base.identity.machine;
+    let empty = Kv::of_identity(machine).ok_or_else(|| {
+        let message = format!(
+            "this version cannot execute the commands of {machine:?}. Use the version of kvnode \
+             that wrote the directory"
+        );
+        (Exit::Folder, message)
+    })?;
+    offline::load(empty, Some(base.read().map_err(failed)?)).map_err(of_offline)
+}
 
 /// What one cluster has written to a backup directory.
 pub(super) struct Archived {
@@ -111,8 +124,7 @@ impl Archived {
         };
         let mut failure = None;
         for base in self.archive.bases().iter().rev().filter(leads_there) {
-            let snapshot = base.read().map_err(failed);
-            match snapshot.and_then(|it| recover::load(&base.identity.machine, Some(it))) {
+            match load(base) {
                 Ok(state) => {
                     let mut replayed = self.replay_from(base, state, last)?;
                     replayed.report += &describe_cut_in(&log, last + 1, end);
@@ -150,7 +162,7 @@ impl Archived {
         last: Index,
     ) -> Result<Replayed<'a>, Failure> {
         let (mut meta, mut result) = (base.info.meta.clone(), Ok(()));
-        let mut execute = recover::executor(&mut state);
+        let mut execute = offline::executor(&mut state);
         let mut next = |entry: &Entry| {
             // The same index in another term belongs to another history.
             if entry.id == meta.last {
@@ -160,7 +172,7 @@ impl Archived {
             if !follows || entry.id.index > last {
                 return ControlFlow::Break(());
             }
-            result = execute(entry);
+            result = execute(entry).map_err(of_offline);
             (meta.last, meta.time_ms) = (entry.id, entry.time_ms);
             if let Payload::Configuration(members) = &entry.payload {
                 meta.configuration = LoggedConfiguration {

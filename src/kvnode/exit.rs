@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::node::StartError;
+use crate::node::{StartError, offline};
 use crate::storage::StorageError;
 
 #[derive(Clone, Copy)]
@@ -33,6 +33,14 @@ pub(super) fn explain(error: StartError) -> (Exit, String) {
         StartError::Restore(_) | StartError::Inadmissible(_) => Exit::Folder,
     };
     (exit, error.to_string())
+}
+
+pub(super) fn of_offline(error: offline::Error) -> (Exit, String) {
+    match error {
+        offline::Error::Storage(error) => failed(error),
+        offline::Error::Config(message) => (Exit::Usage, message),
+        other => (Exit::Folder, other.to_string()),
+    }
 }
 
 pub(super) fn of_storage(error: &StorageError) -> Exit {

@@ -13,18 +13,19 @@ use clap::{CommandFactory, Parser};
 use super::archived::Archived;
 use super::args::members;
 use super::entries::{self, Log, Selection};
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, failed, of_offline};
 use super::lineages::Lineages;
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::recover;
 use super::stop_point::{StopPoint, describe_cut};
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
-use crate::raft::{Configuration, LoggedConfiguration, NodeId};
+use crate::node::offline;
+use crate::raft::{Configuration, LoggedConfiguration, NodeId, Payload};
 use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{Identity, UnixMs, check_restorable, restore_state};
-use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of, restore};
+use crate::storage::{check_target, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
 #[derive(Parser)]
@@ -248,10 +249,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     if let Some(lineages) = Lineages::open(folder) {
         return back_up_archived(&lineages.choose(stop)?, file, stop);
     }
-    // A running node soon removes a short log, so only a long one is read a second time.
-    const LOG_MEMORY: usize = 128 << 20;
-    let disk = Arc::new(ReadOnlyDisk::new(folder));
-    let mut stored = StoredState::read_abridged(disk, LOG_MEMORY).map_err(failed)?;
+    let mut stored = offline::read(folder).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
     let (committed, end) = (stored.committed(), stored.last().index);
     let cut = stop.index(folder).and_then(|index| {
@@ -271,25 +269,10 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
             });
         }
     };
-    let snapshot = stored.take_snapshot();
-    let has_snapshot = snapshot.is_some();
-    let executed = match recover::load(&stored.identity().machine, snapshot) {
-        Ok(mut state) => {
-            let visited = stored.visit_entries(recover::executor(&mut state));
-            visited.map_err(failed)?.map(|()| state)
-        }
-        Err(error) => Err(error),
+    let info = match Kv::of_identity(&stored.identity().machine) {
+        Some(empty) => offline::write_backup(&mut stored, file, empty).map_err(of_offline)?,
+        None => copy_snapshot(&mut stored, file)?,
     };
-    let state = match executed {
-        Ok(state) => state,
-        Err((_, reason)) if has_snapshot && stop.is_none() => {
-            eprintln!("kvnode: warning: the writes after the snapshot are left out: {reason}");
-            return copy_snapshot(folder, file);
-        }
-        Err(error) => return Err(error),
-    };
-    let written = stored.back_up(file, |out| Kv::write_snapshot(&state.snapshot(), out));
-    let info = written.map_err(failed)?;
     let last = stored.last().index;
     let committed = committed.min(last);
     report(file, &format!("{}: {}\n", file.display(), Described(&info)));
@@ -341,15 +324,29 @@ fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done 
     Ok(Exit::Stopped)
 }
 
-/// Backs up a directory whose log this version cannot execute.
-fn copy_snapshot(folder: &Path, file: &Path) -> Done {
-    let backup = back_up(folder, file).map_err(failed)?;
-    for error in backup.passed_over {
-        eprintln!("kvnode: a newer snapshot was skipped: {error}");
-    }
-    let info = Described(&backup.info);
-    report(file, &format!("{}: {info}\n", file.display()));
-    Ok(Exit::Stopped)
+/// Backs up the directory of another state machine, if its snapshot has every command.
+fn copy_snapshot(stored: &mut StoredState, file: &Path) -> Result<SnapshotInfo, (Exit, String)> {
+    let visited = stored.visit_entries(|entry| match entry.payload {
+        Payload::Command(_) => Err(entry.id.index),
+        _ => Ok(()),
+    });
+    let partial = match (stored.take_snapshot(), visited.map_err(failed)?) {
+        (Some(mut snapshot), Ok(())) => {
+            let written = stored.back_up(file, |out| io::copy(&mut snapshot, out).map(drop));
+            return written.map_err(failed);
+        }
+        (Some(_), Err(index)) => {
+            format!(". To save the snapshot without the later writes, add --before-index {index}")
+        }
+        (None, _) => String::new(),
+    };
+    let message = format!(
+        "no backup was written: it needs the log of {:?}, which this kvnode cannot execute. Use \
+         kvcli backup while the cluster has a quorum, or call raftkv::node::offline::back_up in \
+         the program that ran on the directory (docs/operate/embedded.md){partial}",
+        stored.identity().machine
+    );
+    Err((Exit::Folder, message))
 }
 
 fn run_restore(
@@ -479,6 +476,12 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     describe_start(inspection, out)?;
     for command in inspection.inadmissible.iter().take(MAX_COMMANDS) {
         describe_command(command, out)?;
+    }
+    if Kv::of_identity(&identity.machine).is_none() {
+        writeln!(
+            out,
+            "note       kvnode cannot check the commands of this state machine"
+        )?;
     }
     for note in &inspection.notes {
         writeln!(out, "note       {note}")?;

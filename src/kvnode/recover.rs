@@ -4,16 +4,14 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, failed, of_offline};
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::stop_point::{StopPoint, describe_cut};
 use crate::kv::Kv;
-use crate::machine::{At, StateMachine};
-use crate::node::parse_members;
-use crate::raft::{Entry, LoggedConfiguration, Member, NodeId, Payload};
-use crate::storage::{
-    SnapshotReader, StorageError, Survivor, archive, finish_recovery, interrupted_recovery,
-};
+use crate::machine::StateMachine;
+use crate::node::offline;
+use crate::raft::{LoggedConfiguration, Member, NodeId};
+use crate::storage::{StorageError, Survivor, archive, finish_recovery, interrupted_recovery};
 
 pub(super) fn recover(
     folders: &[PathBuf],
@@ -27,7 +25,7 @@ pub(super) fn recover(
         }
     }
     let (folder, mut survivor) = choose(folders)?;
-    let address = address_of(&survivor, address)?;
+    let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
     let stop = stop
         .index(folder)
         .map_err(|it| with_archive_hint(folder, it))?;
@@ -38,11 +36,9 @@ pub(super) fn recover(
             .map_err(failed)
             .map_err(|it| with_archive_hint(folder, it))?;
     }
-    let snapshot = survivor.open_snapshot().map_err(failed)?;
-    let mut state = load(&survivor.identity().machine, snapshot)?;
-    survivor
-        .visit_entries(executor(&mut state))
-        .map_err(failed)??;
+    let store = Kv::of_identity(&survivor.identity().machine);
+    let state = store.map(|empty| offline::state_of(&survivor, empty));
+    let state = state.transpose().map_err(of_offline)?;
     say(&describe(folder, &survivor, &address, end));
     if let Some(index) = stop {
         say(&describe_cut(folder, index, end));
@@ -50,17 +46,26 @@ pub(super) fn recover(
     if !yes && !is_confirmed() {
         return Err(not_confirmed());
     }
-    let write_state = |out: &mut dyn io::Write| Kv::write_snapshot(&state.snapshot(), out);
-    let done = survivor.recover(&address, write_state).map_err(failed)?;
-    let id = survivor.identity().node;
+    let done = match &state {
+        Some(state) => survivor
+            .recover(&address, |out| Kv::write_snapshot(state, out))
+            .map(|done| (done.aside, done.folder)),
+        None => survivor.recover_unexecuted(&address),
+    };
+    let (aside, new) = done.map_err(failed)?;
+    let next = if state.is_some() {
+        "start it with its --id and --data; then each other node, empty, with --join"
+    } else {
+        "start the program that ran on it; then each other node, empty, with Config::join in place \
+         of Config::members"
+    };
     say(&format!(
-        "{}: node {id} alone, directory {:032x}, with the state up to entry {}\nthe old files are \
-         in {}\nnext: start it with its --id and --data; then each other node, empty, with \
-         --join\n",
+        "{}: node {} alone, directory {new:032x}, with the state up to entry {}\nthe old files are \
+         in {}\nnext: {next}\n",
         folder.display(),
-        done.folder,
-        done.snapshot.meta.last.index,
-        done.aside.display(),
+        survivor.identity().node,
+        survivor.last().index,
+        aside.display(),
     ));
     note_root_owner(folder);
     Ok(Exit::Stopped)
@@ -158,63 +163,6 @@ fn refused(error: StorageError) -> (Exit, String) {
     }
 }
 
-/// The advertised address: from `--address`, or else from the log.
-fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exit, String)> {
-    let id = survivor.identity().node;
-    if let Some(given) = given {
-        let parsed = parse_members(&format!("{id}={given}"));
-        let parsed = parsed.map_err(|message| (Exit::Usage, format!("--address: {message}")))?;
-        return parsed
-            .into_values()
-            .next()
-            .ok_or((Exit::Usage, "--address: it is empty".into()));
-    }
-    let known = survivor.members().and_then(|members| {
-        let own = members.configuration.contact(id)?;
-        Some(own.address.clone())
-    });
-    known.filter(|address| !address.is_empty()).ok_or_else(|| {
-        let message = format!("the directory has no address for node {id}: set one with --address");
-        (Exit::Usage, message)
-    })
-}
-
-/// The store that a snapshot holds, or an empty one.
-pub(super) fn load(machine: &str, snapshot: Option<SnapshotReader>) -> Result<Kv, (Exit, String)> {
-    let empty = Kv::of_identity(machine).ok_or_else(|| {
-        let message = format!(
-            "this version cannot execute the commands of \"{machine}\". Use the version of kvnode \
-             that ran on the directory"
-        );
-        (Exit::Folder, message)
-    })?;
-    match snapshot {
-        Some(mut reader) => (empty.restore(&mut reader))
-            .map_err(|error| (Exit::Folder, format!("cannot load the snapshot: {error}"))),
-        None => Ok(empty),
-    }
-}
-
-/// A function that applies the next entry to `state`.
-pub(super) fn executor(state: &mut Kv) -> impl FnMut(&Entry) -> Result<(), (Exit, String)> {
-    let gate = state.gate();
-    move |entry| {
-        let Payload::Command(command) = &entry.payload else {
-            return Ok(());
-        };
-        let (index, time_ms) = (entry.id.index, entry.time_ms);
-        let refused = |why| {
-            (
-                Exit::Folder,
-                format!("entry {index} cannot be executed: {why}"),
-            )
-        };
-        gate(command).map_err(refused)?;
-        state.apply(At { index, time_ms }, command);
-        Ok(())
-    }
-}
-
 /// The plan that the operator has to confirm. `end` is the last index in the directory.
 fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> String {
     let (identity, last) = (survivor.identity(), survivor.last());
@@ -290,7 +238,7 @@ mod tests {
 
     use super::*;
     use crate::kv::Limits;
-    use crate::raft::{EntryId, HardState, Write};
+    use crate::raft::{Entry, EntryId, HardState, Payload, Write};
     use crate::storage::{Identity, Options, RealDisk, Storage};
 
     /// A data directory with one entry.

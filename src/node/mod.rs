@@ -42,6 +42,7 @@ mod lifecycle;
 mod membership;
 mod metrics;
 mod nudge;
+pub mod offline;
 mod outcome;
 mod peers;
 mod replica;

@@ -89,7 +89,7 @@ mod format;
 mod inspection;
 mod layout;
 mod log;
-#[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 mod log_reader;
 mod options;
 mod pipe;
@@ -105,11 +105,11 @@ mod voter;
 mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
-pub(crate) use backup::write_backup;
+#[cfg(feature = "cli")]
+pub(crate) use backup::open_verified;
 #[cfg(feature = "cli")]
 pub(crate) use backup::{check_restorable, cluster_of_backup, foreign_snapshot, restore_state};
-#[cfg(feature = "cli")]
-pub(crate) use backup::{check_target, open_verified};
+pub(crate) use backup::{check_target, write_backup};
 pub(crate) use clean_stop::CleanStop;
 #[cfg(feature = "cli")]
 pub(crate) use disk::temporary::{check_space, unlinked_file};

@@ -38,7 +38,6 @@ pub struct StoredState {
     reader: Option<SnapshotReader>,
     entries: Vec<Entry>,
     /// The bytes after which `entries` is abridged.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     log_memory: usize,
     quarantined: Option<Quarantined>,
     damage: Vec<String>,
@@ -120,7 +119,6 @@ impl StoredState {
     }
 
     /// Leaves out the entry `index` and all later ones. Call it before taking the snapshot.
-    #[cfg(feature = "cli")]
     pub(crate) fn stop_before(&mut self, index: Index) -> Result<(), StorageError> {
         let newest = self.base();
         let state = (&mut self.snapshot, &mut self.entries);
@@ -149,7 +147,6 @@ impl StoredState {
     }
 
     /// Visits all entries after the snapshot, even if [`entries`](Self::entries) is abridged.
-    #[cfg(feature = "cli")]
     pub(crate) fn visit_entries<E>(
         &self,
         visit: impl FnMut(&Entry) -> Result<(), E>,

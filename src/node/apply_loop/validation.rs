@@ -38,10 +38,10 @@ pub struct InadmissibleFromLeader {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log in {} holds a command that this node cannot execute, at index {} of term {}: \
-     {reason}. Nothing was changed. `kvnode inspect {}` shows the entry. Run the version that \
-     wrote it, on all nodes; if there is none, make a new cluster of a backup (kvnode backup, \
-     kvnode restore), which lacks what came after its snapshot",
-    folder.display(), id.index, id.term, folder.display()
+     {reason}. Nothing was changed. `kvnode inspect {}` with --from {} shows the entry. Run the \
+     version that wrote it, on all nodes; if there is none, drop it and all later entries with \
+     `kvnode recover {} --before-index {}`",
+    folder.display(), id.index, id.term, folder.display(), id.index, folder.display(), id.index
 )]
 pub struct InadmissibleInLog {
     /// The data directory that holds the log.

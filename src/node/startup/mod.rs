@@ -400,12 +400,21 @@ pub(super) fn launch<S: StateMachine>(
         shares: ApplyBudgets::default(),
     };
     let real_disk = opened.storage.real_disk();
+    let origin = opened.storage.origin().map_or(0, |it| it.index);
     let has_front_ends = opened.has_front_ends;
     let opened = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, opened, env, sync::now())?;
     (parts.hub.has_front_ends).store(has_front_ends, Ordering::Relaxed);
     if let Some(disk) = &real_disk {
         parts.hub.resume_after_stop(disk.clone())?;
+    }
+    // The log that a recovery has copied is committed. Old founders are refused only once the
+    // configuration in it is.
+    if parts
+        .hub
+        .with_raft(|raft| raft.commit() < origin && origin <= raft.last().index)
+    {
+        parts.hub.update(|replica| replica.restore_commit(origin));
     }
     let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;

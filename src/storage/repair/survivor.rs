@@ -11,6 +11,9 @@
 //!
 //! Terms and indexes continue. The directory records its [`Origin`](crate::storage::Origin), so
 //! that the state machine starts a new history there.
+//!
+//! A program that lacks the state machine cannot compute the new state. It copies the snapshot and
+//! the later entries instead, without their configurations, and the node executes them.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 use crate::raft::{
     Configuration, Entry, EntryId, FolderId, HardState, LoggedConfiguration, Member, MemberRole,
-    SnapshotMeta, Term, Write,
+    Payload, SnapshotMeta, Term, Write,
 };
 use crate::storage::disk::{Disk, Folder, Parent};
 use crate::storage::error::{StorageError, at};
@@ -35,6 +38,9 @@ use crate::storage::{Abridger, Options, Storage, stored_state};
 use super::in_place;
 use super::replacing::{Place, Purpose};
 
+/// The bytes of entries after which a copied log begins a new record.
+const RECORD_BYTES: usize = 1 << 20;
+
 /// A surviving node's data directory, locked while this value lives.
 pub struct Survivor {
     place: Place,
@@ -47,7 +53,6 @@ pub struct Survivor {
     snapshot: Option<SnapshotInfo>,
     entries: Vec<Entry>,
     /// The bytes after which `entries` is abridged.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     log_memory: usize,
     last: EntryId,
     origin: Option<Origin>,
@@ -143,7 +148,6 @@ impl Survivor {
     }
 
     /// Leaves out the entry `index` and all later ones. The directory is not changed.
-    #[cfg(feature = "cli")]
     pub(crate) fn stop_before(&mut self, index: u64) -> Result<(), StorageError> {
         let folder = Folder::new(self.disk.clone());
         let state = (&mut self.snapshot, &mut self.entries);
@@ -177,7 +181,6 @@ impl Survivor {
     }
 
     /// Visits all entries after the snapshot, even if [`entries`](Self::entries) is abridged.
-    #[cfg(feature = "cli")]
     pub(crate) fn visit_entries<E>(
         &self,
         visit: impl FnMut(&Entry) -> Result<(), E>,
@@ -298,6 +301,37 @@ impl Survivor {
         write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> Result<(FolderId, SnapshotInfo), StorageError> {
         let path = new.folder().to_path_buf();
+        let (storage, configuration) = self.found(new, address, self.last.index)?;
+        let folder = storage.own_folder();
+        let writer = storage.snapshots().create(SnapshotMeta {
+            last: self.last,
+            time_ms: self.time_ms(),
+            configuration,
+        })?;
+        let mut writer = OriginWriter::new(writer, self.last);
+        let written = write_state(&mut writer).and_then(|()| writer.flush());
+        written.map_err(|error| match error.downcast() {
+            Ok(error) => error,
+            Err(error) => at(&path, "write the state to")(error),
+        })?;
+        let writer = writer.finish(&storage.folder, &storage.owner)?;
+        Ok((folder, writer.finish()?))
+    }
+
+    /// The cluster time of the last entry.
+    fn time_ms(&self) -> u64 {
+        let time_ms = self.entries.last().map(|entry| entry.time_ms);
+        let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
+        time_ms.or(carried).unwrap_or(0)
+    }
+
+    /// Creates the files of a cluster whose only member is this node, from the entry `index` on.
+    fn found(
+        &self,
+        new: Arc<dyn Disk>,
+        address: &str,
+        index: u64,
+    ) -> Result<(Storage, LoggedConfiguration), StorageError> {
         let lineage = Configuration::lineage_made_anew(new.unique_id());
         let (mut storage, _) = Storage::open(new, &self.identity, self.options.clone())?;
         let folder = storage.own_folder();
@@ -309,7 +343,7 @@ impl Survivor {
             role: MemberRole::Voter,
         };
         let configuration = LoggedConfiguration {
-            index: self.last.index,
+            index,
             configuration: Configuration::of(lineage, vec![member], Vec::new()),
         };
         storage.address_book()?.write(&configuration)?;
@@ -323,20 +357,96 @@ impl Survivor {
             entries: Vec::new(),
             restart: None,
         })?;
-        let time_ms = self.entries.last().map(|entry| entry.time_ms);
-        let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
-        let writer = storage.snapshots().create(SnapshotMeta {
-            last: self.last,
-            time_ms: time_ms.or(carried).unwrap_or(0),
-            configuration,
-        })?;
-        let mut writer = OriginWriter::new(writer, self.last);
-        let written = write_state(&mut writer).and_then(|()| writer.flush());
-        written.map_err(|error| match error.downcast() {
-            Ok(error) => error,
-            Err(error) => at(&path, "write the state to")(error),
-        })?;
-        let writer = writer.finish(&storage.folder, &storage.owner)?;
-        Ok((folder, writer.finish()?))
+        Ok((storage, configuration))
+    }
+}
+
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+impl Survivor {
+    /// As [`recover`](Self::recover), but leaves the execution of the log to the node. Returns
+    /// where the old files are, and the id of the new directory.
+    pub(crate) fn recover_unexecuted(
+        &self,
+        address: &str,
+    ) -> Result<(PathBuf, FolderId), StorageError> {
+        self.place.replace(Purpose::Recovering, |new| {
+            let path = new.folder().to_path_buf();
+            let base = self.snapshot.as_ref().map(|info| info.meta.last);
+            let (mut storage, members) = self.found(new, address, base.map_or(1, |it| it.index))?;
+            if let Some(mut reader) = self.open_snapshot()? {
+                let mut writer = storage.snapshots().create(SnapshotMeta {
+                    configuration: members.clone(),
+                    ..reader.info().meta.clone()
+                })?;
+                io::copy(&mut reader, &mut writer)
+                    .map_err(|error| error.downcast().unwrap_or_else(at(&path, "write to")))?;
+                writer.finish()?;
+            }
+            let last = self.copy_log(&mut storage, &members)?;
+            // No other founder shares this origin, so the lineage can stand for the state.
+            let mut origin = OriginWriter::new(io::sink(), last);
+            let lineage = members.configuration.lineage().to_le_bytes();
+            origin.write_all(&lineage).map_err(at(&path, "write to"))?;
+            origin.finish(&storage.folder, &storage.owner)?;
+            Ok(storage.own_folder())
+        })
+    }
+
+    /// Copies the entries after the snapshot. Their indexes and times stay, because commands
+    /// depend on them. Without a snapshot, `members` replaces the first leader's no-op. Returns the
+    /// last entry of the new log.
+    fn copy_log(
+        &self,
+        storage: &mut Storage,
+        members: &LoggedConfiguration,
+    ) -> Result<EntryId, StorageError> {
+        let mut write = Write {
+            id: 0,
+            hard_state: None,
+            entries: Vec::new(),
+            restart: self.snapshot.as_ref().map(|info| info.meta.last),
+        };
+        storage.write(&write)?;
+        write.restart = None;
+        let mut bytes = 0;
+        self.visit_entries(|entry| {
+            let is_first = entry.id.index == members.index;
+            let payload = match &entry.payload {
+                Payload::Command(_) if is_first => {
+                    return Err(StorageError::Unusable {
+                        path: self.place.path(),
+                        problem: "its log begins with a command".into(),
+                        advice: "Call raftkv::node::offline::recover in the program that wrote it",
+                    });
+                }
+                Payload::Command(command) => {
+                    bytes += command.len();
+                    Payload::Command(command.clone())
+                }
+                _ if is_first => Payload::Configuration(Box::new(members.configuration.clone())),
+                // An old configuration would bring the lost members back.
+                Payload::Configuration(_) | Payload::Empty => Payload::Empty,
+            };
+            write.entries.push(Entry { payload, ..*entry });
+            bytes += size_of::<Entry>();
+            if bytes >= RECORD_BYTES {
+                storage.write(&write)?;
+                write.entries.clear();
+                bytes = 0;
+            }
+            Ok(())
+        })??;
+        // A client of the old cluster notices the new lineage only in a member list with a higher
+        // index than its own, so the log ends with the members again.
+        let id = EntryId {
+            index: self.last.index + 1,
+            ..self.last
+        };
+        write.entries.push(Entry {
+            id,
+            time_ms: self.time_ms(),
+            payload: Payload::Configuration(Box::new(members.configuration.clone())),
+        });
+        storage.write(&write).map(|()| id)
     }
 }

@@ -83,6 +83,46 @@ fn a_survivor_reports_its_state_and_becomes_a_single_node_cluster() {
 }
 
 #[test]
+fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
+    use crate::raft::{Configuration, Entry, Payload, Write};
+    let disk = lived();
+    let (mut storage, old) = open(&of(&disk, NAME));
+    let lost = Member {
+        id: 2,
+        folder: Some(22),
+        address: ADDRESS.into(),
+        role: MemberRole::Voter,
+    };
+    let entry = Entry {
+        id: id(4, 9),
+        time_ms: 90,
+        payload: Payload::Configuration(Box::new(Configuration::of(1, vec![lost], Vec::new()))),
+    };
+    let write = Write {
+        id: 1,
+        hard_state: None,
+        entries: vec![entry],
+        restart: None,
+    };
+    storage.write(&write).unwrap();
+    drop(storage);
+    let (_, folder) = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
+
+    let disk = disk.crash();
+    let members = find(&disk).unwrap().members().unwrap().configuration;
+    let voters: Vec<_> = members.voters().map(|it| it.folder).collect();
+    assert_eq!(voters, [Some(folder)]);
+    let (storage, new) = open(&of(&disk, NAME));
+    assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
+    assert_eq!(
+        new.entries[3].payload,
+        Payload::Empty,
+        "the lost members are back"
+    );
+    assert_eq!(storage.origin().unwrap().index, 10);
+}
+
+#[test]
 fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
     let disk = lived();
     let former = number(&of(&disk, NAME)).expect("it is sound");

@@ -1,0 +1,237 @@
+//! Recovery, backup and restore of a data directory, without a quorum.
+//!
+//! `kvnode` does the same for the store. `docs/operate/embedded.md` has the procedures.
+//!
+//! ```no_run
+//! use raftkv::node::offline::{self, Options};
+//! # let machine = raftkv::kv::Kv::new(Default::default());
+//!
+//! // `machine` is the empty state machine that the program passes to `Node::start`.
+//! offline::back_up("data/3", "last.backup", machine, &Options::default())?;
+//! # Ok::<(), offline::Error>(())
+//! ```
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{Config, parse_members};
+use crate::machine::{At, StateMachine};
+use crate::raft::{Configuration, Entry, Index, Payload};
+use crate::storage::{self, Identity, Quarantined, ReadOnlyDisk, SnapshotInfo, SnapshotReader};
+use crate::storage::{StorageError, StoredState, Survivor};
+
+/// The settings of [`recover`] and [`back_up`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Leaves out the log entry with this index and all later ones.
+    pub before_index: Option<Index>,
+    /// The advertised `host:port` of a recovered node. By default it is taken from the log.
+    pub address: Option<String>,
+    /// Uses a directory that may lack acknowledged writes, instead of failing with
+    /// [`Error::Incomplete`].
+    pub allows_incomplete: bool,
+}
+
+/// Why a recovery, a backup or a restore failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A file or directory cannot be used.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The settings are invalid, or the directory belongs to another state machine.
+    #[error("{0}")]
+    Config(String),
+    /// The state machine cannot restore the snapshot.
+    #[error("cannot load the snapshot: {0}. Use the version of the program that wrote it")]
+    Snapshot(std::io::Error),
+    /// The state machine cannot execute a logged command.
+    #[error(
+        "entry {index} cannot be executed: {reason}. Use the version of the program that wrote it, \
+         or leave out this entry and all later ones with --before-index {index} \
+         (Options::before_index)"
+    )]
+    #[non_exhaustive]
+    Entry {
+        /// The log index of the command.
+        index: Index,
+        /// Why the state machine refuses the command.
+        reason: String,
+    },
+    /// The directory is damaged or quarantined.
+    #[error(
+        "the data directory may lack acknowledged writes: {0}. Use that of another node, or set \
+         Options::allows_incomplete"
+    )]
+    Incomplete(String),
+}
+
+/// Forces a one-node cluster from the data directory of a stopped node, after the permanent loss of
+/// a majority. Returns the index of the last entry that it keeps.
+///
+/// Writes that only the lost nodes had are lost, and old nodes that come back form a separate
+/// cluster. So call this on an operator's order, never at each start. The old files are kept in
+/// `DIR.before-recover`. After a crash, repeat the call.
+///
+/// # Errors
+/// Any [`Error`]. The directory is unchanged, or a repetition finishes the recovery.
+pub fn recover<S: StateMachine>(
+    data: impl AsRef<Path>,
+    machine: S,
+    options: &Options,
+) -> Result<Index, Error> {
+    let was_interrupted = storage::finish_recovery(data.as_ref())?;
+    let mut survivor = Survivor::find_abridged(data.as_ref(), 0)?;
+    check_machine(survivor.identity(), &machine)?;
+    if !was_interrupted {
+        check_complete(&[], survivor.quarantined(), options)?;
+        let address = address_of(&survivor, options.address.as_deref())?;
+        if let Some(index) = options.before_index {
+            survivor.stop_before(index)?;
+        }
+        let state = state_of(&survivor, machine)?;
+        survivor.recover(&address, |out| S::write_snapshot(&state, out))?;
+    }
+    Ok(survivor.last().index)
+}
+
+/// Writes every command in a data directory to a new backup file, whether or not the node runs.
+/// Returns the index of the last entry in the backup.
+///
+/// # Errors
+/// Any [`Error`]. No file is left.
+pub fn back_up<S: StateMachine>(
+    data: impl AsRef<Path>,
+    file: impl AsRef<Path>,
+    machine: S,
+    options: &Options,
+) -> Result<Index, Error> {
+    storage::check_target(file.as_ref())?;
+    let mut stored = read(data.as_ref())?;
+    check_machine(stored.identity(), &machine)?;
+    check_complete(stored.damage(), stored.quarantined(), options)?;
+    if let Some(index) = options.before_index {
+        stored.stop_before(index)?;
+    }
+    let written = write_backup(&mut stored, file.as_ref(), machine)?;
+    Ok(written.meta.last.index)
+}
+
+/// Creates the data directory of a new cluster's founder from a backup. Restore every node of
+/// [`Config::members`] from the same file before starting any. Returns the backup's last index.
+///
+/// # Errors
+/// Any [`Error`], for example if the directory is not empty.
+pub fn restore(file: impl AsRef<Path>, config: &Config) -> Result<Index, Error> {
+    let id = config.id;
+    if !config.members.contains_key(&id) {
+        return Err(Error::Config(format!(
+            "Config::members lacks node {id}: list all founders of the restored cluster there"
+        )));
+    }
+    config.raft(0).map_err(|it| Error::Config(it.to_string()))?;
+    let founders = Configuration::founding(config.members.clone());
+    let restored = storage::restore(file.as_ref(), &config.data, &config.cluster, id, founders)?;
+    Ok(restored.meta.last.index)
+}
+
+fn check_machine(found: &Identity, machine: &impl StateMachine) -> Result<(), Error> {
+    let given = machine.identity();
+    if found.machine == given {
+        return Ok(());
+    }
+    Err(Error::Config(format!(
+        "the data directory holds {:?}, not {given:?}: pass the state machine that ran on it",
+        found.machine
+    )))
+}
+
+fn check_complete(
+    damage: &[String],
+    quarantined: Option<&Quarantined>,
+    options: &Options,
+) -> Result<(), Error> {
+    let mut problems = damage.to_vec();
+    problems.extend(quarantined.map(|it| format!("it is quarantined ({it})")));
+    if problems.is_empty() || options.allows_incomplete {
+        return Ok(());
+    }
+    Err(Error::Incomplete(problems.join("; ")))
+}
+
+/// Reads a data directory for a backup.
+pub(crate) fn read(data: &Path) -> Result<StoredState, StorageError> {
+    // A running node soon removes a short log, so only a long one is read a second time.
+    const LOG_MEMORY: usize = 128 << 20;
+    StoredState::read_abridged(Arc::new(ReadOnlyDisk::new(data)), LOG_MEMORY)
+}
+
+/// Executes the stored log, and writes the resulting state to `file`.
+pub(crate) fn write_backup<S: StateMachine>(
+    stored: &mut StoredState,
+    file: &Path,
+    empty: S,
+) -> Result<SnapshotInfo, Error> {
+    let mut state = load(empty, stored.take_snapshot())?;
+    stored.visit_entries(executor(&mut state))??;
+    Ok(stored.back_up(file, |out| S::write_snapshot(&state.snapshot(), out))?)
+}
+
+/// The state after a survivor's last entry.
+pub(crate) fn state_of<S: StateMachine>(
+    survivor: &Survivor,
+    empty: S,
+) -> Result<S::Snapshot, Error> {
+    let mut state = load(empty, survivor.open_snapshot()?)?;
+    survivor.visit_entries(executor(&mut state))??;
+    Ok(state.snapshot())
+}
+
+/// The advertised address of a recovered node: the given one, or else the one in its log.
+pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<String, Error> {
+    const SETTING: &str = "--address (Options::address)";
+    let id = survivor.identity().node;
+    let address = match given {
+        Some(given) => parse_members(&format!("{id}={given}"))
+            .map_err(|message| Error::Config(format!("{SETTING}: {message}")))?
+            .remove(&id),
+        None => survivor
+            .members()
+            .and_then(|it| Some(it.configuration.contact(id)?.address.clone())),
+    };
+    address.filter(|it| !it.is_empty()).ok_or_else(|| {
+        Error::Config(format!(
+            "the directory has no address for node {id}: set one with {SETTING}"
+        ))
+    })
+}
+
+/// The state that a snapshot holds, or the empty one.
+pub(crate) fn load<S: StateMachine>(
+    empty: S,
+    snapshot: Option<SnapshotReader>,
+) -> Result<S, Error> {
+    match snapshot {
+        Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
+            error
+                .downcast()
+                .map_or_else(Error::Snapshot, Error::Storage)
+        }),
+        None => Ok(empty),
+    }
+}
+
+/// A function that applies the next entry to `state`.
+pub(crate) fn executor<S: StateMachine>(state: &mut S) -> impl FnMut(&Entry) -> Result<(), Error> {
+    let gate = state.gate();
+    move |entry| {
+        if let Payload::Command(command) = &entry.payload {
+            let index = entry.id.index;
+            let time_ms = entry.time_ms;
+            gate(command).map_err(|reason| Error::Entry { index, reason })?;
+            state.apply(At { index, time_ms }, command);
+        }
+        Ok(())
+    }
+}
