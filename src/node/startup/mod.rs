@@ -109,7 +109,15 @@ impl Node {
         max_clients: usize,
         open_disk: impl FnMut(&Path) -> Result<Arc<dyn Disk>, StorageError>,
     ) -> Result<Handle<S>, StartError> {
-        Self::start_serving(config, machine, max_clients, None, open_disk)
+        log::info!(
+            "messages may name options of kvnode, such as --join for Config::join: see \
+             docs/operate/embedded.md"
+        );
+        let mut started = Self::start_serving(config, machine, max_clients, None, open_disk);
+        if let Err(StartError::Config(message)) = &mut started {
+            crate::health::settings::explain(message);
+        }
+        started
     }
 
     /// Like [`start_for_clients`](Self::start_for_clients), with further front ends.

@@ -65,7 +65,9 @@ impl Contents {
 fn read(file: &Path) -> io::Result<Kv> {
     let (machine, mut state) = open_backup(file).map_err(io::Error::other)?;
     let store = Kv::of_identity(&machine).ok_or_else(|| {
-        io::Error::other(format!("it belongs to another state machine, {machine:?}"))
+        io::Error::other(format!(
+            "it belongs to another state machine, {machine:?}, and has no keys. Use kvnode restore"
+        ))
     })?;
     let mut store = store.restore(&mut state)?;
     // Upgrade an older backup as a cluster would, so that its keys have versions and revisions.

@@ -132,6 +132,15 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         }
         _ => {}
     }
+    // An embedded node of any version counts sessions, but no keys.
+    if report
+        .statuses()
+        .any(|it| it.gauge("sessions").is_some() && it.gauge("keys").is_none())
+    {
+        for finding in &mut findings {
+            crate::health::settings::explain(&mut finding.advice);
+        }
+    }
     Ok(Findings(findings, window))
 }
 
