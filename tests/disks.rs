@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use raftkv::client::{Clerk, Error, Options};
-use raftkv::kv::{Kv, Limits};
-use raftkv::machine::StateMachine;
+use raftkv::kv::Kv;
 use raftkv::node::{Handle, Timing};
 use raftkv::raft::NodeId;
 use raftkv::storage::{Disk, SimDisk};
 use raftkv::testkit::{Access, Cluster, HookedDisk};
 use raftkv::wire::client::Ask;
 
+use crate::common::subject::{Client, Subject, on_store_and_bank};
 use crate::common::{PATIENCE, STEADY, hasten_first_election, steady, wait_until};
 
 /// The value of a put: so large that some tens of them fill what a disk has left.
@@ -30,11 +30,14 @@ const FIRST: usize = 30;
 const CAPACITY: u64 = 5_300_000;
 
 /// A client that gives up after a while.
-fn clerk_for(cluster: &Cluster, deadline: Duration) -> Clerk {
-    cluster.clerk_with(Options {
+fn clerk_for<S: Subject>(cluster: &Cluster<S>, deadline: Duration) -> Client {
+    let options = Options {
         deadline,
         ..Options::default()
-    })
+    };
+    let servers = cluster.ids().map(raftkv::testkit::address);
+    let clerk = Clerk::over(cluster.transport(), servers, options);
+    Client::new(clerk.unwrap(), S::IS_BANK)
 }
 
 /// The disk has no more space than so many bytes.
@@ -45,11 +48,11 @@ fn leave(disk: &SimDisk, bytes: u64) {
     disk.set_capacity(Some(used + bytes));
 }
 
-fn no_space(node: &Handle<Kv>) -> Option<String> {
+fn no_space<S: Subject>(node: &Handle<S>) -> Option<String> {
     node.status().disk.no_space
 }
 
-fn put_first(clerk: &Clerk) {
+fn put_first(clerk: &Client) {
     for number in 0..FIRST {
         clerk
             .put(format!("first-{number}"), VALUE)
@@ -57,14 +60,13 @@ fn put_first(clerk: &Clerk) {
     }
 }
 
-#[test]
-fn a_leader_with_a_full_disk_is_replaced_without_client_errors() {
-    let cluster = Cluster::of_stores(3);
+fn a_leader_with_a_full_disk_is_replaced_without_client_errors<S: Subject>() {
+    let cluster = Cluster::start(3, S::empty);
     let clerk = clerk_for(&cluster, PATIENCE);
     put_first(&clerk);
     let full = cluster.wait_for_leader();
     leave(&cluster.disk(full), 100_000);
-    let is_full = |cluster: &Cluster| no_space(&cluster.node(full)).is_some();
+    let is_full = |cluster: &Cluster<S>| no_space(&cluster.node(full)).is_some();
     for number in 0..200 {
         clerk
             .put(format!("more-{number}"), VALUE)
@@ -91,7 +93,7 @@ fn a_leader_with_a_full_disk_is_replaced_without_client_errors() {
     assert_ne!(cluster.leader(), Some(full));
 
     cluster.disk(full).set_capacity(None);
-    let is_over = |cluster: &Cluster| !is_full(cluster);
+    let is_over = |cluster: &Cluster<S>| !is_full(cluster);
     assert!(
         cluster.wait_until(PATIENCE, is_over),
         "{:?}",
@@ -99,10 +101,10 @@ fn a_leader_with_a_full_disk_is_replaced_without_client_errors() {
     );
     cluster.wait_for_agreement();
 }
+on_store_and_bank!(a_leader_with_a_full_disk_is_replaced_without_client_errors);
 
-#[test]
-fn with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason() {
-    let cluster = Cluster::of_stores(3);
+fn with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason<S: Subject>() {
+    let cluster = Cluster::start(3, S::empty);
     let clerk = clerk_for(&cluster, PATIENCE);
     put_first(&clerk);
     for id in cluster.ids() {
@@ -152,10 +154,11 @@ fn with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason() {
         .expect("there is space, and nobody had to say so");
     cluster.wait_for_agreement();
 }
+on_store_and_bank!(with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason);
 
 /// One node whose disk reports its free space, if it has a capacity.
-fn with_reported_space(capacity: Option<u64>) -> Cluster {
-    let cluster = Cluster::of_stores(1);
+fn with_reported_space<S: Subject>(capacity: Option<u64>) -> Cluster<S> {
+    let cluster = Cluster::start(1, S::empty);
     cluster.wait_for_leader();
     cluster.crash(1);
     cluster.disk(1).set_capacity(capacity);
@@ -164,9 +167,8 @@ fn with_reported_space(capacity: Option<u64>) -> Cluster {
     cluster
 }
 
-#[test]
-fn a_node_that_restarts_on_a_full_disk_uses_the_rest_of_its_segment_and_serves_reads() {
-    let cluster = with_reported_space(None);
+fn a_node_that_restarts_on_a_full_disk_uses_the_rest_of_its_segment_and_serves_reads<S: Subject>() {
+    let cluster = with_reported_space::<S>(None);
     let clerk = clerk_for(&cluster, PATIENCE);
     // More than the smallest segment holds, which is the size that the restart will choose.
     for number in 0..15 {
@@ -178,10 +180,13 @@ fn a_node_that_restarts_on_a_full_disk_uses_the_rest_of_its_segment_and_serves_r
     let got = clerk.get("key-0").expect("no reads on a full disk");
     assert_eq!(got.as_deref(), Some(&VALUE[..]));
 }
+on_store_and_bank!(
+    a_node_that_restarts_on_a_full_disk_uses_the_rest_of_its_segment_and_serves_reads
+);
 
 #[test]
 fn the_disk_reserve_leaves_room_for_snapshots_in_a_row() {
-    let cluster = with_reported_space(Some(16 << 20));
+    let cluster = with_reported_space::<Kv>(Some(16 << 20));
     let clerk = clerk_for(&cluster, PATIENCE);
     // Values that do not compress.
     let hasher = RandomState::new();
@@ -194,7 +199,7 @@ fn the_disk_reserve_leaves_room_for_snapshots_in_a_row() {
     assert!(refusal.is_store_full(), "the reserve is used: {refusal}");
     let node = cluster.node(1);
     for number in 0..3 {
-        assert!(clerk.delete(format!("key-{number}")).unwrap());
+        assert!(clerk.clerk().delete(format!("key-{number}")).unwrap());
         let applied = node.status().applied;
         let is_taken = cluster.wait_until(PATIENCE, |_| {
             let is_taken = node.status().snapshot_index >= applied;
@@ -238,12 +243,12 @@ impl Drop for Release {
 }
 
 /// A cluster of three whose disks a test can let hang.
-fn with_hanging_disks(election: Duration) -> (Cluster, Release) {
+fn with_hanging_disks<S: Subject>(election: Duration) -> (Cluster<S>, Release) {
     let hanging = Arc::<Hanging>::default();
     let release = Release(hanging.clone());
     let cluster = Cluster::start_on(
         3,
-        || Kv::new(Limits::default()),
+        S::empty,
         |config| config.timing.election = election,
         move |id, disk| {
             let hanging = hanging.clone();
@@ -258,9 +263,8 @@ fn with_hanging_disks(election: Duration) -> (Cluster, Release) {
     (cluster, release)
 }
 
-#[test]
-fn a_leader_with_a_hung_disk_is_replaced_and_no_client_waits_for_it() {
-    let (cluster, release) = with_hanging_disks(Timing::default().election);
+fn a_leader_with_a_hung_disk_is_replaced_and_no_client_waits_for_it<S: Subject>() {
+    let (cluster, release) = with_hanging_disks::<S>(Timing::default().election);
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "before").expect("all is well");
     let hung = cluster.wait_for_leader();
@@ -296,19 +300,19 @@ fn a_leader_with_a_hung_disk_is_replaced_and_no_client_waits_for_it() {
 
     release.0.set(&[]);
     cluster.wait_for_agreement();
-    let is_well = |cluster: &Cluster| cluster.node(hung).status().disk.write_ms == 0;
+    let is_well = |cluster: &Cluster<S>| cluster.node(hung).status().disk.write_ms == 0;
     assert!(cluster.wait_until(PATIENCE, is_well));
 }
+on_store_and_bank!(a_leader_with_a_hung_disk_is_replaced_and_no_client_waits_for_it);
 
-#[test]
-fn a_hung_follower_disk_slows_no_client_and_shows_in_the_status() {
-    let (cluster, release) = with_hanging_disks(STEADY);
+fn a_hung_follower_disk_slows_no_client_and_shows_in_the_status<S: Subject>() {
+    let (cluster, release) = with_hanging_disks::<S>(STEADY);
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "before").expect("all is well");
     let leader = cluster.wait_for_leader();
     let hung = leader % 3 + 1;
     release.0.set(&[hung]);
-    let shows = |cluster: &Cluster| cluster.node(hung).status().disk.write_ms > 500;
+    let shows = |cluster: &Cluster<S>| cluster.node(hung).status().disk.write_ms > 500;
     // The disk never returns, so a put that waited for it would fail. The latency of each put is
     // checked in `verify/tests/virtual/availability.rs`.
     wait_until("the status does not show it", || {
@@ -319,10 +323,10 @@ fn a_hung_follower_disk_slows_no_client_and_shows_in_the_status() {
     });
     assert_eq!(cluster.leader(), Some(leader));
 }
+on_store_and_bank!(a_hung_follower_disk_slows_no_client_and_shows_in_the_status);
 
-#[test]
-fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads() {
-    let (cluster, release) = with_hanging_disks(STEADY);
+fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads<S: Subject>() {
+    let (cluster, release) = with_hanging_disks::<S>(STEADY);
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "before").expect("all is well");
     let leader = cluster.wait_for_leader();
@@ -342,21 +346,20 @@ fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads() {
         .expect_err("one disk is no majority");
     // A write counts as stalled after four election timeouts.
     let long_ms = 5 * STEADY.as_millis() as u64;
-    let hangs = |cluster: &Cluster| cluster.node(leader).status().disk.write_ms > long_ms;
+    let hangs = |cluster: &Cluster<S>| cluster.node(leader).status().disk.write_ms > long_ms;
     assert!(cluster.wait_until(PATIENCE, hangs));
     let status = cluster.node(leader).status();
     assert_eq!((cluster.leader(), status.term), (Some(leader), term));
     let got = clerk.get("key").expect("reads need no disk");
     assert_eq!(got.as_deref(), Some(&b"before"[..]));
 }
+on_store_and_bank!(with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads);
 
 /// A cluster whose nodes read all of their files within two seconds.
-fn verified_often(size: u64) -> Cluster {
-    Cluster::start_with(
-        size,
-        || Kv::new(Limits::default()),
-        |config| config.scrub = Some(Duration::from_secs(2)),
-    )
+fn verified_often<S: Subject>(size: u64) -> Cluster<S> {
+    Cluster::start_with(size, S::empty, |config| {
+        config.scrub = Some(Duration::from_secs(2))
+    })
 }
 
 /// The only segment of the log, as no test here writes so much that there are more.
@@ -364,13 +367,12 @@ const SEGMENT: &str = "log-00000000000000000001";
 /// A byte of its first record.
 const IN_A_RECORD: usize = 4096 + 40;
 
-fn damage(cluster: &Cluster, id: NodeId) -> Option<String> {
+fn damage<S: Subject>(cluster: &Cluster<S>, id: NodeId) -> Option<String> {
     cluster.node(id).status().disk.damage
 }
 
-#[test]
-fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads() {
-    let cluster = verified_often(3);
+fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads<S: Subject>() {
+    let cluster = verified_often::<S>(3);
     let clerk = clerk_for(&cluster, PATIENCE);
     for number in 0..20 {
         clerk
@@ -378,7 +380,7 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads() {
             .expect("all is well");
     }
     let rotten = cluster.wait_for_leader();
-    let passes = |cluster: &Cluster| cluster.node(rotten).status().disk.verified_times;
+    let passes = |cluster: &Cluster<S>| cluster.node(rotten).status().disk.verified_times;
     assert!(cluster.wait_until(PATIENCE, |cluster| passes(cluster) > 0));
     assert_eq!(damage(&cluster, rotten), None);
     cluster.disk(rotten).flip_bit(SEGMENT, IN_A_RECORD, 3);
@@ -416,10 +418,10 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads() {
         assert_eq!(got.as_deref(), Some(&b"v"[..]), "{number}");
     }
 }
+on_store_and_bank!(a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads);
 
-#[test]
-fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes() {
-    let cluster = verified_often(1);
+fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes<S: Subject>() {
+    let cluster = verified_often::<S>(1);
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", VALUE).expect("all is well");
     let node = cluster.node(1);
@@ -429,7 +431,7 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes() {
             .then_some(())
     });
     assert!(node.take_snapshot());
-    let taken = |cluster: &Cluster| cluster.node(1).status().snapshot_index > 0;
+    let taken = |cluster: &Cluster<S>| cluster.node(1).status().snapshot_index > 0;
     assert!(cluster.wait_until(PATIENCE, taken));
     let index = node.status().snapshot_index;
     let disk = cluster.disk(1);
@@ -442,7 +444,7 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes() {
     disk.flip_bit(&name, 5000, 1);
     let aside = cluster.wait_for("the damage", |_| named(".damaged"));
     assert_eq!(aside, format!("{name}.damaged"));
-    let is_repaired = |cluster: &Cluster| damage(cluster, 1).is_none();
+    let is_repaired = |cluster: &Cluster<S>| damage(cluster, 1).is_none();
     assert!(
         cluster.wait_until(PATIENCE, is_repaired),
         "{:?}",
@@ -460,25 +462,20 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes() {
     let got = clerk.get("key").expect("all is well");
     assert_eq!(got.as_deref(), Some(&VALUE[..]));
 }
+on_store_and_bank!(a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes);
 
 const HOUR_MS: u64 = 3_600_000;
 
-#[test]
-fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing() {
+fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing<S: Subject>() {
     let noon = 500_000 * HOUR_MS;
     let clocks: Vec<Arc<AtomicU64>> = (0..3).map(|_| Arc::new(noon.into())).collect();
     let hands = clocks.clone();
-    let cluster = Cluster::start_on(
-        3,
-        || Kv::new(Limits::default()),
-        steady,
-        move |id, disk| {
-            let clock = clocks[id as usize - 1].clone();
-            Arc::new(HookedDisk::with_clock(disk, move || {
-                clock.load(Ordering::SeqCst)
-            }))
-        },
-    );
+    let cluster = Cluster::start_on(3, S::empty, steady, move |id, disk| {
+        let clock = clocks[id as usize - 1].clone();
+        Arc::new(HookedDisk::with_clock(disk, move || {
+            clock.load(Ordering::SeqCst)
+        }))
+    });
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "0").expect("all is well");
     let leader = cluster.wait_for_leader();
@@ -496,7 +493,7 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing() {
         let got = clerk.get("key").expect("nothing has happened");
         assert_eq!(got.as_deref(), Some(value.as_bytes()));
         // One session, or a new one would be refused what the old one has in doubt.
-        assert_eq!(clerk.stats().sessions, 1, "the session has expired");
+        assert_eq!(clerk.clerk().stats().sessions, 1, "the session has expired");
         for id in cluster.ids() {
             let status = cluster.node(id).status();
             assert_eq!((status.term, status.leader), (term, Some(leader)));
@@ -510,7 +507,7 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing() {
             cluster.node(id).take_snapshot();
         }
     }
-    let snapshots = |cluster: &Cluster| {
+    let snapshots = |cluster: &Cluster<S>| {
         let mut statuses = cluster.ids().map(|id| cluster.node(id).status());
         statuses.all(|status| status.snapshot_index > 0)
     };
@@ -524,3 +521,4 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing() {
     assert_eq!(cluster.node(restarted).status().snapshot_age_ms, 0);
     assert_eq!(cluster.node(leader).status().term, term);
 }
+on_store_and_bank!(clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing);

@@ -14,6 +14,7 @@ pub mod native;
 mod nodes;
 pub mod processes;
 pub mod resp;
+pub mod subject;
 pub mod tls;
 mod users;
 

@@ -15,9 +15,13 @@ use raftkv::wire::members::MembersReport;
 use tempfile::TempDir;
 
 use super::native::{Raw, clerk_at};
+use super::subject::{BANK_SCRIPT, Client, Subject};
 use super::{PATIENCE, STEADY, raise_file_limit, resp, wait_for, wait_until};
 
-pub struct Cluster(ProcessCluster);
+pub struct Cluster {
+    processes: ProcessCluster,
+    is_bank: bool,
+}
 
 pub fn kvnode() -> Command {
     program(env!("CARGO_BIN_EXE_kvnode"))
@@ -58,7 +62,51 @@ impl Cluster {
     pub fn not_started(size: u64) -> Self {
         raise_file_limit();
         let (kvnode, folder) = (env!("CARGO_BIN_EXE_kvnode"), TempDir::new().unwrap());
-        Self(ProcessCluster::new(kvnode, folder, size).unwrap())
+        Self {
+            processes: ProcessCluster::new(kvnode, folder, size).unwrap(),
+            is_bank: false,
+        }
+    }
+
+    /// As [`not_started`](Self::not_started), for the store or the bank.
+    pub fn prepare<S: Subject>(size: u64) -> Self {
+        let mut cluster = Self::not_started(size);
+        cluster.is_bank = S::IS_BANK;
+        (1..=size).for_each(|id| cluster.choose_program(id));
+        cluster
+    }
+
+    /// As [`start_with`](Self::start_with) and [`settle`](Self::settle), for the store or the bank.
+    pub fn of<S: Subject>(size: u64, options: &[&str]) -> Self {
+        let mut cluster = Self::prepare::<S>(size);
+        (1..=size).for_each(|id| cluster.give(id, options));
+        cluster.restart(1..=size).unwrap();
+        cluster.settle();
+        cluster
+    }
+
+    /// Starts a node on an empty directory, and waits until it has joined through `by` and votes.
+    pub fn join_voter(&mut self, id: NodeId, by: NodeId) {
+        self.lay_out_joiner(id, &[by]).unwrap();
+        self.choose_program(id);
+        self.restart([id]).unwrap();
+        self.await_members(id, |now| now.voters().any(|it| it.id == id));
+    }
+
+    fn choose_program(&mut self, id: NodeId) {
+        if self.is_bank {
+            let program = std::env::current_exe().unwrap();
+            self.run_under(id, &["sh", "-c", BANK_SCRIPT, program.to_str().unwrap()]);
+        }
+    }
+
+    /// As [`clerk`](Self::clerk), for the store or the bank.
+    pub fn client(&self) -> Client {
+        self.client_over(self.clerk())
+    }
+
+    pub fn client_over(&self, clerk: Clerk) -> Client {
+        Client::new(clerk, self.is_bank)
     }
 
     /// A client that is as patient as the tests.
@@ -73,10 +121,11 @@ impl Cluster {
 
     /// The leader, once there is one that a quorum confirms.
     pub fn leader(&self) -> NodeId {
-        let clerk = self.clerk();
+        let client = self.client();
+        let clerk = client.clerk();
         // A status request has only one attempt.
         let status = wait_for(|| {
-            clerk.get("any").unwrap();
+            client.get("any").unwrap();
             clerk.status_of(&clerk.leader().unwrap())
         });
         status.id
@@ -272,13 +321,13 @@ impl Deref for Cluster {
     type Target = ProcessCluster;
 
     fn deref(&self) -> &ProcessCluster {
-        &self.0
+        &self.processes
     }
 }
 
 impl DerefMut for Cluster {
     fn deref_mut(&mut self) -> &mut ProcessCluster {
-        &mut self.0
+        &mut self.processes
     }
 }
 

@@ -1,4 +1,4 @@
-//! `kvcli` and `kvnode restore` administer the nodes of an embedding program.
+//! `kvcli` and `kvnode` administer the nodes of an embedding program.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,12 +6,14 @@ use std::process::Command;
 
 use raftkv::embed::{Client, Machine, State};
 use raftkv::machine::At;
+use raftkv::node::offline::{self, Options};
 use raftkv::node::{Config, Handle, Node};
 use raftkv::testkit::free_addresses;
 use raftkv::tls::{Credentials, Settings};
 
 use crate::common::PATIENCE;
-use crate::common::processes::{kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
+use crate::common::subject::{Bank, BankMachine, serve_bank_if_asked};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -107,4 +109,190 @@ fn an_embedded_node_admits_only_clients_with_a_certificate() {
     assert_eq!(increment(Some("admin"), PATIENCE), Ok(1));
     assert!(increment(None, std::time::Duration::from_millis(500)).is_err());
     assert_eq!(increment(Some("admin"), PATIENCE), Ok(2));
+}
+
+fn deposit(bank: &Client<Bank>) -> u64 {
+    bank.apply(&("ann".into(), "rent".into())).unwrap()
+}
+
+fn balance(cluster: &Cluster) -> u64 {
+    let bank = Client::<Bank>::from(cluster.clerk());
+    bank.query(&"ann".into()).unwrap().unwrap().balance
+}
+
+fn lead(cluster: &Cluster, id: u64) {
+    cluster.await_that("the node leads", || {
+        let _ = cluster.clerk().transfer(Some(id));
+        cluster.leader() == id
+    });
+}
+
+/// A bank with 21 deposits, of which a snapshot of node 1 has the first `in_snapshot`.
+fn used_bank(size: u64, in_snapshot: u64) -> Cluster {
+    let cluster = Cluster::of::<BankMachine>(size, &[]);
+    let bank = Client::from(cluster.clerk());
+    for count in 1..=21 {
+        assert_eq!(deposit(&bank), count);
+        if count == in_snapshot {
+            assert!(cluster.run(&["snapshot", "1"]).status.success());
+        }
+    }
+    // A new leader's own disk has the log of earlier terms.
+    lead(&cluster, size);
+    lead(&cluster, 1);
+    cluster
+}
+
+/// Starts the recovered node 1, and checks that nodes which join it get the deposits.
+fn assert_recovered(cluster: &mut Cluster) {
+    cluster.restart([1]).unwrap();
+    assert_eq!(deposit(&cluster.clerk().into()), 22);
+    cluster.join_voter(2, 1);
+    cluster.join_voter(3, 1);
+    cluster.kill([1]).unwrap();
+    assert_eq!(balance(cluster), 22);
+    cluster.restart([1]).unwrap();
+    lead(cluster, 1);
+    assert_eq!(balance(cluster), 22);
+}
+
+#[test]
+fn the_advice_for_a_lost_majority_works() {
+    serve_bank_if_asked();
+    let mut cluster = used_bank(3, 0);
+    cluster.kill([2, 3]).unwrap();
+    crate::common::wait_for(|| {
+        let said = cluster.doctor();
+        let is_advised = said.contains("recover") && said.contains("Config::join");
+        is_advised.then_some(()).ok_or(said)
+    });
+    cluster.kill([1]).unwrap();
+    run(kvnode(), cluster.folder(), "recover node-1/data --yes");
+    assert_recovered(&mut cluster);
+}
+
+#[test]
+fn kvnode_and_the_library_recover_a_survivor_wherever_its_snapshot_ends() {
+    for (in_snapshot, by_library) in [(0, true), (7, true), (7, false), (21, false)] {
+        let mut cluster = used_bank(3, in_snapshot);
+        cluster.kill([1, 2, 3]).unwrap();
+        if by_library {
+            offline::recover(cluster.data(1), BankMachine::default(), &Options::default()).unwrap();
+        } else {
+            run(kvnode(), cluster.folder(), "recover node-1/data --yes");
+        }
+        assert_recovered(&mut cluster);
+    }
+}
+
+#[test]
+fn an_offline_backup_has_every_write_or_fails() {
+    let mut cluster = used_bank(1, 1);
+    cluster.kill([1]).unwrap();
+    let data = cluster.data(1);
+    let folder = cluster.folder().to_path_buf();
+    let whole = folder.join("whole");
+    let refused = kvnode()
+        .arg("backup")
+        .args([&data, &whole])
+        .output()
+        .unwrap();
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    let (advice, option) = text(&refused.stderr).trim().split_once(", add ").unwrap();
+    assert!(advice.contains("offline::back_up"), "{advice}");
+    run(
+        kvnode(),
+        &folder,
+        &format!("backup node-1/data first {option}"),
+    );
+
+    let mut options = Options::default();
+    let other = offline::back_up(&data, &whole, Machine::<Counter>::default(), &options);
+    assert!(matches!(other, Err(offline::Error::Config(_))), "{other:?}");
+    offline::back_up(&data, &whole, BankMachine::default(), &options).unwrap();
+
+    let log = data.join("log-00000000000000000001");
+    let mut bytes = std::fs::read(&log).unwrap();
+    let mut deposits = (0..).filter(|at: &usize| bytes[*at..].starts_with(b"rent"));
+    let eleventh: usize = deposits.nth(10).unwrap();
+    bytes[eleventh] ^= 1;
+    std::fs::write(log, bytes).unwrap();
+    let part = folder.join("part");
+    let damaged = offline::back_up(&data, &part, BankMachine::default(), &options);
+    assert!(
+        matches!(damaged, Err(offline::Error::Incomplete(_))),
+        "{damaged:?}"
+    );
+    options.allows_incomplete = true;
+    offline::back_up(&data, &part, BankMachine::default(), &options).unwrap();
+
+    let config = Config::new(1, [(1, cluster.address(1).to_string())], data);
+    for (file, expected) in [("whole", 21), ("first", 1), ("part", 10)] {
+        cluster.lose_data(1).unwrap();
+        offline::restore(folder.join(file), &config).unwrap();
+        cluster.restart([1]).unwrap();
+        assert_eq!(balance(&cluster), expected, "{file}");
+        cluster.kill([1]).unwrap();
+    }
+}
+
+#[test]
+fn the_advice_for_a_command_that_panics_works() {
+    let mut cluster = used_bank(1, 7);
+    let client = cluster.client_over(cluster.clerk_for(std::time::Duration::from_secs(1)));
+    crate::common::wait_until("the node survives", || {
+        client.put("", "fatal").unwrap_err();
+        cluster.ended(1).unwrap().is_some()
+    });
+    let advice = crate::common::wait_for(|| {
+        cluster.launch([1]).unwrap();
+        let mut lines = cluster.end(1).unwrap().lines.into_iter();
+        lines
+            .find(|it| it.contains("died while applying"))
+            .ok_or("no advice")
+    });
+    let commands: Vec<_> = advice
+        .split('`')
+        .filter_map(|it| it.strip_prefix("kvnode "))
+        .collect();
+    assert!(!run(kvnode(), cluster.folder(), commands[0]).is_empty());
+    run(
+        kvnode(),
+        cluster.folder(),
+        &format!("{} --yes", commands[1]),
+    );
+    cluster.restart([1]).unwrap();
+    assert_eq!(balance(&cluster), 21);
+}
+
+#[test]
+fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
+    let mut cluster = used_bank(3, 7);
+    cluster.kill([3]).unwrap();
+    std::fs::write(cluster.data(3).join("quarantine"), "diverged\nwhy\n").unwrap();
+    let config = Config::new(3, (1..).zip(cluster.addresses()), cluster.data(3));
+    let start = || {
+        Node::start_with(config.clone(), BankMachine::default(), |path| {
+            Ok(std::sync::Arc::new(raftkv::storage::RealDisk::open(path)?))
+        })
+    };
+    let error = start().err().unwrap().to_string();
+    assert!(error.contains("Start the node again"), "{error}");
+    let _node = start().unwrap();
+    lead(&cluster, 3);
+    assert_eq!(balance(&cluster), 21);
+}
+
+#[test]
+fn invalid_settings_are_named_as_fields() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = Config::new(1, [], folder.path().join("1"));
+    let error = Node::start(config, BankMachine::default())
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        error.contains("Config::join for kvnode's --join"),
+        "{error}"
+    );
 }

@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv::client::{Clerk, Kind};
+use raftkv::client::Kind;
 use raftkv::kv::{Command, Op, Reply};
 use raftkv::raft::NodeId;
 use raftkv::wire::client::{Answer, Ask, Response};
@@ -17,6 +17,7 @@ use super::data_dirs::contents;
 use crate::common::PATIENCE;
 use crate::common::native::{Raw, clerk_at};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
+use crate::common::subject::{Client, Subject, on_store_and_bank};
 
 fn recover(cluster: &Cluster, id: NodeId, words: &[&str], answer: &str) -> Output {
     let mut command = kvnode();
@@ -29,8 +30,8 @@ fn recover(cluster: &Cluster, id: NodeId, words: &[&str], answer: &str) -> Outpu
 }
 
 /// A client of this node alone.
-fn clerk_of(cluster: &Cluster, id: NodeId) -> Clerk {
-    clerk_at(vec![cluster.address(id).to_string()], PATIENCE)
+fn clerk_of(cluster: &Cluster, id: NodeId) -> Client {
+    cluster.client_over(clerk_at(vec![cluster.address(id).to_string()], PATIENCE))
 }
 
 fn beside(cluster: &Cluster, id: NodeId, ending: &str) -> PathBuf {
@@ -129,10 +130,9 @@ fn at(cluster: &Cluster, id: NodeId, words: &[&str]) -> Output {
     command.env("RAFTKV_TIMEOUT", "60s").output().unwrap()
 }
 
-#[test]
-fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it() {
-    let mut cluster = Cluster::start_settled(3);
-    cluster.clerk().put("key", "old").unwrap();
+fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
+    cluster.client().put("key", "old").unwrap();
     cluster.kill([1, 2, 3]).unwrap();
     let address = cluster.address(3).to_string();
     let done = recover(&cluster, 3, &["--yes", "--address", &address], "");
@@ -153,14 +153,14 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it() {
         "{sentence}"
     );
     // The two are a majority of the old cluster, which does not hear of the new one.
-    let old = clerk_at(vec![own], PATIENCE);
+    let old = cluster.client_over(clerk_at(vec![own], PATIENCE));
     assert_eq!(old.get("key"), Ok(Some("old".into())));
     assert_eq!(clerk_of(&cluster, 3).get("key"), Ok(Some("new".into())));
     // One of them alone gets nowhere with the help of the new cluster. The client learns that the
     // node of the new one is of another cluster.
     cluster.kill([2]).unwrap();
     let address = cluster.address(1).to_string();
-    let alone = clerk_at(vec![address], Duration::from_secs(2));
+    let alone = cluster.client_over(clerk_at(vec![address], Duration::from_secs(2)));
     let error = alone.put("key", "lost").unwrap_err();
     assert!(
         [Kind::Unavailable, Kind::Usage].contains(&error.kind()),
@@ -168,11 +168,11 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it() {
     );
     assert_eq!(clerk_of(&cluster, 3).get("key"), Ok(Some("new".into())));
 }
+on_store_and_bank!(old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it);
 
-#[test]
-fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is() {
-    let mut cluster = Cluster::start(1);
-    cluster.clerk().put("key", "value").unwrap();
+fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
+    cluster.client().put("key", "value").unwrap();
     cluster.kill([1]).unwrap();
     let missing = kvnode().args(["recover", "/nowhere/1"]).output().unwrap();
     assert_eq!(missing.status.code(), Some(2), "{missing:?}");
@@ -195,13 +195,13 @@ fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is() {
         "the folder has changed"
     );
 }
+on_store_and_bank!(an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is);
 
 /// The log does not name the members yet: the leader waits for the fourth node.
-#[test]
-fn a_recovered_cluster_refuses_an_old_founder_even_before_members_were_logged() {
-    let mut cluster = Cluster::not_started(4);
+fn a_recovered_cluster_refuses_an_old_founder_even_before_members_were_logged<S: Subject>() {
+    let mut cluster = Cluster::prepare::<S>(4);
     cluster.restart(1..=3).unwrap();
-    cluster.clerk().put("key", "old").unwrap();
+    cluster.client().put("key", "old").unwrap();
     cluster.kill(1..=3).unwrap();
     let address = cluster.address(3).to_string();
     let done = recover(&cluster, 3, &["--yes", "--address", &address], "");
@@ -210,15 +210,15 @@ fn a_recovered_cluster_refuses_an_old_founder_even_before_members_were_logged() 
     cluster.node(1).line("belongs to the old cluster");
     assert_eq!(clerk_of(&cluster, 3).put("key", "new"), Ok(()));
 }
+on_store_and_bank!(a_recovered_cluster_refuses_an_old_founder_even_before_members_were_logged);
 
-#[test]
-fn of_several_survivors_the_most_up_to_date_one_is_recovered() {
-    let mut cluster = Cluster::start_settled(3);
+fn of_several_survivors_the_most_up_to_date_one_is_recovered<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
     cluster.kill([1]).unwrap();
-    cluster.clerk().put("key", "acknowledged").unwrap();
+    cluster.client().put("key", "acknowledged").unwrap();
     cluster.kill([2, 3]).unwrap();
     let before = contents(&cluster.data(1));
-    let mut foreign = Cluster::start_settled(1);
+    let mut foreign = Cluster::of::<S>(1, &[]);
     foreign.kill([1]).unwrap();
     let with = |other: PathBuf| recover(&cluster, 1, &[other.to_str().unwrap(), "--yes"], "");
     let refused = with(foreign.data(1));
@@ -235,3 +235,4 @@ fn of_several_survivors_the_most_up_to_date_one_is_recovered() {
         Ok(Some("acknowledged".into()))
     );
 }
+on_store_and_bank!(of_several_survivors_the_most_up_to_date_one_is_recovered);

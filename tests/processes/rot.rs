@@ -6,15 +6,15 @@ use std::time::Instant;
 
 use crate::common::PATIENCE;
 use crate::common::processes::Cluster;
+use crate::common::subject::{Subject, on_store_and_bank};
 
 const SEGMENT: &str = "log-00000000000000000001";
 /// A byte of the first record.
 const OFFSET: u64 = 4096 + 40;
 
-#[test]
-fn a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired() {
-    let mut cluster = Cluster::start_with(3, &["--scrub", "5"]);
-    let clerk = cluster.clerk();
+fn a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &["--scrub", "5"]);
+    let clerk = cluster.client();
     for number in 0..20 {
         clerk.put(format!("before-{number}"), "v").unwrap();
     }
@@ -36,7 +36,7 @@ fn a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired() {
         "{said}"
     );
     cluster.node(rotten).line("this node's log is damaged");
-    let damage = || clerk.status_of(&address).unwrap().disk.damage;
+    let damage = || clerk.clerk().status_of(&address).unwrap().disk.damage;
     while damage().is_some() {
         clerk.put("meanwhile", "v").unwrap();
         assert!(began.elapsed() < PATIENCE, "{:?}", damage());
@@ -51,3 +51,4 @@ fn a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired() {
         assert_eq!(kept.as_deref(), Some(&b"v"[..]), "{number}");
     }
 }
+on_store_and_bank!(a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired);

@@ -11,6 +11,7 @@ use raftkv::raft::NodeId;
 
 use super::data_dirs::contents;
 use crate::common::processes::{Cluster, kvnode, text};
+use crate::common::subject::{Subject, on_store_and_bank};
 use crate::common::wait_for;
 
 /// Where the records of a segment and the pieces of a snapshot begin.
@@ -20,8 +21,8 @@ const BLOCK: usize = 4096;
 type Place = (String, usize);
 
 /// A cluster of three that has a snapshot everywhere, and a log behind it.
-fn used() -> Cluster {
-    let cluster = Cluster::start(3);
+fn used<S: Subject>() -> Cluster {
+    let cluster = Cluster::of::<S>(3, &[]);
     put_all(&cluster, 0..30);
     for id in cluster.ids() {
         let output = cluster.run(&["snapshot", &id.to_string()]);
@@ -32,7 +33,7 @@ fn used() -> Cluster {
 }
 
 fn put_all(cluster: &Cluster, keys: std::ops::Range<u32>) {
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     for key in keys {
         clerk
             .put(format!("key-{key}"), format!("value {key}"))
@@ -41,7 +42,7 @@ fn put_all(cluster: &Cluster, keys: std::ops::Range<u32>) {
 }
 
 fn assert_all(cluster: &Cluster, keys: u32) {
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     for key in 0..keys {
         let value = clerk.get(format!("key-{key}")).unwrap();
         assert_eq!(value, Some(format!("value {key}").into()));
@@ -122,9 +123,8 @@ fn damage(cluster: &mut Cluster, id: NodeId, place: &Place, bit: u8) -> String {
     }
 }
 
-#[test]
-fn a_node_with_one_flipped_bit_rejoins_as_a_voter_and_nothing_is_lost() {
-    let mut cluster = used();
+fn a_node_with_one_flipped_bit_rejoins_as_a_voter_and_nothing_is_lost<S: Subject>() {
+    let mut cluster = used::<S>();
     let mut keys = 40;
     let certain = ["log-", "identity", "peers"];
     for (file, id) in certain.into_iter().zip([1, 2, 3].into_iter().cycle()) {
@@ -174,10 +174,10 @@ fn a_node_with_one_flipped_bit_rejoins_as_a_voter_and_nothing_is_lost() {
     }
     assert_all(&cluster, keys);
 }
+on_store_and_bank!(a_node_with_one_flipped_bit_rejoins_as_a_voter_and_nothing_is_lost);
 
-#[test]
-fn two_damaged_nodes_of_three_stay_untouched_and_give_advice() {
-    let mut cluster = used();
+fn two_damaged_nodes_of_three_stay_untouched_and_give_advice<S: Subject>() {
+    let mut cluster = used::<S>();
     cluster.kill([1, 2]).unwrap();
     flip(&cluster.data(1), &("log-".to_string(), BLOCK + 20), 1);
     fs::remove_file(cluster.data(2).join("vote")).unwrap();
@@ -199,24 +199,24 @@ fn two_damaged_nodes_of_three_stay_untouched_and_give_advice() {
     let after = [1, 2].map(|id| contents(&cluster.data(id)));
     assert!(after == before, "a folder has changed");
 }
+on_store_and_bank!(two_damaged_nodes_of_three_stay_untouched_and_give_advice);
 
 /// The write is on the leader and on the damaged node. If that one went on with what is left of its
 /// log, it could vote for the third one, which lacks the write.
-#[test]
-fn writes_held_only_by_a_damaged_node_and_a_stopped_one_are_not_lost() {
-    let mut cluster = used();
+fn writes_held_only_by_a_damaged_node_and_a_stopped_one_are_not_lost<S: Subject>() {
+    let mut cluster = used::<S>();
     let leader = cluster.leader();
     let mut followers = cluster.ids();
     followers.retain(|id| *id != leader);
     let (damaged, laggard) = (followers[0], followers[1]);
     cluster.kill([laggard]).unwrap();
-    cluster.clerk().put("kept", "value").unwrap();
+    cluster.client().put("kept", "value").unwrap();
     cluster.kill([leader, damaged]).unwrap();
     flip(&cluster.data(damaged), &("log-".to_string(), BLOCK + 20), 3);
 
     cluster.restart([laggard]).unwrap();
     cluster.launch([damaged]).unwrap();
-    let clerk = cluster.clerk_for(Duration::from_secs(12));
+    let clerk = cluster.client_over(cluster.clerk_for(Duration::from_secs(12)));
     let lost = clerk.put("lost", "value");
     let error = lost.expect_err("the damaged node has voted");
     assert_eq!(error.kind(), Kind::Unavailable, "{error}");
@@ -225,22 +225,24 @@ fn writes_held_only_by_a_damaged_node_and_a_stopped_one_are_not_lost() {
 
     cluster.restart([leader, damaged]).unwrap();
     votes(&cluster, damaged);
-    let kept = cluster.clerk().get("kept").unwrap();
+    let kept = cluster.client().get("kept").unwrap();
     assert_eq!(kept, Some("value".into()));
 }
+on_store_and_bank!(writes_held_only_by_a_damaged_node_and_a_stopped_one_are_not_lost);
 
-#[test]
-fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed() {
-    let mut cluster = used();
+fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed<S: Subject>() {
+    let mut cluster = used::<S>();
     cluster.kill([3]).unwrap();
     flip(&cluster.data(3), &("log-".to_string(), BLOCK + 20), 1);
     let before = contents(&cluster.data(3));
     let end = super::settings::refusal(cluster.command(3).arg("--no-rejoin"));
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
-    assert!(
-        super::settings::sentence(&end).contains("--no-rejoin is given"),
-        "{end:#?}"
-    );
+    let sentence = if S::IS_BANK {
+        end.lines.last().unwrap().as_str()
+    } else {
+        super::settings::sentence(&end)
+    };
+    assert!(sentence.contains("--no-rejoin is given"), "{end:#?}");
     let output = cluster.run(&["member", "remove", "3"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     let end = super::settings::refusal(&mut cluster.command(3));
@@ -256,3 +258,4 @@ fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed() {
     );
     assert!(set_aside(&cluster, 3).is_empty());
 }
+on_store_and_bank!(self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed);

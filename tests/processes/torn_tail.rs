@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::common::processes::Cluster;
+use crate::common::subject::{Subject, on_store_and_bank};
 
 const SEGMENT: &str = "log-00000000000000000001";
 const FILES: [&str; 3] = ["identity", "vote", SEGMENT];
@@ -76,7 +77,7 @@ fn cuts(cluster: &Cluster) -> Vec<String> {
 /// Starts on what the crash left, and checks that only the last write is gone.
 fn recovers(cluster: &mut Cluster, what: &str, cut: Option<&str>, last: &[u8]) {
     cluster.restart([1]).unwrap();
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     let lines = cuts(cluster);
     assert_eq!(lines.len(), usize::from(cut.is_some()), "{what}: {lines:?}");
     for (line, cut) in lines.iter().zip(cut) {
@@ -95,11 +96,10 @@ fn recovers(cluster: &mut Cluster, what: &str, cut: Option<&str>, last: &[u8]) {
     cluster.kill([1]).unwrap();
 }
 
-#[test]
-fn a_write_torn_by_a_crash_is_truncated_with_a_warning() {
-    let mut cluster = Cluster::start(1);
+fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
     let new = vec![b'x'; 10 * SECTOR];
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     clerk.put("kept", "kept").unwrap();
     clerk.put("last", "old").unwrap();
     clerk.put("last", &new).unwrap();
@@ -127,3 +127,4 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning() {
     );
     recovers(&mut cluster, "a beginning", Some(&cut), &new);
 }
+on_store_and_bank!(a_write_torn_by_a_crash_is_truncated_with_a_warning);

@@ -82,6 +82,10 @@ fn tests_in(file: &File) -> Vec<&str> {
     // Within this macro the attribute is optional.
     let has_macro = lines.iter().any(|line| line.ends_with("proptest! {"));
     let test_at = |at: usize| {
+        if let Some(rest) = lines[at].strip_prefix("on_store_and_bank!(") {
+            // rustfmt gives a long name its own line.
+            return Some(rest.strip_suffix(");").unwrap_or_else(|| lines[at + 1]));
+        }
         let (name, _) = lines[at].strip_prefix("fn ")?.split_once('(')?;
         let above = lines[..at].iter().rev();
         // Attributes and comments belong to what follows them.
