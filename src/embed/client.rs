@@ -83,7 +83,7 @@ fn decoded<T: DeserializeOwned>(reply: Reply) -> Result<T, Error> {
     match reply {
         Reply::Value(Some(bytes)) => encoding::decode("reply", &bytes).map_err(Error::BadAnswer),
         Reply::Value(None) => Err(Error::BadAnswer(format!(
-            "the command was executed, but its reply cannot be encoded in {MAX_BYTES} bytes"
+            "the command was executed, but its reply cannot be encoded, or exceeds {MAX_BYTES} bytes"
         ))),
         other => Err(Error::bad_answer(&other, "a request of an embedded state")),
     }

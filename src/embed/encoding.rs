@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use super::panics::contain;
 use crate::client::Ticket;
 use crate::kv::{CommandOf, SessionId};
 
@@ -34,7 +35,7 @@ pub enum Logged<S: State> {
 }
 
 pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
-    let bytes = rmp_serde::to_vec_named(value);
+    let bytes = contain(what, || rmp_serde::to_vec_named(value))?;
     let bytes = bytes.map_err(|error| format!("the {what} cannot be encoded: {error}"))?;
     check_len(what, &bytes)?;
     Ok(bytes.into_boxed_slice().into())
@@ -45,7 +46,8 @@ pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String
     // The decoder counts no depth within enums, so a pass without types checks it first.
     let mut untyped = rmp_serde::Deserializer::from_read_ref(bytes);
     untyped.set_max_depth(MAX_DEPTH + 1);
-    let value = IgnoredAny::deserialize(&mut untyped).and_then(|_| rmp_serde::from_slice(bytes));
+    let checked = IgnoredAny::deserialize(&mut untyped);
+    let value = contain(what, || checked.and_then(|_| rmp_serde::from_slice(bytes)))?;
     value.map_err(|error| format!("the {what} cannot be decoded: {error}"))
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::encoding::{self, Logged};
+use super::panics::contain;
 use super::{State, snapshot};
 use crate::kv::sessions::Sessions;
 use crate::kv::{Limits, Query, Reply, Transacted, Transaction};
@@ -116,7 +117,8 @@ impl<S: State> StateMachine for Machine<S> {
                 outcomes: Vec::new(),
             });
         }
-        let answer = encoding::decode_query::<S>(query).map(|query| self.state.query(query));
+        let answer = encoding::decode_query::<S>(query)
+            .and_then(|query| contain("query", || self.state.query(query)));
         let encoded = answer.and_then(|answer| encoding::encode("answer", &answer));
         encoded.map_or_else(Reply::Refused, |bytes| Reply::Value(Some(bytes)))
     }

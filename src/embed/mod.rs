@@ -38,6 +38,7 @@
 mod client;
 mod encoding;
 mod machine;
+mod panics;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -85,5 +86,7 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
     fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
 
     /// Answers a read. The state has every command that was acknowledged before the read began.
+    ///
+    /// A panic fails only this call, unless the program is built with `panic = "abort"`.
     fn query(&self, query: Self::Query) -> Self::Answer;
 }

@@ -215,3 +215,53 @@ fn commands_take_effect_once_while_leaders_crash_and_snapshots_are_taken() {
     assert_eq!(client.query(&"a".into()), Ok(304));
     cluster.wait_for_agreement();
 }
+
+/// Counts down in each step that handles it, and panics at 0.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "u8", into = "u8")]
+struct Countdown(u8);
+
+impl From<u8> for Countdown {
+    fn from(left: u8) -> Self {
+        Self(left.checked_sub(1).expect("no step is left"))
+    }
+}
+
+impl From<Countdown> for u8 {
+    fn from(value: Countdown) -> Self {
+        Countdown::from(value.0).0
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Fragile;
+
+impl State for Fragile {
+    const NAME: &str = "fragile";
+    type Command = Countdown;
+    type Reply = Countdown;
+    type Query = Countdown;
+    type Answer = Countdown;
+
+    fn apply(&mut self, _: At, command: Countdown) -> Countdown {
+        command
+    }
+
+    fn query(&self, query: Countdown) -> Countdown {
+        query.0.into()
+    }
+}
+
+#[test]
+fn a_panic_in_any_step_but_apply_fails_only_its_call() {
+    let cluster = Cluster::start(1, Machine::<Fragile>::default);
+    let client = cluster.client();
+    for steps in 0..5 {
+        let error = client.query(&Countdown(steps)).unwrap_err();
+        assert!(error.to_string().contains("no step is left"), "{error}");
+    }
+    let kinds = [0, 1, 2, 3].map(|steps| client.apply(&Countdown(steps)).unwrap_err().kind());
+    assert_eq!(kinds, [Kind::No, Kind::No, Kind::Unknown, Kind::Unknown]);
+    assert_eq!(client.query(&Countdown(5)).unwrap().0, 0);
+    assert_eq!(client.apply(&Countdown(4)).unwrap().0, 0);
+}
