@@ -45,7 +45,8 @@ impl<S: State> Client<S> {
     /// cluster may have executed the command, and a new call would execute it a second time.
     pub fn apply(&self, command: &S::Command) -> Result<S::Reply, Error> {
         let value = encoding::encode("command", command).map_err(unsent)?;
-        let encode = |ticket| encoding::command::<S>(ticket, &value);
+        let version = S::version_of(command);
+        let encode = |ticket| encoding::versioned(version, encoding::command::<S>(ticket, &value));
         decoded(self.clerk.execute_encoded(&encode)?)
     }
 

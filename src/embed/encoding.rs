@@ -6,8 +6,13 @@
 //! | command | 242, the CRC-32C of the state's name, session, number, lowest unanswered number, value |
 //! | query | 242, that checksum, value |
 //! | fork | 241, Unix time in milliseconds |
+//! | command above version 1 | 239, version, command |
+//! | raise of the cluster version | 239, version |
 //!
-//! Integers are little-endian and take eight bytes, except for the checksum's four.
+//! Integers are little-endian and take eight bytes, except for the four of a checksum or a version.
+//!
+//! The client states a command's version, because an older leader would decode the command without
+//! noticing a new field.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -20,6 +25,7 @@ use crate::kv::{CommandOf, SessionId};
 
 const TYPED: u8 = 242;
 const FORK: u8 = 241;
+const VERSIONED: u8 = 239;
 
 /// The longest encoded command, query or reply.
 pub const MAX_BYTES: usize = 8 << 20;
@@ -32,6 +38,7 @@ pub enum Logged<S: State> {
     Close(SessionId),
     Execute(Ticket, S::Command),
     Fork { unix_ms: u64 },
+    Raise { version: u32 },
 }
 
 pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
@@ -80,6 +87,38 @@ pub fn command<S: State>(ticket: Ticket, value: &[u8]) -> Bytes {
     [&bytes, value].concat().into()
 }
 
+/// Marks a command as needing `version`. Version 1 has no mark, so nodes of 0.5.0 can read it.
+pub fn versioned(version: u32, command: Bytes) -> Bytes {
+    if version <= 1 {
+        return command;
+    }
+    [raise(version), command].concat().into()
+}
+
+pub fn raise(version: u32) -> Bytes {
+    [&[VERSIONED][..], &version.to_le_bytes()].concat().into()
+}
+
+/// The version that a command needs, and the bytes after its mark.
+pub fn split_version(command: &[u8]) -> (u32, &[u8]) {
+    let marked = command.strip_prefix(&[VERSIONED]);
+    match marked.and_then(|rest| rest.split_first_chunk::<4>()) {
+        Some((version, rest)) => (u32::from_le_bytes(*version), rest),
+        None => (1, command),
+    }
+}
+
+pub fn check_version<S: State>(what: &str, version: u32) -> Result<(), String> {
+    if version > S::VERSION {
+        return Err(format!(
+            "the {what} needs version {version} of {:?}, and this node runs version {}: upgrade it",
+            S::NAME,
+            S::VERSION
+        ));
+    }
+    Ok(())
+}
+
 pub fn query<S: State>(value: &[u8]) -> Bytes {
     [&header::<S>(), value].concat().into()
 }
@@ -95,6 +134,11 @@ pub fn decode_query<S: State>(bytes: &[u8]) -> Result<S::Query, String> {
 
 impl<S: State> Logged<S> {
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let (version, bytes) = split_version(bytes);
+        check_version::<S>("command", version)?;
+        if version > 1 && bytes.is_empty() {
+            return Ok(Self::Raise { version });
+        }
         let number = |rest: &mut &[u8]| rest.try_get_u64_le().map_err(|_| foreign::<S>());
         if let Some(mut rest) = bytes.strip_prefix(&header::<S>()[..]) {
             let ticket = Ticket {

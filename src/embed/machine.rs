@@ -31,6 +31,8 @@ pub struct Machine<S> {
     /// Is added to log indexes to make session ids. A restored cluster repeats the indexes of the
     /// lost history, whose clients must not reach the sessions of other clients.
     pub(super) offset: u64,
+    /// The cluster version.
+    pub(super) version: u32,
 }
 
 impl<S: State> Default for Machine<S> {
@@ -44,6 +46,7 @@ impl<S: State> Default for Machine<S> {
             },
             forked: 0,
             offset: 0,
+            version: 1,
         }
     }
 }
@@ -69,6 +72,24 @@ impl<S: State> StateMachine for Machine<S> {
     type Snapshot = Self;
     type Events = ();
 
+    fn newest_level(&self) -> u32 {
+        // A heartbeat response has eight bits for the version.
+        const { assert!(matches!(S::VERSION, 1..=255), "VERSION must be 1 to 255") };
+        S::VERSION
+    }
+
+    fn level(&self) -> u32 {
+        self.version
+    }
+
+    fn level_of(command: &[u8]) -> u32 {
+        encoding::split_version(command).0
+    }
+
+    fn raise(level: u32) -> Option<Bytes> {
+        Some(encoding::raise(level))
+    }
+
     fn identity(&self) -> String {
         format!("embedded {} v1", S::NAME)
     }
@@ -93,6 +114,13 @@ impl<S: State> StateMachine for Machine<S> {
                     // A refusal would tell the client that the command had no effect.
                     Reply::Value(encoding::encode("reply", &reply).ok())
                 })
+            }
+            Ok(Logged::Raise { version }) => {
+                while self.version < version {
+                    self.version += 1;
+                    Arc::make_mut(&mut self.state).upgrade(self.version);
+                }
+                Reply::Done
             }
             Ok(Logged::Fork { unix_ms }) => {
                 *sessions = Sessions::default();

@@ -54,7 +54,7 @@ pub use machine::Machine;
 ///
 /// All types are stored or sent as MessagePack, with the names of their fields and variants. So a
 /// later version of your program may add a variant, or a named field with `#[serde(default)]`.
-/// Upgrade every node before a client uses it. A command, a query and a reply may each take 8 MiB,
+/// Raise [`VERSION`](Self::VERSION) with it. A command, a query and a reply may each take 8 MiB,
 /// and nest 128 levels deep.
 ///
 /// Each value must be equal after it is encoded and decoded, or a restarted node would differ from
@@ -66,6 +66,12 @@ pub use machine::Machine;
 pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the state. A node refuses peers, clients and data directories of another name.
     const NAME: &'static str;
+
+    /// The version of this program, from 1 to 255. Raise it when you add or change a command.
+    ///
+    /// A cluster starts at version 1, and rises to the highest version that all its members have.
+    /// From then on, an older program cannot be a member.
+    const VERSION: u32 = 1;
 
     /// A request that changes the state.
     type Command: Serialize + DeserializeOwned;
@@ -89,4 +95,21 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
     ///
     /// A panic fails only this call, unless the program is built with `panic = "abort"`.
     fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// The oldest version that understands all of this command, including its new fields. The
+    /// client sends it along, and a cluster below that version refuses the command.
+    ///
+    /// By default, a new client can change nothing until every member is upgraded.
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        Self::VERSION
+    }
+
+    /// Migrates the state when the cluster rises to `version`: once for each version from 2 on, and
+    /// between the same two commands on every node. The rules of [`apply`](Self::apply) hold.
+    ///
+    /// To change what an old command does, set a field here, and test it in `apply`.
+    fn upgrade(&mut self, version: u32) {
+        let _ = version;
+    }
 }

@@ -1,17 +1,24 @@
 //! A [`Machine`] as a sequence of MessagePack values: a header, each session, and the state.
+//!
+//! Above version 1, the cluster version comes first. It is no field of the header, because 0.5.0
+//! would ignore that field, and open the snapshot without the new parts of the state.
 
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rmp_serde::{decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Machine, State};
+use super::{Machine, State, encoding};
 use crate::kv::sessions::Sessions;
 use crate::kv::sessions::session::SessionState;
 use crate::kv::{Limits, Reply, SessionId};
 use crate::machine::At;
+
+/// The first byte of a map with up to 15 entries, such as the header.
+const SHORT_MAP: RangeInclusive<u8> = 0x80..=0x8f;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -36,6 +43,9 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
     let At { index, time_ms } = machine.last;
     let live = || (machine.sessions).live(time_ms, Limits::default().session_ttl_ms);
     let mut out = BufWriter::new(out);
+    if machine.version > 1 {
+        put(&mut out, &machine.version)?;
+    }
     let header = Header {
         index,
         time_ms,
@@ -61,6 +71,13 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
 
 pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     let mut input = BufReader::new(input);
+    let first = input.fill_buf()?.first().copied();
+    let version = if first.is_some_and(|byte| SHORT_MAP.contains(&byte)) {
+        1
+    } else {
+        take(&mut input)?
+    };
+    encoding::check_version::<S>("snapshot", version).map_err(invalid)?;
     let header: Header = take(&mut input)?;
     let mut machine = Machine {
         state: Arc::default(),
@@ -71,6 +88,7 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
         },
         forked: header.forked,
         offset: header.offset,
+        version,
     };
     for _ in 0..header.sessions {
         add_session(&mut machine, take(&mut input)?).map_err(invalid)?;
