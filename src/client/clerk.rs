@@ -387,7 +387,7 @@ impl Clerk {
     /// # Errors
     /// Any [`Error`].
     pub fn checkpoint(&self) -> Result<Revision, Error> {
-        self.shared.maintain(Maintenance::Checkpoint)
+        self.shared.checkpoint()
     }
 
     /// Sets the cluster's memory quota, and returns the revision from which it applies. Nothing is

@@ -19,7 +19,7 @@ use super::retry::session::{PoolTicket, SessionPool, Ticket};
 use super::transport::{CallError, Stop, Transport};
 use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
-use crate::wire::{codec, frame};
+use crate::wire::{codec, embedded, frame};
 
 /// The largest command that this client sends, in bytes: the largest payload of a frame, less the
 /// space for the other fields of a request.
@@ -122,6 +122,25 @@ impl ClerkInner {
         match self.run(&mut call, &ask, &self.stop())? {
             AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
             other => Err(Error::bad_answer(&other, "a maintenance command")),
+        }
+    }
+
+    /// An embedded cluster refuses the store's checkpoint command, and then gets its own.
+    pub(super) fn checkpoint(&self) -> Result<Revision, Error> {
+        let server = match self.maintain(Maintenance::Checkpoint) {
+            Err(Error::No { server, reason }) if reason.starts_with(embedded::REFUSAL) => server,
+            result => return result,
+        };
+        let session = embedded::CHECKPOINT_SESSION;
+        let ask = Ask::Submit(Command::CloseSession { session }.to_bytes());
+        let mut call = self.begin(Idempotency::Harmless);
+        match self.run(&mut call, &ask, &self.stop())? {
+            AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
+            AttemptOutcome::Reopen => Err(Error::No {
+                server,
+                reason: "the leader embeds raftkv 0.5.0, which compares no replicas".into(),
+            }),
+            other => Err(Error::bad_answer(&other, "a checkpoint")),
         }
     }
 

@@ -6,6 +6,7 @@
 //! | command | 242, the CRC-32C of the state's name, session, number, lowest unanswered number, value |
 //! | query | 242, that checksum, value |
 //! | fork | 241, Unix time in milliseconds |
+//! | checkpoint | the store's command that closes session 0 |
 //! | command above version 1 | 239, version, command |
 //! | raise of the cluster version | 239, version |
 //!
@@ -22,6 +23,7 @@ use super::State;
 use super::panics::contain;
 use crate::client::Ticket;
 use crate::kv::{CommandOf, SessionId};
+use crate::wire::embedded::{CHECKPOINT_SESSION, REFUSAL};
 
 const TYPED: u8 = 242;
 const FORK: u8 = 241;
@@ -35,6 +37,7 @@ const MAX_DEPTH: usize = 128;
 /// A logged command.
 pub enum Logged<S: State> {
     Open,
+    Checkpoint,
     Close(SessionId),
     Execute(Ticket, S::Command),
     Fork { unix_ms: u64 },
@@ -74,7 +77,7 @@ fn header<S: State>() -> Vec<u8> {
 
 fn foreign<S: State>() -> String {
     format!(
-        "this cluster replicates {:?}, and the request is for another state",
+        "{REFUSAL} {:?}, and the request is for another state",
         S::NAME
     )
 }
@@ -154,6 +157,9 @@ impl<S: State> Logged<S> {
         }
         match CommandOf::decode(bytes) {
             Ok(CommandOf::OpenSession) => Ok(Self::Open),
+            Ok(CommandOf::CloseSession {
+                session: CHECKPOINT_SESSION,
+            }) => Ok(Self::Checkpoint),
             Ok(CommandOf::CloseSession { session }) => Ok(Self::Close(session)),
             _ => Err(foreign::<S>()),
         }

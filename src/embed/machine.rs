@@ -1,19 +1,20 @@
 //! Joins a [`State`] and the store's session table into a [`StateMachine`].
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::encoding::{self, Logged};
 use super::panics::contain;
-use super::{State, snapshot};
+use super::{State, digest, snapshot};
 use crate::kv::sessions::Sessions;
-use crate::kv::{Limits, Query, Reply, Transacted, Transaction};
+use crate::kv::{Command, Kv, Limits, Query, Reply, Transacted, Transaction};
 use crate::machine::{At, Gate, StateMachine};
 use crate::raft::Index;
 use crate::users::Principal;
-use crate::wire::codec;
+use crate::wire::{codec, embedded};
 
 /// More than the log entries of a millisecond, so a fork's session ids exceed all earlier ones.
 const IDS_PER_MS: u64 = 1000;
@@ -33,6 +34,14 @@ pub struct Machine<S> {
     pub(super) offset: u64,
     /// The cluster version.
     pub(super) version: u32,
+    pub(super) verify_interval: Option<Duration>,
+    /// The cluster time of the last checkpoint. Snapshots omit it, so a restarted leader may
+    /// compare the replicas early.
+    pub(super) checkpoint_ms: u64,
+    /// The copy that the last checkpoint made, until the node takes it.
+    pub(super) checkpoint: Option<Box<Self>>,
+    /// Whether this is such a copy, which is written as its summary.
+    pub(super) is_checkpoint: bool,
 }
 
 impl<S: State> Default for Machine<S> {
@@ -47,6 +56,10 @@ impl<S: State> Default for Machine<S> {
             forked: 0,
             offset: 0,
             version: 1,
+            verify_interval: Some(Kv::VERIFY_INTERVAL),
+            checkpoint_ms: 0,
+            checkpoint: None,
+            is_checkpoint: false,
         }
     }
 }
@@ -56,6 +69,22 @@ impl<S: State> Machine<S> {
     /// the current one.
     pub fn state(&self) -> &S {
         &self.state
+    }
+
+    /// Sets how often the replicas are compared while this node leads. The default is ten minutes.
+    /// With `None` or zero, they are compared only on request.
+    pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
+        self.verify_interval = interval.filter(|it| !it.is_zero());
+        self
+    }
+
+    /// The index of the last command, as the store would report it.
+    fn revision(&self) -> Reply {
+        Reply::Transacted(Transacted {
+            held: true,
+            revision: self.last.index,
+            outcomes: Vec::new(),
+        })
     }
 
     /// The last command, as the sessions count it.
@@ -115,6 +144,14 @@ impl<S: State> StateMachine for Machine<S> {
                     Reply::Value(encoding::encode("reply", &reply).ok())
                 })
             }
+            Ok(Logged::Checkpoint) => {
+                self.checkpoint_ms = at.time_ms;
+                self.checkpoint = Some(Box::new(Self {
+                    is_checkpoint: true,
+                    ..self.snapshot()
+                }));
+                self.revision()
+            }
             Ok(Logged::Raise { version }) => {
                 while self.version < version {
                     self.version += 1;
@@ -139,11 +176,7 @@ impl<S: State> StateMachine for Machine<S> {
     fn query(&self, _: u64, query: &Bytes) -> Reply {
         // `kvcli backup` asks this to learn which commands its file must hold.
         if *query == Query::Transact(Transaction::default()).to_bytes() {
-            return Reply::Transacted(Transacted {
-                held: true,
-                revision: self.last.index,
-                outcomes: Vec::new(),
-            });
+            return self.revision();
         }
         let answer = encoding::decode_query::<S>(query)
             .and_then(|query| contain("query", || self.state.query(query)));
@@ -159,24 +192,45 @@ impl<S: State> StateMachine for Machine<S> {
         codec::encode(reply, out);
     }
 
+    fn due(&self) -> Option<(u64, Bytes)> {
+        static CHECKPOINT: LazyLock<Bytes> = LazyLock::new(|| {
+            let session = embedded::CHECKPOINT_SESSION;
+            Command::CloseSession { session }.to_bytes()
+        });
+        let interval_ms = u64::try_from(self.verify_interval?.as_millis()).ok()?;
+        Some((
+            self.checkpoint_ms.checked_add(interval_ms)?,
+            CHECKPOINT.clone(),
+        ))
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(Index, Self)> {
+        self.checkpoint.take().map(|copy| (copy.last.index, *copy))
+    }
+
     fn snapshot(&self) -> Self {
-        self.clone()
+        Self {
+            checkpoint: None,
+            ..self.clone()
+        }
     }
 
     fn write_snapshot(machine: &Self, out: &mut dyn io::Write) -> io::Result<()> {
-        snapshot::write(machine, out)
+        if !machine.is_checkpoint {
+            return snapshot::write(machine, out);
+        }
+        out.write_all(embedded::SUMMARY_MARK)?;
+        let summary = digest::summarize(machine, &mut || out.write(&[]).map(drop))?;
+        out.write_all(&codec::to_bytes(&summary))
     }
 
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self> {
-        snapshot::read(input)
+        Ok(snapshot::read(input)?.with_verify_interval(self.verify_interval))
     }
 
-    /// Hashes a snapshot, so replicas agree only if the state has no unordered collection.
     fn digest(&self) -> u64 {
-        let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
         // A state that cannot be encoded fails its snapshots, and the node reports that.
-        _ = snapshot::write(self, &mut hasher);
-        hasher.digest()
+        digest::summarize(self, &mut || Ok(())).map_or(0, |summary| summary.digest)
     }
 
     fn events(&self) {}
@@ -185,6 +239,7 @@ impl<S: State> StateMachine for Machine<S> {
         vec![
             ("sessions", self.sessions.len() as u64),
             ("duplicates", self.sessions.duplicates()),
+            (embedded::GAUGE, 1),
         ]
     }
 }

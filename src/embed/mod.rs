@@ -36,6 +36,7 @@
 //! ```
 
 mod client;
+mod digest;
 mod encoding;
 mod machine;
 mod panics;
@@ -61,8 +62,8 @@ pub use machine::Machine;
 /// the others. `#[serde(skip)]` breaks that, and so do `Some(None)` and `Some(())`, which become
 /// `None`.
 ///
-/// The first command during a snapshot clones the state. A large state should therefore use
-/// persistent collections, such as those of `imbl`.
+/// The first command during a snapshot or a comparison of the replicas clones the state. A large
+/// state should therefore use persistent collections, such as those of `imbl`.
 pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the state. A node refuses peers, clients and data directories of another name.
     const NAME: &'static str;
@@ -112,4 +113,10 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
     fn upgrade(&mut self, version: u32) {
         let _ = version;
     }
+
+    /// The parts of the state whose order must be the same on all replicas, such as `&self.queue`.
+    ///
+    /// Elsewhere, the comparison of replicas ignores the order of sequences, because serde does not
+    /// tell a `Vec` from a `HashSet`. The result must contain no `HashSet` or `BinaryHeap`.
+    fn ordered(&self) -> impl Serialize {}
 }

@@ -80,7 +80,6 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     encoding::check_version::<S>("snapshot", version).map_err(invalid)?;
     let header: Header = take(&mut input)?;
     let mut machine = Machine {
-        state: Arc::default(),
         sessions: Sessions::with_duplicates(header.duplicates),
         last: At {
             index: header.index,
@@ -89,6 +88,7 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
         forked: header.forked,
         offset: header.offset,
         version,
+        ..Machine::default()
     };
     for _ in 0..header.sessions {
         add_session(&mut machine, take(&mut input)?).map_err(invalid)?;

@@ -5,6 +5,7 @@
 
 pub mod client;
 pub mod codec;
+pub(crate) mod embedded;
 #[doc(hidden)]
 pub mod frame;
 #[doc(hidden)]

@@ -74,6 +74,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft::Index",
             "users",
             "wire::codec",
+            "wire::embedded",
         ],
     ),
     (

@@ -14,6 +14,7 @@ use crate::cli::parse::spec::Spec;
 use crate::client::Clerk;
 use crate::kv::Revision;
 use crate::raft::NodeId;
+use crate::wire::embedded::{self, Layout};
 use crate::wire::replica::{StateDigest, gauge};
 
 pub const SPEC: Spec = Spec {
@@ -33,9 +34,12 @@ const POLL: Duration = Duration::from_millis(50);
 /// The digests of all members at one revision.
 #[derive(Debug)]
 pub struct Comparison {
-    revision: Revision,
+    pub(super) revision: Revision,
     /// `None` for a member that has not reported one.
     digests: BTreeMap<NodeId, Option<u64>>,
+    /// The layout that came with each digest.
+    layouts: BTreeMap<NodeId, Layout>,
+    is_embedded: bool,
 }
 
 /// Makes a checkpoint, and waits for the digests of the members that answer.
@@ -43,7 +47,12 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
     let revision = clerk.checkpoint()?;
     let members = clerk.members()?.configuration.configuration;
     let digests = members.contacts().map(|member| (member.id, None)).collect();
-    let mut comparison = Comparison { revision, digests };
+    let mut comparison = Comparison {
+        revision,
+        digests,
+        layouts: BTreeMap::new(),
+        is_embedded: false,
+    };
     let began = Instant::now();
     loop {
         let report = Report::ask(clerk)?;
@@ -51,7 +60,8 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
             if let Some(found) = StateDigest::of(status)
                 && found.lineage == gauge::shorten(members.lineage())
             {
-                comparison.record(status.id, found);
+                comparison.is_embedded |= status.gauge(embedded::GAUGE).is_some();
+                comparison.record(status.id, found, Layout::of(status));
             }
         }
         let is_awaited = |id| comparison.digests.get(&id) == Some(&None);
@@ -67,22 +77,35 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
 }
 
 impl Comparison {
-    fn record(&mut self, id: NodeId, found: StateDigest) {
+    fn record(&mut self, id: NodeId, found: StateDigest, layout: Layout) {
         // Nodes keep only their latest digest, so a later checkpoint replaces ours.
         if found.index > self.revision && !self.differs() {
             self.revision = found.index;
             self.digests.values_mut().for_each(|digest| *digest = None);
         }
         if found.index == self.revision {
+            self.layouts.insert(id, layout);
             self.digests
                 .entry(id)
                 .and_modify(|it| *it = Some(found.digest));
         }
     }
 
+    /// The layouts of each two members whose digests are unequal.
+    fn unequal(&self) -> impl Iterator<Item = (&Layout, &Layout)> {
+        let known = self.digests.iter().filter(|(_, digest)| digest.is_some());
+        known.clone().flat_map(move |(one, digest)| {
+            let others = known.clone().filter(move |(_, other)| *other != digest);
+            others.map(move |(other, _)| (&self.layouts[one], &self.layouts[other]))
+        })
+    }
+
     fn differs(&self) -> bool {
-        let digests = self.digests.values().flatten();
-        digests.clone().min() != digests.max()
+        self.unequal().any(|(one, other)| one.is_comparable(other))
+    }
+
+    fn is_missing_a_digest(&self) -> bool {
+        self.digests.values().any(Option::is_none)
     }
 
     fn verdict(&self) -> &'static str {
@@ -103,7 +126,7 @@ impl Forms for Comparison {
     fn code(&self) -> u8 {
         if self.differs() {
             exit::NO
-        } else if self.digests.values().any(Option::is_none) {
+        } else if self.is_missing_a_digest() || self.unequal().next().is_some() {
             exit::UNAVAILABLE
         } else {
             exit::DONE
@@ -130,9 +153,17 @@ impl Forms for Comparison {
         let (nodes, revision): (String, _) = (self.hex().map(line).collect(), self.revision);
         match self.code() {
             exit::DONE => format!("{nodes}all replicas are equal at revision {revision}"),
+            exit::NO if self.is_embedded => format!(
+                "{nodes}replicas DIFFER at revision {revision}, and all go on serving. See \
+                 docs/clients/rust.md#comparing-replicas"
+            ),
             exit::NO => format!(
                 "{nodes}replicas DIFFER at revision {revision}. One that differs from a majority \
                  is rebuilt automatically; without a majority, see docs/operate/recovery.md"
+            ),
+            _ if !self.is_missing_a_digest() => format!(
+                "{nodes}not all states have the same fields, so they cannot be compared. Repeat \
+                 this when all nodes run the same program. If they do, their data is unequal"
             ),
             _ => format!(
                 "{nodes}not all members reported a digest for revision {revision}: see kvcli \

@@ -1,15 +1,22 @@
+mod digests;
+mod versions;
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::Deserialize;
 
 use super::*;
 use crate::client::{Clerk, Error, Kind, Options, Ticket};
 use crate::kv::{Command, Limits, Reply};
 use crate::machine::StateMachine;
-use crate::testkit::Cluster;
+use crate::testkit::{Cluster, scaled};
 
 /// Counts each word. The reply is the count, padded to a requested size.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -62,7 +69,7 @@ fn count(session: u64) -> Bytes {
     encoding::command::<Words>(ticket(session), &value)
 }
 
-impl Machine<Words> {
+impl<S: State> Machine<S> {
     fn next(&mut self, command: &Bytes) -> Reply {
         let index = self.last.index + 1;
         self.apply(At { index, ..self.last }, command)

@@ -3,6 +3,7 @@
 use crate::machine::StateMachine;
 use crate::node::runtime::sync::{Mutex, Nudger};
 use crate::raft::Index;
+use crate::wire::embedded::Layout;
 use crate::wire::replica::gauge;
 
 /// What the verifier shares with the other threads.
@@ -13,11 +14,13 @@ pub(in crate::node) struct Verification<S: StateMachine> {
     pub(super) nudger: Mutex<Option<Nudger>>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Results {
     /// The last checkpoint that was hashed, as clients see its index; 0 if none was.
     pub(super) index: Index,
     pub(super) digest: u64,
+    /// `None` unless the state is embedded.
+    pub(super) layout: Option<Layout>,
     pub(super) hash_ms: u64,
     /// How many members have another digest at that checkpoint.
     pub(super) differing: u64,
@@ -51,15 +54,18 @@ impl<S: StateMachine> Verification<S> {
         }
     }
 
-    pub fn gauges(&self) -> [(&'static str, u64); 6] {
-        let results = *self.results.lock();
-        [
+    pub fn gauges(&self) -> Vec<(String, u64)> {
+        let results = self.results.lock();
+        let fixed = [
             (gauge::VERIFY_INDEX, results.index),
             (gauge::VERIFY_DIGEST, results.digest),
             (gauge::VERIFY_MS, results.hash_ms),
             (gauge::VERIFY_DIFFERING, results.differing),
             (gauge::VERIFY_MISMATCHES, results.mismatches),
             (gauge::VERIFY_COPIED, results.copied.is_some().into()),
-        ]
+        ];
+        let fixed = fixed.map(|(name, value)| (name.to_string(), value));
+        let layout = results.layout.iter().flat_map(Layout::gauges);
+        fixed.into_iter().chain(layout).collect()
     }
 }

@@ -15,6 +15,7 @@
 pub(crate) mod conflict;
 pub(crate) mod digests;
 pub(crate) mod handshake;
+mod hasher;
 mod offsets;
 pub(crate) mod second_bootstrap;
 pub(crate) mod verifier;

@@ -8,18 +8,17 @@
 //!
 //! A replica that has installed a snapshot has the leader's state, right or wrong. Its digest does
 //! not count towards that majority until all members have had equal digests, or it restarts.
+//!
+//! A replica of an embedded state only reports a mismatch. The likely cause is the program, which
+//! all members run, so a majority does not show which state is right.
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use ring::digest::{Context, SHA256};
-use xxhash_rust::xxh3::Xxh3Default;
-
 use super::digests::Results;
 use super::handshake::check_claimant;
-use crate::kv;
+use super::hasher::Hasher;
 use crate::latency::FIRST_BYTES;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
@@ -29,6 +28,7 @@ use crate::node::snapshot::throttle::{Pace, Throttled};
 use crate::raft::{Configuration, Index, NodeId};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::embedded::Layout;
 use crate::wire::replica::{StateDigest, gauge};
 
 /// How long a member may take to send its status.
@@ -89,7 +89,8 @@ impl Verifier {
             let found = status.as_ref().and_then(StateDigest::of);
             match found.filter(|found| found.lineage == gauge::shorten(members.lineage())) {
                 Some(found) if found.index == expected => {
-                    self.record(shared, member.id, found.digest)
+                    let layout = status.as_ref().map(Layout::of).unwrap_or_default();
+                    self.record(shared, member.id, found.digest, &layout)
                 }
                 _ => is_complete = false,
             }
@@ -126,33 +127,55 @@ impl Verifier {
             }
         };
         let mut out = Throttled::new(Hasher::of(&state), shared.clock(), pace);
-        if S::write_snapshot(&state, &mut out).is_err() {
-            if !shared.is_stopping() {
+        let written = S::write_snapshot(&state, &mut out);
+        let (digest, layout) = match written.and_then(|()| out.into_inner().finish()) {
+            Ok(hashed) => hashed,
+            Err(_) if shared.is_stopping() => return,
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                log::warn!("replica verification was skipped: {error}");
+                return;
+            }
+            Err(_) => {
                 log::warn!(
                     "replica verification was skipped, because writes need the memory of its \
                      copy. If this repeats, lower the quota or add memory"
                 );
+                return;
             }
-            return;
-        }
-        let digest = out.into_inner().finish();
+        };
         self.digests.insert(shared.config.id, digest);
         self.deadline = shared.uptime() + POLL_FOR;
         let mut results = shared.verification.results.lock();
         *results = Results {
             index: revision,
             digest,
+            layout,
             hash_ms: (shared.uptime() - began).as_millis() as u64,
             differing: 0,
             ..*results
         };
     }
 
-    fn record<S: StateMachine>(&mut self, shared: &Shared<S>, member: NodeId, theirs: u64) {
+    fn record<S: StateMachine>(
+        &mut self,
+        shared: &Shared<S>,
+        member: NodeId,
+        theirs: u64,
+        layout: &Layout,
+    ) {
         self.digests.insert(member, theirs);
         let mut results = shared.verification.results.lock();
         let Results { index, digest, .. } = *results;
         if theirs == digest {
+            return;
+        }
+        if results
+            .layout
+            .as_ref()
+            .is_some_and(|ours| !ours.is_comparable(layout))
+        {
+            drop(results);
+            log::info!("node {member} was not compared: its state has other fields");
             return;
         }
         results.mismatches += u64::from(results.differing == 0);
@@ -169,7 +192,12 @@ impl Verifier {
         shared: &Shared<S>,
         members: &Configuration,
     ) -> Result<(), NodeError> {
-        let Results { index, digest, .. } = *shared.verification.results.lock();
+        let results = shared.verification.results.lock().clone();
+        let is_embedded = results.layout.is_some();
+        if is_embedded {
+            return Ok(());
+        }
+        let Results { index, digest, .. } = results;
         let mut independent = self.digests.clone();
         independent.retain(|id, _| !self.copies.contains(id));
         let Some(agreed) = agreed(&independent, members).filter(|it| *it != digest) else {
@@ -225,53 +253,10 @@ fn agreed(digests: &BTreeMap<NodeId, u64>, members: &Configuration) -> Option<u6
     candidates.find(|digest| members.has_quorum(|voter| digests.get(&voter.id) == Some(digest)))
 }
 
-/// Not a CRC, which is blind to changes in values that end with their own CRC.
-enum Hasher {
-    Sha256(Box<Context>),
-    Xxh3(Box<Xxh3Default>),
-}
-
-impl Hasher {
-    /// The checkpoint decides, because the node's cluster version may have risen since. The version
-    /// of another state machine does not show whether all members know XXH3.
-    fn of(state: &dyn Any) -> Self {
-        let store = state.downcast_ref::<kv::Snapshot>();
-        if store.is_some_and(kv::Snapshot::has_xxh3_digest) {
-            Self::Xxh3(Box::new(Xxh3Default::new()))
-        } else {
-            Self::Sha256(Box::new(Context::new(&SHA256)))
-        }
-    }
-
-    fn finish(self) -> u64 {
-        gauge::shorten(match self {
-            Self::Sha256(context) => {
-                let hash = context.finish();
-                let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
-                u64::from_be_bytes(*first)
-            }
-            Self::Xxh3(hasher) => hasher.digest(),
-        })
-    }
-}
-
-impl io::Write for Hasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Sha256(context) => context.update(bytes),
-            Self::Xxh3(hasher) => hasher.update(bytes),
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv;
     use crate::machine::At;
 
     #[test]
@@ -289,7 +274,11 @@ mod tests {
                 8 => xxhash_rust::xxh3::xxh3_64(b"abc"),
                 _ => 0xba78_16bf_8f01_cfea,
             };
-            assert_eq!(hasher.finish(), gauge::shorten(expected), "at {level}");
+            assert_eq!(
+                hasher.finish().unwrap().0,
+                gauge::shorten(expected),
+                "at {level}"
+            );
         }
     }
 

@@ -69,7 +69,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             .into_iter()
             .chain([("watches", shared.watches.count())])
             .chain(history.gauges(raft, shared.uptime()))
-            .chain(verification.into_iter().chain(replica.clock_gauges()))
+            .chain(replica.clock_gauges())
             .chain([
                 (gauge::DISK_RESERVE_BYTES, shared.files.reserve_bytes()),
                 (gauge::DISK_LOW, (replica.own_space() == Space::Low).into()),
@@ -81,6 +81,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
                 (gauge::DEFRAGMENTATIONS, replica.defragmentations()),
             ])
             .map(|(name, value)| (name.to_string(), value))
+            .chain(verification)
             .chain(survey::gauges(shared, raft, health.as_ref()))
             .chain(fallbacks)
             .collect(),

@@ -79,7 +79,7 @@ fn a_verification_gives_up_under_memory_pressure_and_publishes_no_digest() {
         });
         let gauges = node.shared.verification.gauges();
         assert!(
-            gauges.contains(&(gauge::VERIFY_INDEX, verified)),
+            gauges.contains(&(gauge::VERIFY_INDEX.to_string(), verified)),
             "at {percent} %: {gauges:?}"
         );
     }

@@ -2,9 +2,15 @@
 
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
+use crate::cli::commands::verify;
+use crate::cli::error::exit;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
+use crate::client::Clerk;
 use crate::health::{Condition, Health, State, lineage};
 use crate::raft::RoleName;
 use crate::wire::client::Status;
+use crate::wire::embedded;
 use crate::wire::replica::{describe_origin, gauge};
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
@@ -155,6 +161,9 @@ fn mismatch(report: &Report) -> Option<Finding> {
     let differs = |status: &&Status| status.gauge(gauge::VERIFY_DIFFERING).unwrap_or(0) > 0;
     let witness = report.statuses().find(differs)?;
     let (id, revision) = (witness.id, witness.gauge(gauge::VERIFY_INDEX)?);
+    if is_embedded(witness) {
+        return Some(embedded_mismatch(revision));
+    }
     Some(finding(
         Severity::Danger,
         format!(
@@ -163,4 +172,36 @@ fn mismatch(report: &Report) -> Option<Finding> {
         "clients may have read wrong data. A replica that differs from a majority is rebuilt",
         "run kvcli verify to compare them again, and check that machine's memory and disk",
     ))
+}
+
+fn is_embedded(status: &Status) -> bool {
+    status.gauge(embedded::GAUGE).is_some()
+}
+
+fn embedded_mismatch(revision: u64) -> Finding {
+    finding(
+        Severity::Danger,
+        format!("replicas had different data at revision {revision}; kvcli verify names them"),
+        "answers depend on the leader. Probably apply is not deterministic, or an upgrade changed \
+         what an old command does",
+        "correct the program, then restore a backup of the state that you want to keep: see \
+         docs/clients/rust.md#comparing-replicas",
+    )
+}
+
+/// Replaces the result of an embedded cluster's last comparison by that of a new one. An upgrade
+/// can make its replicas differ, and the restarted nodes have no result yet.
+pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, clerk: &Clerk) {
+    if !report.has_quorum() || report.leader.is_none() || !report.statuses().all(is_embedded) {
+        return;
+    }
+    let comparison = verify::run(clerk, &Interrupt::that_ends()).ok();
+    let Some(comparison) = comparison.filter(|it| it.code() != exit::UNAVAILABLE) else {
+        return;
+    };
+    let earlier = mismatch(report);
+    findings.retain(|finding| Some(finding) != earlier.as_ref());
+    if comparison.code() == exit::NO {
+        findings.push(embedded_mismatch(comparison.revision));
+    }
 }

@@ -109,6 +109,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         report = Report::survey(clerk)?;
     }
     let Findings(mut findings, window) = Findings::of(&report, members.as_ref());
+    history::compare_embedded(&mut findings, &report, clerk);
     findings.extend(memory::shared_database(&report, clerk));
     findings.extend(
         clerk

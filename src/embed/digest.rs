@@ -1,0 +1,434 @@
+//! Hashes a state so that all replicas of a correct program agree. Their snapshots need not.
+//!
+//! - Maps and sequences are hashed without their order. To serde, a `HashSet` or a `BinaryHeap` is
+//!   a sequence like a `Vec`. Only in [`State::ordered`] does the order of sequences count.
+//! - An empty field counts as absent, so most upgrades that add a field keep the digest. For the
+//!   others, the [`Layout`] shows that two digests cannot be compared.
+//! - Remembered replies count by their numbers only, because an upgrade may add a field to them.
+
+use std::any::type_name_of_val;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+use serde::{Serialize, Serializer, ser};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::panics::contain;
+use super::{Machine, State};
+use crate::kv::Limits;
+use crate::wire::embedded::{Layout, Summary};
+
+/// Deeper values are left out, so that hashing cannot overflow the stack.
+const MAX_DEPTH: usize = 256;
+/// Bounds the layout, which is part of every status.
+const POSITIONS: u64 = 1024;
+/// How many values are hashed between two calls of `pace`.
+const PACE_EVERY: u64 = 256;
+
+type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
+type Outcome<T = Hashed> = Result<T, Error>;
+
+/// Fails with an error of `pace`, or with [`ErrorKind::InvalidData`] if the program's code fails.
+pub fn summarize<S: State>(machine: &Machine<S>, pace: Pace) -> io::Result<Summary> {
+    let mut walk = Walk {
+        pace,
+        values: 0,
+        depth: 0,
+        position: 0,
+        keeps_order: false,
+        structs: BTreeSet::new(),
+    };
+    let state = contain("state", || walk.state(machine.state()));
+    let state = state.unwrap_or_else(|panic| Err(ser::Error::custom(panic)));
+    let digest = mix(state.map_err(|error| error.0)?, sessions(machine));
+    let mut layout = Layout::default();
+    for (position, fields) in walk.structs {
+        let all = layout.0.entry(position).or_default();
+        *all = all.wrapping_add(fields as u32);
+    }
+    Ok(Summary { digest, layout })
+}
+
+fn sessions<S: State>(machine: &Machine<S>) -> u64 {
+    let ttl_ms = Limits::default().session_ttl_ms;
+    let mut hash = mix(machine.session_time().index, machine.version.into());
+    for (id, session) in machine.sessions.live(machine.last.time_ms, ttl_ms) {
+        let numbers = [id, session.last_used.index, session.lowest_unanswered()];
+        let replies = session.replies().map(|(seq, _)| *seq);
+        hash = numbers.into_iter().chain(replies).fold(hash, mix);
+    }
+    hash
+}
+
+fn mix(first: u64, second: u64) -> u64 {
+    xxh3_64([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
+}
+
+fn name(text: &str) -> u64 {
+    xxh3_64(text.as_bytes())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Error(io::Error);
+
+impl ser::Error for Error {
+    fn custom<T: std::fmt::Display>(message: T) -> Self {
+        Self(io::Error::new(ErrorKind::InvalidData, message.to_string()))
+    }
+}
+
+/// The numbers are part of the digest, which must be the same in every release.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Nil = 0,
+    Bool = 1,
+    Integer = 2,
+    Float = 3,
+    Bytes = 4,
+    Some = 5,
+    Sequence = 6,
+    Map = 7,
+    Tuple = 8,
+    Struct = 9,
+}
+
+struct Hashed {
+    hash: u64,
+    /// Whether the value is 0, `false`, `None`, without elements, or has only such fields.
+    is_empty: bool,
+}
+
+impl Hashed {
+    fn of(kind: Kind, bytes: &[u8], is_empty: bool) -> Self {
+        let hash = xxh3_64_with_seed(bytes, kind as u64);
+        Self { hash, is_empty }
+    }
+
+    fn tagged(self, tag: u64) -> Self {
+        Self {
+            hash: mix(tag, self.hash),
+            is_empty: false,
+        }
+    }
+}
+
+/// A serializer whose output is a hash.
+struct Walk<'a> {
+    pace: Pace<'a>,
+    values: u64,
+    depth: usize,
+    /// The hashed name of the innermost field or variant. Names of types may change in an upgrade.
+    position: u64,
+    keeps_order: bool,
+    /// The position and the hashed field names of each struct and tuple so far.
+    structs: BTreeSet<(u16, u64)>,
+}
+
+impl<'a> Walk<'a> {
+    fn state<S: State>(&mut self, state: &S) -> Outcome<u64> {
+        let unordered = self.value(0, state)?;
+        let parts = S::ordered(state);
+        // An upgrade may select other parts.
+        self.note_fields(1, name(type_name_of_val(&parts)));
+        self.keeps_order = true;
+        Ok(mix(unordered.hash, self.value(2, &parts)?.hash))
+    }
+
+    fn value<T: Serialize + ?Sized>(&mut self, position: u64, value: &T) -> Outcome {
+        self.values += 1;
+        if self.values.is_multiple_of(PACE_EVERY) {
+            (self.pace)().map_err(Error)?;
+        }
+        if self.depth == MAX_DEPTH {
+            return Ok(Hashed::of(Kind::Nil, &[], true));
+        }
+        self.position = position;
+        self.depth += 1;
+        let hashed = value.serialize(&mut *self);
+        self.depth -= 1;
+        hashed
+    }
+
+    fn note_fields(&mut self, position: u64, fields: u64) {
+        self.structs.insert(((position % POSITIONS) as u16, fields));
+    }
+
+    fn begin(&mut self, kind: Kind, variant: Option<&str>) -> Compound<'_, 'a> {
+        Compound {
+            position: variant.map_or(self.position, name),
+            walk: self,
+            kind,
+            is_variant: variant.is_some(),
+            has_fields: matches!(kind, Kind::Tuple | Kind::Struct),
+            key: 0,
+            keys: 0,
+            sum: 0,
+            is_empty: true,
+        }
+    }
+}
+
+macro_rules! integers {
+    ($($method:ident: $type:ty),*) => {$(
+        fn $method(self, value: $type) -> Outcome {
+            self.serialize_i128(value.into())
+        }
+    )*};
+}
+
+impl<'w, 'a> Serializer for &'w mut Walk<'a> {
+    type Ok = Hashed;
+    type Error = Error;
+    type SerializeSeq = Compound<'w, 'a>;
+    type SerializeTuple = Compound<'w, 'a>;
+    type SerializeTupleStruct = Compound<'w, 'a>;
+    type SerializeTupleVariant = Compound<'w, 'a>;
+    type SerializeMap = Compound<'w, 'a>;
+    type SerializeStruct = Compound<'w, 'a>;
+    type SerializeStructVariant = Compound<'w, 'a>;
+
+    integers!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64);
+    integers!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64);
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn serialize_bool(self, value: bool) -> Outcome {
+        Ok(Hashed::of(Kind::Bool, &[value.into()], !value))
+    }
+
+    fn serialize_i128(self, value: i128) -> Outcome {
+        self.serialize_u128(value.cast_unsigned())
+    }
+
+    fn serialize_u128(self, value: u128) -> Outcome {
+        Ok(Hashed::of(Kind::Integer, &value.to_le_bytes(), value == 0))
+    }
+
+    fn serialize_f32(self, value: f32) -> Outcome {
+        self.serialize_f64(value.into())
+    }
+
+    fn serialize_f64(self, value: f64) -> Outcome {
+        // The bits of a NaN depend on the CPU.
+        let bits = if value.is_nan() {
+            u64::MAX
+        } else {
+            value.to_bits()
+        };
+        Ok(Hashed::of(Kind::Float, &bits.to_le_bytes(), bits == 0))
+    }
+
+    fn serialize_char(self, value: char) -> Outcome {
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+    }
+
+    fn serialize_str(self, value: &str) -> Outcome {
+        self.serialize_bytes(value.as_bytes())
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Outcome {
+        Ok(Hashed::of(Kind::Bytes, value, value.is_empty()))
+    }
+
+    fn serialize_none(self) -> Outcome {
+        self.serialize_unit()
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
+        Ok(self.value(self.position, value)?.tagged(Kind::Some as u64))
+    }
+
+    fn serialize_unit(self) -> Outcome {
+        Ok(Hashed::of(Kind::Nil, &[], true))
+    }
+
+    fn serialize_unit_struct(self, _: &str) -> Outcome {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Outcome {
+        self.serialize_str(variant)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Outcome {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &str,
+        _: u32,
+        variant: &str,
+        value: &T,
+    ) -> Outcome {
+        let variant = name(variant);
+        Ok(self.value(variant, value)?.tagged(variant))
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Sequence, None))
+    }
+
+    fn serialize_tuple(self, _: usize) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Tuple, None))
+    }
+
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Tuple, None))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &str,
+        _: usize,
+    ) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Tuple, Some(variant)))
+    }
+
+    fn serialize_map(self, len: Option<usize>) -> Outcome<Compound<'w, 'a>> {
+        // serde writes a struct with a flattened field as a map of unknown length.
+        let kind = if len.is_some() {
+            Kind::Map
+        } else {
+            Kind::Struct
+        };
+        Ok(self.begin(kind, None))
+    }
+
+    fn serialize_struct(self, _: &str, _: usize) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Struct, None))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &str,
+        _: usize,
+    ) -> Outcome<Compound<'w, 'a>> {
+        Ok(self.begin(Kind::Struct, Some(variant)))
+    }
+}
+
+/// A value with parts. Its hash is a sum over pairs of a key and a part, and so has no order.
+struct Compound<'w, 'a> {
+    walk: &'w mut Walk<'a>,
+    kind: Kind,
+    position: u64,
+    is_variant: bool,
+    /// Whether the keys belong to the type, and not to the data.
+    has_fields: bool,
+    /// The current part's hashed name or key, or its number if the order counts.
+    key: u64,
+    /// The sum of all keys.
+    keys: u64,
+    sum: u64,
+    is_empty: bool,
+}
+
+impl Compound<'_, '_> {
+    fn set_key(&mut self, key: u64) {
+        self.key = key;
+        self.keys = self.keys.wrapping_add(key);
+    }
+
+    fn part<T: Serialize + ?Sized>(&mut self, position: u64, value: &T) -> Outcome<()> {
+        let part = self.walk.value(position, value)?;
+        if !(self.has_fields && part.is_empty) {
+            self.sum = self.sum.wrapping_add(mix(self.key, part.hash));
+            self.is_empty = false;
+        }
+        Ok(())
+    }
+
+    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome<()> {
+        if self.has_fields || self.walk.keeps_order {
+            self.set_key(self.key + 1);
+        }
+        self.part(self.position, value)
+    }
+
+    fn finish(self) -> Hashed {
+        if self.has_fields {
+            self.walk.note_fields(self.position, self.keys);
+        }
+        let hashed = Hashed::of(self.kind, &self.sum.to_le_bytes(), self.is_empty);
+        if self.is_variant {
+            hashed.tagged(self.position)
+        } else {
+            hashed
+        }
+    }
+}
+
+macro_rules! with_elements {
+    ($($name:ident: $method:ident),*) => {$(
+        impl ser::$name for Compound<'_, '_> {
+            type Ok = Hashed;
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome<()> {
+                self.element(value)
+            }
+
+            fn end(self) -> Outcome {
+                Ok(self.finish())
+            }
+        }
+    )*};
+}
+
+with_elements!(SerializeSeq: serialize_element, SerializeTuple: serialize_element);
+with_elements!(SerializeTupleStruct: serialize_field, SerializeTupleVariant: serialize_field);
+
+macro_rules! with_fields {
+    ($($name:ident),*) => {$(
+        impl ser::$name for Compound<'_, '_> {
+            type Ok = Hashed;
+            type Error = Error;
+
+            fn serialize_field<T>(&mut self, field: &str, value: &T) -> Outcome<()>
+            where
+                T: Serialize + ?Sized,
+            {
+                self.set_key(name(field));
+                self.part(self.key, value)
+            }
+
+            fn skip_field(&mut self, field: &str) -> Outcome<()> {
+                self.set_key(name(field));
+                Ok(())
+            }
+
+            fn end(self) -> Outcome {
+                Ok(self.finish())
+            }
+        }
+    )*};
+}
+
+with_fields!(SerializeStruct, SerializeStructVariant);
+
+impl ser::SerializeMap for Compound<'_, '_> {
+    type Ok = Hashed;
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Outcome<()> {
+        let key = self.walk.value(self.position, key)?;
+        self.set_key(key.hash);
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome<()> {
+        self.part(self.position, value)
+    }
+
+    fn end(self) -> Outcome {
+        Ok(self.finish())
+    }
+}

@@ -1,0 +1,241 @@
+//! States of generated shapes: equal ones agree, also across an upgrade, and unequal ones do not.
+
+use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
+use std::sync::Arc;
+
+use super::*;
+use crate::wire::embedded::Summary;
+
+/// `R` is a record, to which a later release adds a field.
+#[derive(Clone, Default, Serialize, Deserialize)]
+enum Shape<R> {
+    #[default]
+    Empty,
+    Number(u64),
+    Text(Option<String>),
+    Set(HashSet<(u64, BTreeSet<u64>)>),
+    Heap(BinaryHeap<u64>),
+    Map(HashMap<u64, Shape<R>>),
+    List(Vec<Shape<R>>),
+    Pair(Box<Shape<R>>, R),
+    Records {
+        all: Vec<R>,
+    },
+    Flat {
+        #[serde(flatten)]
+        record: R,
+    },
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Old {
+    count: u64,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct New<T> {
+    count: u64,
+    #[serde(default)]
+    added: T,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Holder<T>(T);
+
+impl<T> State for Holder<T>
+where
+    T: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    const NAME: &str = "holder";
+    type Command = ();
+    type Reply = T;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: At, (): ()) -> T {
+        self.0.clone()
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+struct Generator {
+    dice: ChaCha8Rng,
+    /// How many numbers were drawn.
+    drawn: u64,
+    /// Which of them is wrong; 0 for none.
+    wrong: u64,
+}
+
+impl Generator {
+    fn new(seed: u64, wrong: u64) -> Self {
+        Self {
+            dice: ChaCha8Rng::seed_from_u64(seed),
+            drawn: 0,
+            wrong,
+        }
+    }
+
+    fn number(&mut self) -> u64 {
+        self.drawn += 1;
+        self.dice.next_u64() % 4 + 4 * u64::from(self.drawn == self.wrong)
+    }
+
+    fn record(&mut self) -> Old {
+        Old {
+            count: self.number(),
+        }
+    }
+
+    fn shape(&mut self, depth: u32) -> Shape<Old> {
+        let some = 0..self.dice.next_u64() % 5;
+        match self.dice.next_u64() % if depth == 0 { 6 } else { 15 } {
+            0 => Shape::Number(self.number()),
+            1 => Shape::Text(
+                self.number()
+                    .checked_sub(1)
+                    .map(|len| "x".repeat(len as usize)),
+            ),
+            2 => Shape::Set(some.map(|key| (key, [self.number()].into())).collect()),
+            3 => {
+                let shuffled: HashMap<_, _> = some.map(|key| (key, self.number())).collect();
+                Shape::Heap(shuffled.into_values().collect())
+            }
+            4 => Shape::Records {
+                all: (0..self.number()).map(|count| Old { count }).collect(),
+            },
+            5 => Shape::Flat {
+                record: self.record(),
+            },
+            6..9 => Shape::Map(some.map(|key| (key, self.shape(depth - 1))).collect()),
+            9..12 => Shape::List(some.map(|_| self.shape(depth - 1)).collect()),
+            _ => Shape::Pair(self.shape(depth - 1).into(), self.record()),
+        }
+    }
+}
+
+/// A machine that remembers the reply to one command.
+fn holding<S: State<Command = ()>>(state: S) -> Machine<S> {
+    let mut machine = Machine {
+        state: Arc::new(state),
+        ..Machine::default()
+    };
+    let session = machine.open();
+    let value = encoding::encode("", &()).unwrap();
+    let reply = machine.next(&encoding::command::<S>(ticket(session), &value));
+    assert!(matches!(reply, Reply::Value(Some(_))));
+    machine
+}
+
+fn summary<S: State>(machine: &Machine<S>) -> Summary {
+    digest::summarize(machine, &mut || Ok(())).unwrap()
+}
+
+pub(super) fn differ<A: State, B: State>(one: &Machine<A>, other: &Machine<B>) -> bool {
+    let one = summary(one);
+    let other = summary(other);
+    one.digest != other.digest && one.layout.is_comparable(&other.layout)
+}
+
+#[test]
+fn generated_states_differ_exactly_if_their_data_does() {
+    let mut unequal_snapshots = 0;
+    let mut changed_by_upgrade = 0;
+    for seed in 0..scaled(200, 2000) {
+        let mut generator = Generator::new(seed, 0);
+        let original = holding(Holder(generator.shape(3)));
+        let replica = |wrong| holding(Holder(Generator::new(seed, wrong).shape(3)));
+        let twin = replica(0);
+        assert_eq!(original.digest(), twin.digest(), "false alarm, seed {seed}");
+        let stored = twin.stored();
+        unequal_snapshots += u32::from(original.stored() != stored);
+
+        let empty = snapshot::read::<Holder<Shape<New<(Old, Vec<u8>)>>>>(&mut &stored[..]).unwrap();
+        assert_eq!(original.digest(), empty.digest(), "seed {seed}");
+        let variant = snapshot::read::<Holder<Shape<New<Shape<Old>>>>>(&mut &stored[..]).unwrap();
+        assert!(!differ(&original, &variant), "false alarm, seed {seed}");
+        changed_by_upgrade += u32::from(original.digest() != variant.digest());
+
+        if let Some(wrong) = seed.checked_rem(generator.drawn) {
+            assert!(differ(&original, &replica(wrong + 1)), "seed {seed}");
+        }
+    }
+    assert!(unequal_snapshots > 20 && changed_by_upgrade > 20);
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Queue(Vec<u64>);
+
+impl State for Queue {
+    const NAME: &str = "queue";
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: At, (): ()) {}
+
+    fn query(&self, (): ()) {}
+
+    fn ordered(&self) -> impl Serialize {
+        &self.0
+    }
+}
+
+#[test]
+fn the_order_of_a_sequence_counts_only_if_the_state_says_so() {
+    let plain = |items: [u64; 2]| holding(Holder(items.to_vec()));
+    let queue = |items: [u64; 2]| holding(Queue(items.to_vec()));
+    assert!(!differ(&plain([1, 2]), &plain([2, 1])));
+    assert!(differ(&queue([1, 2]), &queue([2, 1])));
+    assert!(!differ(&plain([1, 2]), &queue([1, 2])));
+    assert!(differ(&holding(Holder((1, 2))), &holding(Holder((2, 1)))));
+}
+
+#[test]
+fn hashing_can_be_cancelled_and_survives_a_panic() {
+    let long = holding(Queue(vec![1; 1000]));
+    let cancelled = digest::summarize(&long, &mut || Err(ErrorKind::Other.into()));
+    assert_eq!(cancelled.unwrap_err().kind(), ErrorKind::Other);
+    let failed = digest::summarize(&Machine::<Holder<Countdown>>::default(), &mut || Ok(()));
+    assert_eq!(failed.unwrap_err().kind(), ErrorKind::InvalidData);
+}
+
+#[test]
+fn a_checkpoint_is_due_after_each_interval() {
+    let interval = Some(Duration::from_secs(5));
+    let mut machine = Machine::<Queue>::default()
+        .with_verify_interval(interval)
+        .restarted();
+    for index in 1..=3 {
+        let (time_ms, command) = machine.due().unwrap();
+        assert_eq!(time_ms, index * 5000);
+        machine.apply(At { index, time_ms }, &command);
+        assert_eq!(machine.take_checkpoint().unwrap().0, index);
+    }
+    assert_eq!(machine.with_verify_interval(None).due(), None);
+}
+
+#[test]
+fn a_replica_that_differs_is_reported_and_keeps_running() {
+    let started = AtomicU64::new(0);
+    let cluster = Cluster::start(3, move || {
+        let state = Arc::new(Holder(started.fetch_add(1, Ordering::SeqCst) == 2));
+        Machine {
+            state,
+            ..Machine::default()
+        }
+    });
+    cluster.wait_for_members(&[1, 2, 3], &[]);
+    cluster.client().clerk().checkpoint().unwrap();
+    let odd = cluster.node(3);
+    let read = |name| odd.status().gauge(name).unwrap();
+    cluster.wait_for("a majority against node 3", |_| {
+        (read("verify_differing") == 2).then_some(())
+    });
+    let later = cluster.client().clerk().checkpoint().unwrap();
+    cluster.wait_for("the next digest", |_| {
+        (read("verify_index") >= later).then_some(())
+    });
+    assert!(odd.quarantined().is_none());
+}
