@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Looks at the page of a cluster in a headless Chromium, under load: while the node that has served
-# it, which leads, is killed, and when it is back. Then the cluster gets users: two of them log in,
-# look at a key and change it. Takes pictures of it.
+# it, which leads, is killed, and when it is back. Then, through a forwarded port, it folds and
+# edits keys, first anonymously and then as three users. Takes pictures of it.
 #
 # usage: scripts/browser.sh [FOLDER]
 #
@@ -30,7 +30,7 @@ clean_up() {
     exit "$code"
 }
 
-# An administrator, and two users whose passwords browser.js knows.
+# An administrator, and three users whose passwords browser.js knows.
 add_users() {
     local add=("$KVCLI" --cluster "$1" user add)
     "$KVCLI" --cluster "$1" put fruit/apple green >/dev/null
@@ -40,6 +40,7 @@ add_users() {
     export RAFTKV_USER=root RAFTKV_PASSWORD="root's"
     RAFTKV_NEW_PASSWORD="ann's" "${add[@]}" ann --write fruit/ >/dev/null
     RAFTKV_NEW_PASSWORD="eve's" "${add[@]}" eve --read fruit/ >/dev/null
+    RAFTKV_NEW_PASSWORD="bob's" "${add[@]}" bob --db 1 --read cart: --write user: >/dev/null
 }
 
 main() {

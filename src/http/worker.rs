@@ -47,6 +47,7 @@ const PAGE: &str = concat!(
     "<script>",
     include_str!("page/program.js"),
     include_str!("page/login.js"),
+    include_str!("page/editor.js"),
     include_str!("page/keys.js"),
     "</script></body></html>\n",
 );

@@ -1,17 +1,18 @@
 // Opens the page of a node in a headless Chromium, looks at it as a person would, and takes
 // pictures. scripts/browser.sh starts the cluster and kills the leader when this program says so.
 //
-// usage: node browser.js URL FOLDER [URL OF A FOLLOWER]
+// usage: node browser.js URL FOLDER URL_OF_A_FOLLOWER
 "use strict";
 const { spawn } = require("node:child_process");
 const { writeFileSync } = require("node:fs");
-const { connect } = require("node:net");
+const { connect, createServer } = require("node:net");
 
 const [url, folder, follower] = process.argv.slice(2);
 const PATIENCE = 30000;
 
 const browser = spawn("chromium", [
   "--headless=new", "--no-sandbox", "--remote-debugging-pipe", "--hide-scrollbars",
+  "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
   "--disable-gpu", `--user-data-dir=${folder}/profile`, "about:blank",
 ], { stdio: ["ignore", "ignore", "ignore", "pipe", "pipe"] });
 const [, , , to, from] = browser.stdio;
@@ -65,11 +66,11 @@ async function picture(name, { width, height, scheme, of }) {
   const mobile = width < 600;
   await tell("Emulation.setDeviceMetricsOverride", { width, height, deviceScaleFactor: 1, mobile });
   const clip = of && await read(`(({ x, y, width, height }) =>
-    ({ x, y, width, height, scale: 1 }))(${find(of)}.getBoundingClientRect())`);
+    ({ x, y: y + scrollY, width, height, scale: 1 }))(${find(of)}.getBoundingClientRect())`);
   const how = { captureBeyondViewport: false, clip };
   const { data } = await tell("Page.captureScreenshot", how);
   writeFileSync(`${folder}/${name}.png`, Buffer.from(data, "base64"));
-  const overflow = await read("document.documentElement.scrollWidth - innerWidth");
+  const overflow = await read("document.documentElement.scrollWidth") - width;
   if (overflow > 0) throw new Error(`${name}: the page is ${overflow} pixels too wide`);
 }
 
@@ -84,6 +85,40 @@ const find = (selector) => `document.querySelector(${JSON.stringify(selector)})`
 const says = (selector, text) =>
   `${find(selector)}?.innerText.includes(${JSON.stringify(text)})`;
 const click = (selector) => read(`${find(selector)}.click()`);
+
+/** The row of the key list with this name. */
+const row = (name) => `[...document.querySelectorAll("#list details")].find((it) =>
+  it.querySelector(".name").textContent === ${JSON.stringify(name)})`;
+
+async function toggle(name) {
+  await until(`${name} is not listed`, `!!${row(name)}`);
+  await read(`${row(name)}.firstElementChild.click()`);
+}
+
+/** Clicks the first visible button of the key list that has this text. */
+async function press(text) {
+  const button = `[...document.querySelectorAll("#list button")].find((it) =>
+    !it.hidden && it.textContent === ${JSON.stringify(text)})`;
+  await until(`there is no button "${text}"`, `!!${button}`);
+  await read(`${button}.click()`);
+}
+
+const select = (db) => read(`((field) => {
+  field.value = ${db};
+  field.dispatchEvent(new Event("change"));
+})(${find("#find select")})`);
+
+/** Runs an inline Redis command that has a short reply. */
+async function redis(db, command) {
+  const { hostname, port } = new URL(url);
+  const socket = connect(port, hostname);
+  const ask = (line) => new Promise((resolve) => socket.once("data", resolve).write(`${line}\r\n`));
+  await ask(`SELECT ${db}`);
+  const reply = String(await ask(command)).trim();
+  socket.end();
+  if (reply.startsWith("-")) throw new Error(`${command}: ${reply}`);
+  return reply;
+}
 
 /** Types a text in place of what is in a field. */
 async function type(selector, text) {
@@ -116,10 +151,10 @@ async function users(wide) {
   await tell("Page.reload");
   await until("it does not say who looks", says("#user", "ann: write fruit/"));
   await until("the key is not there", says("#list", "fruit/apple"));
-  await click("#list summary");
+  await toggle("fruit/apple");
   await until("it does not show the value", `${find("#list textarea")}?.value === 'green'`);
   await type("#list textarea", "red");
-  await picture("keys", { ...wide, height: 1500, scheme: "light", of: "#keys" });
+  await picture("keys", { ...wide, height: 2000, scheme: "light", of: "#keys" });
   await click("#list .value button");
   await until("the value is not saved", says("#list .value", "Saved."));
   console.log("change");
@@ -149,18 +184,23 @@ async function users(wide) {
   await logIn("eve", "eve's");
   await until("it does not say who looks", says("#user", "eve: read fruit/"));
   await until("the key is not there", says("#list", "fruit/apple"));
-  await click("#list summary");
+  await toggle("fruit/apple");
   await until("it does not show the value", `!!${find("#list textarea")}`);
   await click("#list .value button");
   await until("who may not change a key is not told so", says("#list .value", "may not write"));
+  await click("#user button");
+  await read("document.querySelector('#login input').select()");
+  await logIn("bob", "bob's");
+  await until("it does not name the database", says("#user", "in database 1"));
+  await toggle("cart:");
+  await toggle("user:");
+  await until("a user of database 1 does not land on the permitted prefixes",
+    `!!${row("cart:7")} && !!${row("user:1:")} && !${row("plain")}`);
 }
 
 /** A Redis hash shows its type, length and fields, and markup in it stays text. */
 async function collection() {
-  const { hostname, port } = new URL(url);
-  const redis = connect(port, hostname);
-  const ask = (command) => new Promise((resolve) => redis.once("data", resolve).write(command));
-  await ask('HSET basket <i>fig</i> "\\xff"\r\n');
+  await redis(0, 'HSET basket <i>fig</i> "\\xff"');
   await type("#find input", "basket");
   await key("Enter", 13);
   await until("the hash is not listed", says("#list", "basket"));
@@ -169,21 +209,90 @@ async function collection() {
   await until("it does not show the field as text", says("#list .elements", "<i>fig</i>"));
   await until("it does not show bytes", says("#list .elements", "hex ff"));
   await picture("hash", { width: 390, height: 2500, scheme: "light", of: "#keys" });
-  await ask("DEL basket\r\n");
-  redis.end();
+  await press("Delete");
+  await press("Confirm delete");
+  await until("the hash is not deleted", `!${row("basket")}`);
+  await read(`${find("#find input")}.value = ""`);
+}
+
+/** Keys fold at both delimiters, each prefix has its own pages, and markup stays text. */
+async function folding() {
+  const many = Array.from({ length: 30 }, (_, it) => `user:${it}:name`);
+  const names = [...many, "cart:7", "plain", "<i>a</i>", '"\\xff/x"', "w".repeat(900)];
+  await redis(1, `MSET ${names.join(" v ")} v`);
+  await select(1);
+  await toggle("user:");
+  await press("More");
+  for (const name of ["user:9:", "user:9:name", "<i>a</", "<i>a</i>", "\\xff/", "\\xff/x"]) {
+    await toggle(name);
+  }
+  await until("the folded keys do not open",
+    `[...document.querySelectorAll("#list textarea")].map((it) => it.value).join() === "v,v,v"`);
+  await until("the pages of a prefix overlap",
+    `${row("user:")}.querySelectorAll(".prefix").length === 30`);
+  await until("the table of databases has no style", `!${find("#databases")}.hidden &&
+    ${find("#databases table")}.offsetWidth >= ${find("#databases")}.clientWidth`);
+  await picture("folded", { width: 390, height: 4500, scheme: "dark", of: "#keys" });
+  await click("#find [name=fold]");
+  await until("the list stays folded", `!!${row("user:0:name")} && !${find("#list .prefix")}`);
+}
+
+/** A TTL is set and removed for each type, but not after another client's change. */
+async function ttls() {
+  const expect = async (text, low, high) => {
+    await until(`the TTL editor does not say "${text}"`, says(".ttl", text));
+    const left = Number((await redis(2, "TTL k")).slice(1));
+    if (left < low || left > high) throw new Error(`the TTL is ${left} after "${text}"`);
+  };
+  const set = async (ttl) => {
+    await until("there is no TTL editor", `!!${find(".ttl")}`);
+    await type(".ttl input", ttl);
+    await key("Enter", 13);
+  };
+  for (const write of ["RPUSH k", "SADD k", "HSET k f", "ZADD k 1", "XADD k * f", "SET k"]) {
+    await redis(2, "DEL k");
+    await redis(2, `${write} a`);
+    await select(2);
+    await toggle("k");
+    await set("1 h 30 min");
+    await expect("TTL set.", 5000, 5400);
+    await press("Remove TTL");
+    await expect("TTL removed.", -1, -1);
+  }
+  await set("soon");
+  await expect("positive duration", -1, -1);
+  for (const change of ["EXPIRE k 900", "EXPIRE k 800", "SET k b EX 700"]) {
+    await redis(2, change);
+    await set("1h");
+    await expect("has changed", 400, 900);
+    await press("Apply anyway");
+    await expect("TTL set.", 3200, 3600);
+  }
+  await press("Save");
+  await until("a change of the TTL hides a newer value", says("#list", "precondition failed"));
+}
+
+/** Opens the page at a port that forwards to these nodes in turn. The members refuse its origin. */
+async function throughOnePort(...targets) {
+  let turn = 0;
+  const proxy = createServer((client) => {
+    const { hostname, port } = new URL(targets[turn++ % targets.length]);
+    const node = connect(port, hostname);
+    for (const [from, to] of [[client, node], [node, client]]) {
+      from.unref().on("error", () => to.destroy()).pipe(to);
+    }
+  });
+  await new Promise((resolve) => proxy.unref().listen(0, "127.0.0.1", resolve));
+  await tell("Page.navigate", { url: `http://127.0.0.1:${proxy.address().port}/` });
+  await until("one port does not show all nodes", says("#state", "all 3 nodes up"));
 }
 
 /** Another database has keys of its own, and any name opens its key. */
 async function databases() {
   const names = ["..", ".", "a/../b", "<b>?#%2e\u202e"], first = "#list > :first-child";
-  const select = (db) => read(`((field) => {
-    field.value = ${db};
-    field.dispatchEvent(new Event("change"));
-  })(${find("#find select")})`);
   const query = (name, db) => `${url}keys?db=${db}&key=${encodeURIComponent(name)}`;
-  await read(`${find("#find input")}.value = ""`);
   await select(3);
-  await until("database 3 is not empty", says("#said", "no keys found"));
+  await until("database 3 is not empty", says("#list", "no keys found"));
   for (const name of names) {
     await click("#add");
     await type(`${first} input`, name);
@@ -215,12 +324,9 @@ async function main() {
   await tell("Runtime.enable");
   await tell("Page.enable");
   const state = "document.getElementById('state').innerText";
-  if (follower) {
-    // Its page knows no leader before the others have answered.
-    await tell("Page.navigate", { url: follower });
-    await until("a follower's page does not show all nodes",
-      `${state}.includes('all 3 nodes up')`);
-  }
+  await throughOnePort(follower);
+  await until("one port does not show the leader's requests",
+    `/writes [1-9]/.test(${find("#k-rate")}.innerText)`);
   await tell("Page.navigate", { url });
   await until("it does not show all nodes", `${state}.includes('all 3 nodes up')`);
   await until("it shows no steps of a write",
@@ -251,7 +357,11 @@ async function main() {
     "is reachable again"]) {
     if (!events.includes(word)) throw new Error(`no event "${word}" in: ${events}`);
   }
+  await throughOnePort(url, follower);
+  await until("it lists no keys", `!!${find("#list details")}`);
   await collection();
+  await folding();
+  await ttls();
   await databases();
   await users(wide);
   if (problems.length) throw new Error(problems.join("\n"));

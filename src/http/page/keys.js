@@ -1,11 +1,17 @@
-// --- keys
+// --- the list of keys
 
-const MOST = 1 << 20; // the largest value that can be edited, in bytes
 const DATABASES = 16;
+const PAGE = 20;       // entries per request
+const NAME = 160;      // how many characters of a name a closed row shows
+const MOST_INDENT = 6; // levels
 
-let hasKeys = false, more = null, lastListing = 0;
+const search = byId("find").elements;
+const database = () => Number(search.db.value);
 
-const database = () => Number(byId("find").elements.db.value);
+/** The user's grants on keys, once known. Each has a `prefix`, and a `db` if it is limited. */
+let readable = null, isLanding = false;
+
+const grantsIn = (db) => readable.filter((it) => (it.db ?? db) === db);
 
 /** Adds a query parameter to a path. */
 const withParameter = (path, text) => `${path}${path.includes("?") ? "&" : "?"}${text}`;
@@ -19,49 +25,134 @@ const keyPath = (key, db) => withParameter(
 const visible = (text, hidden = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\ufeff]/gu) =>
   text.replace(hidden, (it) => `\\u{${it.codePointAt(0).toString(16)}}`);
 
-/** Labels each database with its number of keys. */
-function countKeys() {
-  const gauges = byHope().find((node) => node.status)?.status.gauges ?? {};
-  for (const option of byId("find").elements.db.options) {
-    const keys = gauges[option.index ? `db${option.index}_keys` : "keys"];
-    const count = keys ? ` (${number(keys)} ${keys === 1 ? "key" : "keys"})` : "";
-    show(option, `${option.index}${count}`);
-  }
+/** Leaves nothing of a user's view to the next user. */
+function forgetKeys() {
+  readable = null;
+  byId("find").reset();
+  byId("list").replaceChildren();
 }
 
-/** Shows the user, and the first keys that the user may read. */
-async function firstKeys() {
-  hasKeys = true;
+/** Labels the databases, and lists the first keys as soon as there is a leader. */
+function updateKeys({ best, health }) {
+  const keysIn = (db) => best.gauges[db ? `db${db}_keys` : "keys"];
+  for (const option of search.db.options) {
+    const keys = keysIn(option.index);
+    const count = keys ? ` (${number(keys)} ${keys === 1 ? "key" : "keys"})` : "";
+    // Changing the text would close the open menu in some browsers.
+    if (document.activeElement !== search.db) show(option, `${option.index}${count}`);
+  }
+  byId("find").inert = !readable;
+  if (readable || isLanding) return;
+  isLanding = true;
+  land(keysIn, health.leader).finally(() => { isLanding = false; });
+}
+
+const note = (text) => make("p", "below", text);
+
+function describeGrant({ right, prefix, db }) {
+  const keys = prefix ? ` ${visible(prefix)}…` : "";
+  return `${right}${keys}${db == null ? "" : ` in database ${db}`}`;
+}
+
+/** Shows the user, and the first database in which the user may read, preferably one with keys. */
+async function land(keysIn, hasLeader) {
+  const sentLogin = login;
   const answer = await askAny("/user");
   if (!answer.ok) return;
   const { user, grants } = await answer.json();
+  if (login !== sentLogin || isStranger) return;
+  const label = byId("user").firstElementChild;
   byId("user").hidden = !user;
-  const may = (grants ?? []).map(({ right, prefix }) => prefix ? `${right} ${prefix}…` : right);
-  show(byId("user").firstElementChild, `${user}: ${may.join(", ") || "no permissions"}`);
-  const { prefix } = byId("find").elements;
-  const onKeys = (grants ?? []).filter((it) => it.right !== "backup");
-  if (!prefix.value && onKeys.length && onKeys.every((it) => it.prefix)) {
-    prefix.value = onKeys[0].prefix;
+  if (!hasLeader) {
+    show(label, user ?? "");
+    return byId("list").replaceChildren(note("Keys appear once there is a leader."));
   }
+  show(label, `${user}: ${grants?.map(describeGrant).join(", ") || "no permissions"}`);
+  const onKeys = grants?.filter((it) => it.right !== "backup") ?? [{ prefix: "" }];
+  // A login that no leader has confirmed yet has no grants either, so the next round asks again.
+  if (!onKeys.length) return byId("list").replaceChildren(note("You may not read any keys."));
+  readable = onKeys;
+  const allowed = [...Array(DATABASES).keys()].filter((db) => grantsIn(db).length);
+  search.db.value = allowed.find(keysIn) ?? allowed[0];
+  byId("find").inert = false;
   list();
 }
 
-/** Lists the keys with the prefix, or appends the page at `path`. */
-async function list(path) {
-  const prefix = encodeURIComponent(byId("find").elements.prefix.value), listing = ++lastListing;
-  const answer = await askAny(path ?? `/keys?prefix=${prefix}&limit=10&db=${database()}`);
-  if (answer.status === 401) return needLogin();
-  const body = await answer.text();
+const listPath = (prefix) => `/keys?prefix=${encodeURIComponent(prefix)}&limit=${PAGE}` +
+  `&db=${database()}${search.fold.checked ? "&delimiters=/:" : ""}`;
+
+/** Lists the keys with the prefix. If the user may read only parts of them, lists these parts. */
+function list() {
+  const prefix = search.prefix.value;
+  const granted = [...new Set(grantsIn(database()).map((it) => it.prefix))].sort();
+  const widest = granted.filter((it) => !granted.some((by) => by !== it && it.startsWith(by)));
+  const parts = widest.filter((it) => it !== prefix && it.startsWith(prefix));
+  const level = { prefix: "", depth: 0 };
+  const end = note("");
+  byId("list").replaceChildren(end);
+  if (!parts.length) return loadPage(end, listPath(prefix), level);
+  const prefixes = parts.map((it) => ({ prefix: it, path: listPath(it) }));
+  showPage(end, { keys: [], prefixes }, level);
+}
+
+/** Loads a page into the list whose last line is `end`. */
+async function loadPage(end, path, level) {
+  end.replaceChildren("loading…");
+  const answer = await askAny(path);
+  const body = await reasonOf(answer);
   // A late answer must not show the keys of one database under the number of another.
-  if (listing !== lastListing) return;
-  const page = answer.ok ? JSON.parse(body) : { keys: [], next: null };
-  countKeys();
-  if (!path) byId("list").replaceChildren();
-  byId("list").append(...page.keys.map(keyRow));
-  const none = byId("list").childElementCount ? "" : "no keys found";
-  show(byId("said"), answer.ok ? none : body);
-  more = page.next;
-  byId("more").hidden = !more;
+  if (!end.isConnected) return;
+  if (answer.status === 401) return needLogin();
+  if (answer.ok) return showPage(end, JSON.parse(body), level);
+  const denied = `You may not read these keys of database ${database()}.`;
+  end.replaceChildren(message(answer.status === 403 ? denied : body));
+  if (answer.status >= 500) end.append(" ", button("Retry", () => loadPage(end, path, level)));
+}
+
+function showPage(end, { keys, prefixes = [], next }, level) {
+  const nameOf = (item) => item.key ?? item.prefix;
+  const items = [...prefixes, ...keys];
+  if (prefixes.length) items.sort((a, b) => nameOf(a) < nameOf(b) ? -1 : 1);
+  const rows = items.map((item) => ("key" in item ? keyRow : prefixRow)(item, level));
+  const isAll = !end.previousElementSibling && !next;
+  end.before(...rows);
+  end.replaceChildren();
+  if (next) end.append(button("More", () => loadPage(end, next, level)));
+  if (isAll && !rows.length) end.append("no keys found");
+  const isOnlyChoice = isAll && !keys.length && rows.length === 1;
+  if (isOnlyChoice && level.depth < MOST_INDENT) rows[0].open = true;
+}
+
+/** A row whose content `fill` loads whenever it is opened. The enclosing prefix is dimmed. */
+function listRow(text, { level, says, fill }) {
+  const shared = text.startsWith(level.prefix) ? level.prefix : "";
+  const name = make("span", "name");
+  const row = make("details", "", make("summary", "", name, says));
+  const label = () => {
+    const cut = (part, most) => visible(row.open || part.length <= most ? part
+      : `${part.slice(0, most / 2)}…${part.slice(-most / 2)}`);
+    name.replaceChildren(make("span", "quiet", cut(shared, NAME / 4)),
+      cut(text.slice(shared.length), NAME));
+  };
+  label();
+  row.addEventListener("toggle", () => {
+    label();
+    row.children[1]?.remove();
+    if (row.open) fill(row);
+  });
+  return row;
+}
+
+function prefixRow({ prefix, path }, level) {
+  const depth = level.depth + 1;
+  const row = listRow(prefix, { level, says: "", fill: () => {
+    const end = note(""), inner = make("div", "", end);
+    inner.style.setProperty("--depth", Math.min(depth, MOST_INDENT));
+    row.append(inner);
+    loadPage(end, path, { prefix, depth });
+  } });
+  row.className = "prefix";
+  return row;
 }
 
 /** A key's type, length, version and expiry, as far as they are known. */
@@ -75,190 +166,44 @@ function describe({ type, length, version, ttl_ms, lease }) {
   ].filter(Boolean).join(", ");
 }
 
-function keyRow(item) {
+function keyRow(item, level) {
   const says = make("span", "says quiet", describe(item));
-  const name = make("span", "name", visible(item.key));
-  const row = make("details", "", make("summary", "", name, says));
-  row.addEventListener("toggle", () => {
-    row.querySelector(".value")?.remove();
-    if (row.open) open(row, item, says);
-  });
-  return row;
-}
-
-const hexOf = (bytes) => Array.from(bytes, (it) => it.toString(16).padStart(2, "0")).join(" ");
-
-/** Decodes hexadecimal digits; null if they are invalid. */
-function bytesOf(hex) {
-  const digits = hex.replace(/\s/g, "");
-  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return null;
-  return Uint8Array.from(digits.match(/../g) ?? [], (it) => parseInt(it, 16));
-}
-
-/** Decodes UTF-8; null if a text field would not preserve the bytes. */
-function textOf(bytes) {
-  try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
-    // A text field turns every line break into \n.
-    return text.includes("\r") ? null : text;
-  } catch {
-    return null;
-  }
-}
-
-/** Reads the value of a key, and shows it in an editor. */
-async function open(row, item, says) {
-  const answer = await askAny(item.path);
-  if (!row.open || row.querySelector(".value")) return;
-  if (!answer.ok) {
-    const why = await answer.text();
-    if (why.startsWith("wrong type")) return openCollection(row, item, says);
-    return row.append(make("p", "value", why));
-  }
-  const condition = { "if-match": answer.headers.get("etag") };
-  // A node of an earlier release has no path for the keys . and ..
-  if (!condition["if-match"]) return row.append(make("p", "value", "Use kvcli for this key."));
-  const bytes = new Uint8Array(await answer.arrayBuffer());
-  const [version, ttl_ms, lease] = ["version", "ttl-ms", "lease"]
-    .map((name) => answer.headers.get(`kv-${name}`));
-  const readAt = Date.now();
-  // Saving a value keeps its expiry.
-  const label = (version, length) => show(says, describe({ type: "string", length, version, lease,
-    ttl_ms: ttl_ms && Math.max(0, ttl_ms - (Date.now() - readAt)) }));
-  label(version, bytes.length);
-  const onSaved = (answer, value) => label(answer.headers.get("kv-version"), value.length);
-  row.append(editor({ bytes, condition, name: item.key, pathOf: () => item.path, row, onSaved }));
-}
-
-/** A word of a preview: text, base64, or the start of a longer one. */
-function wordOf(word) {
-  if (typeof word === "string") return visible(word, /(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu);
-  if (word.bytes) return `${wordOf(word.start)}… (${size(word.bytes)})`;
-  return `hex ${hexOf(Uint8Array.from(atob(word.base64), (it) => it.charCodeAt(0)))}`;
-}
-
-/** Shows the type, length and first elements of a Redis collection. It cannot be edited here. */
-async function openCollection(row, item, says) {
-  const answer = await askAny(withParameter(item.path, "preview&limit=50"));
-  const body = await answer.text();
-  if (!row.open || row.querySelector(".value")) return;
-  if (!answer.ok) return row.append(make("p", "value", body));
-  const key = JSON.parse(body);
-  show(says, describe({ ...key, version: item.version }));
-  const lines = key.items.map((words) =>
-    make("li", "", ...[words].flat().map((word) => make("span", "", wordOf(word)))));
-  const rest = key.items.length < key.length
-    ? [make("p", "quiet", `The first ${key.items.length} of ${key.length}.`)] : [];
-  row.append(make("div", "value", make("ul", "elements", ...lines), ...rest));
-}
-
-function button(text, act) {
-  const made = make("button", "", text);
-  made.type = "button";
-  made.addEventListener("click", act);
-  return made;
-}
-
-/** A value as text or in hexadecimal, with buttons to save and delete it. */
-function editor({ bytes, condition, name, pathOf, row, onSaved }) {
-  const field = make("textarea"), told = make("span"), kind = make("select");
-  const isLong = bytes.length > MOST;
-  told.setAttribute("role", "alert");
-  field.setAttribute("aria-label", `value of ${name}`);
-  field.spellcheck = false;
-  field.readOnly = isLong;
-  kind.append(new Option("text"), new Option("hex"));
-  kind.setAttribute("aria-label", "shown as");
-  const isThere = condition["if-match"];
-  const read = () => kind.value === "hex" ? bytesOf(field.value)
-    : new TextEncoder().encode(field.value);
-  const fill = (value) => {
-    const text = kind.value === "text" ? textOf(value) : null;
-    kind.value = text === null ? "hex" : "text";
-    field.value = text ?? hexOf(value);
-  };
-  fill(isLong ? bytes.slice(0, 4096) : bytes);
-  let shown = kind.value;
-  kind.addEventListener("change", () => {
-    const wanted = kind.value;
-    kind.value = shown;
-    const value = read();
-    if (value) {
-      kind.value = wanted;
-      fill(value);
-    }
-    show(told, !value ? "Invalid hexadecimal."
-      : kind.value === wanted ? "" : "This value cannot be shown as text.");
-    shown = kind.value;
-  });
-  const change = async (method, body) => {
-    show(told, "");
-    const path = pathOf();
-    if (!path) return;
-    const [node] = byHope();
-    try {
-      const answer = await send(node, path,
-        { patience: 10 * PERIOD, method, body, headers: condition });
-      if (answer.status === 401) return needLogin();
-      if (!answer.ok) return show(told, await answer.text());
-      if (method === "DELETE") return row.remove();
-      condition = { "if-match": answer.headers.get("etag") };
-      onSaved(answer, body, path);
-      show(told, "Saved.");
-    } catch {
-      show(told, "No response, so the outcome is unknown. Reopen the key to check.");
-    }
-  };
-  const save = button("Save", () => {
-    const value = read();
-    if (value) change("PUT", value);
-    else show(told, "Invalid hexadecimal.");
-  });
-  save.disabled = isLong;
-  if (isLong) show(told, "Value truncated. Use kvcli for large values.");
-  const remove = button("Delete", () => {
-    if (remove.textContent === "Delete") return show(remove, "Confirm delete");
-    change("DELETE");
-  });
-  remove.addEventListener("blur", () => show(remove, "Delete"));
-  return make("div", "value", field,
-    make("p", "", save, ...isThere ? [remove] : [], kind, told));
+  return listRow(item.key, { level, says, fill: (row) => openKey(row, item, says) });
 }
 
 /** A form for a new key. Saving fails if another client has created the key meanwhile. */
 function newKey() {
-  const name = make("input", "name"), says = make("span", "says quiet", "new");
-  name.setAttribute("aria-label", "name of the new key");
-  name.value = byId("find").elements.prefix.value;
-  name.autocapitalize = "none";
-  const row = make("div", "new", make("div", "title", name, says));
+  const name = make("input", "name"), told = message();
   const db = database();
-  let key;
-  const pathOf = () => (key = name.value) ? keyPath(key, db) : name.focus();
-  const onSaved = (_, value, path) => {
-    const saved = keyRow({ key, path, type: "string", length: value.length, version: 1 });
+  const writable = grantsIn(db).find((it) => it.right !== "read");
+  name.setAttribute("aria-label", "name of the new key");
+  name.value = search.prefix.value || (writable?.prefix ?? "");
+  Object.assign(name, { autocapitalize: "none", placeholder: "name" });
+  const save = async (body) => {
+    if (!name.value) return name.focus();
+    const item = { key: name.value, path: keyPath(name.value, db) };
+    const headers = { "if-none-match": "*" };
+    const answer = await change(item.path, { method: "PUT", body, headers }, told);
+    if (answer?.status === 412) tell(told, "This key exists already.");
+    if (!answer?.ok || !row.isConnected) return;
+    const saved = keyRow(item, { prefix: "" }), end = byId("list").lastElementChild;
     row.replaceWith(saved);
     saved.open = true;
-    show(byId("said"), "");
+    if (!end.childElementCount) end.replaceChildren();
   };
-  row.append(editor({ bytes: new Uint8Array(), condition: { "if-none-match": "*" },
-    name: "the new key", pathOf, row, onSaved }));
+  const editor = valueEditor({ name: "the new key", bytes: new Uint8Array() },
+    { save, buttons: [button("Cancel", () => row.remove())], told });
+  const row = make("div", "new", make("div", "title", name), make("div", "value", ...editor));
   byId("list").prepend(row);
   name.focus();
 }
 
-byId("find").elements.db.append(...Array.from({ length: DATABASES }, (_, db) =>
-  new Option(db, db)));
-byId("find").elements.db.addEventListener("focus", countKeys);
-byId("find").elements.db.addEventListener("change", () => {
-  byId("list").replaceChildren();
-  byId("more").hidden = true;
-  list();
-});
+search.db.append(...Array.from({ length: DATABASES }, (_, db) => new Option(db, db)));
+search.db.addEventListener("change", list);
+search.fold.addEventListener("change", list);
 byId("find").addEventListener("submit", (event) => {
   event.preventDefault();
   list();
 });
-byId("more").addEventListener("click", () => list(more));
 byId("add").addEventListener("click", newKey);
 run();

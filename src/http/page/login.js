@@ -22,18 +22,21 @@ function leave() {
   login = null;
   sessionStorage.removeItem("login");
   byId("user").hidden = true;
-  byId("list").replaceChildren();
+  forgetKeys();
 }
 
-/** The nodes, with the reachable ones first, beginning with the one that served this page. */
-const byHope = () => [...nodes.values()].sort((a, b) => !!a.isGone - !!b.isGone);
+/** The addresses that the browser reaches, beginning with the page's unless that is down. */
+const byHope = () => [entry, ...[...nodes.values()].filter((node) => node.isDirect)]
+  .sort((a, b) => !!a.isGone - !!b.isGone);
 
 /** Tries the nodes in turn until one answers. Only for requests that are safe to repeat. */
 async function askAny(path) {
-  let last = new Response("no node is reachable", { status: 503 });
+  let last = new Response("no node has answered", { status: 503 });
   for (const node of byHope()) {
     try {
-      last = await send(node, path, { patience: 10 * PERIOD });
+      const answer = await send(node, path, { patience: 10 * PERIOD });
+      // The body can time out too, so it is read here.
+      last = new Response(await answer.arrayBuffer(), answer);
       if (last.status !== 503) break;
     } catch { /* The next one may answer. */ }
   }
@@ -58,7 +61,8 @@ form.addEventListener("submit", async (event) => {
   sessionStorage.setItem("login", login);
   password.value = "";
   form.hidden = true;
-  isStranger = hasKeys = false;
+  isStranger = false;
+  for (const node of [entry, ...nodes.values()]) node.refuses = false;
   document.body.classList.remove("stranger");
   show(byId("state"), "connecting…");
 });

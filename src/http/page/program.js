@@ -1,20 +1,21 @@
 "use strict";
-// The page asks each node for its status once a second, and shows what the answers say together.
+// The page fetches each member's status once a second, and shows what the answers say together.
 // It keeps nothing but what it has seen since it was opened.
 
-const PERIOD = 1000;  // between two questions to a node, in milliseconds
-const PATIENCE = 900; // for an answer
-const SPAN = 120;     // how many seconds the curves show
-const EVENTS = 100;   // how many events are kept
+const PERIOD = 1000;   // between two questions to a node, in milliseconds
+const PATIENCE = 4000; // for an answer; a node waits two seconds for another
+const SPAN = 120;      // how many seconds the curves show
+const EVENTS = 100;    // how many events are kept
 
 const byId = (id) => document.getElementById(id);
-const number = (value) => Math.round(value).toLocaleString("en");
-const own = location.host;
+const number = (value) => value == null ? "–" : Math.round(value).toLocaleString("en");
 
-/** What is known of each node, by its address: its id, last status, and when that came. */
-const nodes = new Map([[own, { address: own }]]);
+/** The address of this page. Behind a load balancer, each request may reach another node. */
+const entry = { address: location.host };
+/** What is known of each member, by its id: its address, last status, and when that came. */
+const nodes = new Map();
 const curves = { rate: [], time: [] };
-let leader = null, members = "", httpPort = null;
+let leader = null, members = "";
 
 function make(tag, className, ...children) {
   const element = document.createElement(tag);
@@ -49,12 +50,12 @@ const took = (ns) => ns >= 1e9 ? `${(ns / 1e9).toFixed(2)} s`
 // --- asking
 
 /** Where a node serves HTTP: if this one has a port for it apart, the others have the same. */
-const placeOf = ({ address }) => httpPort && address !== own
-  ? address.replace(/:\d+$/, `:${httpPort}`) : address;
+const placeOf = (node) => entry.status?.http_port && node !== entry
+  ? node.address.replace(/:\d+$/, `:${entry.status.http_port}`) : node.address;
 
 /** Sends a request to a node, with the login of this tab if there is one. */
 function send(node, path, { patience, headers, ...options }) {
-  const own = node.address === location.host;
+  const own = placeOf(node) === location.host;
   return fetch(`${location.protocol}//${placeOf(node)}${path}`, {
     signal: AbortSignal.timeout(patience), cache: "no-store", ...options,
     // The last one has the node leave out what makes a browser ask for a login in a window of its
@@ -64,28 +65,79 @@ function send(node, path, { patience, headers, ...options }) {
   });
 }
 
-async function ask(node) {
+/** Resolves to a status, to whether the login was refused, or to `isSilent`. */
+async function fetchStatus(node, path) {
+  const sentLogin = login;
   try {
-    const answer = await send(node, "/status", { patience: PATIENCE });
-    // A node that has lost its data has lost the users too, so one refusal means little.
-    node.refuses = answer.status === 401;
-    if (node.refuses) return void (node.isGone = true);
-    const status = await answer.json();
-    if (node.address === own) httpPort = status.http_port;
+    const answer = await send(node, path, { patience: PATIENCE });
+    const body = await answer.text();
+    return answer.ok ? { status: JSON.parse(body) }
+      : { refuses: [401, 403].includes(answer.status) && login === sentLogin };
+  } catch {
+    return { isSilent: true };
+  }
+}
+
+/** Finds out whether the page's address answers, and which node it leads to. */
+async function askEntry() {
+  const { status, refuses, isSilent } = await fetchStatus(entry, "/status");
+  Object.assign(entry, { status: status ?? entry.status, refuses, isGone: isSilent });
+  if (!status) return;
+  if (!nodes.has(status.id)) nodes.set(status.id, { id: status.id, address: entry.address });
+  record(nodes.get(status.id), { status });
+}
+
+/** The browser may reach no other address than the page's, so the member's own comes second. */
+async function askMember(node) {
+  const relay = () => entry.isGone ? {} : fetchStatus(entry, `/status/${node.id}`);
+  let relayed = await relay();
+  // One lost request must not make all members look down.
+  if (relayed.isSilent) relayed = await once(entry, askEntry).then(relay);
+  const direct = relayed.status ? {} : await fetchStatus(node, "/status");
+  // From the browser, the member's address may lead to another cluster.
+  node.isDirect = direct.status?.id === node.id && direct.status.cluster === entry.status.cluster;
+  record(node, node.isDirect || direct.refuses ? direct : relayed);
+}
+
+function record(node, { status, refuses }) {
+  // A node that has lost its data has lost the users too, so one refusal means little.
+  node.refuses = refuses;
+  if (status) {
     notice(node, status);
     node.before = node.status && node.status.uptime_ms <= status.uptime_ms ? node.status : null;
-    Object.assign(node, { status, id: status.id, at: performance.now(), isGone: false });
-  } catch {
-    node.refuses = false;
-    if (node.status && !node.isGone) happened(`Node ${node.id} is unreachable`, true);
-    node.isGone = true;
+    Object.assign(node, { status, at: performance.now() });
+  } else if (isUp(node) && !refuses) {
+    happened(`Node ${node.id} is unreachable`, true);
+    node.wasUnreachable = true;
   }
+  node.isGone = !status;
+}
+
+const isUp = (node) => node.status && !node.isGone;
+
+/** Keeps one request in flight for each node at most. */
+const once = (node, ask) => node.request ??= ask(node).finally(() => { node.request = null; });
+
+/** A slow node's answer counts in a later round. */
+async function askAll() {
+  if (![...nodes.values()].some(isUp)) {
+    await once(entry, askEntry);
+    learn();
+  } else if (entry.isGone) {
+    once(entry, askEntry);
+  }
+  const all = [...nodes.values()];
+  const answers = Promise.all(all.map((node) => once(node, askMember)));
+  const isFirst = !all.some((node) => node.row);
+  const wait = isFirst ? PATIENCE : 0.9 * PERIOD;
+  await Promise.race([answers, new Promise((resolve) => setTimeout(resolve, wait))]);
 }
 
 /** Tells what has changed at a node since its last answer. */
 function notice(node, status) {
   const { status: old, id } = node;
-  if (node.isGone && old) happened(`Node ${id} is reachable again`);
+  if (node.wasUnreachable) happened(`Node ${id} is reachable again`);
+  node.wasUnreachable = false;
   if (!old) return;
   if (status.snapshot_index > old.snapshot_index) {
     const what = `up to entry ${number(status.snapshot_index)}, ${size(status.snapshot_bytes)}`;
@@ -101,22 +153,19 @@ function notice(node, status) {
 
 /** Takes over the members that the newest answer names, and who leads. */
 function learn() {
-  const answers = [...nodes.values()].filter((node) => node.status && !node.isGone);
+  const answers = [...nodes.values()].filter(isUp);
   // A restarted node knows no commit index until it hears a leader.
   const best = answers.sort(({ status: a }, { status: b }) =>
     b.commit - a.commit || b.last_index - a.last_index)[0];
   if (!best) return;
-  // The node that served this page may be reached by another name than the members have.
-  const here = nodes.get(own);
-  const known = new Set(best.status.members.map((it) => it.id === here?.id ? own : it.address));
   for (const { id, address } of best.status.members) {
-    const place = id === here?.id ? own : address;
-    if (!nodes.has(place) && (here?.status || place !== own)) nodes.set(place, { address, id });
+    nodes.set(id, Object.assign(nodes.get(id) ?? { id }, { address }));
   }
-  for (const [place, node] of nodes) {
-    if (node.id && !known.has(place)) {
-      node.row?.remove();
-      nodes.delete(place);
+  for (const { id, row } of nodes.values()) {
+    // A node that has yet to join names no members.
+    if (id !== best.id && !best.status.members.some((it) => it.id === id)) {
+      row?.remove();
+      nodes.delete(id);
     }
   }
   const ids = best.status.members.map((it) => it.id).join(", ");
@@ -143,11 +192,11 @@ const healthOfOldNodes = (leads) =>
 // --- what is shown
 
 /** The members that were asked, whether they have answered or not. */
-const asked = () => [...nodes.values()].filter((node) => node.id && (node.status || node.isGone));
+const asked = () => [...nodes.values()].filter((node) => node.status || node.isGone);
 
 function summary(known) {
-  const all = asked();
-  const up = all.filter((node) => !node.isGone).length;
+  const all = [...nodes.values()];
+  const up = all.filter(isUp).length;
   const state = byId("state");
   if (!known) {
     state.className = "bad";
@@ -162,18 +211,19 @@ function summary(known) {
     const isWhole = up === all.length &&
       known.health.nodes.every((it) => it.condition === "working");
     state.className = !isAvailable ? "bad" : isWhole ? "" : "warn";
-    const count = isWhole && isAvailable ? `all ${up} nodes up` : `${up} of ${all.length} up`;
+    const whole = up === 1 ? "single node" : `all ${up} nodes up`;
+    const count = isWhole && isAvailable ? whole : `${up} of ${all.length} up`;
     show(state, [who, count, rest].filter(Boolean).join(" · "));
     show(byId("cluster"), known.best.cluster);
     document.title = `${known.best.cluster}: ${who}`;
   }
   verdict(known?.health);
-  const here = nodes.get(own);
+  document.body.classList.toggle("stale", !known);
   const lost = "The node that served this page is unreachable.";
-  const others = up ? " The page is using the other nodes." : "";
-  show(byId("lost"), here?.isGone ? lost + others : "");
-  if (here?.status) {
-    show(byId("served"), `served by node ${here.id}, raftkv ${here.status.version}`);
+  const others = all.some((it) => it.isDirect) ? " The page is using the other nodes." : "";
+  show(byId("lost"), entry.isGone ? lost + others : "");
+  if (entry.status) {
+    show(byId("served"), `served by node ${entry.status.id}, raftkv ${entry.status.version}`);
   }
 }
 
@@ -231,7 +281,7 @@ function row(node) {
   const bars = { last: part("last"), commit: part("commit"), applied: part("applied") };
   const disk = part("disk"), role = make("span", "role"), says = make("span", "says quiet");
   const more = make("dl", "more");
-  const name = make("span", "", role, make("small", "", node.address));
+  const name = make("span", "", role, make("small"));
   const who = make("span", "who", make("span", "id", `${node.id}`), name);
   const log = make("span", "log", ...Object.values(bars), disk);
   node.row = make("details", "", make("summary", "", who, log, says), more);
@@ -276,7 +326,7 @@ const grown = (node) => node?.before ? node.status.last_index - node.before.last
 function log(known) {
   const all = asked();
   const statuses = all.filter((node) => node.status).map((node) => node.status);
-  const last = Math.max(...statuses.map((it) => it.last_index));
+  const last = Math.max(0, ...statuses.map((it) => it.last_index));
   const applied = all.filter((it) => !it.isGone && it.status).map((it) => it.status.applied);
   // As many entries as the slowest node is behind, and some more. The nodes do not answer at the
   // same moment: while much is written, a few entries more or less mean nothing.
@@ -296,7 +346,11 @@ function log(known) {
     const follows = votes === false ? "learner" : "follower";
     const role = { leader: "leader", follower: follows }[status?.role] ?? "candidate";
     show(node.role, lost ?? (node.isGone ? "unreachable" : role));
+    const address = node.role.nextElementSibling;
+    show(address, address.title = node.address);
     show(node.says, doing(node, known));
+    // Through another node, a node of 0.5.0 reports neither this index nor its requests.
+    node.disk.hidden = status?.durable == null;
     if (!status) continue;
     const ends = { last: status.last_index, commit: status.commit, applied: status.applied };
     for (const [name, bar] of Object.entries(node.bars)) bar.style.width = place(ends[name]);
@@ -313,7 +367,7 @@ function details({ status, more }) {
     "snapshot index": status.snapshot_index ? number(status.snapshot_index) : "none",
     keys: number(keysOf(status)), "data size": size(gauges.bytes),
     quota: gauges.quota_bytes ? `${size(gauges.used_bytes)} of ${size(gauges.quota_bytes)}` : "none",
-    sessions: number(gauges.sessions), clients: number(status.clients),
+    sessions: number(gauges.sessions), clients: number(status.clients ?? gauges.clients),
     "sync latency": sync.count ? took(sync.p50_ns) : "–", uptime: span(status.uptime_ms),
   };
   const pairs = Object.entries(facts);
@@ -328,7 +382,7 @@ function work(kind) {
   let perSecond = 0, count = 0;
   const buckets = new Map();
   for (const { status, before, isGone } of nodes.values()) {
-    if (isGone || !status || !before || status === before) continue;
+    if (isGone || !status?.requests || !before?.requests) continue;
     const [now, then] = [status.requests[kind], before.requests[kind]];
     const seconds = (status.uptime_ms - before.uptime_ms) / 1000;
     if (seconds <= 0) continue;
@@ -390,7 +444,8 @@ function way(known) {
   const times = (node) => Object.fromEntries(node.status.stages.map((it) => [it.name, it]));
   const at = known.leads && times(known.leads);
   if (!at?.sync.count) {
-    const what = "No recent writes. Write a key to see its stages here.";
+    const what = at ? "No recent writes. Write a key to see its stages here."
+      : "Writes need a leader.";
     return byId("way").replaceChildren(make("p", "quiet", what));
   }
   const p = (stage) => stage.p50_ns;
@@ -436,21 +491,22 @@ function way(known) {
 async function round() {
   // Nobody looks, or nobody may, so nobody needs to be asked.
   if (document.hidden || isStranger) return;
-  await Promise.all([...nodes.values()].map(ask));
+  await askAll();
   if (isStranger) return;
   const known = learn();
-  if (!known && [...nodes.values()].some((node) => node.refuses)) return needLogin();
+  if (!known && [entry, ...nodes.values()].some((node) => node.refuses)) return needLogin();
   summary(known);
   // A node lets a wrong login wait, maybe for longer than this page waits for a status.
   if (!known && login && (await askAny("/user")).status === 401) needLogin();
   if (!known) return;
   store(known);
   log(known);
-  const [writes, reads] = [work("write"), work("read")];
+  const isCounted = !known.leads || known.leads.status.requests;
+  const [writes, reads] = ["write", "read"].map((kind) => isCounted ? work(kind) : {});
   curve("rate", [writes.perSecond, reads.perSecond], ["writes", "reads"], number, 10);
   curve("time", [writes.median, writes.most], ["median", "p99"], took, 1e5);
   way(known);
-  if (!hasKeys) firstKeys();
+  updateKeys(known);
 }
 
 async function run() {
