@@ -156,7 +156,7 @@ pub(super) struct Args {
     pub history_bytes: usize,
     /// Memory that this node may use, if it shares the machine. The smallest member's limit
     /// determines the automatic quota (kvcli quota). Default: the lowest of RAM, cgroup limit and
-    /// ulimit. 0: unlimited.
+    /// ulimit. A percentage, such as 33%, is that share of the default. 0: unlimited.
     #[arg(long, env = "RAFTKV_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory_size)]
     pub memory_limit: Option<u64>,
     /// Maximum number of client connections, of all protocols together. Members, administrators and
@@ -277,6 +277,14 @@ fn time(text: &str, unit: Duration) -> Result<u64, String> {
 
 /// A missing unit would give a quota of a few bytes, for the whole cluster.
 fn memory_size(text: &str) -> Result<u64, String> {
+    if let Some(percent) = text.strip_suffix('%') {
+        let Ok(percent @ 1..=100) = percent.parse::<u64>() else {
+            return Err("expected a whole percentage from 1% to 100%".into());
+        };
+        let whole = crate::memory::process::memory_limit()
+            .ok_or("this machine's memory is unknown: give a size such as 4GiB")?;
+        return Ok((whole / 100 * percent).max(MIN_MEMORY));
+    }
     match parse_size::parse_size(text).map_err(|_| "expected a size such as 4GiB")? {
         bytes @ 1..MIN_MEMORY => Err(format!(
             "{bytes} bytes is less than the 64MiB that a node needs: add a unit, as in 4GiB"
