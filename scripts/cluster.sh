@@ -29,10 +29,14 @@
 # built first; RAFTKV_BIN_DIR names a folder with kvnode and kvcli to use instead. RUST_LOG sets
 # what the nodes log. RAFTKV_REDIS_OUTAGE_ERRORS is standalone unless it is set.
 #
+# The nodes divide the memory of the machine or cgroup equally, unless their data needs more.
+# RAFTKV_MEMORY_LIMIT, or memory-limit in the file RAFTKV_CONFIG, sets each node's limit instead.
+#
 # In DIR: node-ID/ is the data of a node, node-ID.log its log, node-ID.pid its process id while it
 # runs; change.log is what kvcli said of the last change of members; `lock` keeps two of these
 # scripts from changing the cluster at the same time. `cluster` holds three lines: the first port
 # and the number of founders; the ids of the nodes; the ids of those that joined later.
+# `memory` holds the percentage of the memory that each node gets; without it, each gets all.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -234,12 +238,48 @@ need_port() { # ID
             "other ports with --ports"
 }
 
+# Whether this script chooses the memory limit. Releases before 0.6.0 take no percentage.
+manages_memory() {
+    [[ -z ${RAFTKV_MEMORY_LIMIT:-} ]] &&
+        ! grep -qsE '^[^#=]*memory[-_]limit' -- "${RAFTKV_CONFIG:-/dev/null}" &&
+        [[ $("$KVNODE" --help) == *percentage* ]]
+}
+
+memory_percent() { cat -- "$DATA/memory" 2>/dev/null || printf 100; }
+
+# Records an equal share for nodes that start from now on, and succeeds if it is lower than before.
+# A quota below the usage would refuse writes or evict keys, so the running cluster is asked first.
+divide_memory() { # NODES
+    local share=$((100 / $1)) current line used automatic
+    current=$(memory_percent)
+    if ((share == current)) || ! manages_memory; then return 1; fi
+    if ((share < current)); then
+        line=$("$KVCLI" --cluster "$(command_addresses)" -o raw quota 2>/dev/null) || true
+        used=$(field used "$line")
+        automatic=$(field automatic "$line")
+        # The quota of a small node falls faster than its memory: leave room for that.
+        if [[ ! $used$automatic =~ ^[0-9]+$ ]] || ((3 * used > automatic * share / current)); then
+            say "each node keeps $current% of the memory, because the data may not fit into" \
+                "$share%; set RAFTKV_MEMORY_LIMIT to choose a limit"
+            return 1
+        fi
+    fi
+    printf '%s\n' "$share" >"$DATA/memory"
+    ((share < current))
+}
+
 # Starts a node in a session of its own: what ends the terminal or its foreground job, such as
 # Ctrl-C in a shell beside it, leaves it alone.
 launch() { # ID
     local way=(--cluster "$(cluster_addresses "$BASE" "$COUNT")")
     if is_among "$1" "${JOINED[@]}"; then
         way=(--join "$(addresses_without "$1")" --listen "$(address_of "$1")")
+    fi
+    if manages_memory; then
+        way+=(--memory-limit "$(memory_percent)%")
+    else
+        # Under another limit, the data may outgrow the recorded share.
+        rm -f -- "$DATA/memory"
     fi
     mkdir -p "$DATA/node-$1"
     # Older releases would refuse the flag, but ignore the variable.
@@ -274,6 +314,16 @@ await_node() { # ID
     esac
 }
 
+# Starts nodes, and waits until the cluster has a leader.
+start_nodes() { # IDS...
+    local id
+    declare -gA PIDS=()
+    for id in "$@"; do launch "$id"; done
+    for id in "$@"; do await_node "$id"; done
+    wait_until 60 leader_answers "$(command_addresses)" ||
+        die "no leader after 60 s; the logs are $DATA/node-*.log"
+}
+
 command_start() { # [N]
     local id has=${#IDS[@]} stopped=()
     local wanted=${1:-$((has ? has : 3))}
@@ -296,12 +346,15 @@ command_start() { # [N]
     done
     # Nothing is started or written down unless everything can be.
     for id in "${stopped[@]}"; do need_port "$id"; done
+    if ((has == 0)) && [[ ! -d $DATA/node-1 ]]; then
+        printf '%s\n' $((100 / COUNT)) >"$DATA/memory"
+    fi
     save_settings
-    declare -gA PIDS=()
-    for id in "${stopped[@]}"; do launch "$id"; done
-    for id in "${stopped[@]}"; do await_node "$id"; done
-    wait_until 60 leader_answers "$(command_addresses)" ||
-        die "no leader after 60 s; the logs are $DATA/node-*.log"
+    start_nodes "${stopped[@]}"
+    if ((${#stopped[@]} == ${#IDS[@]})) && divide_memory "${#IDS[@]}"; then
+        QUIET=1 command_stop
+        start_nodes "${IDS[@]}"
+    fi
     note "${#stopped[@]} of ${#IDS[@]} nodes started: $(kvcli_command)"
 }
 
@@ -424,6 +477,8 @@ command_add() { # [ID]
     ! is_among "$id" "${IDS[@]}" || die 2 "the cluster in $DATA has a node $id already"
     find_binaries
     need_port "$id"
+    # The quota follows the smallest member, so the others need no restart.
+    divide_memory $((${#IDS[@]} + 1)) || true
     mapfile -t IDS < <(printf '%s\n' "${IDS[@]}" "$id" | sort -n)
     let_in "$id" add
     note "node $id added: $(kvcli_command)"
@@ -484,7 +539,7 @@ command_wipe() {
         rm -f -- "$DATA/node-$id.log"
     done
     rm -rf -- "$DATA/certs"
-    rm -f -- "$DATA/cluster" "$DATA/change.log" "$DATA/lock" "$DATA/run.lock"
+    rm -f -- "$DATA/cluster" "$DATA/memory" "$DATA/change.log" "$DATA/lock" "$DATA/run.lock"
     rmdir -- "$DATA" 2>/dev/null || note "$DATA holds other files and stays"
     note "wiped"
 }

@@ -18,6 +18,8 @@
 #   --ports BASE  the first of the ports (7001). If one of them is taken, others are chosen.
 #   --nodes N     how many nodes a new folder gets (3)
 #
+# The nodes divide the machine's memory equally. RAFTKV_MEMORY_LIMIT sets each node's limit instead.
+#
 # The build is quick and unoptimised. Set RAFTKV_PROFILE=release before you measure speed.
 #
 # If the cluster of the folder runs already, this joins it; it ends with what started it.
@@ -62,7 +64,10 @@ start_cluster() {
         base=$(free_ports "$BASE" "$count")
         code=0
         errors=$(cluster --ports "$base" start "${NODES[@]}" 2>&1 </dev/null) || code=$?
-        if ((code == 0)); then return; fi
+        if ((code == 0)); then
+            if [[ -n $errors ]]; then say "$errors"; fi
+            return
+        fi
         if ((code != 5)); then break; fi
         say "port $base or one of the next was taken in the meantime; attempt $attempt of 3"
         cluster stop >&2 || true

@@ -47,6 +47,7 @@ cp "$ROOT/examples/job_queue/package.json" "$work"
 npm install --loglevel=error --no-audit --no-fund --prefer-offline --omit=dev --omit=optional \
     --prefix "$work" >&2
 
+export RAFTKV_MEMORY_LIMIT=${RAFTKV_MEMORY_LIMIT:-33%}
 export RAFTKV_REDIS_OUTAGE_ERRORS=${RAFTKV_REDIS_OUTAGE_ERRORS:-standalone}
 for store in "${stores[@]}"; do
     data=$(mktemp -d "$work/$store.XXXXXX")

@@ -229,7 +229,8 @@ class Raftkv(Cluster):
         return self.servers.kvnode(self.binaries, node + 1, *words, members)
 
     def server_command(self, node: int) -> Command:
-        return self.kvnode(node)
+        limit = os.environ.get("RAFTKV_MEMORY_LIMIT") or f"{100 // len(self.addresses)}%"
+        return self.kvnode(node, f"--memory-limit={limit}")
 
     def kvcli_command(self, *words: str) -> list[str]:
         program = f"{self.binaries}/kvcli"

@@ -67,7 +67,7 @@ class Partitionable(Production):
 
     def server_command(self, node: int) -> Command:
         ways = [f"{b + 1}={HOST}:{self.relays[node, b].port}" for b in NODES if b != node]
-        return self.kvnode(node, "--reach", ",".join(ways))
+        return [*super().server_command(node), "--reach", ",".join(ways)]
 
     def partition_leader(self, meanwhile: Callable[[], object]) -> None:
         """Cuts the leader from its peers, and reconnects it once `meanwhile` has run."""

@@ -34,6 +34,7 @@ mod inadmissible;
 mod isolation;
 mod joining;
 mod load;
+mod local_cluster;
 mod members;
 mod memory_check;
 mod migration;

@@ -90,6 +90,7 @@ class Cluster:
             node.command = [
                 *[PROGRAMS / "kvnode", "--id", number, "--data", node.directory],
                 *["--cluster", member_list(self.addresses), "--listen", direct[number]],
+                f"--memory-limit={100 // len(self.nodes)}%",
                 *(["--reach", peers] if peers else []),
             ]
             node.start()
