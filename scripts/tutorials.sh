@@ -1,26 +1,29 @@
 #!/usr/bin/env bash
-# Runs the console blocks of the tutorials in docs/start, and compares the output with the pages.
+# Follows the README and the tutorials in one shell, as printed, and compares the output with the
+# pages. It uses a network namespace, so it needs root or user namespaces.
 #
 # usage: scripts/tutorials.sh [all | NAME...]
 #
+#   readme          scripts/run.sh, kvnode --dev and a client of each protocol
 #   first-cluster   three nodes, a killed leader and its restart
 #   job-queue       BullMQ finishes its jobs across a killed leader
 #   kubernetes      kube-apiserver keeps an object across a killed leader
 #   patroni         Patroni and PostgreSQL, through failovers of raftkv and of the database
+#   kvcli           the examples of the command line
+#   day-one         TLS, users and backups; directories stand for the machines
 #
 # The default is all. Patroni comes from PyPI, BullMQ from npm, and Kubernetes from conda-forge
 # (with micromamba, unless it is on PATH). Only Kubernetes is kept, in target/tools. System
 # packages are not installed: a tutorial that lacks one fails, and names it.
 #
 #   RAFTKV_BIN_DIR   a directory with kvnode and kvcli to use, instead of building them
-#   RAFTKV_PORT      the lowest port to use (7601)
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-ALL=(first-cluster job-queue kubernetes patroni)
-PORT=${RAFTKV_PORT:-7601}
+ALL=(readme first-cluster job-queue kubernetes patroni kvcli day-one)
 WORK=
+MACHINES=
 
 need() { # PROGRAM DEBIAN_PACKAGE
     command -v "$1" >/dev/null || die "this needs $1: apt-get install $2"
@@ -30,6 +33,20 @@ need() { # PROGRAM DEBIAN_PACKAGE
 prepare() { # NAME
     local folder
     case $1 in
+    readme)
+        need redis-cli redis-tools
+        need etcdctl etcd-client
+        need curl curl
+        ;;
+    kvcli) need redis-cli redis-tools ;;
+    day-one)
+        need curl curl
+        # On a busy machine, kvcli doctor would find a real disk slow.
+        MACHINES=$(mktemp -d /dev/shm/raftkv-tutorials.XXXXXX)
+        if ((EUID == 0)); then chown nobody "$MACHINES"; fi
+        mkdir -p "$WORK/home"
+        ln -s "$MACHINES" "$WORK/home/machines"
+        ;;
     job-queue)
         need npm npm
         # Node.js also looks for libraries in the directories above a program.
@@ -39,6 +56,7 @@ prepare() { # NAME
         need openssl openssl
         from_conda_forge kube-apiserver kubernetes-server
         from_conda_forge kubectl kubernetes-client
+        install -t "$WORK/bin" "$(command -v kube-apiserver)" "$(command -v kubectl)"
         ;;
     patroni)
         for folder in /usr/lib/postgresql/*/bin; do PATH=$folder:$PATH; done
@@ -52,17 +70,28 @@ prepare() { # NAME
     esac
 }
 
-run() { # NAME
-    local directory user=()
-    # PostgreSQL refuses to run as root.
-    if [[ $1 == patroni ]] && ((EUID == 0)); then user=(nobody); fi
-    directory=$(mktemp -d "$WORK/$1.XXXXXX") || return
-    PYTHONPATH=$ROOT/scripts python3 -B "$ROOT/tests/tutorials.py" "$ROOT/docs/start/$1.md" \
-        "$directory" "$PORT" "${user[@]}"
+page_of() { # NAME
+    case $1 in
+    readme) echo README.md ;;
+    kvcli) echo docs/clients/kvcli.md ;;
+    day-one) echo docs/operate/day-one.md ;;
+    *) echo "docs/start/$1.md" ;;
+    esac
+}
+
+# In a network of their own, the pages keep their ports and addresses, and reach nothing else.
+follow() { # PAGE...
+    local isolated=(unshare --net)
+    if ((EUID != 0)); then isolated+=(--map-current-user --keep-caps); fi
+    "${isolated[@]}" true || die "this needs user namespaces, or root"
+    install -D -t "$WORK/home/scripts" "$ROOT"/scripts/{run,cluster,lib}.sh
+    RAFTKV_BIN_DIR=$WORK/bin PYTHONPATH=$ROOT/scripts "${isolated[@]}" \
+        sh -ec 'ip link set lo up; ip address add 10.0.0.1/24 dev lo; exec "$@"' sh \
+        python3 -B "$ROOT/tests/tutorials.py" "$WORK/home" "$@"
 }
 
 main() {
-    local name names=("$@") failed=()
+    local name names=("$@") pages=()
     case $* in
     -h | --help) print_help && exit 0 ;;
     '' | all) names=("${ALL[@]}") ;;
@@ -71,12 +100,12 @@ main() {
         [[ $name != *' '* && " ${ALL[*]} " == *" $name "* ]] ||
             die 2 "there is no tutorial '$name'; see --help"
     done
-    need_number RAFTKV_PORT "$PORT" 1024 60000
+    need ip iproute2
     need python3 python3
     need jq jq
     find_binaries
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-tutorials.XXXXXX")
-    trap 'rm -rf -- "$WORK"' EXIT
+    trap 'rm -rf -- "$WORK" "$MACHINES"' EXIT
     # A trap runs only after the runner has ended, and with it the processes of the page.
     trap 'exit 1' HUP INT TERM
     # The user nobody must be able to run the programs, wherever they were built.
@@ -85,17 +114,12 @@ main() {
     install -D "$KVNODE" "$WORK/bin/kvnode"
     install "$KVCLI" "$WORK/bin/kvcli"
     PATH=$WORK/bin:$PATH
-    for name in "${names[@]}"; do prepare "$name"; done
     for name in "${names[@]}"; do
-        SECONDS=0
-        if run "$name"; then
-            say "$name: ok ($SECONDS s)"
-        else
-            say "$name: FAILED"
-            failed+=("$name")
-        fi
+        prepare "$name"
+        pages+=("$ROOT/$(page_of "$name")")
     done
-    ((${#failed[@]} == 0)) || die "failed: ${failed[*]}"
+    follow "${pages[@]}"
+    say "ok ($SECONDS s)"
 }
 
 main "$@"

@@ -1,9 +1,9 @@
-"""Runs the console blocks of one page in one bash. scripts/tutorials.sh prepares and calls this.
+"""Follows pages in one bash, in order. scripts/tutorials.sh calls this in a network namespace.
 
-usage: tutorials.py PAGE DIRECTORY LOWEST_PORT [USER]
+usage: tutorials.py DIRECTORY PAGE...
 
-The format is that of tests/processes/examples.rs. Besides, every command must succeed, and the page
-must stop what it starts.
+The format is that of tests/processes/examples.rs. The commands run as printed, and write to a
+terminal. Every command must succeed, also inside a loop, and the pages must stop what they start.
 """
 
 import ctypes
@@ -22,13 +22,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from testbed.processes import HOST, Process, RunError, free_ports, spawn, wait_for
+from testbed.processes import Process, RunError, spawn, wait_for
 
 # In seconds, for one command.
 PATIENCE = 300
-# The ports that pages may use: raftkv's, PostgreSQL's, the API server's and Patroni's.
-NODE_PORTS = ("7001", "7002", "7003")
-PORTS = (*NODE_PORTS, "5441", "5442", "6443", "8008", "8009")
+# The README's commands that build or test the project. Each is a stage of its own.
+BUILDS = ("scripts/test.sh", "scripts/kill_restart.sh", "cargo install")
+PROMPT = "raftkv> "
+MACHINES = Path(__file__).parent / "processes/day_one/machines.sh"
 PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -56,18 +57,19 @@ def examples(page: str) -> list[Example]:
 
 
 def fits(shown: str, answer: str) -> bool:
-    """A number from 100 on stands for any number, and runs of spaces are equal."""
+    """A number from 100 on stands for any number, a line `...` for any lines. Spaces collapse."""
     parts = re.split("([0-9]+)", re.sub(" +", " ", shown))
     pattern = "".join(
         "[0-9]+" if index % 2 and int(part) >= 100 else re.escape(part)
         for index, part in enumerate(parts)
     )
+    pattern = re.sub(r"(?m)^(\\\.){3}\\\n", "(?:.*\n)*", pattern)
     return re.fullmatch(pattern, re.sub(" +", " ", answer)) is not None
 
 
 def execute(shell: Process, terminal: int, example: Example) -> None:
     # The command must not read the shell's own input.
-    script = f"{{ {example.command}}} </dev/null; printf '\\1%d\\1' $?"
+    script = f"_status=0; {{ {example.command}}} </dev/null; printf '\\1%d\\1' $(($? | _status))"
     print(script, file=shell.stdin, flush=True)
     deadline = time.monotonic() + PATIENCE
     output = b""
@@ -78,6 +80,8 @@ def execute(shell: Process, terminal: int, example: Example) -> None:
             output += os.read(terminal, 65536)
         # Patroni waits until the process of a stopped PostgreSQL, an adopted child, is gone.
         os.waitpid(-1, os.WNOHANG)
+    # jq 1.6 ignores NO_COLOR.
+    output = re.sub(rb"\x1b\[[0-9;]*m", b"", output)
     answer, status, _ = output.decode(errors="replace").split("\1", 2)
     if status != "0" or not fits(example.shown, answer):
         raise RunError(
@@ -106,21 +110,41 @@ def end_descendants() -> None:
             os.wait()
 
 
-def run(page: Path, directory: Path, lowest_port: int, user: str | None) -> None:
-    moved = dict(zip(PORTS, map(str, free_ports(lowest_port))))
-    text = re.sub(r"\b[0-9]{4}\b", lambda port: moved.get(port[0], port[0]), page.read_text())
+def type_ahead(terminal: int, example: Example) -> Example:
+    """Types the lines that follow kvcli's prompt. The terminal does not echo them."""
+    typed = re.compile(f"(?<=^{PROMPT}).*\n", re.MULTILINE)
+    lines = "".join(typed.findall(example.shown))
+    if not lines:
+        return example
+    os.write(terminal, f"{lines}exit\n".encode())
+    return Example(f"{{ {example.command}}} <&1\n", typed.sub("", example.shown) + PROMPT)
+
+
+def follow(shell: Process, terminal: int, page: Path) -> None:
+    print(page.name, file=sys.stderr)
+    if page.name == "day-one.md":
+        execute(shell, terminal, Example(MACHINES.read_text()))
+    for example in examples(page.read_text()):
+        if example.command.startswith(BUILDS):
+            print(f"  not run: {example.command}", end="", file=sys.stderr)
+        else:
+            execute(shell, terminal, type_ahead(terminal, example))
+
+
+def run(pages: list[Path], directory: Path) -> None:
     variables = {
         "HOME": str(directory),
         "LC_ALL": "C.UTF-8",
         "NO_COLOR": "1",
         "TERM": "dumb",
-        # The default addresses of kvcli move with the ports of the page.
-        "RAFTKV_CLUSTER": ",".join(f"{HOST}:{moved[port]}" for port in NODE_PORTS),
-        "RAFTKV_TIMEOUT": "60s",
+        # scripts/run.sh would otherwise build the programs.
+        "RAFTKV_BIN_DIR": os.environ["RAFTKV_BIN_DIR"],
+        "no_proxy": "*",
     }
     options: dict[str, Any] = {"cwd": directory, "start_new_session": True}
-    if user:
-        account = pwd.getpwnam(user)
+    # PostgreSQL refuses to run as root.
+    if os.geteuid() == 0:
+        account = pwd.getpwnam("nobody")
         os.chown(directory, account.pw_uid, account.pw_gid)
         options |= {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
     # The pages show what programs print to a terminal.
@@ -130,25 +154,27 @@ def run(page: Path, directory: Path, lowest_port: int, user: str | None) -> None
         (directory / "stderr.log").open("w") as log,
         spawn(["bash"], output, subprocess.PIPE, log.fileno(), variables, **options) as shell,
     ):
-        for example in examples(text):
-            execute(shell, terminal, example)
-    wait_for("the processes that the page left running", lambda: not children(), 30)
+        print("set -E; trap '_status=$?' ERR", file=shell.stdin)
+        for page in pages:
+            follow(shell, terminal, page)
+        shell.communicate(timeout=PATIENCE)
+    wait_for("the processes that the pages left running", lambda: not children(), 30)
 
 
 def main() -> int:
-    page, directory = map(Path, sys.argv[1:3])
+    directory, *pages = map(Path, sys.argv[1:])
     # PostgreSQL leaves the shell's session. As an orphan, it becomes a child of this process.
     if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         sys.exit("cannot adopt orphaned processes")
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: sys.exit(1))
     try:
-        run(page, directory, int(sys.argv[3]), sys.argv[4] if sys.argv[4:] else None)
+        run(pages, directory)
     except RunError as error:
         for log in sorted([*directory.glob("*.log"), *directory.glob("*/*.log")]):
             lines = log.read_text(errors="replace").splitlines()
             print(f"--- {log.name}", *lines[-15:], sep="\n", file=sys.stderr)
-        print(f"{page.name}: {error}", file=sys.stderr)
+        print(error, file=sys.stderr)
         return 1
     finally:
         end_descendants()

@@ -13,43 +13,18 @@ use super::examples::{Example, blocks, check};
 
 const PAGE: &str = include_str!("../../docs/operate/day-one.md");
 
-/// What the machines lack here.
-const MACHINES: &str = r#"
-set -u
-kvcli() { command kvcli -o table "$@"; }
-folder() { echo "$PWD/machines/${1#root@}"; }
-scp() { # FILE... root@HOST:PATH
-    local to=${!#}
-    local folder; folder=$(folder "${to%%:*}")
-    mkdir -p "$folder/etc/raftkv" "$folder/root"
-    case ${to#*:} in
-        /*) cp "${@:1:$#-1}" "$folder${to#*:}" ;;
-        *) ;; # The package: the programs are here.
-    esac
+/// The page shows a terminal, where `kvcli` prints tables. Into a pipe or a file, it does not.
+const MACHINES: &str = concat!(
+    r#"
+set -eu
+exec 3>&1
+kvcli() {
+    if [ /dev/fd/1 -ef /dev/fd/3 ]; then set -- -o table "$@"; fi
+    command kvcli "$@"
 }
-ssh() { # root@HOST COMMAND...
-    local folder; folder=$(folder "$1")
-    shift
-    local command=$*
-    eval "${command//\/etc\/raftkv/$folder\/etc\/raftkv}"
-}
-apt-get() { :; }
-chown() { :; }
-systemctl() { # ... uses the folder of the machine on which ssh runs it.
-    case " $* " in
-        *" stop "*)
-            kill "$(cat "$folder/pid")"
-            while kill -0 "$(cat "$folder/pid")" 2>/dev/null; do :; done ;;
-        *)
-            sed -e "s#/etc/raftkv#$folder/etc/raftkv#; s#\"/var/#\"$folder/var/#" \
-                "$folder/etc/raftkv/kvnode.toml" >"$folder/kvnode.toml"
-            mkdir -p "$folder/var/lib/raftkv" "$folder/var/backups"
-            kvnode --config "$folder/kvnode.toml" >>"$folder/log" 2>&1 &
-            echo $! >"$folder/pid" ;;
-    esac
-}
-trap 'kill $(cat machines/*/pid) 2>/dev/null' EXIT
-"#;
+"#,
+    include_str!("day_one/machines.sh")
+);
 
 #[test]
 #[ignore = "needs curl"]
@@ -71,7 +46,7 @@ fn the_day_one_guide_works_as_written() {
     });
     check("bash", MACHINES, &examples.collect::<Vec<_>>(), |shell| {
         shell.current_dir(folder.path());
-        // The guide starts the nodes without waiting, so its first command waits for them.
+        // Other tests load the machine. scripts/tutorials.sh follows the page without this.
         shell.env("RAFTKV_TIMEOUT", "60s");
     });
 }

@@ -44,8 +44,21 @@ fn examples(block: &str) -> Vec<Example> {
     examples
 }
 
-/// Whether an answer is what the page shows. There, a number from 100 on stands for any number.
+/// Whether an answer is what the page shows. There, a line `...` stands for any lines.
 fn fits(shown: &str, answer: &str) -> bool {
+    fn lines_fit(shown: &[&str], answer: &[&str]) -> bool {
+        match (shown, answer) {
+            (["...\n", rest @ ..], _) => (0..=answer.len()).any(|n| lines_fit(rest, &answer[n..])),
+            ([line, rest @ ..], [got, more @ ..]) => line_fits(line, got) && lines_fit(rest, more),
+            _ => shown.is_empty() && answer.is_empty(),
+        }
+    }
+    let [shown, answer] = [shown, answer].map(|it| Vec::from_iter(it.split_inclusive('\n')));
+    lines_fit(&shown, &answer)
+}
+
+/// In the page, a number from 100 on stands for any number.
+fn line_fits(shown: &str, answer: &str) -> bool {
     let parts = |text: &str| -> Vec<String> {
         let is_digit = |c: char| c.is_ascii_digit();
         let mut parts: Vec<String> = Vec::new();
@@ -105,6 +118,8 @@ fn large_numbers_in_documented_output_are_wildcards_and_small_ones_are_literal()
     assert!(!fits("812 put\n", "put\n"));
     assert!(!fits("job 000000001", "job 000000002"));
     assert!(!fits("", "error"));
+    assert!(fits("a\n...\nd\n...\n", "a\nb\nc\nd\n"));
+    assert!(!fits("a\n...\nd\n", "a\nb\n"));
     let examples = examples("$ one\n> two\n1\n2\n$ three\n");
     assert_eq!(examples.len(), 2);
     assert_eq!(
