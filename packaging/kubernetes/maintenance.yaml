@@ -1,5 +1,5 @@
 # A pod with one node's volume and no running node, for kvnode inspect, backup, recover and restore.
-# Use the image of raftkv.yaml. docs/operate/containers.md has the procedures.
+# Use the nodes' image and user id. docs/operate/containers.md has the procedures.
 apiVersion: v1
 kind: Pod
 metadata:

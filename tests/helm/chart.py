@@ -3,8 +3,10 @@
 import copy
 import json
 import os
+import random
 import re
 import secrets
+import shutil
 import subprocess
 import tempfile
 import time
@@ -35,6 +37,14 @@ SERVER_TLS = {
 PROGRAMS = Path(os.environ["RAFTKV_BIN_DIR"])
 PORT = int(os.environ["RAFTKV_HELM_PORTS"])
 HOST = "127.0.0.1"
+SEED = int(os.environ.get("RAFTKV_SEED", "1"))
+# Each list ascends.
+QUANTITIES = {
+    "cpu": ["100m", 0.25, "500m", "0.75", 1, "1500m", "2"],
+    "memory": ["512M", "0.5Gi", "1G", "1Gi", "2100M", "2Gi", "2049Mi", "16Gi", "1T"],
+    "ephemeral-storage": ["900Mi", "1G", "1T", "1Ti"],
+}
+FRAGMENTS = [*" :,#{}[]'\"\\/*&é😀", "..", "true", "1e3", "$(PEERS)", "<no value>", "x" * 60]
 
 
 def attempt(*words, stdin="", env=None):
@@ -51,7 +61,7 @@ def run(*words, **options):
 
 def template(values, chart=CHART):
     words = ["helm", "template", "raftkv", chart, "--namespace=shop", "--values=-"]
-    return attempt(*words, stdin=json.dumps(values))
+    return attempt(*words, stdin=json.dumps(values, ensure_ascii=False))
 
 
 def parse(text):
@@ -62,6 +72,40 @@ def render(values, chart=CHART):
     done = template(values, chart)
     assert done.returncode == 0, done.stderr
     return parse(done.stdout)
+
+
+def generate_values(draw: random.Random) -> dict:
+    def text() -> str:
+        return "".join(draw.choices(FRAGMENTS, k=draw.randint(1, 4)))
+
+    def some(choices: dict) -> dict:
+        return {name: value for name, value in choices.items() if draw.random() < 0.7}
+
+    def quantities() -> dict:
+        return some({name: draw.choice(them) for name, them in QUANTITIES.items()})
+
+    def annotations() -> dict:
+        return {"example.org/a": text(), "true": f"{text()}\n{text()}"}
+
+    user = {"passwordSecret": {"name": "a", "key": "b"}}
+    kind = draw.choice(["ClusterIP", "NodePort", "LoadBalancer"])
+    optional = {
+        "enabled": True,
+        "replicas": draw.choice([1, 3, 5, 7]),
+        "service": some({"type": kind, "annotations": annotations()}),
+        "annotations": annotations(),
+        "podAnnotations": annotations(),
+        "priorityClassName": "system-cluster-critical",
+        "userId": draw.choice([1, 1000680000, 2**31 - 1, "auto"]),
+        **{name: EVERYTHING[name] for name in ("tls", "backups", "zones", "monitoring")},
+    }
+    return some(optional) | {
+        "resources": {"requests": quantities(), "limits": quantities()},
+        "users": {"applications": {text(): user, text(): user}, "podAnnotations": annotations()},
+    }
+
+
+GENERATED = [generate_values(random.Random(f"{SEED}/{case}")) for case in range(12)]
 
 
 def pod_of(workload):
@@ -95,7 +139,13 @@ class Templates(unittest.TestCase):
             ({"backups": {"keep": 0}}, "keep"),
             ({"zones": {"spread": True}}, "spread"),
             (user("admin"), "admin"),
-            (user("a b"), "a b"),
+            (user("a\tb"), "propertyName"),
+            (user("(node)"), "(node)"),
+            (user("é" * 129), "256 bytes"),
+            ({"userId": 0}, "userId"),
+            ({"service": {"type": "ExternalName"}}, "type"),
+            ({"podAnnotations": {"a": 1}}, "podAnnotations"),
+            ({"enabled": False}, "condition: raftkv.enabled"),
             (user(password="secret"), "password"),
             (user(certificate=True), "ann"),
             (user(grants=[{"right": "read"}]), "prefix"),
@@ -108,12 +158,63 @@ class Templates(unittest.TestCase):
                 self.assertNotEqual(done.returncode, 0)
                 self.assertIn(cause, done.stderr.partition("Error:")[2])
 
+    def check_values(self, values: dict) -> None:
+        objects = render(values)
+        nodes = objects["StatefulSet", "raftkv"]
+        job = objects["Job", "raftkv-users"]
+        service = objects["Service", "raftkv"]
+        given = values.get("service", {})
+        self.assertEqual(service["spec"].get("type", "ClusterIP"), given.get("type", "ClusterIP"))
+        for it, annotations in [
+            (service, given.get("annotations")),
+            (nodes, values.get("annotations")),
+            (nodes["spec"]["template"], values.get("podAnnotations")),
+            (job["spec"]["template"], values["users"]["podAnnotations"]),
+        ]:
+            self.assertEqual(it["metadata"].get("annotations"), annotations)
+        user_id = values.get("userId", 65532)
+        for pod in map(pod_of, (nodes, job)):
+            self.assertEqual(pod.get("priorityClassName"), values.get("priorityClassName"))
+            for field in ("runAsUser", "runAsGroup", "fsGroup"):
+                self.assertEqual(str(pod["securityContext"].get(field, "auto")), str(user_id))
+
+        limits = {"memory": "2Gi"} | values["resources"]["limits"]
+        requests = {"cpu": "500m", "memory": "2Gi"} | values["resources"]["requests"]
+        for name in requests.keys() & limits.keys():
+            requests[name] = min(requests[name], limits[name], key=QUANTITIES[name].index)
+        resources = pod_of(nodes)["containers"][0]["resources"]
+        self.assertEqual(resources, {"requests": requests, "limits": limits})
+
+        names = [it.replace("$$", "$") for it in pod_of(job)["containers"][0]["args"][1::3]]
+        self.assertCountEqual(names, values["users"]["applications"])
+
+    def test_generated_values_reach_the_objects(self) -> None:
+        for values in GENERATED:
+            with self.subTest(values, RAFTKV_SEED=SEED):
+                self.check_values(values)
+
+    def test_a_dependency_renders_as_the_chart_alone(self) -> None:
+        parent = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(CHART, parent / "charts/raftkv")
+        for alias, values in [({}, EVERYTHING), ({"alias": "store"}, GENERATED[0])]:
+            name = alias.get("alias", "raftkv")
+            dependency = {"name": "raftkv", "version": "*", "condition": f"{name}.enabled"} | alias
+            chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+            (parent / "Chart.yaml").write_text(json.dumps(chart | {"dependencies": [dependency]}))
+            nested = {name: values | {"enabled": True}, "global": {"team": "shop"}}
+            self.assertEqual(render(nested, parent), render(values))
+            self.assertEqual(render({name: {"enabled": False}}, parent), {})
+
+    def test_reused_values_of_an_older_chart_render_as_the_defaults(self) -> None:
+        added = "enabled service annotations podAnnotations priorityClassName userId"
+        self.assertEqual(render(dict.fromkeys(added.split())), render({}))
+
     def test_existing_installations_keep_their_pods_and_volumes(self):
         label = {"app.kubernetes.io/name": "raftkv"}
         for values in ({}, EVERYTHING):
             spec = render(values)["StatefulSet", "raftkv"]["spec"]
             self.assertEqual(spec["selector"], {"matchLabels": label})
-            self.assertEqual(spec["template"]["metadata"], {"labels": label})
+            self.assertEqual(spec["template"]["metadata"]["labels"], label)
             self.assertEqual(spec["serviceName"], "raftkv-peers")
             claims = [it["metadata"] for it in spec["volumeClaimTemplates"]]
             self.assertEqual(claims, [{"name": "data"}])
@@ -140,6 +241,7 @@ class Servers(unittest.TestCase):
             process = subprocess.Popen(words, env=env, stdout=log, stderr=log)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
+        return process
 
     def wait_for(self, holds):
         deadline = time.monotonic() + 90
@@ -225,7 +327,8 @@ class ApiServer(Servers):
         return run("kubectl", "--warnings-as-errors", *words, stdin=stdin, env=self.env)
 
     def apply(self, objects, *options):
-        text = yaml.safe_dump_all(objects)
+        # PyYAML would not quote a string such as 1e3, which kubectl reads as a number.
+        text = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
         self.kubectl("apply", "--validate=strict", "--filename=-", *options, stdin=text)
 
     def helm(self, namespace, values, *words):
@@ -264,7 +367,7 @@ class ApiServer(Servers):
         self.start_api_server()
         self.define_monitoring()
         self.create_namespace("shop")
-        for values in ({}, EVERYTHING, ALTERNATIVES, SERVER_TLS):
+        for values in ({}, EVERYTHING, ALTERNATIVES, SERVER_TLS, *GENERATED[:4]):
             self.validate(render(values))
         misspelled = render(EVERYTHING)
         pod_of(misspelled["Job", "raftkv-users"])["volume"] = []
@@ -288,7 +391,7 @@ class ApiServer(Servers):
         self.assertEqual(self.kubectl(*spec), before)
 
 
-class Nodes(Servers):
+class Pods(Servers):
     """Runs the containers' commands with local paths, and with ports in place of DNS names."""
 
     def setUp(self):
@@ -333,20 +436,25 @@ class Nodes(Servers):
         words = [expand(it) for it in container.get("command", ["kvnode"]) + container["args"]]
         return words, self.env | env
 
+    def start_node(self, statefulset: dict, n: int) -> subprocess.Popen:
+        (container,) = pod_of(statefulset)["containers"]
+        ports = {it["name"]: it["containerPort"] for it in container["ports"]}
+        words, env = self.prepare(f"raftkv-{n}", pod_of(statefulset))
+        words[words.index("--id=ordinal")] = f"--id={n + 1}"
+        listen = words.index(f"--metrics-listen=0.0.0.0:{ports['metrics']}")
+        words[listen] = f"--metrics-listen={HOST}:{PORT + 5 + n}"
+        env["RAFTKV_DATA"] = f"{self.folder}/raftkv-{n}/var/lib/raftkv/node"
+        return self.start(f"raftkv-{n}", words, env)
+
+
+class Nodes(Pods):
     def start_nodes(self, objects):
         statefulset = objects["StatefulSet", "raftkv"]
         (container,) = pod_of(statefulset)["containers"]
-        ports = {it["name"]: it["containerPort"] for it in container["ports"]}
-        local = [{"raftkv": PORT + n, "metrics": PORT + 5 + n} for n in range(5)]
-        local = local[: statefulset["spec"]["replicas"]]
-        for n, port in enumerate(local):
-            words, env = self.prepare(f"raftkv-{n}", pod_of(statefulset))
-            words[words.index("--id=ordinal")] = f"--id={n + 1}"
-            listen = words.index(f"--metrics-listen=0.0.0.0:{ports['metrics']}")
-            words[listen] = f"--metrics-listen={HOST}:{port['metrics']}"
-            env["RAFTKV_DATA"] = f"{self.folder}/raftkv-{n}/var/lib/raftkv/node"
-            self.start(f"raftkv-{n}", words, env)
-        return container, local
+        ordinals = range(statefulset["spec"]["replicas"])
+        for n in ordinals:
+            self.start_node(statefulset, n)
+        return container, [{"raftkv": PORT + n, "metrics": PORT + 5 + n} for n in ordinals]
 
     def check(self, values):
         objects = render(values)

@@ -27,6 +27,12 @@ users:
     -o@example.org:
       passwordSecret: {name: "123", key: "true"}
       grants: [{right: admin}]
+    system:master:
+      passwordSecret: {name: "123", key: "true"}
+      grants: [{right: read, prefix: /registry/}]
+    "../Billing, \"é\" & {a}: \\ $(PEERS) *":
+      passwordSecret: {name: "123", key: "true"}
+      grants: []
     nightly:
       certificate: true
       grants: [{right: backup}]
@@ -37,5 +43,10 @@ monitoring:
 zones: {spread: required}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: storage, operator: Exists, effect: NoSchedule}]
+service: {type: LoadBalancer, annotations: {example.org/internal: "true"}}
+annotations: {example.org/owner: shop}
+podAnnotations: {prometheus.io/port: "7100"}
+priorityClassName: system-cluster-critical
+userId: 1000680000
 clusterDomain: example.org
 extraArgs: [--log-format=json]

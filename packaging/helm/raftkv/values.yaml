@@ -1,6 +1,9 @@
 # docs/operate/containers.md has the procedures. The objects have fixed names, as in
 # packaging/kubernetes, so a namespace holds one cluster.
 
+# For a parent chart, whose dependency names it: `condition: raftkv.enabled`.
+enabled: true
+
 image:
   repository: raftkv
   # Empty: the chart's appVersion.
@@ -13,7 +16,7 @@ image:
 # 1, 3, 5 or 7. A later change also needs kvcli member add or remove.
 replicas: 3
 
-# The memory quota follows from the memory limit.
+# The memory quota follows from the memory limit. A request above its limit is lowered to it.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}
@@ -23,6 +26,12 @@ storage:
   size: 10Gi
   # Empty: the default class.
   className: ""
+
+# The clients' Service. Set tls.secretName before you expose it outside the cluster.
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  annotations: {}
 
 # Protects the traffic between nodes, unless tls.secretName is set.
 clusterSecret: {name: raftkv, key: cluster-secret}
@@ -51,6 +60,8 @@ users:
   #     certificate: true   # instead of a password; needs tls.secretName
   #     grants: [{right: backup}]
   applications: {}
+  # Annotations of the Job's pod.
+  podAnnotations: {}
 
 backups:
   enabled: false
@@ -85,6 +96,15 @@ zones:
 
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+
+# Annotations of the StatefulSet, and of the nodes' pods.
+annotations: {}
+podAnnotations: {}
+
+# The user and group of all containers, and the group of their volumes. Not 0.
+# auto: set none, for a platform that assigns them.
+userId: 65532
 
 # The DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local

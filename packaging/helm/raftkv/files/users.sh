@@ -12,7 +12,7 @@ set -euo pipefail
 await_users() {
     local attempt code
     for ((attempt = 0; attempt < 60; attempt++)); do
-        kvcli --output raw user list && return
+        kvcli --output json user list && return
         code=$?
         ((code != 1)) || break
         sleep 2
@@ -20,11 +20,19 @@ await_users() {
     return "$code"
 }
 
+# A name has no control characters, so JSON escapes only its backslashes and quotes. kvcli
+# sorts the keys, so the login precedes the name.
+is_listed() { # NAME [LOGIN]
+    local name=${1//"\\"/"\\\\"}
+    name=${name//'"'/'\"'}
+    [[ $USERS == *"${2:+\"$2}\",\"name\":\"$name\""* ]]
+}
+
 # Setting a password ends the user's etcd tokens, so one that works is left alone.
 ensure_user() { # NAME PASSWORD_FILE
     local login=--certificate
     [[ -z $2 ]] || login=--new-password-file=$2
-    if [[ $USERS != *$'\n'"name=$1 login="* ]]; then
+    if ! is_listed "$1"; then
         echo "adding $1"
         kvcli user add "$login" -- "$1"
     elif ! has_login "$1" "$2"; then
@@ -35,7 +43,7 @@ ensure_user() { # NAME PASSWORD_FILE
 
 has_login() { # NAME PASSWORD_FILE
     if [[ -z $2 ]]; then
-        [[ $USERS == *$'\n'"name=$1 login=certificate"* ]]
+        is_listed "$1" certificate
     else
         kvcli --user="$1" --password-file="$2" user list >/dev/null 2>&1
     fi
@@ -48,7 +56,7 @@ grant() { # NAME RIGHT DATABASE PREFIX
     esac
 }
 
-USERS=$'\n'$(await_users)
+USERS=$(await_users)
 while (($#)); do
     if [[ $1 == user ]]; then
         name=$2

@@ -20,9 +20,13 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- /* helm upgrade --reuse-values omits the defaults that an older chart did not have. */}}
+  {{- $id := .Values.userId | default 65532 }}
+  {{- if ne (toString $id) "auto" }}
+  runAsUser: {{ int $id }}
+  runAsGroup: {{ int $id }}
+  fsGroup: {{ int $id }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- with .Values.image.pullSecrets }}
@@ -31,12 +35,40 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- with .Values.nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- end }}
+
+{{/* The number for a quantity that the schema allows, such as 500m or 1.5Gi. */}}
+{{- define "raftkv.quantity" -}}
+{{- $units := dict "" 1 "m" 0.001 "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) }}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit) }}
+{{- end }}
+
+{{/* Kubernetes refuses a request above its limit, and Helm merges in the default requests. */}}
+{{- define "raftkv.resources" -}}
+{{- $resources := deepCopy .Values.resources }}
+{{- range $name, $request := $resources.requests }}
+{{- with get $resources.limits $name }}
+{{- if gt (include "raftkv.quantity" $request | float64) (include "raftkv.quantity" . | float64) }}
+{{- $_ := set $resources.requests $name . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toYaml $resources }}
+{{- end }}
+
+{{/* The file with a user's password. The name itself may hold slashes, or be too long. */}}
+{{- define "raftkv.passwordFile" -}}
+user-{{ sha256sum . }}
 {{- end }}
 
 {{- define "raftkv.containerSecurity" -}}
@@ -67,5 +99,5 @@ securityContext:
 {{- define "raftkv.secretFile" -}}
 - secret:
     name: {{ quote (first .).name }}
-    items: [{key: {{ quote (first .).key }}, path: {{ last . }}}]
+    items: [{key: {{ quote (first .).key }}, path: {{ quote (last .) }}}]
 {{- end }}

@@ -1,4 +1,5 @@
 {{- $tls := .Values.tls.secretName }}
+{{- $service := .Values.service | default dict }}
 {{- $backups := .Values.backups }}
 {{- $sharedBackups := and $backups.enabled (eq $backups.volume "shared") }}
 {{- /* The kubelet has no client certificate, and Prometheus has no login. */}}
@@ -7,6 +8,9 @@
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
 {{- $members = append $members (printf "%d=raftkv-%d.$(PEERS)" (add1 .) .) }}
+{{- end }}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail (printf "enabled: false needs `condition: %s.enabled` in a parent chart" .Chart.Name) }}
 {{- end }}
 {{- if and .Values.tls.clientAuth (not $tls) }}
 {{- fail "tls.clientAuth needs tls.secretName" }}
@@ -27,7 +31,14 @@ apiVersion: v1
 kind: Service
 metadata:
   name: raftkv
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- /* Naming the default would undo a type that was set with kubectl. */}}
+  {{- if ne ($service.type | default "ClusterIP") "ClusterIP" }}
+  type: {{ $service.type }}
+  {{- end }}
   selector: {app.kubernetes.io/name: raftkv}
   ports:
     - {name: raftkv, port: 7000}
@@ -45,6 +56,9 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: raftkv
+  {{- with .Values.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   serviceName: raftkv-peers
   # Must match --cluster.
@@ -62,6 +76,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: raftkv}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
       affinity:
@@ -140,7 +157,7 @@ spec:
             - {name: metrics, containerPort: 7100}
             {{- end }}
           # The memory quota follows from the limit.
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{- include "raftkv.resources" . | nindent 12 }}
           # A node loads its data before it answers.
           startupProbe:
             httpGet: {path: /livez, port: {{ $probePort }}}

@@ -20,6 +20,9 @@ spec:
     metadata:
       # With the nodes' label, the Services and the disruption budget would count this pod.
       labels: {app.kubernetes.io/name: raftkv-users}
+      {{- with .Values.users.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       restartPolicy: Never
       {{- include "raftkv.pod" . | nindent 6 }}
@@ -46,9 +49,13 @@ spec:
             {{- if and $user.certificate (not $tls) }}
             {{- fail (printf "users.applications.%s.certificate needs tls.secretName" $name) }}
             {{- end }}
+            {{- if gt (len $name) 256 }}
+            {{- fail (printf "users.applications.%s: a name has at most 256 bytes" $name) }}
+            {{- end }}
+            {{- $file := include "raftkv.passwordFile" $name }}
             - user
             - {{ include "raftkv.literal" $name }}
-            - {{ if $user.certificate }}""{{ else }}/run/secrets/raftkv/user-{{ $name }}{{ end }}
+            - {{ if $user.certificate }}""{{ else }}/run/secrets/raftkv/{{ $file }}{{ end }}
             {{- range $user.grants }}
             - grant
             - {{ .right }}
@@ -74,7 +81,8 @@ spec:
               {{- include "raftkv.secretFile" (list $admin "admin-password") | nindent 14 }}
               {{- range $name, $user := $users }}
               {{- with $user.passwordSecret }}
-              {{- include "raftkv.secretFile" (list . (print "user-" $name)) | nindent 14 }}
+              {{- $file := include "raftkv.passwordFile" $name }}
+              {{- include "raftkv.secretFile" (list . $file) | nindent 14 }}
               {{- end }}
               {{- end }}
         {{- if $tls }}
