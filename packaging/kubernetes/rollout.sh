@@ -3,15 +3,20 @@
 #
 # usage: rollout.sh [KUBECTL OPTION...]      such as --namespace shop
 #
-# It evicts the pods, so the disruption budget protects the quorum. It waits for as long as a pod
-# is down, and is safe to interrupt and to run again.
+# Before each eviction, it asks the leader whether the other voters form a quorum: the disruption
+# budget counts only ready pods. It waits for as long as a step is unsafe, and is safe to interrupt
+# and to run again.
 set -euo pipefail
 
 OPTIONS=("$@")
 REPORTED=
-# How many checks in a row must find all pods ready. A pod with a new volume is ready shortly
-# before it votes.
+# How many checks in a row must find all pods ready. The leader and the probes need that time to
+# notice a node that fails soon after its start.
 STABLE_CHECKS=4
+# The latest output of kvcli member list, or nothing if no pod has ever answered.
+MEMBERS=
+FAILED_QUERIES=0
+MAX_FAILED_QUERIES=5
 
 kube() {
     kubectl ${OPTIONS[@]+"${OPTIONS[@]}"} "$@"
@@ -22,13 +27,78 @@ report() { # MESSAGE
     REPORTED=$1
 }
 
-# Prints "READY NAME" for each pod of another revision. Those that are not ready come first,
-# because the change may be their repair.
-outdated_pods() { # REVISION
+# Prints "READY NAME" for each pod. Those that are not ready come first, because the change may be
+# their repair.
+list_pods() { # [SELECTOR]
     local ready='{.status.conditions[?(@.type=="Ready")].status}'
-    kube get pods --selector "app.kubernetes.io/name=raftkv,controller-revision-hash!=$1" \
+    kube get pods --selector "app.kubernetes.io/name=raftkv${1:+,$1}" \
         --output "jsonpath={range .items[*]}ready=$ready {.metadata.name}{'\n'}{end}" |
         sed '/^ready=True /!s/^[^ ]*/ready=False/' | sort
+}
+
+node_id() { # POD
+    echo $((${1##*-} + 1))
+}
+
+# Prints the ids of the members that change their role, or have a note such as "silent" or "gets a
+# snapshot". Only the leader reports "behind", so without a leader these are all members.
+unsettled_members() {
+    awk '/^id=/ && !/ role=gone / && (!/ behind=/ || / (becomes|note)=/) { print substr($1, 4) }' \
+        <<<"$MEMBERS"
+}
+
+quorum_survives() { # POD
+    local absent id role _ voters=0 remaining=0
+    if [[ $MEMBERS == *" becomes="* ]]; then
+        report "waiting: a change of voters is in progress"
+        return 1
+    fi
+    absent=$(node_id "$1" && unsettled_members)
+    while read -r id role _; do
+        [[ $role == role=voter ]] || continue
+        voters=$((voters + 1))
+        grep -qx "${id#id=}" <<<"$absent" || remaining=$((remaining + 1))
+    done <<<"$MEMBERS"
+    if ((voters == 1 && remaining == 0)); then
+        report "warning: the cluster has one voter, so it is down while that pod restarts" >&2
+    elif ((remaining <= voters / 2)); then
+        report "waiting: without $1, $remaining of $voters voters are no quorum"
+        return 1
+    fi
+}
+
+all_pods_are_settled() {
+    local unsettled pods pod _
+    unsettled=$(unsettled_members)
+    pods=$(list_pods) || exit
+    while read -r _ pod; do
+        if grep -qx "$(node_id "$pod")" <<<"$unsettled"; then
+            report "waiting: $pod has not rejoined the cluster"
+            return 1
+        fi
+    done <<<"$pods"
+}
+
+# Updates MEMBERS through a ready pod, and runs a check of it.
+cluster_confirms() { # CHECK...
+    local pods pod answer
+    pods=$(list_pods | sed -n 's/^ready=True //p') || exit
+    # Without a ready pod, there is no quorum to protect.
+    [[ -n $pods ]] || return 0
+    for pod in $pods; do
+        if answer=$(kube exec "$pod" --container kvnode -- kvcli --output raw --user admin \
+            --password-file /run/secrets/raftkv/admin-password member list 2>&1); then
+            MEMBERS=$answer
+            "$@"
+            return
+        fi
+    done
+    if [[ -n $MEMBERS ]] || ((++FAILED_QUERIES < MAX_FAILED_QUERIES)); then
+        report "waiting: cannot list the members: $answer"
+        return 1
+    fi
+    # A query that has never worked lacks a permission or a setting, which waiting does not cure.
+    report "warning: the quorum is not checked, only the disruption budget: $answer" >&2
 }
 
 evict() { # NAMESPACE POD
@@ -55,17 +125,21 @@ main() {
     while true; do
         status=$(kube get statefulset raftkv --output "jsonpath=$fields")
         IFS=, read -r namespace generation observed revision replicas updated ready <<<"$status"
-        pods=$(outdated_pods "$revision")
+        pods=$(list_pods "controller-revision-hash!=$revision")
         read -r state pod <<<"$pods"
         stable=$((${ready:-0} == replicas ? stable + 1 : 0))
         if [[ $observed != "$generation" ]]; then
             report "waiting for the StatefulSet controller"
         elif [[ -n $pod && ($state == ready=False || $stable -ge $STABLE_CHECKS) ]]; then
-            evict "$namespace" "$pod"
-            stable=0
+            if cluster_confirms quorum_survives "$pod"; then
+                evict "$namespace" "$pod"
+                stable=0
+            fi
         elif ((${updated:-0} == replicas && stable >= STABLE_CHECKS)); then
-            report "all $replicas pods are up to date"
-            return
+            if cluster_confirms all_pods_are_settled; then
+                report "all $replicas pods are up to date"
+                return
+            fi
         else
             report "waiting: ${ready:-0} of $replicas pods are ready"
         fi

@@ -7,6 +7,7 @@ import random
 import re
 import secrets
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -511,6 +512,175 @@ class Nodes(Pods):
 
     def test_cluster_secret(self):
         self.check(ALTERNATIVES)
+
+
+# Stands for kubectl and sleep. It passes its arguments to the test, which replies.
+STAND_IN = """#!/usr/bin/env bash
+echo "${0##*/} $*" >&"$CHANNEL"
+read -r -d '' code output <&"$CHANNEL"
+[[ -z $output ]] || echo "$output"
+exit "$code"
+"""
+
+
+class Rollout(Pods):
+    """Runs rollout.sh with real nodes. The test plays Kubernetes, and allows every eviction.
+
+    A pod stays ready once its probe has passed, as it does until Kubernetes notices a lost machine.
+    After each eviction, the other nodes must commit a write before the new pod starts.
+    """
+
+    def begin(self, values: dict) -> None:
+        values = values | {"backups": {"enabled": False}}
+        self.statefulset = render(values)["StatefulSet", "raftkv"]
+        ordinals = range(self.statefulset["spec"]["replicas"])
+        self.pods = {n: self.start_node(self.statefulset, n) for n in ordinals}
+        self.ready: set[int] = set()
+        self.replaced: list[int] = []
+        self.loses_volume: set[int] = set()
+        self.may_exec = True
+        self.wait_for(lambda: len(self.probe()) == len(ordinals))
+        self.await_spare_voters(len(ordinals) // 2)
+
+        for name in ("kubectl", "sleep"):
+            (self.folder / name).touch(0o700)
+            (self.folder / name).write_text(STAND_IN)
+        near, far = socket.socketpair()
+        with near, far, open(self.folder / "rollout.log", "w") as log:
+            env = {"PATH": f"{self.folder}:{os.environ['PATH']}", "CHANNEL": str(far.fileno())}
+            self.script = subprocess.Popen(
+                [MANIFESTS / "rollout.sh"], env=env, stdout=log, stderr=log, pass_fds=[far.fileno()]
+            )
+            self.channel = self.enterContext(near.makefile("rw"))
+        self.addCleanup(self.script.wait)
+        self.addCleanup(self.script.kill)
+
+    def probe(self) -> set[int]:
+        waiting = self.pods.keys() - self.ready
+        self.ready |= {n for n in waiting if fetch(PORT + 5 + n, "/readyz") is not None}
+        return self.ready
+
+    def stop(self, n: int) -> None:
+        self.pods[n].terminate()
+        self.pods[n].wait()
+
+    def running(self) -> list[int]:
+        return [n for n, process in self.pods.items() if process.poll() is None]
+
+    def execute(self, n: int, words: list[str]) -> subprocess.CompletedProcess:
+        _, env = self.prepare(f"raftkv-{n}", pod_of(self.statefulset))
+        words = [re.sub("^/run/", f"{self.folder}/raftkv-{n}/run/", it) for it in words]
+        return attempt(*words, env={"RAFTKV_CLUSTER": f"{HOST}:{PORT + n}"} | env)
+
+    def kvcli(self, *words: str) -> str:
+        login = ["--user=admin", "--password-file", "/run/secrets/raftkv/admin-password"]
+        done = self.execute(self.running()[0], ["kvcli", "--timeout=30s", *login, *words])
+        self.assertEqual(done.returncode, 0, f"RAFTKV_SEED={SEED}: {done.stderr}")
+        return done.stdout
+
+    def spare_voters(self) -> int | None:
+        return json.loads(self.kvcli("--output=json", "member", "list"))["may_fail"]
+
+    def await_spare_voters(self, count: int) -> None:
+        self.wait_for(lambda: self.spare_voters() == count)
+
+    def evict(self, n: int) -> None:
+        self.stop(n)
+        self.ready.discard(n)
+        self.replaced.append(n)
+        if len(self.pods) > 1:
+            self.assertEqual(int(self.kvcli("incr", "evictions")), len(self.replaced))
+        if n in self.loses_volume:
+            shutil.rmtree(self.folder / f"raftkv-{n}/var/lib/raftkv/node")
+        self.pods[n] = self.start_node(self.statefulset, n)
+
+    def kubectl(self, words: list[str]) -> tuple[int, str]:
+        match words:
+            case ["get", "poddisruptionbudget", "raftkv"]:
+                return 0, ""
+            case ["get", "statefulset", "raftkv", *_]:
+                return 0, f"shop,1,1,new,{len(self.pods)},{len(self.replaced)},{len(self.probe())}"
+            case ["get", "pods", "--selector", selector, *_]:
+                pods = self.pods.keys() - (self.replaced if selector.endswith("!=new") else [])
+                return 0, "\n".join(f"ready={n in self.ready} raftkv-{n}" for n in pods)
+            case ["exec", pod, "--container", "kvnode", "--", *command]:
+                if not self.may_exec or int(pod[-1]) not in self.running():
+                    return 1, "Error from server"
+                done = self.execute(int(pod[-1]), command)
+                return done.returncode, done.stdout + done.stderr
+            case ["create", "--raw", url, *_]:
+                self.evict(int(url.removesuffix("/eviction")[-1]))
+                return 0, ""
+        self.fail(f"unexpected: kubectl {words}")
+
+    def advance(self) -> bool:
+        """Serves the script until it sleeps. Returns whether it has ended instead."""
+        while line := self.channel.readline():
+            program, *words = line.split()
+            code, output = self.kubectl(words) if program == "kubectl" else (0, "")
+            print(code, output, end="\0", file=self.channel, flush=True)
+            if program == "sleep":
+                return False
+        return True
+
+    def output(self) -> str:
+        return (self.folder / "rollout.log").read_text()
+
+    def assert_waits(self, reason: str, checks: int = 1) -> None:
+        self.wait_for(lambda: self.advance() or reason in self.output())
+        before = list(self.replaced)
+        for _ in range(checks):
+            self.assertFalse(self.advance(), self.output())
+        self.assertEqual(self.replaced, before)
+
+    def finish(self) -> None:
+        # Each pod gets its own deadline.
+        for count in range(len(self.pods)):
+            self.wait_for(lambda count=count: self.advance() or len(self.replaced) > count)
+        self.wait_for(self.advance)
+        self.assertEqual(self.script.wait(), 0, self.output())
+        self.assertCountEqual(self.replaced, self.pods)
+
+    def test_a_ready_pod_with_a_dead_node_or_a_new_volume_is_no_voter(self) -> None:
+        draw = random.Random(SEED)
+        self.begin(SERVER_TLS | {"replicas": 3})
+        dead = draw.choice([1, 2])
+        self.loses_volume = {draw.choice([0, 1]), 2}
+        self.stop(dead)
+        self.await_spare_voters(0)
+        self.assert_waits("without raftkv-0, 1 of 3 voters")
+        self.may_exec = False
+        self.assert_waits("cannot list the members", checks=6)
+        self.may_exec = True
+        self.ready.remove(dead)
+        self.finish()
+        self.assertEqual(self.replaced[0], dead)
+        self.assertEqual(self.spare_voters(), 1)
+        self.assertNotIn("warning", self.output())
+
+    def test_members_without_pods_count_until_they_are_removed(self) -> None:
+        self.begin(ALTERNATIVES | {"replicas": 5})
+        for n in (3, 4):
+            self.stop(n)
+            self.ready.remove(n)
+            del self.pods[n]
+        self.await_spare_voters(0)
+        self.assert_waits("2 of 5 voters")
+        for node in ("4", "5"):
+            self.kvcli("member", "remove", node)
+        self.wait_for(lambda: self.advance() or self.replaced)
+        self.assertEqual(self.replaced, [0])
+
+    def test_a_single_node_is_replaced_with_a_warning(self) -> None:
+        self.begin(SERVER_TLS)
+        self.finish()
+        self.assertIn("warning: the cluster has one voter", self.output())
+
+    def test_an_account_without_exec_gets_a_warning(self) -> None:
+        self.begin(SERVER_TLS)
+        self.may_exec = False
+        self.finish()
+        self.assertIn("warning: the quorum is not checked", self.output())
 
 
 if __name__ == "__main__":
