@@ -4,6 +4,7 @@ import io
 import random
 import socket
 import unittest
+import zlib
 from contextlib import redirect_stderr
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +17,7 @@ from raftkv_bench.__main__ import parse
 from raftkv_bench.host import ROOT
 from raftkv_bench.load import GRPC, REDIS, Load
 from raftkv_bench.run import Options, Run
-from raftkv_bench.suites import SUITES, quota, reads, rewrites
+from raftkv_bench.suites import SUITES, quota, reads, rewrites, size
 from raftkv_bench.writers import Timeline
 from testbed.processes import RunError, free_ports
 
@@ -186,6 +187,24 @@ class Reporting(unittest.TestCase):
 
 
 class Measuring(unittest.TestCase):
+    def test_two_builds_take_the_load_in_alternating_order(self) -> None:
+        run = Run(Options(rounds=4), ROOT)
+        systems = Mock()
+        with patch.object(run, "has"), redirect_stderr(io.StringIO()):
+            run.measure(Mock(), "put", Load(), systems.a, systems.b)
+        order = [name[0] for name, _, _ in systems.mock_calls if name.endswith(".measure")]
+        self.assertEqual("".join(order), "abbaabba")
+
+    def test_a_large_store_has_distinct_keys_and_incompressible_values(self) -> None:
+        sets = [it.split(b"\r\n", 6) for number in range(2) for it in size.batch(number)]
+        self.assertEqual(len({it[4] for it in sets}), len(sets))
+        values = b"".join(it[6][:-2] for it in sets)
+        self.assertAlmostEqual((len(values) + size.KEY_BYTES * len(sets)) / size.MIB, 2, places=2)
+        self.assertGreaterEqual(len(zlib.compress(values, 1)), len(values))
+
+    def test_a_store_that_cannot_fit_is_refused_before_the_load(self) -> None:
+        self.assertRaisesRegex(RunError, "lower --store-mib", size.check_room, ROOT, 1 << 40)
+
     def test_a_pause_that_never_ends_lasts_until_the_end(self) -> None:
         timeline = Timeline([0, 11, 14, 15])
         self.assertEqual(timeline.longest_pause(10, 16), (3000, 14))

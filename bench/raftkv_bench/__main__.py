@@ -21,7 +21,7 @@ from .run import Options, Run
 from .suites import SUITES
 
 RESULTS = ROOT / "bench/RESULTS.md"
-QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000)
+QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000, store_mib=(64,))
 QUICK_ROWS = (
     "floor,put1,put64,put256x8,get1,get64,SET64,GET64,half,mixed,kill,term,restart,idle,degraded"
 )
@@ -54,6 +54,10 @@ def names(text: str) -> tuple[str, ...]:
     return tuple(text.split(","))
 
 
+def sizes(text: str) -> tuple[int, ...]:
+    return tuple(map(up_to(1 << 20), names(text)))
+
+
 def make_parser() -> argparse.ArgumentParser:
     listing = []
     for name, suite in SUITES.items():
@@ -74,6 +78,7 @@ def make_parser() -> argparse.ArgumentParser:
     for name, (limit, text) in NUMBERS.items():
         default = f" ({value})" if (value := getattr(Options, name)) else ""
         add("--" + name.replace("_", "-"), type=up_to(limit), metavar="N", help=text + default)
+    add("--store-mib", type=sizes, metavar="N,...", help="size: the stores in MiB (410,4096)")
     add("--huge", action="store_true", help="add ten million keys to the keys and restart rows")
     builds = f"a git revision or a directory of binaries to interleave, in {', '.join(PAIRED)}"
     add("--old", metavar="BUILD", help=builds)

@@ -70,6 +70,8 @@ BASIC = {
     "get64": Load("get", 64),
     "get256": Load("get", 256),
 }
+# Appends come last, because they enlarge the values.
+NATIVE = BASIC | {f"append{clients}": Load("append", clients) for clients in (1, 64)}
 COORDINATION = {
     "txn64": Load("txn"),
     "renew64": Load("renew"),

@@ -39,6 +39,7 @@ class Options:
     rate: int | None = None
     scans: int = 40
     limit_mib: int = 2048
+    store_mib: Sequence[int] = (410, 4096)
     delay_us: int = 1000
     ports: int = 7201
     quick: bool = False
@@ -61,7 +62,7 @@ class Options:
             if name in ("old", "new") and Path(value).is_dir():
                 yield f"{name.upper()}_DIR"
             elif value is not True:
-                yield ",".join(value) if isinstance(value, tuple) else str(value)
+                yield ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
 class Run:

@@ -82,12 +82,12 @@ class Timeline:
 
 
 @contextmanager
-def recording(write: Write) -> Iterator[Timeline]:
+def recording(write: Write, rest_seconds: float = REST_SECONDS) -> Iterator[Timeline]:
     """Repeats `write` on a thread. The block begins after the first success."""
     timeline, done = Timeline(), Event()
 
     def repeat() -> None:
-        while not done.wait(REST_SECONDS):
+        while not done.wait(rest_seconds):
             try:
                 succeeded = write()
             except OSError:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from ..builds import OPTIMISATIONS
-from ..load import BASIC, COORDINATION, GRPC, REDIS, RESP
+from ..load import BASIC, COORDINATION, GRPC, NATIVE, REDIS, RESP
 from ..run import Run
 from . import (
     apps,
@@ -19,6 +19,7 @@ from . import (
     reads,
     rewrites,
     shapes,
+    size,
     speed,
     state,
 )
@@ -50,10 +51,11 @@ SUITES = {
         default=False,
         paired=True,
     ),
-    "throughput": Suite("Native clients", speed.throughput, BASIC),
+    "throughput": Suite("Native clients", speed.throughput, NATIVE),
     "failover": Suite("Losing the leader", failover.failover, failover.ROWS),
     "reads": Suite("Reads at followers", reads.reads, reads.SIZES),
     "memory": Suite("Memory and restart", state.memory, ("restart", "leased", "idle")),
+    "size": Suite("Large stores", size.size, ("size",), default=False),
     "quota": Suite("A full store under a memory limit", quota.quota, ("quota",), default=False),
     "rewrites": Suite(
         "Disk writes and restart of a full store",

@@ -2,25 +2,23 @@
 
 from functools import partial
 
-from ..load import BASIC, Load
+from ..load import NATIVE
 from ..run import SPEED, Run
 from ..systems.raftkv import Raftkv
 from .failover import FAULTS, PAUSE, fail_leader, one_client
 
-# Appends come last, because they enlarge the values.
-LOADS = BASIC | {f"append{clients}": Load("append", clients) for clients in (1, 64)}
-ROWS = (*LOADS, *FAULTS, "restart")
+ROWS = (*NATIVE, *FAULTS, "restart")
 RECOVERY_SECONDS = 1.5
 
 
 def compare(run: Run) -> None:
-    """Two builds in interleaved runs, each loaded by its own kvcli. If the range of the ratio
-    includes 1, these rounds show no difference. A restart is timed from SIGKILL of all nodes to
-    the first write.
+    """Two builds in alternating order, each loaded by its own kvcli. A few rounds cannot
+    [tell a difference from noise](../docs/internals/benchmarking.md#comparing-two-builds). A
+    restart is timed from SIGKILL of all nodes to the first write.
     """
     clusters = run.builds(Raftkv)
-    if run.select(LOADS):
-        run.contest(run.table(*SPEED, "generator_us"), LOADS, *clusters)
+    if run.select(NATIVE):
+        run.contest(run.table(*SPEED, "generator_us"), NATIVE, *clusters)
     pauses = run.table(*PAUSE)
     for row, signal in run.select(FAULTS).values():
         with run.all_started(clusters):

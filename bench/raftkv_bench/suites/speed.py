@@ -10,7 +10,7 @@ from testbed.processes import call, spawn, wait_for
 
 from .. import builds
 from ..host import pinned, say
-from ..load import BASIC, COORDINATION, COSTED, GRPC, KEYS, REDIS, RESP, Load, counted
+from ..load import BASIC, COORDINATION, COSTED, GRPC, KEYS, NATIVE, REDIS, RESP, Load, counted
 from ..report import parse_figures
 from ..run import SPEED, TAIL, Run
 from ..systems.etcd import RaftkvGrpc
@@ -30,9 +30,9 @@ FLOORS = {
 
 def throughput(run: Run) -> None:
     """`kvcli bench` against three nodes. One event loop drives all clients, except where each is a
-    blocking thread.
+    blocking thread. An append adds 128 bytes, so the values grow during its rounds.
     """
-    run.contest(run.table(*SPEED), BASIC, Raftkv())
+    run.contest(run.table(*SPEED), NATIVE, Raftkv())
 
 
 def redis(run: Run) -> None:

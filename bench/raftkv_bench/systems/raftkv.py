@@ -136,9 +136,16 @@ class Raftkv(Cluster):
 
     def rejoin(self, node: int, command: Command = ()) -> None:
         """Launches a node with an empty data directory and waits until that directory votes."""
-        old = self.describe(node, "member", "list").get("folder")
+        old = self.directory_id(node)
         shutil.rmtree(self.servers.data(node), ignore_errors=True)
         self.launch(node, command)
+        self.await_vote(node, old)
+
+    def directory_id(self, node: int) -> str | None:
+        return self.describe(node, "member", "list").get("folder")
+
+    def await_vote(self, node: int, old: str | None) -> None:
+        """Waits until the node votes with another data directory than `old`."""
 
         def votes() -> bool:
             member = self.describe(node, "member", "list")
