@@ -73,6 +73,7 @@ pub mod redis;
 mod resp;
 pub mod storage;
 pub mod testkit;
+mod time_slice;
 pub mod tls;
 pub mod users;
 mod watch_index;

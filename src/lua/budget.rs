@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Host, Input, Program, Registered, Script, engine};
 use crate::resp::Value;
+use crate::time_slice;
 
 /// The time for compiling all scripts of a request.
 const COMPILE_TIME: Duration = Duration::from_secs(1);
@@ -45,7 +46,8 @@ impl TimeBudget {
     /// Whether a further script should wait for another request. Those of a transaction cannot, so
     /// they get what is left of the limits.
     pub fn is_spent(&self) -> bool {
-        self.running > FULL_TIME || self.compiling > FULL_COMPILE_TIME
+        time_slice::is_over(self.running, FULL_TIME)
+            || time_slice::is_over(self.compiling, FULL_COMPILE_TIME)
     }
 
     /// Checks that a script compiles. The error is a reply.

@@ -8,6 +8,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("dial", &[]),
     ("input", &[]),
     ("latency", &[]),
+    ("time_slice", &[]),
     ("raft", &[]),
     ("wire", &["raft"]),
     ("health", &["raft", "wire"]),
@@ -18,7 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("machine", &["raft", "users", "audit"]),
     ("watch_index", &["machine::Names", "users"]),
     ("resp", &["users"]),
-    ("lua", &["resp", "memory::Plan"]),
+    ("lua", &["resp", "memory::Plan", "time_slice"]),
     (
         "kv",
         &[
@@ -35,7 +36,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tls", &["input"]),
     (
         "net",
-        &["dial", "wire", "raft", "tls", "users", "audit", "memory"],
+        &[
+            "dial",
+            "wire",
+            "raft",
+            "tls",
+            "users",
+            "audit",
+            "memory",
+            "time_slice",
+        ],
     ),
     ("grpc", &["net"]),
     (
@@ -93,6 +103,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "redis",
         &[
+            "time_slice",
             "memory",
             "audit",
             "frontend",

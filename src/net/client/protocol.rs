@@ -13,6 +13,7 @@ use crate::net::conn::handshake::turn_away;
 use crate::net::conn::protocol::{Next, Protocol, Refused, Slot, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
+use crate::time_slice;
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Ask, Request};
 use crate::wire::routing::Routing;
@@ -227,7 +228,7 @@ impl PluginProtocol {
                 ReadOutcome::Message => {
                     self.take_permit(input);
                     turn.count_message();
-                    if began.elapsed() >= TURN_TIME {
+                    if time_slice::is_over(began.elapsed(), TURN_TIME) {
                         break;
                     }
                 }

@@ -24,6 +24,7 @@ use crate::redis::plan::Plan;
 use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
 use crate::redis::pubsub::notifier::Change;
 use crate::resp::Value;
+use crate::time_slice;
 use crate::wire::handshake::Login;
 
 /// The bytes of local replies after which the client's backpressure is checked again.
@@ -179,7 +180,7 @@ impl Connection {
             Plan::LogIn(login) => return Break(Next::LogIn(login)),
             plan => self.finish_first(plan, Some(executed), since, gathered)?,
         }
-        let has_time = || gathered.since.elapsed() < MAX_GATHER_TIME;
+        let has_time = || !time_slice::is_over(gathered.since.elapsed(), MAX_GATHER_TIME);
         if is_independent || gathered.batch.is_empty() && has_time() {
             Continue(())
         } else {

@@ -103,6 +103,7 @@ fn a_command_after_any_number_of_empty_lines_is_answered() {
 /// Each extra entry would cost the client a replication round.
 #[test]
 fn a_pipeline_is_one_entry_whether_it_reads_writes_or_has_conditions() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     node.send(client, b"SET a 1\r\n");

@@ -82,6 +82,7 @@ fn a_sort_without_store_is_not_logged() {
 #[cfg(feature = "lua")]
 #[test]
 fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let [first, second] = [(); 2].map(|()| node.connect().unwrap());
     ask(&mut node, first, "SET a 1");
@@ -240,6 +241,7 @@ fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
 
 #[test]
 fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "SET text a");
@@ -255,6 +257,7 @@ fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
 
 #[test]
 fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let [client, other] = [(); 2].map(|()| node.connect().unwrap());
     ask(&mut node, client, "SETRANGE large 199999 v");
@@ -326,6 +329,7 @@ fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
 
 #[test]
 fn the_reads_after_an_overdue_key_are_repeated_in_order() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "MSET a 1 b 2;SET due 3 PX 10");
@@ -341,6 +345,7 @@ fn the_reads_after_an_overdue_key_are_repeated_in_order() {
 
 #[test]
 fn many_reads_are_logged_only_between_writes() {
+    crate::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "DEL n");

@@ -47,6 +47,7 @@ impl Cluster {
     }
 
     fn at_version(size: usize, level: u32) -> Self {
+        crate::time_slice::make_unlimited();
         let mut cluster = Self {
             store: FakeNode::at_cluster_version(level),
             nodes: Vec::new(),

@@ -1,0 +1,22 @@
+//! Decides when work has used its share of time and must give way to other work.
+
+use std::time::Duration;
+
+#[cfg(test)]
+thread_local! {
+    static IS_UNLIMITED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+pub fn is_over(used: Duration, slice: Duration) -> bool {
+    #[cfg(test)]
+    if IS_UNLIMITED.get() {
+        return false;
+    }
+    used >= slice
+}
+
+/// Lets no slice of this thread end, so that a count of batches does not depend on its speed.
+#[cfg(test)]
+pub fn make_unlimited() {
+    IS_UNLIMITED.set(true);
+}
