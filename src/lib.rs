@@ -11,6 +11,7 @@
 //! | talk to a cluster | [`client::Clerk`], with the types in [`kv`], [`users`] and [`tls`] |
 //! | replicate your own state | [`embed::State`] and [`node::Node`]; see `examples/embedded.rs` |
 //! | control its formats, timers and watches | [`machine::StateMachine`], with [`storage`] and [`wire`] |
+//! | serve Redis clients from an embedded store | [`redis::host`] |
 //! | drive Raft with your own I/O | [`raft::Raft`] |
 //! | test against a whole cluster | [`testkit::Cluster`] |
 //!
@@ -68,7 +69,6 @@ mod memory;
 pub mod net;
 pub mod node;
 pub mod raft;
-#[doc(hidden)]
 pub mod redis;
 mod resp;
 pub mod storage;

@@ -1,5 +1,7 @@
 //! The Redis front end: serves RESP2 and RESP3 on the node's port.
 //!
+//! To enable it, add [`host`] to [`Config::hosts`](crate::node::Config::hosts).
+//!
 //! A command on keys takes this path:
 //!
 //! 1. `acceptor` creates a `connection`, which reads the command with `parser`.
@@ -14,7 +16,7 @@
 //!
 //! `handlers` has the commands that concern the connection or the node. `pubsub` delivers
 //! messages, and `blocking` serves clients that wait for a key. `legacy` serves clusters below
-//! cluster version 5. The node sees only a [protocol plug-in](crate::net::ProtocolServer).
+//! cluster version 5. The node sees only a protocol plug-in.
 
 mod acceptor;
 mod accounting;
@@ -53,6 +55,8 @@ mod upkeep;
 pub(crate) use acceptor::serve;
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;
+#[doc(hidden)]
 pub use parser::{Found, Parser, ProtocolError, Words};
 pub use pubsub::keyspace_events::EventClasses;
+#[doc(hidden)]
 pub use test_acceptor::host_alone;
