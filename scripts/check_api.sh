@@ -74,14 +74,17 @@ programs() { # RELEASE_DIR...
 }
 
 behaviour() { # RELEASE_DIR...
-    local version
+    local version profile
     [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
     for version in "${@##*/}"; do
         # The kvcli of these releases has no --db.
         [[ $version != 0.[23].* ]] || continue
         extract_release "$version"
+        profile=quick
+        # scripts/upgrade.sh may have built this release already.
+        if [[ -x $SOURCE/target/release/kvnode ]]; then profile=release; fi
         RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} \
-            build_release "$version" quick
+            build_release "$version" "$profile"
         python3 "$ROOT/scripts/release/behaviour.py" "$version" "$SOURCE" "$OLDER" \
             "${RAFTKV_BIN_DIR:-$TARGET/debug}"
     done
