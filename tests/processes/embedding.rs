@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use raftkv::embed::{Client, Machine, State};
 use raftkv::machine::At;
 use raftkv::node::offline::{self, Options};
-use raftkv::node::{Config, Handle, Node};
+use raftkv::node::{Config, Handle, Node, StartError};
+use raftkv::storage::{RealDisk, StorageError};
 use raftkv::testkit::free_addresses;
 use raftkv::tls::{Credentials, Settings};
 
@@ -186,6 +188,26 @@ fn kvnode_and_the_library_recover_a_survivor_wherever_its_snapshot_ends() {
 }
 
 #[test]
+fn a_recovery_can_be_repeated_before_an_entry_of_the_copied_log() {
+    let mut cluster = used_bank(1, 0);
+    let next = cluster.status(1).commit + 1;
+    assert_eq!(deposit(&cluster.clerk().into()), 22);
+    cluster.kill([1]).unwrap();
+    let recover = "recover node-1/data --yes";
+    run(kvnode(), cluster.folder(), recover);
+    cluster.restart([1]).unwrap();
+    assert_eq!(balance(&cluster), 22);
+    cluster.kill([1]).unwrap();
+    run(
+        kvnode(),
+        cluster.folder(),
+        &format!("{recover} --before-index {next}"),
+    );
+    cluster.restart([1]).unwrap();
+    assert_eq!(balance(&cluster), 21);
+}
+
+#[test]
 fn an_offline_backup_has_every_write_or_fails() {
     let mut cluster = used_bank(1, 1);
     cluster.kill([1]).unwrap();
@@ -273,7 +295,7 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
     let config = Config::new(3, (1..).zip(cluster.addresses()), cluster.data(3));
     let start = || {
         Node::start_with(config.clone(), BankMachine::default(), |path| {
-            Ok(std::sync::Arc::new(raftkv::storage::RealDisk::open(path)?))
+            Ok(Arc::new(RealDisk::open(path)?))
         })
     };
     let error = start().err().unwrap().to_string();
@@ -281,6 +303,22 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
     let _node = start().unwrap();
     lead(&cluster, 3);
     assert_eq!(balance(&cluster), 21);
+}
+
+#[test]
+fn damage_is_reported_as_such_while_the_program_holds_its_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = free_addresses(1).unwrap()[0].to_string();
+    let config = Config::new(1, [(1, address)], folder.path().join("1"));
+    let disk = Arc::new(RealDisk::open(&config.data).unwrap());
+    let start = || Node::start_with(config.clone(), BankMachine::default(), |_| Ok(disk.clone()));
+    drop(start().unwrap());
+    std::fs::remove_file(config.data.join("vote")).unwrap();
+    let error = start().err().unwrap();
+    assert!(
+        matches!(error, StartError::Storage(StorageError::Damaged { .. })),
+        "{error}"
+    );
 }
 
 #[test]

@@ -51,8 +51,11 @@ fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<
         node: config.id,
         machine: machine.to_string(),
     };
-    let Some(damaged) = DamagedFolder::find(&config.data, &identity)? else {
-        return Err(error);
+    let damaged = match DamagedFolder::find(&config.data, &identity) {
+        Ok(Some(damaged)) => damaged,
+        Err(failure @ StorageError::Io { .. }) => return Err(failure),
+        // A custom disk may still hold the lock, or keep other files at this path.
+        _ => return Err(error),
     };
     let founders = Configuration::founding(config.members.clone());
     let damaged = damaged.with_founders(founders);
