@@ -93,7 +93,8 @@ impl Cluster {
         self.await_members(id, |now| now.voters().any(|it| it.id == id));
     }
 
-    fn choose_program(&mut self, id: NodeId) {
+    /// Lets a node that was laid out anew run the bank, if the others do.
+    pub fn choose_program(&mut self, id: NodeId) {
         if self.is_bank {
             let program = std::env::current_exe().unwrap();
             self.run_under(id, &["sh", "-c", BANK_SCRIPT, program.to_str().unwrap()]);

@@ -121,12 +121,14 @@ impl Client {
 pub const BANK_SCRIPT: &str = "shift; BANK_OPTIONS=$(printf '%s\\n' \"$@\") exec \"$0\" --nocapture \
     --exact processes::embedding::the_advice_for_a_lost_majority_works >/dev/null";
 
-/// Under [`BANK_SCRIPT`], runs a node on the public API. Exits with 4 if it does not start.
+/// Under [`BANK_SCRIPT`], runs a node on the public API. Exits with 4 if it fails.
 pub fn serve_bank_if_asked() {
     let Ok(options) = env::var("BANK_OPTIONS") else {
         return;
     };
     env_logger::init();
+    // By default a limit on file sizes kills the process, instead of failing the write.
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()).unwrap();
     let mut config = Config::new(0, [], "");
     let mut words = options.lines();
     while let Some(option) = words.next() {
@@ -135,6 +137,10 @@ pub fn serve_bank_if_asked() {
             "--id" => config.id = value().parse().unwrap(),
             "--cluster" => config.members = parse_members(value()).unwrap(),
             "--data" => config.data = value().into(),
+            "--election-ms" => {
+                config.timing.election = Duration::from_millis(value().parse().unwrap())
+            }
+            "--reach" => config.reach = parse_members(value()).unwrap(),
             "--join" => config.join = value().split(',').map(String::from).collect(),
             "--listen" => config.listen = Some(value().into()),
             "--no-rejoin" => config.rejoins = false,
@@ -152,7 +158,7 @@ pub fn serve_bank_if_asked() {
     std::thread::spawn(move || signals.forever().for_each(|_| stopped.shutdown()));
     if let Err(error) = node.wait() {
         eprintln!("bank: {error}");
-        exit(1);
+        exit(4);
     }
     exit(0);
 }

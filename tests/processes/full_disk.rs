@@ -7,9 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use raftkv::client::{Clerk, Error};
+use raftkv::kv::Kv;
 use raftkv::raft::NodeId;
 
 use crate::common::processes::{Cluster, text};
+use crate::common::subject::{BankMachine, Subject, on_store_and_bank};
 use crate::common::{PATIENCE, wait_until};
 
 /// More than the first megabyte that a log is given, less than two.
@@ -17,9 +19,8 @@ const LIMIT: &str = "--fsize=1536000:";
 
 /// A limit on the size of files plays the full disk. It comes in the middle of a write of the log,
 /// for a log that has only begun has nothing made ready.
-#[test]
-fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_space() {
-    let cluster = Cluster::start(1);
+fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_space<S: Subject>() {
+    let cluster = Cluster::of::<S>(1, &[]);
     // A node would raise a limit that it finds at its start.
     let pid = cluster.node(1).pid().to_string();
     let limited = Command::new("prlimit")
@@ -27,7 +28,7 @@ fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_spac
         .status();
     assert!(limited.unwrap().success());
     // Two puts wait for this long. The others must not, even if a sync stalls.
-    let clerk = cluster.clerk_for(Duration::from_secs(8));
+    let clerk = cluster.client_over(cluster.clerk_for(Duration::from_secs(8)));
     let value = vec![b'x'; 200_000];
     let acknowledged = (0..100)
         .take_while(|number| clerk.put(format!("key-{number}"), &value).is_ok())
@@ -56,12 +57,13 @@ fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_spac
         .args(["--pid", &pid, "--fsize=unlimited:unlimited"])
         .status();
     assert!(raised.unwrap().success());
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     clerk.put("key", "value").unwrap();
     // The write that waited was never refused, and its outcome was not known.
     let waited = clerk.get(format!("key-{acknowledged}")).unwrap();
     assert_eq!(waited.as_deref(), Some(&value[..]));
 }
+on_store_and_bank!(a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_space);
 
 /// A file system in memory, where the system lets this program mount one.
 struct SmallDisk(PathBuf);
@@ -104,19 +106,29 @@ fn no_space(cluster: &Cluster, clerk: &Clerk, id: NodeId) -> Option<String> {
 #[test]
 #[ignore = "needs mount"]
 fn a_leader_with_a_full_file_system_is_replaced_without_client_errors() {
+    fill_the_leader::<Kv>();
+}
+
+#[test]
+#[ignore = "needs mount"]
+fn an_embedded_leader_with_a_full_file_system_is_replaced() {
+    fill_the_leader::<BankMachine>();
+}
+
+fn fill_the_leader<S: Subject>() {
     let mut disks = Vec::new();
-    let cluster = Cluster::start_as(3, |cluster| {
-        for id in 1..=3 {
-            std::fs::create_dir_all(cluster.data(id)).unwrap();
-            disks.extend(SmallDisk::mount(&cluster.data(id), 100));
-        }
-    });
+    let mut cluster = Cluster::prepare::<S>(3);
+    for id in 1..=3 {
+        std::fs::create_dir_all(cluster.data(id)).unwrap();
+        disks.extend(SmallDisk::mount(&cluster.data(id), 100));
+    }
+    cluster.restart(1..=3).unwrap();
     assert_eq!(
         disks.len(),
         3,
         "cannot mount a tmpfs: run this test as root"
     );
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     let value = vec![b'v'; 200_000];
     for number in 0..30 {
         clerk.put(format!("first-{number}"), &value).unwrap();
@@ -126,7 +138,7 @@ fn a_leader_with_a_full_file_system_is_replaced_without_client_errors() {
     let filled = Instant::now();
     let mut number = 0;
     let mut longest = Duration::ZERO;
-    while no_space(&cluster, &clerk, full).is_none() {
+    while no_space(&cluster, clerk.clerk(), full).is_none() {
         let asked = Instant::now();
         clerk.put(format!("more-{number}"), &value).unwrap();
         longest = longest.max(asked.elapsed());
@@ -141,13 +153,13 @@ fn a_leader_with_a_full_file_system_is_replaced_without_client_errors() {
     }
     assert_ne!(cluster.leader(), full, "it leads on without space");
     println!("node {full} was full after {number} puts; the slowest put took {longest:?}");
-    let reason = no_space(&cluster, &clerk, full).unwrap();
+    let reason = no_space(&cluster, clerk.clerk(), full).unwrap();
     assert!(reason.contains("log-0"), "{reason}");
 
     std::fs::remove_file(filler).unwrap();
     let began = Instant::now();
     wait_until("it does not see that there is space", || {
-        no_space(&cluster, &clerk, full).is_none()
+        no_space(&cluster, clerk.clerk(), full).is_none()
     });
     println!("it had space again after {:?}", began.elapsed());
     for number in 0..30 {
@@ -233,12 +245,12 @@ fn a_file_system_that_reports_no_size_is_not_full() {
     assert_eq!(status.disk.free_bytes, None);
 }
 
-#[test]
-fn a_backup_comes_from_another_node_if_one_cannot_write_a_snapshot() {
-    let cluster = Cluster::start(2);
-    cluster.clerk().put("key", "value").unwrap();
+fn a_backup_comes_from_another_node_if_one_cannot_write_a_snapshot<S: Subject>() {
+    let cluster = Cluster::of::<S>(2, &[]);
+    cluster.client().put("key", "value").unwrap();
     let follower = 3 - cluster.leader();
     // A directory takes the name of the follower's first unfinished snapshot.
     std::fs::create_dir(cluster.data(follower).join("snapshot-0.new")).unwrap();
     cluster.back_up("backup");
 }
+on_store_and_bank!(a_backup_comes_from_another_node_if_one_cannot_write_a_snapshot);

@@ -5,8 +5,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use raftkv::kv::{Kv, Limits};
-use raftkv::machine::StateMachine;
 use raftkv::raft::{Entry, EntryId, Envelope, HardState, Message, Payload, Write};
 use raftkv::storage::{Inspection, Options, ReadOnlyDisk, RealDisk, Storage, inspect};
 use raftkv::wire::handshake::{Caller, PeerHello, Welcome};
@@ -29,7 +27,7 @@ fn bad(id: EntryId) -> Entry {
     }
 }
 
-fn inspected(folder: &Path) -> Inspection {
+pub fn inspected(folder: &Path) -> Inspection {
     inspect(Arc::new(ReadOnlyDisk::new(folder))).unwrap()
 }
 
@@ -40,14 +38,15 @@ fn last(folder: &Path) -> EntryId {
 
 /// Sends node 1 a committed entry in the name of the stopped node 2.
 pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
-    let folder = inspected(&cluster.data(2)).folder;
+    let found = inspected(&cluster.data(2));
+    let folder = found.folder;
     let mut raw = Raw::connect(cluster.address(1));
     raw.write(&opening(&hello(
         "raftkv",
         Caller::Peer(PeerHello {
             from: 2,
             to: 1,
-            machine: Kv::new(Limits::default()).identity(),
+            machine: found.identity.machine,
             folder,
             to_folder: None,
             address: String::new(),

@@ -6,34 +6,28 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use raftkv::kv::{Kv, Limits};
-use raftkv::machine::StateMachine;
 use raftkv::raft::{Entry, EntryId, NodeId, Payload};
-use raftkv::storage::{Identity, Options, RealDisk, Storage};
+use raftkv::storage::{Options, RealDisk, Storage};
 use raftkv::wire::replica::gauge;
 
-use super::inadmissible::append_as_node_2;
+use super::inadmissible::{append_as_node_2, inspected};
+use crate::common::STEADY;
 use crate::common::processes::{Cluster, text};
+use crate::common::subject::{BankMachine, Subject, on_store_and_bank};
+
+/// Writes the key `k`, and returns a committed index that is not before the write.
+fn put(cluster: &Cluster, value: &str) -> u64 {
+    cluster.client().put("k", value).unwrap();
+    cluster.status(cluster.leader()).commit
+}
 
 /// Changes one value in a node's snapshot, under valid checksums, as bad memory would.
 fn corrupt(cluster: &mut Cluster, id: NodeId) {
-    let clerk = cluster.clerk();
-    let revision = clerk.txn().put("k", "right").commit().unwrap().revision;
-    let applied = || {
-        clerk
-            .status_of(&cluster.address(id).to_string())
-            .map(|it| it.applied)
-    };
-    cluster.await_that("the put is applied", || {
-        applied().is_ok_and(|it| it >= revision)
-    });
+    let index = put(cluster, "right");
+    cluster.await_that("the put is applied", || cluster.status(id).applied >= index);
     assert!(cluster.run(&["snapshot", &id.to_string()]).status.success());
     cluster.kill([id]).unwrap();
-    let identity = Identity {
-        cluster: "raftkv".into(),
-        node: id,
-        machine: Kv::new(Limits::default()).identity(),
-    };
+    let identity = inspected(&cluster.data(id)).identity;
     let snapshots = || {
         let disk = Arc::new(RealDisk::open(cluster.data(id)).unwrap());
         Storage::open(disk, &identity, Options::default())
@@ -84,11 +78,7 @@ fn copy_data(cluster: &Cluster, id: NodeId, to: &Path) {
 
 fn grow_to_three(cluster: &mut Cluster) {
     for id in [2, 3] {
-        cluster.lay_out_joiner(id, &[1]).unwrap();
-        cluster.restart([id]).unwrap();
-        cluster.await_members(id, |now| {
-            !now.is_joint() && now.voters().any(|it| it.id == id)
-        });
+        cluster.join_voter(id, 1);
     }
 }
 
@@ -174,19 +164,36 @@ fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
 }
 
 #[test]
-fn a_rolled_back_directory_never_votes_again() {
-    // Only the leader that holds the acknowledgement can notice, so it has to stay in office.
-    let mut cluster = Cluster::steady(3, &[]);
+fn a_diverged_bank_is_reported_and_restored_from_a_chosen_replica() {
+    let mut cluster = Cluster::of::<BankMachine>(3, &[]);
+    corrupt(&mut cluster, 3);
+    make_leader(&cluster, 3);
+    verify(&cluster, 1, "different");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "wrong");
+    let file = cluster.folder().join("backup");
+    let output = cluster.run(&["backup", file.to_str().unwrap(), "--node", "1"]);
+    assert!(output.status.success(), "{output:?}");
+    cluster.kill(1..=3).unwrap();
+    cluster.restore(&file, 1..=3);
+    cluster.restart(1..=3).unwrap();
     cluster.settle();
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "right");
+    verify(&cluster, 0, "equal");
+}
+
+fn a_rolled_back_directory_never_votes_again<S: Subject>() {
+    // Only the leader that holds the acknowledgement can notice, so it has to stay in office.
+    let election = STEADY.as_millis().to_string();
+    let mut cluster = Cluster::of::<S>(3, &["--election-ms", &election]);
     let leader = cluster.leader();
     let id = leader % 3 + 1;
     let (former, copy) = (cluster.folder_of(id, leader), cluster.folder().join("copy"));
     cluster.kill([id]).unwrap();
     copy_data(&cluster, id, &copy);
     cluster.restart([id]).unwrap();
-    let put = cluster.clerk().txn().put("k", "v").commit().unwrap();
+    let index = put(&cluster, "v");
     cluster.await_report(leader, |report| {
-        report.members.iter().all(|it| it.matched >= put.revision)
+        report.members.iter().all(|it| it.matched >= index)
     });
     cluster.kill([id]).unwrap();
     cluster.lose_data(id).unwrap();
@@ -202,15 +209,15 @@ fn a_rolled_back_directory_never_votes_again() {
     let alone = cluster.command(id).arg("--no-rejoin").output().unwrap();
     assert_eq!(alone.status.code(), Some(4), "{alone:?}");
     cluster.restart([leader]).unwrap();
-    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "v");
     cluster.restart([id]).unwrap();
     await_rebuilt(&cluster, id, former);
 }
+on_store_and_bank!(a_rolled_back_directory_never_votes_again);
 
-#[test]
-fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster() {
-    let mut cluster = Cluster::start_settled(1);
-    cluster.clerk().put("k", "v").unwrap();
+fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
+    cluster.client().put("k", "v").unwrap();
     grow_to_three(&mut cluster);
     let former = cluster.folder_of(1, 2);
     cluster.kill([1]).unwrap();
@@ -224,19 +231,20 @@ fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster() {
     cluster.node(1).line("start the node with --join");
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
     cluster.lay_out_joiner(1, &[2]).unwrap();
+    cluster.choose_program(1);
     cluster.restart(1..=3).unwrap();
     await_rebuilt(&cluster, 1, former);
-    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "v");
 }
+on_store_and_bank!(a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster);
 
-#[test]
-fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it() {
-    let mut cluster = Cluster::start_settled(1);
+fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
     let copy = cluster.folder().join("copy");
     cluster.kill([1]).unwrap();
     copy_data(&cluster, 1, &copy);
     cluster.restart([1]).unwrap();
-    cluster.clerk().put("k", "first").unwrap();
+    cluster.client().put("k", "first").unwrap();
     grow_to_three(&mut cluster);
     cluster.await_members(2, |now| !now.is_joint() && now.voters().count() == 3);
     cluster.kill(1..=3).unwrap();
@@ -245,21 +253,21 @@ fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_
     cluster.lose_data(1).unwrap();
     fs::rename(&copy, cluster.data(1)).unwrap();
     cluster.restart([1]).unwrap();
-    cluster.clerk().put("k", "second").unwrap();
+    cluster.client().put("k", "second").unwrap();
     cluster.restart([2, 3]).unwrap();
     let end = cluster.end(1).expect("the two logs are taken for equal");
     assert_eq!(end.status.code(), Some(4));
-    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "first");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "first");
 
     cluster.kill([2, 3]).unwrap();
     cluster.launch([1]).unwrap();
     cluster.node(1).line("save them with kvnode backup");
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
 }
+on_store_and_bank!(a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it);
 
-#[test]
-fn doctor_reports_an_old_cluster_that_runs_beside_a_restored_node() {
-    let mut cluster = Cluster::start_settled(1);
+fn doctor_reports_an_old_cluster_that_runs_beside_a_restored_node<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
     let backup = cluster.back_up("backup");
     grow_to_three(&mut cluster);
     cluster.await_members(2, |now| !now.is_joint() && now.voters().count() == 3);
@@ -271,18 +279,12 @@ fn doctor_reports_an_old_cluster_that_runs_beside_a_restored_node() {
         cluster.doctor().contains("the old cluster still runs")
     });
 }
+on_store_and_bank!(doctor_reports_an_old_cluster_that_runs_beside_a_restored_node);
 
-#[test]
-fn a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again() {
-    let mut cluster = Cluster::start_settled(3);
+fn a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
     make_leader(&cluster, 1);
-    let index = cluster
-        .clerk()
-        .txn()
-        .put("k", "v")
-        .commit()
-        .unwrap()
-        .revision;
+    let index = put(&cluster, "v");
     cluster.kill([2, 3]).unwrap();
     let prev = EntryId { term: 100, index };
     let next = Entry {
@@ -301,3 +303,4 @@ fn a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again(
     cluster.node(1).line("is committed here");
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
 }
+on_store_and_bank!(a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again);

@@ -164,6 +164,24 @@ fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
     );
 }
 
+#[test]
+fn a_crash_during_an_unexecuted_recovery_loses_no_entry() {
+    let disk = lived();
+    let old = open(&of(&disk, NAME)).1;
+    let former = number(&of(&disk, NAME));
+    let copy = |disk: &SimDisk| find(disk)?.recover_unexecuted(ADDRESS).map(drop);
+    stop_everywhere(&disk, 40, copy, |disk| {
+        finish_recovery_in(Arc::new(disk.clone()), NAME).unwrap();
+        if number(&of(disk, NAME)) == former {
+            copy(disk).unwrap();
+        }
+        let (storage, new) = open(&of(disk, NAME));
+        assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
+        assert_eq!(new.entries.len(), 4);
+        assert_eq!(storage.origin().unwrap().index, 9);
+    });
+}
+
 /// The command again, if the directory is still the former one, or is not there.
 #[track_caller]
 fn repeat(disk: &SimDisk, former: u128) {
