@@ -29,7 +29,7 @@ pub struct Options {
     /// The advertised `host:port` of a recovered node. By default it is taken from the log.
     pub address: Option<String>,
     /// Uses a directory that may lack acknowledged writes, instead of failing with
-    /// [`Error::Incomplete`].
+    /// [`Error::Incomplete`]. [`recover`] still refuses a damaged log: restore a backup of it.
     pub allows_incomplete: bool,
 }
 
