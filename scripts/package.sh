@@ -14,12 +14,21 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 # The files as they are to be installed; removed in the end.
 TREE=
 
+# Prints the packages, with their lowest versions, that have the programs' shared libraries.
+library_packages() (
+    cd "$TREE"
+    # dpkg-shlibdeps expects a source package, but needs nothing from it.
+    install -D /dev/null debian/control
+    trap 'rm -r debian' EXIT
+    dpkg-shlibdeps -O "$PWD"/usr/bin/* | sed -n 's/^shlibs:Depends=//p'
+)
+
 main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then
         print_help
         exit 0
     fi
-    local out=${1:-$ROOT/target/package} version architecture program
+    local out=${1:-$ROOT/target/package} version architecture libraries program
     RAFTKV_PROFILE=release find_binaries
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml" | head -n 1)
     mkdir -p -- "$out"
@@ -53,11 +62,14 @@ main() {
         lib/systemd/system/raftkv.service
     (cd "$out" && sha256sum -- "$name.tar.gz" >SHA256SUMS)
     say "$archive"
-    command -v dpkg-deb >/dev/null || die "the Debian package needs dpkg-deb: install dpkg"
+    command -v dpkg-shlibdeps >/dev/null ||
+        die "the Debian package needs dpkg-shlibdeps: install dpkg-dev"
     architecture=$(dpkg --print-architecture)
     install -Dm755 -t "$TREE/DEBIAN" -- "$ROOT"/packaging/debian/{postinst,prerm,postrm}
     printf '%s\n' /etc/raftkv/kvnode.toml >"$TREE/DEBIAN/conffiles"
-    sed "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/" \
+    libraries=$(library_packages)
+    sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/" \
+        -e "s/@LIBRARIES@, /${libraries:+$libraries, }/" \
         "$ROOT/packaging/debian/control" >"$TREE/DEBIAN/control"
     chmod 755 -- "$TREE"
     local package=$out/raftkv_${version}_$architecture.deb

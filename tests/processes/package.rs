@@ -1,7 +1,6 @@
 //! The Debian package and the archive: what they install.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -15,15 +14,13 @@ fn run(command: &mut Command) -> Output {
 
 /// With programs that do nothing: to compress the real ones takes a minute.
 #[test]
-#[ignore = "needs dpkg-deb"]
+#[ignore = "needs dpkg-shlibdeps"]
 fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
     let folder = tempfile::tempdir().unwrap();
     let (programs, tree) = (folder.path().join("bin"), folder.path().join("tree"));
     fs::create_dir(&programs).unwrap();
     for name in ["kvnode", "kvcli"] {
-        let program = programs.join(name);
-        fs::write(&program, "#!/bin/sh\n").unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::copy("/bin/true", programs.join(name)).unwrap();
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut script = Command::new(root.join("scripts/package.sh"));
@@ -37,6 +34,11 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
     }
     let made = run(script.arg(folder.path()).env("RAFTKV_BIN_DIR", &programs));
     let package = text(&made.stdout).trim();
+    let field = run(Command::new("dpkg-deb").args(["--field", package, "Depends"]));
+    let depends = text(&field.stdout);
+    // Unlike the real programs, these need no C++ library.
+    assert!(depends.starts_with("libc6 (>= "), "{depends}");
+    assert!(!depends.contains("libstdc++"), "{depends}");
     run(Command::new("dpkg-deb").args(["-x", package]).arg(&tree));
     for (file, source) in [
         ("etc/raftkv/kvnode.toml", "packaging/kvnode.toml"),
