@@ -36,8 +36,8 @@ main() {
     trap 'rm -rf -- "$TREE"' EXIT
     install -Dm755 -t "$TREE/usr/bin" -- "$KVNODE" "$KVCLI"
     install -Dm644 -t "$TREE/lib/systemd/system" -- "$ROOT/packaging/raftkv.service"
-    install -Dm640 -t "$TREE/etc/raftkv" -- "$ROOT/packaging/kvnode.toml"
-    install -Dm644 -t "$TREE/usr/share/raftkv" -- \
+    install -d -- "$TREE/etc/raftkv"
+    install -Dm644 -t "$TREE/usr/share/raftkv" -- "$ROOT/packaging/kvnode.toml" \
         "$ROOT"/packaging/prometheus/raftkv.{rules.yml,dashboard.json}
     install -Dm644 -t "$TREE/usr/share/doc/raftkv" -- "$ROOT/README.md" "$ROOT/CHANGELOG.md" \
         "$ROOT/LICENSE-MIT" "$ROOT/LICENSE-APACHE"
@@ -57,16 +57,14 @@ main() {
     name=raftkv-$version-linux-$(uname -m)
     archive=$out/$name.tar.gz
     tar --create --gzip --file "$archive" --owner=0 --group=0 --mode=go=rX --sort=name \
-        --transform "s,^usr/,,;s,^etc/,share/,;s,^lib/systemd/system,share/raftkv,;s,^,$name/," \
-        --directory "$TREE" usr/bin usr/share etc/raftkv/kvnode.toml \
-        lib/systemd/system/raftkv.service
+        --transform "s,^usr/,,;s,^lib/systemd/system,share/raftkv,;s,^,$name/," \
+        --directory "$TREE" usr/bin usr/share lib/systemd/system/raftkv.service
     (cd "$out" && sha256sum -- "$name.tar.gz" >SHA256SUMS)
     say "$archive"
     command -v dpkg-shlibdeps >/dev/null ||
         die "the Debian package needs dpkg-shlibdeps: install dpkg-dev"
     architecture=$(dpkg --print-architecture)
     install -Dm755 -t "$TREE/DEBIAN" -- "$ROOT"/packaging/debian/{postinst,prerm,postrm}
-    printf '%s\n' /etc/raftkv/kvnode.toml >"$TREE/DEBIAN/conffiles"
     libraries=$(library_packages)
     sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/" \
         -e "s/@LIBRARIES@, /${libraries:+$libraries, }/" \

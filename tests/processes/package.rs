@@ -41,7 +41,7 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
     assert!(!depends.contains("libstdc++"), "{depends}");
     run(Command::new("dpkg-deb").args(["-x", package]).arg(&tree));
     for (file, source) in [
-        ("etc/raftkv/kvnode.toml", "packaging/kvnode.toml"),
+        ("usr/share/raftkv/kvnode.toml", "packaging/kvnode.toml"),
         (
             "lib/systemd/system/raftkv.service",
             "packaging/raftkv.service",
