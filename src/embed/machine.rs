@@ -1,7 +1,7 @@
 //! Joins a [`State`] and the store's session table into a [`StateMachine`].
 
 use std::io;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,8 +40,10 @@ pub struct Machine<S> {
     pub(super) checkpoint_ms: u64,
     /// The copy that the last checkpoint made, until the node takes it.
     pub(super) checkpoint: Option<Box<Self>>,
-    /// Whether this is such a copy, which is written as its summary.
-    pub(super) is_checkpoint: bool,
+    /// Set only in such a copy, which is written as its summary.
+    pub(super) copy_token: Option<Arc<()>>,
+    /// The token of the last copy, which lives until the node has hashed that copy.
+    pub(super) last_copy: Weak<()>,
 }
 
 impl<S: State> Default for Machine<S> {
@@ -59,7 +61,8 @@ impl<S: State> Default for Machine<S> {
             verify_interval: Some(Kv::VERIFY_INTERVAL),
             checkpoint_ms: 0,
             checkpoint: None,
-            is_checkpoint: false,
+            copy_token: None,
+            last_copy: Weak::new(),
         }
     }
 }
@@ -76,6 +79,23 @@ impl<S: State> Machine<S> {
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
         self.verify_interval = interval.filter(|it| !it.is_zero());
         self
+    }
+
+    /// Each copy makes the next command clone the state, and a replayed log may have thousands of
+    /// periodic checkpoints. So those are skipped while an earlier copy is in use.
+    fn apply_checkpoint(&mut self) {
+        let now_ms = self.last.time_ms;
+        let is_periodic = self.due().is_some_and(|(due_ms, _)| due_ms <= now_ms);
+        self.checkpoint_ms = now_ms;
+        if is_periodic && self.last_copy.strong_count() > 0 {
+            return;
+        }
+        let token = Arc::new(());
+        self.last_copy = Arc::downgrade(&token);
+        self.checkpoint = Some(Box::new(Self {
+            copy_token: Some(token),
+            ..self.snapshot()
+        }));
     }
 
     /// The index of the last command, as the store would report it.
@@ -145,11 +165,7 @@ impl<S: State> StateMachine for Machine<S> {
                 })
             }
             Ok(Logged::Checkpoint) => {
-                self.checkpoint_ms = at.time_ms;
-                self.checkpoint = Some(Box::new(Self {
-                    is_checkpoint: true,
-                    ..self.snapshot()
-                }));
+                self.apply_checkpoint();
                 self.revision()
             }
             Ok(Logged::Raise { version }) => {
@@ -216,7 +232,7 @@ impl<S: State> StateMachine for Machine<S> {
     }
 
     fn write_snapshot(machine: &Self, out: &mut dyn io::Write) -> io::Result<()> {
-        if !machine.is_checkpoint {
+        if machine.copy_token.is_none() {
             return snapshot::write(machine, out);
         }
         out.write_all(embedded::SUMMARY_MARK)?;

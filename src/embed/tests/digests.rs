@@ -217,6 +217,20 @@ fn a_checkpoint_is_due_after_each_interval() {
 }
 
 #[test]
+fn only_a_requested_checkpoint_copies_the_state_while_a_copy_is_in_use() {
+    let mut machine = Machine::<Queue>::default();
+    let mut checkpoint = |index: u64, early_ms: u64| {
+        let (due_ms, command) = machine.due().unwrap();
+        let time_ms = due_ms - early_ms;
+        machine.apply(At { index, time_ms }, &command);
+        machine.take_checkpoint()
+    };
+    let _in_use = checkpoint(1, 0).unwrap();
+    assert!((2..10).all(|index| checkpoint(index, 0).is_none()));
+    assert!(checkpoint(10, 1).is_some());
+}
+
+#[test]
 fn a_replica_that_differs_is_reported_and_keeps_running() {
     let started = AtomicU64::new(0);
     let cluster = Cluster::start(3, move || {
