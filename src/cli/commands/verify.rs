@@ -64,8 +64,9 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
                 comparison.record(status.id, found, Layout::of(status));
             }
         }
-        let is_awaited = |id| comparison.digests.get(&id) == Some(&None);
-        let is_complete = !report.statuses().any(|status| is_awaited(status.id));
+        let is_complete = !report
+            .statuses()
+            .any(|status| comparison.lacks_digest_of(status.id));
         if is_complete || began.elapsed() >= clerk.options().deadline {
             return Ok(comparison);
         }
@@ -104,6 +105,14 @@ impl Comparison {
         self.unequal().any(|(one, other)| one.is_comparable(other))
     }
 
+    pub(super) fn has_unequal_digests(&self) -> bool {
+        self.unequal().next().is_some()
+    }
+
+    pub(super) fn lacks_digest_of(&self, id: NodeId) -> bool {
+        self.digests.get(&id) == Some(&None)
+    }
+
     fn is_missing_a_digest(&self) -> bool {
         self.digests.values().any(Option::is_none)
     }
@@ -126,7 +135,7 @@ impl Forms for Comparison {
     fn code(&self) -> u8 {
         if self.differs() {
             exit::NO
-        } else if self.is_missing_a_digest() || self.unequal().next().is_some() {
+        } else if self.is_missing_a_digest() || self.has_unequal_digests() {
             exit::UNAVAILABLE
         } else {
             exit::DONE

@@ -175,7 +175,10 @@ impl Verifier {
             .is_some_and(|ours| !ours.is_comparable(layout))
         {
             drop(results);
-            log::info!("node {member} was not compared: its state has other fields");
+            log::warn!(
+                "the state of node {member} has other fields. Unless it runs another release of \
+                 the program, its data is unequal: run kvcli verify"
+            );
             return;
         }
         results.mismatches += u64::from(results.differing == 0);

@@ -195,13 +195,88 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
     if !report.has_quorum() || report.leader.is_none() || !report.statuses().all(is_embedded) {
         return;
     }
-    let comparison = verify::run(clerk, &Interrupt::that_ends()).ok();
-    let Some(comparison) = comparison.filter(|it| it.code() != exit::UNAVAILABLE) else {
+    let not_compared = |why: &str| {
+        finding(
+            Severity::Warning,
+            format!("the replicas were not compared: {why}"),
+            "a difference between them would go unnoticed",
+            "run kvcli verify with a longer --timeout, and read the nodes' logs",
+        )
+    };
+    let Ok(comparison) = verify::run(clerk, &Interrupt::that_ends()) else {
+        findings.push(not_compared("the request failed"));
         return;
     };
-    let earlier = mismatch(report);
-    findings.retain(|finding| Some(finding) != earlier.as_ref());
+    if comparison.code() != exit::UNAVAILABLE {
+        let earlier = mismatch(report);
+        findings.retain(|finding| Some(finding) != earlier.as_ref());
+    }
     if comparison.code() == exit::NO {
         findings.push(embedded_mismatch(comparison.revision));
+    } else if comparison.has_unequal_digests() {
+        findings.push(finding(
+            Severity::Warning,
+            "the replicas' states do not have the same fields",
+            "this is normal during an upgrade. If all nodes run one program, their data is unequal",
+            "finish the upgrade, or see docs/clients/rust.md#comparing-replicas",
+        ));
+    } else if let Some(late) = report
+        .statuses()
+        .find(|it| comparison.lacks_digest_of(it.id))
+    {
+        findings.push(not_compared(&format!("node {} gave no digest", late.id)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use serde::{Deserialize, Serialize};
+
+    use crate::embed::{Machine, State};
+    use crate::machine::At;
+    use crate::testkit::Cluster;
+
+    /// To serde, the variants are structs with different fields.
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(tag = "status")]
+    enum Order {
+        #[default]
+        Open,
+        Paid {
+            index: u64,
+        },
+    }
+
+    impl State for Order {
+        const NAME: &str = "order";
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, at: At, (): ()) {
+            static IS_FIRST_REPLICA: AtomicBool = AtomicBool::new(true);
+            if IS_FIRST_REPLICA.swap(false, Ordering::SeqCst) {
+                *self = Self::Paid { index: at.index };
+            }
+        }
+
+        fn query(&self, (): ()) {}
+    }
+
+    #[test]
+    fn embedded_replicas_in_different_tagged_variants_are_reported() {
+        let cluster = Cluster::start(3, Machine::<Order>::default);
+        cluster.wait_for_members(&[1, 2, 3], &[]);
+        let client = cluster.client();
+        client.apply(&()).unwrap();
+        cluster.wait_for("a finding about the fields", |_| {
+            let findings = super::super::examine(client.clerk()).unwrap().0;
+            findings
+                .into_iter()
+                .find(|it| it.what.contains("the same fields"))
+        });
     }
 }
