@@ -22,8 +22,9 @@ pub const SPEC: Spec = Spec {
     usage: "verify",
     summary: "check that all replicas have the same data",
     details: "Every member hashes its state at the same revision, while serving requests. A \
-              replica that differs from a majority stops and is rebuilt. kvcli exits with 1 if \
-              digests differ, and with 3 if a member gives none within --timeout; a large store \
+              replica of the store that differs from a majority stops and is rebuilt; one of an \
+              embedded state is only reported. kvcli exits with 1 if digests differ, and with 3 \
+              if they cannot be compared or a member gives none within --timeout; a large store \
               needs a longer one. Needs an administrator.",
     examples: &["verify", "verify -o json"],
     ..Spec::BASE
