@@ -102,6 +102,10 @@ impl Requests {
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
         } else if body.len() > most {
             return refuse(&call, is_head, &request::too_large(most));
+        } else if request.method == Method::Patch && !body.is_empty() {
+            // The parser has not seen a body whose length was not announced.
+            let why = "only a PUT has a body here\n";
+            return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
         }
         let awaits_login = !self.is_authenticated() && self.worker.context().turns_strangers_away();
         let is_read = matches!(request.method, Method::Get | Method::Head);

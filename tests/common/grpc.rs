@@ -105,13 +105,19 @@ impl Client {
         self.frame(DATA, END_STREAM, stream, b"");
     }
 
-    /// Sends a plain HTTP `PUT`. Without a body, the request ends with its headers. Returns the
+    /// Sends a plain HTTP request. Without a body, the request ends with its headers. Returns the
     /// escaped header block of the response.
-    pub fn put(&mut self, path: &str, length: Option<&str>, body: Option<&str>) -> String {
+    pub fn http(
+        &mut self,
+        method: &str,
+        path: &str,
+        length: Option<&str>,
+        body: Option<&str>,
+    ) -> String {
         let stream = self.next_stream;
         self.next_stream += 2;
         let fields = [
-            (":method", "PUT"),
+            (":method", method),
             (":scheme", "http"),
             (":path", path),
             (":authority", "localhost"),
