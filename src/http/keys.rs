@@ -206,9 +206,12 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
         Some("none") => all.push(left(Comparison::Equal, u64::MAX)),
         Some(range) => {
             let (low, high) = range.split_once('-').unwrap_or_default();
-            let (Ok(low), Ok(high)) = (low.parse::<u64>(), high.parse::<u64>()) else {
+            let bounds = low.parse::<u64>().ok().zip(high.parse::<u64>().ok());
+            let Some((low, high)) = bounds.filter(|(low, high)| low <= high) else {
                 return Err("if_ttl_ms must be none, or a range such as 50000-60000".into());
             };
+            // A missing key has 0 ms left, and a PUT would create it again without a TTL.
+            all.push(there(Comparison::NotEqual));
             all.extend(low.checked_sub(1).map(|ms| left(Comparison::Greater, ms)));
             all.push(left(Comparison::Less, high.saturating_add(1)));
         }

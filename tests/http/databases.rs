@@ -247,6 +247,7 @@ fn the_ttl_of_any_type_is_set_and_removed_without_a_lost_update() {
             ("0-1000", 412),
             ("3600001-9000000", 412),
             ("soon", 400),
+            ("3600000-1000", 400),
             ("1000-3600000", 204),
         ] {
             let query = format!("ttl=none&if_ttl_ms={expected}");
@@ -255,5 +256,6 @@ fn the_ttl_of_any_type_is_set_and_removed_without_a_lost_update() {
         assert_eq!(preview(), seen, "{write}");
         run("DEL k");
     }
+    assert_eq!(ask(at, "PUT /keys/k?if_ttl_ms=0-9", &[], "v").status, 412);
     assert_eq!(ask(at, "PATCH /keys/k?ttl=1h", &[], "").status, 404);
 }
