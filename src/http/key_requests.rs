@@ -59,7 +59,7 @@ impl KeyRequest {
             outgoing,
             Some(has_left),
             move |result, _| {
-                worker.queue(Job::Result(self, sent, result));
+                worker.queue(Job::Result(Box::new(self), sent, result));
             },
         );
         frontend.wake();

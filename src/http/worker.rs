@@ -55,9 +55,9 @@ const PAGE: &str = concat!(
 /// Work for the thread. A connection has at most one job.
 pub enum Job {
     /// A new request, or one whose credentials the node has checked.
-    Request(Route, Exchange),
+    Request(Box<(Route, Exchange)>),
     /// The store's result for a request on keys.
-    Result(KeyRequest, Sent, Result<Reply, Error>),
+    Result(Box<KeyRequest>, Sent, Result<Reply, Error>),
     /// The answer to the watch poll with this tag.
     Polled(usize, Answer),
     /// Another member's status.
@@ -133,7 +133,7 @@ impl Worker {
 
     /// Queues a request for the thread.
     fn submit(&self, route: Route, exchange: Exchange) {
-        self.queue(Job::Request(route, exchange));
+        self.queue(Job::Request(Box::new((route, exchange))));
     }
 
     pub fn queue(&self, job: Job) {
@@ -208,7 +208,7 @@ impl Worker {
             let mut inbox = Vec::new();
             for job in jobs {
                 match job {
-                    Job::Request(route, exchange) => inbox.push((route, exchange)),
+                    Job::Request(request) => inbox.push(*request),
                     Job::Result(request, sent, result) => {
                         request.finish(self, &mut streams, sent, result)
                     }
