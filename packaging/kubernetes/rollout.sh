@@ -81,18 +81,23 @@ all_pods_are_settled() {
 
 # Updates MEMBERS through a ready pod, and runs a check of it.
 cluster_confirms() { # CHECK...
-    local pods pod answer
+    local pods pod answer listing=
     pods=$(list_pods | sed -n 's/^ready=True //p') || exit
     # Without a ready pod, there is no quorum to protect.
     [[ -n $pods ]] || return 0
     for pod in $pods; do
         if answer=$(kube exec "$pod" --container kvnode -- kvcli --output raw --user admin \
             --password-file /run/secrets/raftkv/admin-password member list 2>&1); then
-            MEMBERS=$answer
-            "$@"
-            return
+            listing=$answer
+            # A pod with new TLS settings may not reach the leader, and then reports its own view.
+            [[ $listing != *" behind="* ]] || break
         fi
     done
+    if [[ -n $listing ]]; then
+        MEMBERS=$listing
+        "$@"
+        return
+    fi
     if [[ -n $MEMBERS ]] || ((++FAILED_QUERIES < MAX_FAILED_QUERIES)); then
         report "waiting: cannot list the members: $answer"
         return 1

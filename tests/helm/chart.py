@@ -530,11 +530,12 @@ class Rollout(Pods):
     After each eviction, the other nodes must commit a write before the new pod starts.
     """
 
-    def begin(self, values: dict) -> None:
+    def begin(self, values: dict, change: dict | None = None) -> None:
         values = values | {"backups": {"enabled": False}}
         self.statefulset = render(values)["StatefulSet", "raftkv"]
         ordinals = range(self.statefulset["spec"]["replicas"])
         self.pods = {n: self.start_node(self.statefulset, n) for n in ordinals}
+        self.updated = render(values | (change or {}))["StatefulSet", "raftkv"]
         self.ready: set[int] = set()
         self.replaced: list[int] = []
         self.loses_volume: set[int] = set()
@@ -568,13 +569,14 @@ class Rollout(Pods):
         return [n for n, process in self.pods.items() if process.poll() is None]
 
     def execute(self, n: int, words: list[str]) -> subprocess.CompletedProcess:
-        _, env = self.prepare(f"raftkv-{n}", pod_of(self.statefulset))
+        revision = self.updated if n in self.replaced else self.statefulset
+        _, env = self.prepare(f"raftkv-{n}", pod_of(revision))
         words = [re.sub("^/run/", f"{self.folder}/raftkv-{n}/run/", it) for it in words]
         return attempt(*words, env={"RAFTKV_CLUSTER": f"{HOST}:{PORT + n}"} | env)
 
     def kvcli(self, *words: str) -> str:
         login = ["--user=admin", "--password-file", "/run/secrets/raftkv/admin-password"]
-        done = self.execute(self.running()[0], ["kvcli", "--timeout=30s", *login, *words])
+        done = self.execute(self.running()[-1], ["kvcli", "--timeout=30s", *login, *words])
         self.assertEqual(done.returncode, 0, f"RAFTKV_SEED={SEED}: {done.stderr}")
         return done.stdout
 
@@ -592,7 +594,7 @@ class Rollout(Pods):
             self.assertEqual(int(self.kvcli("incr", "evictions")), len(self.replaced))
         if n in self.loses_volume:
             shutil.rmtree(self.folder / f"raftkv-{n}/var/lib/raftkv/node")
-        self.pods[n] = self.start_node(self.statefulset, n)
+        self.pods[n] = self.start_node(self.updated, n)
 
     def kubectl(self, words: list[str]) -> tuple[int, str]:
         match words:
@@ -670,6 +672,12 @@ class Rollout(Pods):
             self.kvcli("member", "remove", node)
         self.wait_for(lambda: self.advance() or self.replaced)
         self.assertEqual(self.replaced, [0])
+
+    def test_a_new_pod_may_lack_the_client_certificate_that_the_leader_demands(self) -> None:
+        tls = SERVER_TLS["tls"]
+        self.begin(SERVER_TLS | {"replicas": 3, "tls": tls | {"clientAuth": True}}, {"tls": tls})
+        self.finish()
+        self.assertNotIn("warning", self.output())
 
     def test_a_single_node_is_replaced_with_a_warning(self) -> None:
         self.begin(SERVER_TLS)
