@@ -270,6 +270,21 @@ async function ttls() {
   }
   await press("Save");
   await until("a change of the TTL hides a newer value", says("#list", "precondition failed"));
+  await keepsNewLease(set);
+}
+
+async function keepsNewLease(setTtl) {
+  const etcd = async (path, body) =>
+    (await fetch(new URL(`/v3/${path}`, url), { method: "POST", body: JSON.stringify(body) })).json();
+  await redis(0, "SET a-lock a");
+  await select(0);
+  await toggle("a-lock");
+  await until("there is no TTL editor", `!!${find(".ttl")}`);
+  const { ID } = await etcd("lease/grant", { TTL: 600 });
+  await etcd("kv/put", { key: btoa("a-lock"), lease: ID });
+  await setTtl("1h");
+  await until("a TTL may replace a new lease", says(".ttl", "now expires with lease"));
+  await etcd("lease/revoke", { ID });
 }
 
 /** Opens the page at a port that forwards to these nodes in turn. The members refuse its origin. */

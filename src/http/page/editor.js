@@ -178,9 +178,14 @@ function ttlEditor(key) {
   if (key.lease != null) return make("p", "quiet", `This key expires with lease ${key.lease}.`);
   const field = make("input"), told = message();
   Object.assign(field, { placeholder: "90s, 1h30m, 7d", required: true, autocapitalize: "none" });
+  const reread = () => askAny(withParameter(key.path, "preview&limit=0"));
   let wanted;
   const apply = async (ttl, isForced) => {
     wanted = ttl;
+    // No condition of a PATCH notices a lease that was attached after the key was opened.
+    const before = await reread();
+    const lease = before.ok ? (await before.json()).lease : null;
+    if (lease != null) return tell(told, `This key now expires with lease ${lease}.`);
     const left = timeLeft(key);
     const expected = left == null ? "none" : `${Math.max(0, left - TTL_SLACK)}-${left + TTL_SLACK}`;
     const query = `ttl=${encodeURIComponent(ttl)}${isForced ? "" : `&if_ttl_ms=${expected}`}`;
@@ -191,7 +196,7 @@ function ttlEditor(key) {
     if (!force.hidden) tell(told, "The key or its TTL has changed since you opened it.");
     if (!answer?.ok) return;
     // The ETag stays that of the content on the page, so that Save overwrites no newer value.
-    const now = await askAny(withParameter(key.path, "preview&limit=0"));
+    const now = await reread();
     if (now.ok) key.update({ ttl_ms: (await now.json()).ttl_ms, readAt: Date.now() });
     remove.hidden = ttl === "none";
     field.value = "";
