@@ -13,7 +13,7 @@ use clap::{CommandFactory, Parser};
 use super::archived::Archived;
 use super::args::members;
 use super::entries::{self, Log, Selection};
-use super::exit::{Done, Exit, failed, of_offline};
+use super::exit::{Done, Exit, failed};
 use super::lineages::Lineages;
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::recover;
@@ -21,11 +21,11 @@ use super::stop_point::{StopPoint, describe_cut};
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
-use crate::raft::{Configuration, LoggedConfiguration, NodeId, Payload};
+use crate::raft::{Configuration, LoggedConfiguration, NodeId};
 use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{Identity, UnixMs, check_restorable, restore_state};
-use crate::storage::{check_target, inspect_with, origin_of, quarantine_of, restore};
+use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
 #[derive(Parser)]
@@ -269,9 +269,25 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
             });
         }
     };
-    let info = match Kv::of_identity(&stored.identity().machine) {
-        Some(empty) => offline::write_backup(&mut stored, file, empty).map_err(of_offline)?,
-        None => copy_snapshot(&mut stored, file)?,
+    let may_copy = stored.has_snapshot() && stop.is_none();
+    let give_up = |reason: String| {
+        if !may_copy {
+            return Err((Exit::Folder, reason));
+        }
+        eprintln!("kvnode: warning: the writes after the snapshot are left out: {reason}");
+        copy_snapshot(folder, file)
+    };
+    let Some(empty) = Kv::of_identity(&stored.identity().machine) else {
+        return give_up(format!(
+            "this kvnode cannot execute the log of {:?}. For a complete backup, use kvcli backup, \
+             or call raftkv::node::offline::back_up in your program (docs/operate/embedded.md)",
+            stored.identity().machine
+        ));
+    };
+    let info = match offline::write_backup(&mut stored, file, empty) {
+        Ok(info) => info,
+        Err(offline::Error::Storage(error)) => return Err(failed(error)),
+        Err(error) => return give_up(error.to_string()),
     };
     let last = stored.last().index;
     let committed = committed.min(last);
@@ -324,29 +340,15 @@ fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done 
     Ok(Exit::Stopped)
 }
 
-/// Backs up the directory of another state machine, if its snapshot has every command.
-fn copy_snapshot(stored: &mut StoredState, file: &Path) -> Result<SnapshotInfo, (Exit, String)> {
-    let visited = stored.visit_entries(|entry| match entry.payload {
-        Payload::Command(_) => Err(entry.id.index),
-        _ => Ok(()),
-    });
-    let partial = match (stored.take_snapshot(), visited.map_err(failed)?) {
-        (Some(mut snapshot), Ok(())) => {
-            let written = stored.back_up(file, |out| io::copy(&mut snapshot, out).map(drop));
-            return written.map_err(failed);
-        }
-        (Some(_), Err(index)) => {
-            format!(". To save the snapshot without the later writes, add --before-index {index}")
-        }
-        (None, _) => String::new(),
-    };
-    let message = format!(
-        "no backup was written: it needs the log of {:?}, which this kvnode cannot execute. Use \
-         kvcli backup while the cluster has a quorum, or call raftkv::node::offline::back_up in \
-         the program that ran on the directory (docs/operate/embedded.md){partial}",
-        stored.identity().machine
-    );
-    Err((Exit::Folder, message))
+/// Backs up a directory whose log this version cannot execute.
+fn copy_snapshot(folder: &Path, file: &Path) -> Done {
+    let backup = back_up(folder, file).map_err(failed)?;
+    for error in backup.passed_over {
+        eprintln!("kvnode: a newer snapshot was skipped: {error}");
+    }
+    let info = Described(&backup.info);
+    report(file, &format!("{}: {info}\n", file.display()));
+    Ok(Exit::Stopped)
 }
 
 fn run_restore(

@@ -141,6 +141,11 @@ impl StoredState {
         self.reader.take()
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.reader.is_some()
+    }
+
     /// The log entries after the snapshot.
     pub fn entries(&self) -> &[Entry] {
         &self.entries

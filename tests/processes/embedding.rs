@@ -208,25 +208,24 @@ fn a_recovery_can_be_repeated_before_an_entry_of_the_copied_log() {
 }
 
 #[test]
-fn an_offline_backup_has_every_write_or_fails() {
+fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     let mut cluster = used_bank(1, 1);
     cluster.kill([1]).unwrap();
     let data = cluster.data(1);
     let folder = cluster.folder().to_path_buf();
     let whole = folder.join("whole");
-    let refused = kvnode()
+    let copied = kvnode()
         .arg("backup")
-        .args([&data, &whole])
+        .args([&data, &folder.join("first")])
         .output()
         .unwrap();
-    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
-    let (advice, option) = text(&refused.stderr).trim().split_once(", add ").unwrap();
-    assert!(advice.contains("offline::back_up"), "{advice}");
-    run(
-        kvnode(),
-        &folder,
-        &format!("backup node-1/data first {option}"),
-    );
+    assert!(copied.status.success(), "{copied:?}");
+    for part in [
+        "the writes after the snapshot are left out",
+        "offline::back_up",
+    ] {
+        assert!(text(&copied.stderr).contains(part), "{copied:?}");
+    }
 
     let mut options = Options::default();
     let other = offline::back_up(&data, &whole, Machine::<Counter>::default(), &options);
