@@ -299,7 +299,12 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
     };
     let error = start().err().unwrap().to_string();
     assert!(error.contains("Start the node again"), "{error}");
+    let old = cluster.folder_of(3, 1);
     let _node = start().unwrap();
+    // Repeated transfers to the old member would keep the leader from replacing it.
+    cluster.await_members(1, |now| {
+        now.voters().any(|it| it.id == 3 && it.folder != old)
+    });
     lead(&cluster, 3);
     assert_eq!(balance(&cluster), 21);
 }
