@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::common::processes::Cluster;
 use crate::common::subject::{Subject, on_store_and_bank};
+use crate::common::wait_for;
 
 const SEGMENT: &str = "log-00000000000000000001";
 const FILES: [&str; 3] = ["identity", "vote", SEGMENT];
@@ -101,14 +102,21 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
     let new = vec![b'x'; 10 * SECTOR];
     let clerk = cluster.client();
     clerk.put("kept", "kept").unwrap();
-    clerk.put("last", "old").unwrap();
-    clerk.put("last", &new).unwrap();
-    // The Clerk still lives: to close its session would be another write.
-    cluster.kill([1]).unwrap();
     let folder = cluster.data(1);
-    let files = FILES.map(|name| fs::read(folder.join(name)).unwrap());
+    // A new leader logs entries of its own, and one of them may follow the write.
+    let files = wait_for(|| {
+        clerk.put("last", "old").unwrap();
+        clerk.put("last", &new).unwrap();
+        // The Clerk still lives: to close its session would be another write.
+        cluster.kill([1]).unwrap();
+        let files = FILES.map(|name| fs::read(folder.join(name)).unwrap());
+        if last_record(&files[2]).len() > new.len() {
+            return Ok(files);
+        }
+        cluster.restart([1]).unwrap();
+        Err("the write is not the last record")
+    });
     let last = last_record(&files[2]);
-    assert!(last.len() > new.len());
     for Crash { what, lost, cut_at } in crashes(&last) {
         let mut files = files.clone();
         files[2][lost].fill(0);
