@@ -118,5 +118,6 @@ class Application:
         for template in self.random.choices(templates, k=count):
             self.run(self.prepare(template), template)
             prefix, earlier = self.random.choice(self.prepared)
-            related = [it for it in templates if it.group == earlier.group]
-            self.run(prefix, self.random.choice(related))
+            # In some groups every command may diverge.
+            if related := [it for it in templates if it.group == earlier.group]:
+                self.run(prefix, self.random.choice(related))
