@@ -310,6 +310,29 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
 }
 
 #[test]
+fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
+    let mut cluster = used_bank(1, 7);
+    cluster.kill([1]).unwrap();
+    let data = cluster.data(1);
+    std::fs::write(data.join("quarantine"), "diverged\nwhy\n").unwrap();
+    let file = cluster.folder().join("backup");
+    let mut options = Options::default();
+    for result in [
+        offline::back_up(&data, file, BankMachine::default(), &options),
+        offline::recover(&data, BankMachine::default(), &options),
+    ] {
+        assert!(
+            matches!(result, Err(offline::Error::Incomplete(_))),
+            "{result:?}"
+        );
+    }
+    options.allows_incomplete = true;
+    offline::recover(&data, BankMachine::default(), &options).unwrap();
+    cluster.restart([1]).unwrap();
+    assert_eq!(balance(&cluster), 21);
+}
+
+#[test]
 fn damage_is_reported_as_such_while_the_program_holds_its_disk() {
     let folder = tempfile::tempdir().unwrap();
     let address = free_addresses(1).unwrap()[0].to_string();

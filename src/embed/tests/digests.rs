@@ -107,7 +107,10 @@ impl Generator {
             5 => Shape::Flat {
                 record: self.record(),
             },
-            6..9 => Shape::Map(some.map(|key| (key, self.shape(depth - 1))).collect()),
+            6..9 => Shape::Map(
+                some.map(|key| (8 * key + self.number(), self.shape(depth - 1)))
+                    .collect(),
+            ),
             9..12 => Shape::List(some.map(|_| self.shape(depth - 1)).collect()),
             _ => Shape::Pair(self.shape(depth - 1).into(), self.record()),
         }
