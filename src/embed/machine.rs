@@ -76,6 +76,8 @@ impl<S: State> Machine<S> {
 
     /// Sets how often the replicas are compared while this node leads. The default is ten minutes.
     /// With `None` or zero, they are compared only on request.
+    ///
+    /// Give all nodes the same interval: a busy node with a shorter one may skip a request.
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
         self.verify_interval = interval.filter(|it| !it.is_zero());
         self

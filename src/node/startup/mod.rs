@@ -102,7 +102,7 @@ impl Node {
         Self::start_embedded(config, machine, max_clients, open_disk)
     }
 
-    /// Starts the node of another program than `kvnode`, which lacks the options of that one.
+    /// Starts an embedded node, and explains the `kvnode` options that its errors name.
     fn start_embedded<S: StateMachine>(
         config: Config,
         machine: S,
