@@ -20,8 +20,6 @@ use crate::wire::embedded::{Layout, Summary};
 
 /// Deeper values are left out, so that hashing cannot overflow the stack.
 const MAX_DEPTH: usize = 256;
-/// Bounds the layout, which is part of every status.
-const POSITIONS: u64 = 1024;
 /// How many values are hashed between two calls of `pace`.
 const PACE_EVERY: u64 = 256;
 
@@ -122,7 +120,7 @@ struct Walk<'a> {
     position: u64,
     keeps_order: bool,
     /// The position and the hashed field names of each struct and tuple so far.
-    structs: BTreeSet<(u16, u64)>,
+    structs: BTreeSet<(u32, u64)>,
 }
 
 impl<'a> Walk<'a> {
@@ -151,7 +149,7 @@ impl<'a> Walk<'a> {
     }
 
     fn note_fields(&mut self, position: u64, fields: u64) {
-        self.structs.insert(((position % POSITIONS) as u16, fields));
+        self.structs.insert((position as u32, fields));
     }
 
     fn begin(&mut self, kind: Kind, variant: Option<&str>) -> Compound<'_, 'a> {

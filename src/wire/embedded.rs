@@ -30,13 +30,15 @@ pub struct Summary {
 }
 
 /// For each position at which a state has structs, a hash of their field names. Empty for the store.
+///
+/// A position is the hashed name of a field or variant, so the program bounds their number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Layout(pub BTreeMap<u16, u32>);
+pub struct Layout(pub BTreeMap<u32, u32>);
 
 impl Layout {
     pub fn of(status: &Status) -> Self {
         let entries = status.gauges.iter().filter_map(|(name, fields)| {
-            let position = name.strip_prefix(LAYOUT_GAUGE)?.parse::<u16>().ok()?;
+            let position = name.strip_prefix(LAYOUT_GAUGE)?.parse::<u32>().ok()?;
             Some((position, u32::try_from(*fields).ok()?))
         });
         Self(entries.collect())
