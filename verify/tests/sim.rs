@@ -159,6 +159,11 @@ fn a_quorum_converges_without_a_node_that_has_yet_to_replay_a_corrupt_log() {
     run_checked(Scenario::Drawn, 178_981_750);
 }
 
+#[test]
+fn a_stopped_founder_does_not_count_as_connected_to_the_leader() {
+    run_checked(Scenario::Drawn, 271_011_904);
+}
+
 /// See `Plan::focus_on_membership`.
 #[test]
 fn safety_and_liveness_hold_under_frequent_membership_changes() {

@@ -96,7 +96,11 @@ impl World {
         // During bootstrap, a node must write to its disk to accept a new peer. Without those peers
         // it hears no quorum, and so does not transfer leadership.
         let is_founding = self.checks.members.newest().is_none();
-        if is_founding && !others.iter().all(|other| self.is_connected(*other, n)) {
+        let is_accepted = |other: &usize| {
+            let is_down = self.plan.has_handshakes && self.nodes[*other].running.is_none();
+            !is_down && self.is_connected(*other, n)
+        };
+        if is_founding && !others.iter().all(is_accepted) {
             return;
         }
         let node = &self.nodes[n];
