@@ -2,6 +2,7 @@ const globals = require("globals");
 
 module.exports = [
   require("@eslint/js").configs.recommended,
-  { files: ["src/**"], languageOptions: { globals: globals.browser } },
+  // The page's files are joined into one script.
+  { files: ["src/**"], languageOptions: { globals: globals.browser, sourceType: "script" } },
   { ignores: ["src/**"], languageOptions: { globals: globals.node } },
 ];

@@ -1,5 +1,9 @@
 // --- one open key
 
+/* global PERIOD, askAny, byHope, describe, make, needLogin, number, send, show, size, visible,
+   withParameter */
+/* exported openKey */
+
 const MOST = 1 << 20;   // the largest value that can be edited, in bytes
 const TTL_SLACK = 5000; // how far a TTL may be from the expected one and count as unchanged, in ms
 
