@@ -30,6 +30,7 @@ pub struct Options {
     pub address: Option<String>,
     /// Uses a directory that may lack acknowledged writes, instead of failing with
     /// [`Error::Incomplete`]. [`recover`] still refuses a damaged log: restore a backup of it.
+    /// A diverged directory is always refused.
     pub allows_incomplete: bool,
 }
 

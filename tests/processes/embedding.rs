@@ -314,7 +314,7 @@ fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
     let mut cluster = used_bank(1, 7);
     cluster.kill([1]).unwrap();
     let data = cluster.data(1);
-    std::fs::write(data.join("quarantine"), "diverged\nwhy\n").unwrap();
+    std::fs::write(data.join("quarantine"), "rolled-back\nwhy\n").unwrap();
     let file = cluster.folder().join("backup");
     let mut options = Options::default();
     for result in [
