@@ -102,7 +102,8 @@ pub fn raise(version: u32) -> Bytes {
     [&[VERSIONED][..], &version.to_le_bytes()].concat().into()
 }
 
-/// The version that a command needs, and the bytes after its mark.
+/// Splits a command into the cluster version that it needs and the remaining bytes. A command
+/// without a version prefix needs version 1, so logs of 0.5.0 still replay.
 pub fn split_version(command: &[u8]) -> (u32, &[u8]) {
     let marked = command.strip_prefix(&[VERSIONED]);
     match marked.and_then(|rest| rest.split_first_chunk::<4>()) {

@@ -89,7 +89,8 @@ impl Members {
             Some(Fetch::Idle { connections, .. }) => Ok(*connections),
             _ => Connections::new(worker.context()),
         };
-        // A fetch that waits for DNS must not keep a stopped node alive.
+        // The thread can block in a DNS lookup. A strong reference would keep the worker and its
+        // front end from being dropped when the node stops.
         let worker = Arc::downgrade(worker);
         let started = connections.and_then(|mut connections| {
             thread::Builder::new().name("status".into()).spawn(move || {

@@ -12,8 +12,8 @@ pub const GAUGE: &str = "embedded";
 /// How an embedded node begins its refusal of the store's requests.
 pub const REFUSAL: &str = "this cluster replicates";
 
-/// Closing this session, which never exists, is the checkpoint command. Nodes of 0.5.0 apply it
-/// without effect, so it needs no cluster version, and a program can return to that release.
+/// A command that closes this unused session id makes the replicas hash their state at its index.
+/// A new kind of command would stop nodes of 0.5.0, whereas they ignore an unknown session.
 pub const CHECKPOINT_SESSION: u64 = 0;
 
 /// The first write of a checkpoint that yields a [`Summary`] instead of bytes to hash. Empty writes

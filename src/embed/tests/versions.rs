@@ -1,4 +1,5 @@
-//! Generated rolling upgrades of real nodes, with restarts, rollbacks and snapshots.
+//! Checks that a cluster logs no command before every member understands it. Real nodes go through
+//! generated upgrades, restarts, rollbacks and snapshots.
 
 use std::any::Any;
 use std::collections::HashSet;

@@ -102,8 +102,9 @@ impl Router {
             let why = format!("{RESPONSE_LOST}; the command may have been executed");
             return task.fail(failed(Failure::Unknown, why), replies);
         }
-        // Only a `legacy` request gets this refusal, if the version was raised after its probe and
-        // the key has become a collection. The session of a `ONCE` write would repeat the refusal.
+        // Below cluster version 5, `legacy` sends commands as native string operations. If the
+        // version rises meanwhile and the key becomes a collection, the store refuses a valid
+        // command, so run it again. A `ONCE` write would only get its recorded refusal back.
         if error.refusal() == Some(Cause::WrongType) && task.once.is_none() {
             return self.run_and_wake(task);
         }
