@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Command;
 
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
-use raftkv::testkit::{Cable, Process, free_addresses, scaled};
+use raftkv::testkit::{Cable, Process, Proxy, Quality, free_addresses, scaled};
 use raftkv::tls::{Authority, Credentials, Settings};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -229,8 +229,13 @@ fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
 
 #[test]
 fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() {
+    let address = new_address(false);
+    let to_learner = Cable::default();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let link = Proxy::start(listener, address, &to_learner, 0).unwrap();
     // Node 2 never campaigns, and reaches node 1 whatever its recorded address is.
     let cluster = Cluster::start_as(2, |cluster| {
+        cluster.give(1, &["--reach", &format!("3={}", link.address())]);
         cluster.give(2, &["--election-ms", "30000"]);
         cluster.link(2, 1, &Cable::default()).unwrap();
     });
@@ -239,7 +244,7 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     cluster.change(&["move", &format!("1={}", proxy.address())]);
 
     // The settings of node 3 do not name the leader.
-    let address = new_address(false).to_string();
+    let address = address.to_string();
     let mut command = kvnode();
     command.current_dir(cluster.folder());
     command.args([
@@ -269,6 +274,12 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     drop(proxy);
     let learner = Process::spawn(&mut command).unwrap();
     await_applied(0);
+    // The leader opens its connection for entries on demand. After the move, that handshake would
+    // give node 3 the address.
+    to_learner.set(Quality {
+        refused_permille: 1000,
+        ..Quality::default()
+    });
     cluster.change(&["move", &format!("1={}", cluster.address(1))]);
     learner.line(&format!("dialling it at {}", cluster.address(1)));
     await_applied(cluster.status(1).commit);
