@@ -47,7 +47,7 @@ unsettled_members() {
         <<<"$MEMBERS"
 }
 
-quorum_survives() { # POD
+quorum_survives() { # POD REPLICAS
     local absent id role _ voters=0 remaining=0
     if [[ $MEMBERS == *" becomes="* ]]; then
         report "waiting: a change of voters is in progress"
@@ -61,6 +61,9 @@ quorum_survives() { # POD
     done <<<"$MEMBERS"
     if ((voters == 1 && remaining == 0)); then
         report "warning: the cluster has one voter, so it is down while that pod restarts" >&2
+    elif ((voters == 2 && remaining == 1 && $2 <= 2)); then
+        # No third pod can become a voter, so waiting would never end.
+        report "warning: the cluster has two voters, so it is down while either pod restarts" >&2
     elif ((remaining <= voters / 2)); then
         report "waiting: without $1, $remaining of $voters voters are no quorum"
         return 1
@@ -136,7 +139,7 @@ main() {
         if [[ $observed != "$generation" ]]; then
             report "waiting for the StatefulSet controller"
         elif [[ -n $pod && ($state == ready=False || $stable -ge $STABLE_CHECKS) ]]; then
-            if cluster_confirms quorum_survives "$pod"; then
+            if cluster_confirms quorum_survives "$pod" "$replicas"; then
                 evict "$namespace" "$pod"
                 stable=0
             fi

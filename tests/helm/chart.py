@@ -590,7 +590,7 @@ class Rollout(Pods):
         self.stop(n)
         self.ready.discard(n)
         self.replaced.append(n)
-        if len(self.pods) > 1:
+        if len(self.pods) > 2:
             self.assertEqual(int(self.kvcli("incr", "evictions")), len(self.replaced))
         if n in self.loses_volume:
             shutil.rmtree(self.folder / f"raftkv-{n}/var/lib/raftkv/node")
@@ -683,6 +683,16 @@ class Rollout(Pods):
         self.begin(SERVER_TLS)
         self.finish()
         self.assertIn("warning: the cluster has one voter", self.output())
+
+    def test_two_voters_are_replaced_with_a_warning_unless_a_third_pod_may_join(self) -> None:
+        self.begin(SERVER_TLS | {"replicas": 3})
+        self.stop(2)
+        self.kvcli("member", "remove", "3")
+        self.assert_waits("1 of 2 voters")
+        self.ready.remove(2)
+        del self.pods[2]
+        self.finish()
+        self.assertIn("warning: the cluster has two voters", self.output())
 
     def test_an_account_without_exec_gets_a_warning(self) -> None:
         self.begin(SERVER_TLS)
