@@ -1,4 +1,5 @@
-//! Decides when work has used its share of time and must give way to other work.
+//! The time check that ends a batch of commands or scripts, so that other clients get a turn.
+//! Tests can disable the check, because batch sizes would otherwise depend on the machine's speed.
 
 use std::time::Duration;
 

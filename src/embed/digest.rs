@@ -93,7 +93,8 @@ enum Kind {
 
 struct Hashed {
     hash: u64,
-    /// Whether the value is 0, `false`, `None`, without elements, or has only such fields.
+    /// True for 0, `false`, `None`, an empty collection, and a struct of such values. A struct's
+    /// hash omits empty fields, so an upgrade that adds one does not look like divergence.
     is_empty: bool,
 }
 

@@ -109,7 +109,9 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
     /// Migrates the state when the cluster rises to `version`: once for each version from 2 on, and
     /// between the same two commands on every node. The rules of [`apply`](Self::apply) hold.
     ///
-    /// To change what an old command does, set a field here, and test it in `apply`.
+    /// To change what an existing command does, set a flag in the state here, and let `apply` keep
+    /// the old behaviour while the flag is unset. Otherwise an upgraded node would replay old log
+    /// entries with the new behaviour, and differ from the other replicas.
     fn upgrade(&mut self, version: u32) {
         let _ = version;
     }

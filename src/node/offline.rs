@@ -68,8 +68,9 @@ pub enum Error {
     Incomplete(String),
 }
 
-/// Forces a one-node cluster from the data directory of a stopped node, after the permanent loss of
-/// a majority. Returns the index of the last entry that it keeps.
+/// Rewrites a stopped node's data directory so that the node is the only voter of a new cluster.
+/// A cluster that has lost its majority for good cannot commit that membership change itself.
+/// Returns the index of the last log entry in the recovered state.
 ///
 /// Writes that only the lost nodes had are lost, and old nodes that come back form a separate
 /// cluster. So call this on an operator's order, never at each start. The old files are kept in
@@ -123,7 +124,8 @@ pub fn back_up<S: StateMachine>(
 /// [`Config::members`] from the same file before starting any. Returns the backup's last index.
 ///
 /// # Errors
-/// Any [`Error`], for example if the directory is not empty.
+/// [`Error::Config`] if `config` is invalid or its members lack this node. [`Error::Storage`] if
+/// [`Config::data`] is not empty, the backup is damaged, or a file cannot be read or written.
 pub fn restore(file: impl AsRef<Path>, config: &Config) -> Result<Index, Error> {
     let id = config.id;
     if !config.members.contains_key(&id) {

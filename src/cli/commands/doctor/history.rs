@@ -189,8 +189,9 @@ fn embedded_mismatch(revision: u64) -> Finding {
     )
 }
 
-/// Replaces the result of an embedded cluster's last comparison by that of a new one. An upgrade
-/// can make its replicas differ, and the restarted nodes have no result yet.
+/// Compares an embedded cluster's replicas now, and replaces any finding of an earlier comparison.
+/// A restart clears a node's last result, so `doctor` would otherwise miss a divergence that an
+/// upgrade has just caused.
 pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, clerk: &Clerk) {
     if !report.has_quorum() || report.leader.is_none() || !report.statuses().all(is_embedded) {
         return;
