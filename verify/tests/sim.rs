@@ -164,6 +164,11 @@ fn a_stopped_founder_does_not_count_as_connected_to_the_leader() {
     run_checked(Scenario::Drawn, 271_011_904);
 }
 
+#[test]
+fn the_live_nodes_stay_a_quorum_when_one_of_two_joining_members_is_promoted() {
+    run_checked(Scenario::Drawn, 271_013_056);
+}
+
 /// See `Plan::focus_on_membership`.
 #[test]
 fn safety_and_liveness_hold_under_frequent_membership_changes() {

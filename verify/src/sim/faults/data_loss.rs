@@ -30,24 +30,25 @@ impl World {
         its && !node.damaged && !node.at_risk
     }
 
-    /// Whether `holds` is true of a majority of the voters in each half, both before and after the
-    /// joining members are promoted.
+    /// Whether `holds` is true of a majority of the voters in each half, whichever joining members
+    /// are promoted. Each is promoted when it has caught up, so in the worst case only those of
+    /// which it is false become voters.
     pub(crate) fn has_majorities(
         configuration: &Configuration,
         holds: impl Fn(&Member) -> bool,
     ) -> bool {
         let founding = configuration.is_founding();
-        let holds = |voter: &&&Member| (founding || voter.folder.is_some()) && holds(voter);
-        let majority = |half: &[Member], learners: bool| {
-            let votes = |m: &&Member| {
-                m.role == MemberRole::Voter || learners && m.role == MemberRole::Joining
+        let holds = |voter: &Member| (founding || voter.folder.is_some()) && holds(voter);
+        let majority = |half: &[Member], promotes: bool| {
+            let votes = |m: &&Member| match m.role {
+                MemberRole::Voter => true,
+                MemberRole::Joining => promotes && !holds(m),
+                MemberRole::Learner => false,
             };
             let voters: Vec<&Member> = half.iter().filter(votes).collect();
-            voters.is_empty() || 2 * voters.iter().filter(holds).count() > voters.len()
+            voters.is_empty() || 2 * voters.iter().filter(|m| holds(m)).count() > voters.len()
         };
-        majority(configuration.members(), false)
-            && majority(configuration.members(), true)
-            && majority(configuration.outgoing(), false)
+        majority(configuration.members(), true) && majority(configuration.outgoing(), false)
     }
 
     /// Whether a configuration keeps a majority of its data directories, even without node
