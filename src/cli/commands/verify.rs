@@ -11,7 +11,7 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::parse::spec::Spec;
-use crate::client::Clerk;
+use crate::client::{Clerk, Error};
 use crate::kv::Revision;
 use crate::raft::NodeId;
 use crate::wire::embedded::{self, Layout};
@@ -45,7 +45,14 @@ pub struct Comparison {
 
 /// Makes a checkpoint, and waits for the digests of the members that answer.
 pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> {
-    let revision = clerk.checkpoint()?;
+    let revision = clerk.checkpoint().map_err(|error| match error {
+        // Scripts take the exit code 1 to mean that replicas differ.
+        Error::No { reason, .. } => Failure::Unfinished {
+            sentence: format!("cannot compare the replicas: {reason}"),
+            code: exit::UNAVAILABLE,
+        },
+        other => other.into(),
+    })?;
     let members = clerk.members()?.configuration.configuration;
     let digests = members.contacts().map(|member| (member.id, None)).collect();
     let mut comparison = Comparison {

@@ -36,7 +36,7 @@ fn run(members: usize, servers: &str, line: &str) -> (u8, String) {
     run_over(Arc::new(Members(members)), servers, line)
 }
 
-fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
+pub(super) fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
     let options = Options {
         deadline: SHORT_TIMEOUT,
         ..Options::default()

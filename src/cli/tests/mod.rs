@@ -26,6 +26,7 @@ mod member;
 mod mistakes;
 mod refused;
 mod transactions;
+mod verify;
 
 fn clerk(cluster: &Arc<StoreCluster>) -> Clerk {
     let options = Options {
