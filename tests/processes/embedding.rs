@@ -159,6 +159,16 @@ fn assert_recovered(cluster: &mut Cluster) {
 }
 
 #[test]
+fn doctor_sends_no_redis_command_to_an_embedded_node() {
+    serve_bank_if_asked();
+    let cluster = used_bank(1, 0);
+    let said = cluster.doctor();
+    assert!(said.contains("one voter"), "{said}");
+    let log = std::fs::read_to_string(cluster.log(1)).unwrap();
+    assert!(log.contains("node 1") && !log.contains("PING"), "{log}");
+}
+
+#[test]
 fn the_advice_for_a_lost_majority_works() {
     serve_bank_if_asked();
     let mut cluster = used_bank(3, 0);

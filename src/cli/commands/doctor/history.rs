@@ -174,7 +174,7 @@ fn mismatch(report: &Report) -> Option<Finding> {
     ))
 }
 
-fn is_embedded(status: &Status) -> bool {
+pub(super) fn is_embedded(status: &Status) -> bool {
     status.gauge(embedded::GAUGE).is_some()
 }
 

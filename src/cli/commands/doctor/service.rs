@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
 
+use super::history::is_embedded;
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::cli::resp::{Client, Reply};
@@ -16,6 +17,10 @@ const TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(6);
 
 pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
     if !report.has_quorum() || report.leader.is_none() || report.health.state.is_data_loss() {
+        return Vec::new();
+    }
+    // Embedded nodes serve no Redis clients, and would log a warning for each probe.
+    if report.statuses().any(is_embedded) {
         return Vec::new();
     }
     let check = |node: &Node| {
