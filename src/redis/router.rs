@@ -96,6 +96,9 @@ pub struct Task {
     max_units: usize,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
+    /// Whether its session has to keep the reply of a script that only reads. Without this, a
+    /// script would run again for as long as each reply arrives after the attempt's timeout.
+    must_keep_reply: bool,
     /// Whether it is an [`attached`] attempt, which is not worth a request of its own.
     is_attached: bool,
     /// The client whose blocking command it is.
@@ -166,6 +169,7 @@ impl Task {
             joined: 0,
             max_units: usize::MAX,
             is_logged: false,
+            must_keep_reply: false,
             is_attached: false,
             waiter: None,
             local: None,
@@ -471,7 +475,9 @@ impl Router {
 
     /// Whether no task needs a revision of its own, or a reply that its session keeps.
     fn may_bypass_log(&self, tasks: &[Task]) -> bool {
-        let needs_entry = |it: &Task| it.once.is_some() || it.tracking.is_some() || it.is_logged;
+        let needs_entry = |it: &Task| {
+            it.once.is_some() || it.tracking.is_some() || it.is_logged || it.must_keep_reply
+        };
         let now = self.forwarder.now();
         !tasks.iter().any(needs_entry)
             && (self.version).had_reached(cluster_version::ISOLATION, &self.context, now)

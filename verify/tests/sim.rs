@@ -169,6 +169,11 @@ fn the_live_nodes_stay_a_quorum_when_one_of_two_joining_members_is_promoted() {
     run_checked(Scenario::Drawn, 271_013_056);
 }
 
+#[test]
+fn an_overloaded_cluster_serves_a_reading_script_whose_reply_was_lost() {
+    run_checked(Scenario::Overload, 13_540_901);
+}
+
 /// See `Plan::focus_on_membership`.
 #[test]
 fn safety_and_liveness_hold_under_frequent_membership_changes() {

@@ -72,9 +72,10 @@ impl Router {
             }
             return;
         };
-        let is_left_out = |result: &JobResult| {
-            sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty()
-        };
+        let is_unexecuted = |it: &JobResult| it.end == End::Stopped && it.replies.is_empty();
+        let is_left_out = |result: &JobResult| sent.0 & SLOW != 0 && is_unexecuted(result);
+        // A later job may only have found the response full.
+        let has_made_no_progress = is_unexecuted(&results[0]);
         let revision = results[0].revision;
         // Only the first job has had the whole budget of a brief query.
         let mut local = is_left_out(&results[0]).then_some(LocalRead::At(revision));
@@ -85,6 +86,7 @@ impl Router {
             if let Some(tracking) = task.tracking.as_ref().filter(|_| sent.0 & WRITE != 0) {
                 tracking.has_written(revision);
             }
+            task.must_keep_reply = has_made_no_progress;
             let mut own = results.by_ref().take(1 + task.joined);
             let counted = own.by_ref().inspect(|result| {
                 if !is_left_out(result) {

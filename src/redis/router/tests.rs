@@ -327,6 +327,27 @@ fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
     }
 }
 
+#[cfg(feature = "lua")]
+#[test]
+fn a_reading_script_is_logged_once_its_reply_was_lost() {
+    crate::time_slice::make_unlimited();
+    let mut node = FakeNode::at_cluster_version(cluster_version::ISOLATION);
+    let host = crate::redis::host_alone(node.context()).unwrap();
+    let mut client = TestConnection::new(&*host, &mut node).unwrap();
+    for (commands, expected) in [
+        ("EVAL return(7) 0;", ":7 "),
+        ("EVAL_RO return(7) 0;", ":7 "),
+        ("MULTI;EVAL return(7) 0;EXEC;", "+OK +QUEUED *1 :7 "),
+    ] {
+        node.lost_replies = 10;
+        client.send(commands.replace(';', "\r\n").as_bytes());
+        while client.hear(&mut node) | host.flush(&mut node) {}
+        let replies = String::from_utf8(client.receive().unwrap()).unwrap();
+        assert_eq!(replies.replace("\r\n", " "), expected);
+        assert_eq!(node.lost_replies, 9, "only one reply is lost: {commands}");
+    }
+}
+
 #[test]
 fn the_reads_after_an_overdue_key_are_repeated_in_order() {
     crate::time_slice::make_unlimited();

@@ -27,6 +27,8 @@ pub(crate) struct FakeNode {
     pub requester: Option<ConnectionIdentity>,
     /// Whether Redis requests that may add data are refused.
     pub is_disk_full: bool,
+    /// How many more sole copies get the reply that their session keeps: that nothing has run.
+    pub lost_replies: usize,
 }
 
 impl FakeNode {
@@ -40,6 +42,7 @@ impl FakeNode {
             login: None,
             requester: None,
             is_disk_full: false,
+            lost_replies: 0,
         }
     }
 
@@ -86,6 +89,18 @@ impl Service for FakeNode {
             && request::Envelope::open(command).is_some_and(|it| it.traits.are(GROW))
         {
             return reply.send(Answer::Invalid(DISK_FULL.into()));
+        }
+        if self.lost_replies > 0
+            && let Ask::Submit(command) = &request.ask
+            && let Some(envelope) = request::Envelope::open(command).filter(|it| it.is_sole)
+        {
+            self.lost_replies -= 1;
+            let empty: request::Request = request::Request {
+                unix_us: 0,
+                seed: 0,
+                jobs: vec![request::Job::empty()],
+            };
+            return reply.send(self.execute(envelope.numbers.command(&empty.encode())));
         }
         self.leader.lock().request(request, reply);
     }

@@ -206,6 +206,16 @@ impl World {
             match step {
                 Step::Ask(attempt) => self.ask(c, attempt),
                 Step::Done(record, result) => {
+                    // As in a front end, the new request is not marked as the sole copy.
+                    if let (Action::Redis(op), Ok(reply)) = (&self.history[record].action, &result)
+                        && is_unevaluated(op, reply)
+                    {
+                        let now = self.time();
+                        let dispatcher = &mut self.clients[c].dispatcher;
+                        workload::redis::request(op).begin(dispatcher, now, record);
+                        self.history[record].number = None;
+                        continue;
+                    }
                     let is_full = result.as_ref().is_err_and(Error::is_store_full);
                     self.stats.store_full += u64::from(is_full);
                     let end = result.map_or_else(|error| failed(&error), End::Reply);
@@ -353,12 +363,6 @@ impl World {
     fn finish(&mut self, c: usize, place: usize, end: End) {
         let client = &mut self.clients[c];
         let record = &mut self.history[place];
-        let end = match end {
-            End::Reply(reply) if is_unevaluated(&record.action, &reply) => {
-                End::NotExecuted("the script was not evaluated".into())
-            }
-            end => end,
-        };
         if let End::Reply(reply) = &end {
             self.stats.replies += 1;
             self.stats.transactions += u64::from(matches!(reply, Reply::Transacted(_)));
@@ -395,13 +399,11 @@ impl World {
     }
 }
 
-/// Whether a script was logged as an empty job because its session was full, and a renewal then made
-/// room in the session. A front end sends such a script again.
-fn is_unevaluated(action: &Action, reply: &Reply) -> bool {
-    matches!(
-        action,
-        Action::Redis(RedisOp::Count { .. } | RedisOp::CountInString { .. })
-    ) && matches!(reply, Reply::Value(Some(_)))
+/// Whether a script has to be sent again, because it was logged as an empty job. Either it only read
+/// and its reply was lost, or its session was full until a renewal made room.
+fn is_unevaluated(op: &RedisOp, reply: &Reply) -> bool {
+    matches!(op, RedisOp::Count { .. } | RedisOp::CountInString { .. })
+        && matches!(reply, Reply::Value(Some(_)))
         && RedisRequest::reply(reply).is_none()
 }
 
