@@ -36,7 +36,7 @@ fn run(members: usize, servers: &str, line: &str) -> (u8, String) {
     run_over(Arc::new(Members(members)), servers, line)
 }
 
-pub(super) fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
+fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
     let options = Options {
         deadline: SHORT_TIMEOUT,
         ..Options::default()

@@ -1,7 +1,7 @@
 //! `kvcli verify` against a cluster that cannot compare its replicas.
 
-use super::defaults::run_over;
 use super::*;
+use crate::cli::commands::verify::run;
 use crate::client::{Answered, CallError, Stop};
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
@@ -23,10 +23,11 @@ impl Transport for Refusing {
 
 #[test]
 fn a_refused_comparison_is_not_reported_as_a_difference() {
-    let (code, text) = run_over(Arc::new(Refusing), "one:1", "verify");
-    assert_eq!(code, exit::UNAVAILABLE, "{text}");
-    assert!(
-        text.contains("cannot compare the replicas: no checkpoints here"),
-        "{text}"
+    let clerk = Clerk::over(Arc::new(Refusing), ["one:1"], Options::default()).unwrap();
+    let failure = run(&clerk, &Interrupt::that_ends()).unwrap_err();
+    assert_eq!(failure.code(), exit::UNAVAILABLE);
+    assert_eq!(
+        failure.to_string(),
+        "cannot compare the replicas: no checkpoints here"
     );
 }
