@@ -48,6 +48,8 @@ pub struct Checks {
     /// The early replies to renewals that took effect without their session, by their numbers. No
     /// session keeps these replies, so the log does not show them.
     pub unkept_replies: BTreeMap<(SessionId, u64), Vec<Reply>>,
+    /// The former numbers of scripts that were sent again. None may have been executed.
+    pub(crate) resent_numbers: Vec<(SessionId, u64)>,
     /// The evaluation rounds of all leaders.
     pub(super) rounds: Vec<Round>,
     /// States are compared at each index that is a multiple of this.
@@ -64,6 +66,7 @@ impl Checks {
             states: vec![machine],
             digests: BTreeMap::new(),
             unkept_replies: BTreeMap::new(),
+            resent_numbers: Vec::new(),
             rounds: Vec::new(),
             compare_every,
         }

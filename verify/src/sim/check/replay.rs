@@ -82,6 +82,14 @@ impl Replay {
     /// Compares the clients' replies with the log. Each operation must be committed between its
     /// call and its reply, so the log preserves real-time order across all keys.
     pub fn answers(&self, checks: &Checks, records: &[Record]) -> Result<(), Failure> {
+        for number in &checks.resent_numbers {
+            if let Some(execution) = self.executed.get(number) {
+                return Err(Failure::new(
+                    "only an unexecuted script is sent again",
+                    format!("entry {} executes {number:?}", execution.index),
+                ));
+            }
+        }
         for record in records {
             let op = &record.action;
             let unkept = record.number.and_then(|it| checks.unkept_replies.get(&it));

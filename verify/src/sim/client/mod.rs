@@ -213,7 +213,8 @@ impl World {
                         let now = self.time();
                         let dispatcher = &mut self.clients[c].dispatcher;
                         workload::redis::request(op).begin(dispatcher, now, record);
-                        self.history[record].number = None;
+                        let former = self.history[record].number.take();
+                        self.checks.resent_numbers.extend(former);
                         continue;
                     }
                     let is_full = result.as_ref().is_err_and(Error::is_store_full);
