@@ -44,8 +44,7 @@ KEY_COMMANDS = r"(get|show|put|append|incr|decr|delete|cas|scan|count|txn|expire
 VARYING = r'\b(revision|created|modified|lease|ttl\w*|time\w*)("?[=: ])[\d.]+'
 # kvcli reads snapshots itself, and a node cannot tell an export from a backup, which must be
 # complete. The upgrade steps say to use a later kvcli, so this check does too.
-# The versions are named so that the next state version fails here until it has such a step.
-NEWER_SNAPSHOT = dict.fromkeys(["0.4.0", "0.5.0"], r"it has the (unknown|format) version 9")
+NEWER_SNAPSHOT = {"0.4.0": r"it has the (unknown|format) version 9"}
 
 
 @dataclass
