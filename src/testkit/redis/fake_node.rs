@@ -27,7 +27,8 @@ pub(crate) struct FakeNode {
     pub requester: Option<ConnectionIdentity>,
     /// Whether Redis requests that may add data are refused.
     pub is_disk_full: bool,
-    /// How many more sole copies get the reply that their session keeps: that nothing has run.
+    /// How many more scripts that may bypass the log get an empty reply, as a retry would after the
+    /// real reply was lost.
     pub lost_replies: usize,
 }
 

@@ -48,7 +48,8 @@ pub struct Checks {
     /// The early replies to renewals that took effect without their session, by their numbers. No
     /// session keeps these replies, so the log does not show them.
     pub unkept_replies: BTreeMap<(SessionId, u64), Vec<Reply>>,
-    /// The former numbers of scripts that were sent again. None may have been executed.
+    /// The session and sequence number that each script had before its client resent it under a new
+    /// one. If the log executes an old number too, the script can run twice.
     pub(crate) resent_numbers: Vec<(SessionId, u64)>,
     /// The evaluation rounds of all leaders.
     pub(super) rounds: Vec<Round>,

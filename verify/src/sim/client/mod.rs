@@ -400,8 +400,9 @@ impl World {
     }
 }
 
-/// Whether a script has to be sent again, because it was logged as an empty job. Either it only read
-/// and its reply was lost, or its session was full until a renewal made room.
+/// Whether the reply lacks the script's result, so that the client must send the script again.
+/// The leader may log an empty request in place of a read-only script, or of a script whose session
+/// is full. The duplicate table then holds the reply to that empty request.
 fn is_unevaluated(op: &RedisOp, reply: &Reply) -> bool {
     matches!(op, RedisOp::Count { .. } | RedisOp::CountInString { .. })
         && matches!(reply, Reply::Value(Some(_)))

@@ -30,9 +30,9 @@ impl World {
         its && !node.damaged && !node.at_risk
     }
 
-    /// Whether `holds` is true of a majority of the voters in each half, whichever joining members
-    /// are promoted. Each is promoted when it has caught up, so in the worst case only those of
-    /// which it is false become voters.
+    /// Whether the members that satisfy `holds` are a majority of both the old and the new voters.
+    /// The leader may promote any joining member, so those that fail `holds` count as voters.
+    /// Otherwise the simulator could stop a node that the next configuration needs for its quorum.
     pub(crate) fn has_majorities(
         configuration: &Configuration,
         holds: impl Fn(&Member) -> bool,
