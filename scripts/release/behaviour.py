@@ -42,9 +42,9 @@ LONG_BENCH = r"bench (?!-n 20 )"
 KEY_COMMANDS = r"(get|show|put|append|incr|decr|delete|cas|scan|count|txn|expire|persist|ttl)\b"
 # Revisions, ids and remaining times differ between two runs.
 VARYING = r'\b(revision|created|modified|lease|ttl\w*|time\w*)("?[=: ])[\d.]+'
-# kvcli reads snapshots itself, and a node cannot tell an export from a backup, which must be
-# complete. The upgrade steps say to use a later kvcli, so this check does too.
-NEWER_SNAPSHOT = {"0.4.0": r"it has the (unknown|format) version 9"}
+# kvcli 0.4.0 cannot read the state of 0.5.0, which is frozen. The upgrade steps say to use a later
+# kvcli, so this check does too.
+NEWER_SNAPSHOT = {"0.4.0": r"it has the (unknown|format) version 8"}
 
 
 @dataclass
@@ -100,6 +100,7 @@ def start(nodes: Nodes) -> None:
     redis = Redis(address)
     redis.run("MSET colour red config/colour blue flags/dark on; RPUSH jobs a b")
     redis.run("SELECT 3; RPUSH jobs c; ZADD scores 1 ann")
+    redis.run("SETRANGE bitmap 9000 a; SETRANGE bitmap 10 b; XADD events 1-1 kind new")
     redis.connection.close()
     for name in "shop", "prometheus":
         (nodes.directory / f"{name}-password").write_text(f"password of {name}")

@@ -100,5 +100,8 @@ pub use api::watch::{Change, Changed, Changes, Position, Values, Watch};
 pub use data::stamp::{LeaseId, Revision};
 pub use snapshot::Snapshot;
 #[cfg(feature = "cli")]
-pub(crate) use snapshot::records::{Content, Record, Records};
+pub(crate) use snapshot::{
+    extension::without_newer_extension,
+    records::{Content, Record, Records},
+};
 pub(crate) use store::WRONG_TYPE;

@@ -8,7 +8,7 @@
 //! | 8 | 4 | version of the directory's format, [`FORMAT`] |
 //! | 12 | 4 | length of the body, at most 4076 |
 //! | 16 | | the body, in the encoding of [`codec`] |
-//! | | | zeros |
+//! | | | padding: zeros, except in a snapshot's footer |
 //! | 4092 | 4 | CRC-32C of all that precedes it |
 //!
 //! Only the body differs between versions of the format. So an older version can tell that a newer
@@ -17,6 +17,8 @@
 //! A crash in the middle of writing a block leaves some of its sectors as they were. Then the
 //! checksum does not match, and the block is not valid. Each source file that writes blocks says
 //! how its file survives that.
+
+use std::ops::Range;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -53,8 +55,11 @@ pub(super) enum BlockError {
 
 /// What a block can hold.
 pub(super) trait Body: Serialize + DeserializeOwned {
-    /// Decodes the body of a block of this version: [`OLDEST`] to [`FORMAT`]. A kind of block that
-    /// looked different in an earlier version converts it here.
+    /// The newest version of this kind of block.
+    const NEWEST: u32 = FORMAT;
+
+    /// Decodes the body of a block of this version. A kind of block that looked different in an
+    /// earlier version converts it here.
     fn decode(_format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes)
     }
@@ -104,7 +109,7 @@ pub(super) fn unseal<T: Body>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, BlockE
         return Err(BlockError::Magic);
     }
     let format = format_of(block);
-    if !(OLDEST..=FORMAT).contains(&format) {
+    if !(OLDEST..=T::NEWEST).contains(&format) {
         return Err(BlockError::Format(format));
     }
     let body = block[BODY..CHECKSUM].get(..number(block, 12) as usize);
@@ -117,13 +122,18 @@ pub(super) fn format_of(block: &[u8]) -> u32 {
     number(block, 8)
 }
 
+/// Where the padding of a valid block is.
+pub(super) fn padding(block: &[u8]) -> Range<usize> {
+    BODY + number(block, 12) as usize..CHECKSUM
+}
+
 /// The four bytes at `offset` of a block, as a little-endian number.
 fn number(block: &[u8], offset: usize) -> u32 {
     let bytes = [0, 1, 2, 3].map(|i| block[offset + i]);
     u32::from_le_bytes(bytes)
 }
 
-/// The same block with another version of the format.
+/// The same block with another version of the format, and a new checksum.
 pub(super) fn with_format(mut block: Vec<u8>, format: u32) -> Vec<u8> {
     block[8..12].copy_from_slice(&format.to_le_bytes());
     let checksum = crc32c::crc32c(&block[..CHECKSUM]);

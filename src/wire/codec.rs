@@ -19,6 +19,8 @@
 //! The bytes do not name their fields. So adding, removing or reordering a field changes the
 //! format.
 
+pub(crate) mod extension;
+
 use bincode::config::{self, Configuration, Limit, LittleEndian, Varint};
 use serde::{Deserialize, Serialize};
 

@@ -34,10 +34,14 @@ use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
 /// and saves the memory of a rope.
 fn min_paged(version: u32) -> usize {
     match version {
-        ..ISOLATION => 64 << 10,
+        ..ISOLATION => MIN_MARKED,
         _ => 2 * CHUNK,
     }
 }
+
+/// Snapshots cannot [mark](Value::is_paged) a shorter value, so the history counts its overwrite
+/// as a copy, even if it has pages.
+const MIN_MARKED: usize = 64 << 10;
 
 /// From this length on, sharing a small value takes less time than copying it.
 const MIN_SHARED: usize = 1024;
@@ -289,7 +293,12 @@ impl Value {
         let revision = |stamp: Option<Stamp>| stamp.map(|stamp| stamp.modified);
         let is_paid =
             old.is_some_and(|old| old.is_paged() || revision(old.stamp()) == revision(stamp));
-        budget::allocate(2 * CHUNK + if is_paid { len - old_len } else { len });
+        let bytes = 2 * CHUNK + if is_paid { len - old_len } else { len };
+        budget::allocate(if len < MIN_MARKED {
+            bytes.min(len)
+        } else {
+            bytes
+        });
         let mut rope = old.map(Self::to_rope).unwrap_or_default();
         rope.paginate(len);
         for (offset, part) in parts {
@@ -306,8 +315,8 @@ impl Value {
     }
 
     /// Gives a long string pages, and [marks](Self::is_paged) it.
-    pub fn into_paged(mut self, version: u32) -> Self {
-        if self.len() >= min_paged(version)
+    pub fn into_paged(mut self) -> Self {
+        if self.len() >= MIN_MARKED
             && let Self::Large(large) = &mut self
         {
             let large = Arc::make_mut(large);

@@ -196,17 +196,13 @@ impl Keyspace {
             || self.unstamped.as_ref().is_some_and(is_recorded)
     }
 
-    /// What cluster versions 7 and 8 add to snapshots and digests.
+    /// What cluster version 7 adds to snapshots and digests.
     pub fn numbers_since_v7(&self) -> impl Iterator<Item = u64> {
         let settings = self.settings.iter();
         let settings = settings.flat_map(|(number, it)| once((*number).into()).chain(it.numbers()));
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
-        let division = self.division.iter().flat_map(Division::numbers);
-        head.into_iter()
-            .chain(settings)
-            .chain(unstamped)
-            .chain(division)
+        head.into_iter().chain(settings).chain(unstamped)
     }
 
     /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's

@@ -765,6 +765,9 @@ impl StateMachine for Kv {
             digest.bytes(&self.snapshot().encode_of_users());
             (self.keyspace.numbers_since_v7()).for_each(|number| digest.number(number));
         }
+        if let Some(division) = &self.keyspace.division {
+            division.numbers().for_each(|number| digest.number(number));
+        }
         (self.sessions).digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()
     }

@@ -1,6 +1,5 @@
 //! What cluster version 7 adds to a snapshot: the grants and settings of single databases, the keys
-//! for tokens, the users' compactions and roles, and the records for `WATCH`. Version 8 adds
-//! the division of the quota.
+//! for tokens, the users' compactions and roles, and the records for `WATCH`.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +8,8 @@ use bytes::Bytes;
 
 use super::{MAX_USERS_BYTES, Reader, Snapshot, Writer, invalid};
 use crate::kv::Revision;
-use crate::kv::keyspace::division::Division;
 use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::unstamped::Unstamped;
-use crate::kv::policy::cluster_version;
 use crate::users::roles::Roles;
 use crate::users::{DATABASES, DatabaseGrant, Principal, TokenKey, UserId};
 use crate::wire::codec;
@@ -87,9 +84,6 @@ impl Reader<'_> {
         let unstamped = Unstamped::from_numbers(|| self.u64())?;
         let unstamped = unstamped.ok_or_else(|| invalid("the recent deletions are malformed"))?;
         state.keyspace.unstamped = Some(unstamped);
-        if state.version >= cluster_version::ISOLATION {
-            state.keyspace.division = Some(Division::from_numbers(|| self.u64())?);
-        }
         Ok(())
     }
 }

@@ -10,8 +10,6 @@
 //! | 8, 8, 8 | until when and from when the history may borrow memory, and how many bytes |
 //! | 8, 8 | the revision up to which deletions are unknown; number of spans of deleted keys |
 //! | | for each span, ascending: its first and its last key, each after its length (1); a revision (8) |
-//! | 8, 8 | *from cluster version 8:* the bytes of expired room; number of closed periods of earned room |
-//! | | for the open period, then each closed one: the time of its last change, its changes and its bytes (8 each) |
 //! | 8 | number of changes |
 //! | | for each change, newest first: |
 //! | 8, 8, 4, 4 | revision, cluster time, weight, length of the key |
@@ -34,17 +32,12 @@ use crate::kv::data::stamp::Stamp;
 use crate::kv::data::value::{Value, ValueRef};
 use crate::kv::etcd;
 use crate::kv::history::deletions::{Deletions, MAX_KEY, MAX_SPANS, Span};
-use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::history::retention::Retention;
 use crate::kv::history::{Edit, Event, History, Meta, Now};
-use crate::kv::policy::cluster_version;
 use crate::kv::store::{Details, Store};
 use crate::machine::At;
 
 const MALFORMED: &str = "a change is not in the form in which the store writes it";
-const BAD_ROOM: &str = "the earned room of the history is malformed";
-/// No count of earned room is larger, so their sums cannot overflow.
-const MAX_EARNED: u64 = 1 << 56;
 
 const DELETED: u8 = 0;
 const EXPIRED: u8 = 1;
@@ -91,9 +84,6 @@ impl Writer<'_> {
                 self.bytes(key)?;
             }
             self.u64(*revision)?;
-        }
-        if let Some(earned) = &history.earned {
-            earned.numbers().try_for_each(|number| self.u64(number))?;
         }
         self.u64(history.len() as u64)?;
         let mut later = BTreeMap::new();
@@ -181,8 +171,6 @@ impl Reader<'_> {
         {
             return Err(invalid("it has forgotten changes that were never made"));
         }
-        let has_earned = self.cluster_version >= cluster_version::ISOLATION;
-        let earned = has_earned.then(|| self.earned(last)).transpose()?;
         let (mut changes, mut later) = (Vec::new(), BTreeMap::new());
         let mut newest = last.index;
         for _ in 0..self.u64()? {
@@ -208,7 +196,7 @@ impl Reader<'_> {
         }
         let mut history = History::after(forgotten);
         history.retention = Some(retention);
-        history.earned = earned;
+        history.earned = (self.extension.as_ref().map(|it| it.earned(last))).transpose()?;
         while let Some(change) = changes.pop() {
             history.push(Event {
                 revision: change.revision,
@@ -219,33 +207,6 @@ impl Reader<'_> {
             });
         }
         Ok(history)
-    }
-
-    fn earned(&mut self, last: At) -> io::Result<Earned> {
-        let expired = self.u64()?;
-        let count = self.u64()?;
-        if expired > MAX_EARNED || count > MAX_CLOSED as u64 {
-            return Err(invalid(BAD_ROOM));
-        }
-        let open = self.period(last)?;
-        let closed = (0..count).map(|_| self.period(last));
-        Ok(Earned {
-            expired,
-            open,
-            closed: closed.collect::<io::Result<_>>()?,
-        })
-    }
-
-    fn period(&mut self, last: At) -> io::Result<Period> {
-        let period = Period {
-            last_ms: self.u64()?,
-            changes: self.u64()?,
-            bytes: self.u64()?,
-        };
-        if period.last_ms > last.time_ms || period.changes.max(period.bytes) > MAX_EARNED {
-            return Err(invalid(BAD_ROOM));
-        }
-        Ok(period)
     }
 
     fn deletions(&mut self, last: At) -> io::Result<Deletions> {

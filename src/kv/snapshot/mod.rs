@@ -5,15 +5,15 @@
 //!
 //! | bytes | what |
 //! | --- | --- |
+//! | | *in version 9, at cluster version 8:* the [extension]; a state of version 8 follows |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 at cluster version 7, 9 at cluster version 8 |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 from cluster version 7 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
 //! | 8, 8, 8 | *from version 7 on:* revision of the raise to cluster version 6; revision of the last etcd compaction; size of the history, or 0 |
 //! | 8 | *from version 8 on:* the part of the offset that imports have added since the last fork |
 //! | 8 | *from version 8 on:* the first half of the Unix clock below, for tools that read only the start |
-//! | 8 | *from version 9 on:* the eviction threshold, or 0 |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
@@ -50,8 +50,6 @@
 //! | 8 | *from version 8 on:* number of lists of recent deletions and TTL changes |
 //! | 8, 8, 8 | for each, ascending: three times the database, plus 1 for TTL changes or 2 for swaps; the last revision dropped; number of keys |
 //! | 8, 8 | for each key, by age in runs of 32,768, ascending within a run: hash, revision |
-//! | 8, 8 | *from version 9 on:* the cluster's quota without `maxmemory`; the room that the settings leave to the databases without a quota. All ones: unlimited |
-//! | 16 × 8 | *from version 9 on:* the limit of each database whose reservation is lowered, or all ones |
 //! | 8 | number of repeated operations that sessions answered, ever |
 //! | 8 | number of sessions that have not expired; only these are written |
 //! | | for each session, by ascending id: |
@@ -92,10 +90,12 @@ use crate::machine::At;
 use crate::users::{User, UserId, Users};
 use crate::wire::codec;
 use collections::COLLECTION;
+use extension::Extension;
 
 mod collections;
 mod databases;
 mod details;
+pub(super) mod extension;
 mod history;
 #[cfg(feature = "cli")]
 pub(super) mod records;
@@ -186,12 +186,7 @@ impl Snapshot {
         let store = match version {
             PLAIN => input.store(|_| Ok(None), |_, _| Ok(()))?,
             DETAILED | WITH_USERS => input.detailed_store(last, !users.is_empty())?,
-            _ => {
-                return Err(invalid(format!(
-                    "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_ISOLATION}"
-                )));
-            }
+            _ => return Err(unknown_version(version as u64)),
         };
         if let Some((maintenance, details)) = maintenance.zip(store.details())
             && (maintenance.offset_of_forks() >= details.since
@@ -231,7 +226,8 @@ impl Snapshot {
             }
         }
         state.sessions = input.sessions(last, !state.users.is_empty())?;
-        if state.version >= cluster_version::ISOLATION {
+        if let Some(extension) = input.extension.take() {
+            state.keyspace.division = Some(extension.division);
             state.users.raise_to_v8();
         }
         input.end()?;
@@ -243,6 +239,9 @@ struct Writer<'a>(BufWriter<&'a mut dyn Write>);
 
 impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
+        if state.version >= cluster_version::ISOLATION {
+            self.extension(state)?;
+        }
         self.bytes(&MAGIC)?;
         if let Some(maintenance) = state.maintenance {
             self.u32(match state.version {
@@ -250,8 +249,7 @@ impl Writer<'_> {
                 cluster_version::QUOTA => WITH_QUOTA,
                 cluster_version::REDIS => WITH_REDIS,
                 cluster_version::BUDGET => WITH_BUDGET,
-                cluster_version::DATABASES => WITH_DATABASES,
-                cluster_version::ISOLATION.. => WITH_ISOLATION,
+                cluster_version::DATABASES.. => WITH_DATABASES,
             })?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
@@ -271,9 +269,6 @@ impl Writer<'_> {
                         .unwrap_or(i64::MIN)
                         .cast_unsigned(),
                 )?;
-            }
-            if state.version >= cluster_version::ISOLATION {
-                self.u64(maintenance.eviction_threshold.unwrap_or(0))?;
             }
         }
         let details = state.keyspace.first.details();
@@ -372,6 +367,7 @@ impl Writer<'_> {
 struct Reader<'a> {
     input: BufReader<&'a mut dyn Read>,
     limits: &'a Limits,
+    extension: Option<Extension>,
     is_forked: bool,
     /// Set by [`version`](Self::version), from the format version of the state.
     cluster_version: u32,
@@ -387,13 +383,19 @@ impl<'a> Reader<'a> {
         let mut reader = Self {
             input: BufReader::with_capacity(BUFFER, input),
             limits,
+            extension: None,
             is_forked: false,
             cluster_version: cluster_version::PLAIN,
             etcd: None,
             unix_offset_ms: None,
             database: 0,
         };
-        if reader.array()? != MAGIC {
+        let mut magic = reader.array()?;
+        if magic == codec::extension::MAGIC {
+            reader.extension = Some(reader.extension()?);
+            magic = reader.array()?;
+        }
+        if magic != MAGIC {
             return Err(invalid("it does not begin with `rkvstate`"));
         }
         Ok(reader)
@@ -411,13 +413,16 @@ impl<'a> Reader<'a> {
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
         self.cluster_version = match version {
+            WITH_DATABASES if self.extension.is_some() => cluster_version::ISOLATION,
+            _ if self.extension.is_some() => {
+                return Err(invalid(format!("version {version} has no extension")));
+            }
             DETAILED | WITH_USERS => cluster_version::DETAILED,
             WITH_MAINTENANCE => cluster_version::MAINTENANCE,
             WITH_QUOTA => cluster_version::QUOTA,
             WITH_REDIS => cluster_version::REDIS,
             WITH_BUDGET => cluster_version::BUDGET,
             WITH_DATABASES => cluster_version::DATABASES,
-            WITH_ISOLATION => cluster_version::ISOLATION,
             _ => cluster_version::PLAIN,
         };
         if self.cluster_version < cluster_version::MAINTENANCE {
@@ -426,7 +431,7 @@ impl<'a> Reader<'a> {
         let mut maintenance = MaintenanceState {
             offset: self.u64()?,
             imported: 0,
-            eviction_threshold: None,
+            eviction_threshold: self.extension.as_ref().and_then(|it| it.eviction_threshold),
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
@@ -443,9 +448,6 @@ impl<'a> Reader<'a> {
                 return Err(invalid("its imports have added more than its offset"));
             }
             self.unix_offset_ms = Some(self.u64()?.cast_signed()).filter(|it| *it != i64::MIN);
-        }
-        if self.cluster_version >= cluster_version::ISOLATION {
-            maintenance.eviction_threshold = Some(self.u64()?).filter(|bytes| *bytes != 0);
         }
         self.is_forked = maintenance.offset_of_forks() > 0;
         match self.u32()? {
@@ -539,9 +541,7 @@ impl<'a> Reader<'a> {
             last = key.clone();
             let value = match is_collection {
                 true => Value::of_collection(self.collection()?, stamp),
-                false if is_paged => self
-                    .value(value_len, stamp)?
-                    .into_paged(self.cluster_version),
+                false if is_paged => self.value(value_len, stamp)?.into_paged(),
                 false => self.value(value_len, stamp)?,
             };
             let value = value.marked_long(self.limits.max_value_bytes);
@@ -674,6 +674,13 @@ impl<'a> Reader<'a> {
             _ => Err(invalid("bytes are left over after its end")),
         }
     }
+}
+
+fn unknown_version(version: u64) -> io::Error {
+    invalid(format!(
+        "it has the format version {version}; this program reads versions {PLAIN} to \
+         {WITH_ISOLATION}"
+    ))
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {

@@ -542,7 +542,7 @@ impl Store {
             let unshared = old.map(|old| unshared_by_overwrite(old, parts));
             (
                 if marks_pages {
-                    value.into_paged(version)
+                    value.into_paged()
                 } else {
                     value
                 },

@@ -10,7 +10,7 @@
 //!    a random number; how pieces are compressed (0: as LZ4 blocks). In format 2 the members are
 //!    three sets of ids: voters, voters before a change, learners. The latter two are always empty,
 //!    and the voters are read as the founding configuration, without addresses.
-//! 2. The state, cut into pieces of 65536 bytes and a last one that may be shorter, each as
+//! 2. The state, cut into pieces of at most 65536 bytes, each as
 //!
 //!    | offset | bytes | what |
 //!    | --- | --- | --- |
@@ -19,8 +19,13 @@
 //!    | 8 | 4 | CRC-32C of the salt, the piece's number from 0 on (8 bytes each), the two lengths and the bytes |
 //!    | 12 | | the bytes: the state, compressed if that makes it shorter |
 //! 3. The footer, a block with the magic `rkvsend\n` in the last 4096 bytes of the file. Its body
-//!    is, in this order: the salt, the number of pieces, the length of the state, and a CRC-32C of
-//!    the checksums of all the pieces (4 bytes each).
+//!    is, in this order: the salt, the number of pieces, the length of the state in them, and a
+//!    CRC-32C of the checksums of all the pieces (4 bytes each).
+//!
+//! If the first piece would begin with a whole [extension], the extension is stored after the
+//! footer's body instead. 0.5.0 does not look there, and reads the rest of the state. That suits
+//! its `kvcli`, but its node would apply the log by outdated rules. So such a footer has the format
+//! [`EXTENDED`], which 0.5.0 refuses, except in the copy that a client downloads.
 //!
 //! The checksum of a piece covers the salt and the piece's number. So a piece that was changed,
 //! moved, or taken from another snapshot is noticed before a byte of it is used. The footer is read
@@ -31,6 +36,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{Configuration, EntryId, LoggedConfiguration, NodeId, SnapshotMeta};
@@ -39,7 +45,7 @@ use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::{SNAPSHOT_ADVICE, StorageError};
 use crate::storage::resize_zeroed;
 use crate::storage::voter::owner::Identity;
-use crate::wire::codec::{self, DecodeError};
+use crate::wire::codec::{self, DecodeError, extension};
 
 /// A snapshot that is complete and durable, so that the node may rely on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +64,10 @@ pub(super) const PIECE_HEADER: usize = 12;
 pub(in crate::storage) const HEADER_MAGIC: &[u8; 8] = b"rkvsnap\n";
 const FOOTER_MAGIC: &[u8; 8] = b"rkvsend\n";
 const PREFIX: &str = "snapshot-";
+
+/// The format of a footer whose extension the reader must not ignore. A new state version needs no
+/// new format, because the state machine refuses an extension that it does not know.
+const EXTENDED: u32 = 4;
 
 /// The cluster and the kind of state machine that a snapshot belongs to. It belongs to no single
 /// node, because nodes send snapshots to each other.
@@ -204,7 +214,7 @@ impl SnapshotHeader {
 
     /// Reads the header of a snapshot's file. The snapshot may belong to any cluster.
     pub(super) fn read(file: &NamedFile) -> Result<Self, StorageError> {
-        read_block(file, HEADER_MAGIC, 0, "header")
+        Ok(read_block(file, HEADER_MAGIC, 0, "header")?.0)
     }
 
     /// Why the snapshot does not belong to this cluster and state machine; `None` if it does.
@@ -229,7 +239,9 @@ impl SnapshotHeader {
     }
 }
 
-impl Body for Footer {}
+impl Body for Footer {
+    const NEWEST: u32 = EXTENDED;
+}
 
 impl Footer {
     /// The footer of a snapshot to which no piece has been added yet.
@@ -242,13 +254,31 @@ impl Footer {
         }
     }
 
-    pub(super) fn seal(&self, folder: &Folder) -> Result<Vec<u8>, StorageError> {
-        folder.seal(FOOTER_MAGIC, self)
+    pub(super) fn seal(&self, folder: &Folder, extension: &[u8]) -> Result<Vec<u8>, StorageError> {
+        let mut bytes = folder.seal(FOOTER_MAGIC, self)?;
+        if extension.is_empty() {
+            return Ok(bytes);
+        }
+        let padding = block::padding(&bytes);
+        bytes[padding][..extension.len()].copy_from_slice(extension);
+        Ok(block::with_format(bytes, EXTENDED))
     }
 
-    /// Reads the footer of a file of `len` bytes, which must be at least one block.
-    pub(super) fn read(file: &NamedFile, len: u64) -> Result<Self, StorageError> {
-        read_block(file, FOOTER_MAGIC, len - BLOCK as u64, "footer")
+    /// Reads the footer of a file of `len` bytes, which must be at least one block. Also returns
+    /// the state's extension, which may be empty.
+    pub(super) fn read(file: &NamedFile, len: u64) -> Result<(Self, Vec<u8>), StorageError> {
+        let (footer, bytes) = read_block(file, FOOTER_MAGIC, len - BLOCK as u64, "footer")?;
+        let padding = &bytes[block::padding(&bytes)];
+        Ok((footer, extension::at_start(padding).to_vec()))
+    }
+
+    /// Converts a footer's block for a download. A damaged one must not get a valid checksum.
+    pub(super) fn for_client(bytes: Bytes) -> Bytes {
+        let is_valid = block::unseal::<Self>(FOOTER_MAGIC, &bytes).is_ok();
+        match is_valid && block::format_of(&bytes) == EXTENDED {
+            true => block::with_format(bytes.into(), EXTENDED - 1).into(),
+            false => bytes,
+        }
     }
 
     /// Counts one more piece in the footer, and returns the piece's checksum. `lengths` are the
@@ -288,22 +318,24 @@ pub(super) fn damaged(file: &NamedFile, offset: u64, problem: impl Into<String>)
     }
 }
 
+/// Returns the body and the whole block.
 fn read_block<T: Body>(
     file: &NamedFile,
     magic: &[u8; 8],
     offset: u64,
     what: &str,
-) -> Result<T, StorageError> {
+) -> Result<(T, Vec<u8>), StorageError> {
     let mut bytes = vec![0; BLOCK];
     file.read(&mut bytes, offset)?;
-    block::unseal(magic, &bytes).map_err(|error| match error {
+    let body = block::unseal(magic, &bytes).map_err(|error| match error {
         BlockError::Format(_) => StorageError::WrongFolder {
             folder: file.path().to_path_buf(),
             problem: error.to_string(),
             advice: "Run the version of kvnode that wrote it",
         },
         other => damaged(file, offset, format!("its {what} is not valid: {other}")),
-    })
+    })?;
+    Ok((body, bytes))
 }
 
 #[cfg(test)]

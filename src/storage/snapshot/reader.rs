@@ -28,6 +28,7 @@ pub struct SnapshotReader {
     /// bytes.
     at: u64,
     end: u64,
+    /// The current piece; before the first one, the state's extension.
     piece: Vec<u8>,
     /// How many bytes of the current piece have been returned to the caller of `read`.
     taken: usize,
@@ -44,13 +45,14 @@ impl SnapshotReader {
         if let Some(problem) = header.owner_mismatch(owner) {
             return Err(damaged(&file, 0, problem));
         }
+        let (footer, extension) = Footer::read(&file, len)?;
         Ok(Self {
             info: header.info(len),
-            footer: Footer::read(&file, len)?,
+            footer,
             so_far: Footer::of(&header),
             at: block,
             end: len - block,
-            piece: Vec::new(),
+            piece: extension,
             taken: 0,
             file,
         })

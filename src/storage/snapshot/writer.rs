@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use crate::raft::SnapshotMeta;
 use crate::storage::block::BLOCK;
 use crate::storage::error::StorageError;
+use crate::wire::codec::extension;
 
 use super::format::{Compression, Footer, PIECE_HEADER, SnapshotHeader, compress};
 use super::sealed::{Sealed, UnfinishedFile};
@@ -20,6 +21,8 @@ pub struct SnapshotWriter {
     temp: UnfinishedFile,
     header: SnapshotHeader,
     footer: Footer,
+    /// The state's extension, for the footer; `None` until the first piece has been gathered.
+    extension: Option<Vec<u8>>,
     /// The bytes of the state that the next piece of the file will hold.
     piece: Vec<u8>,
     /// Buffers for the compressed piece, and for the piece with its header.
@@ -53,6 +56,7 @@ impl SnapshotWriter {
         Ok(Self {
             snapshots: snapshots.clone(),
             footer: Footer::of(&header),
+            extension: None,
             temp,
             header,
             piece: Vec::with_capacity(shared.writing.piece),
@@ -78,7 +82,8 @@ impl SnapshotWriter {
     /// crash the next start removes the file.
     pub fn seal(mut self) -> Result<Sealed, StorageError> {
         self.end_piece()?;
-        let footer = self.footer.seal(&self.snapshots.shared.folder)?;
+        let extension = self.extension.unwrap_or_default();
+        let footer = (self.footer).seal(&self.snapshots.shared.folder, &extension)?;
         self.temp.file.write(&footer, self.at)?;
         self.temp.file.sync()?;
         let info = self.header.info(self.at + BLOCK as u64);
@@ -95,6 +100,10 @@ impl SnapshotWriter {
             return Err(StorageError::SnapshotBroken {
                 path: self.temp.file.path().to_path_buf(),
             });
+        }
+        if self.extension.is_none() {
+            let len = extension::at_start(&self.piece).len();
+            self.extension = Some(self.piece.drain(..len).collect());
         }
         if self.piece.is_empty() {
             return Ok(());

@@ -4,6 +4,7 @@ mod archives;
 mod crashes;
 mod damage;
 mod data_dirs;
+mod extensions;
 mod in_place;
 mod inspections;
 mod old_entries;

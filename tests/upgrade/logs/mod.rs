@@ -347,6 +347,34 @@ fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_7, Replica::Restarting);
 }
 
+/// `kvcli` 0.5.0 reads what follows the extension.
+#[test]
+fn the_newest_states_contain_a_state_of_cluster_version_7() {
+    let mut checked = 0;
+    for log in VERSION_7.iter().filter(|it| it.name != "real-limit") {
+        let mut store = empty_store(&log.identity);
+        for Step { input, .. } in &log.steps {
+            match input {
+                Input::Entry(entry) if Kv::raise(7).as_ref() == Some(&entry.command) => {
+                    store.apply(entry.at(), &Kv::raise(store.newest_level()).unwrap());
+                }
+                Input::Entry(entry) => drop(store.apply(entry.at(), &entry.command)),
+                Input::MaxWork(_) => drop(input.run(&mut store)),
+                Input::Snapshot if store.level() > 7 => {
+                    let state = input.run(&mut store).output;
+                    let start = state.windows(8).position(|it| it == b"rkvstate").unwrap();
+                    let mut older = store.restore(&mut &state[start..]).expect(&log.name);
+                    assert_eq!(older.level(), 7);
+                    same_bytes(&log.name, &state[start..], &input.run(&mut older).output).unwrap();
+                    checked += 1;
+                }
+                _ => {}
+            }
+        }
+    }
+    assert!(checked > VERSION_7.len(), "only {checked} states");
+}
+
 #[test]
 fn a_replay_names_the_first_entry_that_differs() {
     let mut log = VERSION_6

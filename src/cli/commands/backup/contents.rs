@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::cli::error::describe_file_error;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
-use crate::kv::{Kv, Record, Revision};
+use crate::kv::{Kv, Record, Revision, without_newer_extension};
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
 use crate::storage::{StorageError, open_backup};
@@ -63,13 +63,13 @@ impl Contents {
 }
 
 fn read(file: &Path) -> io::Result<Kv> {
-    let (machine, mut state) = open_backup(file).map_err(io::Error::other)?;
+    let (machine, state) = open_backup(file).map_err(io::Error::other)?;
     let store = Kv::of_identity(&machine).ok_or_else(|| {
         io::Error::other(format!(
             "it belongs to another state machine, {machine:?}, and has no keys. Use kvnode restore"
         ))
     })?;
-    let mut store = store.restore(&mut state)?;
+    let mut store = store.restore(&mut without_newer_extension(state)?)?;
     // Upgrade an older backup as a cluster would, so that its keys have versions and revisions.
     let At { index, time_ms } = store.last();
     if store.level() < store.newest_level()

@@ -24,7 +24,9 @@ use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::redis::rdb::Dialect;
 use crate::kv::redis::request::DATABASES;
-use crate::kv::{Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan};
+use crate::kv::{
+    Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan, without_newer_extension,
+};
 use crate::resp;
 use crate::storage::{SnapshotReader, check_absent, open_backup};
 
@@ -184,7 +186,7 @@ impl Keys<'_> {
             Ok(())
         };
         let began_ms = self.began_ms;
-        let (machine, mut state) = match &mut self.source {
+        let (machine, state) = match &mut self.source {
             Source::Backup(backup) => {
                 backup.try_for_each(|record| pass_on(&record, began_ms))?;
                 return Ok(backup.revision());
@@ -198,6 +200,7 @@ impl Keys<'_> {
         let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
         let store = Kv::of_identity(&machine);
         let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
+        let mut state = without_newer_extension(state).map_err(invalid)?;
         let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
         let revision = records.revision();
         let now_ms = records.unix_ms().unwrap_or(began_ms);

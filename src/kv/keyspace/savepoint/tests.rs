@@ -104,6 +104,7 @@ fn summary(keyspace: &Keyspace) -> u64 {
     }
     let numbers = keyspace
         .numbers_since_v7()
+        .chain(keyspace.division.iter().flat_map(|it| it.numbers()))
         .chain(keyspace.eviction.numbers());
     numbers.for_each(|number| digest.number(number));
     digest.number(keyspace.expired_keys);

@@ -64,7 +64,7 @@ fn watchers_get_the_latest_compacted_values_of_edits_and_puts() {
     let first = Position::before(client.revision() + 1);
     let mut values = BTreeMap::new();
     let mut len = 1;
-    for _ in 0..1500 {
+    for _ in 0..2000 {
         if dice.chance(200) {
             len = dice.pick(&[100, 3000, 5000, 9000]);
             client.redis(&format!("SET k {}", "v".repeat(len)));

@@ -12,6 +12,7 @@ mod etcd_permissions;
 mod etcd_rules;
 mod eviction;
 mod expired;
+mod extensions;
 mod field_expiry;
 mod history;
 mod history_room;

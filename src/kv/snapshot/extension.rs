@@ -1,0 +1,122 @@
+//! State version 9: an [extension], followed by a complete state of version 8.
+//!
+//! `kvcli` reads snapshots itself, and may be older than the nodes. So whatever follows the
+//! extension must stay valid for 0.5.0, and later versions add their fields here too.
+//!
+//! | bytes | what |
+//! | --- | --- |
+//! | 8 | the state version |
+//! | 8 | the eviction threshold, or 0 |
+//! | 8, 8 | the cluster's quota without `maxmemory`; the room that the settings leave to the databases without a quota. All ones: unlimited |
+//! | 16 × 8 | the limit of each database whose reservation is lowered, or all ones |
+//! | 8, 8 | the bytes of the history's expired room; number of closed periods of earned room |
+//! | 8, 8, 8 | for the open period, then each closed one: the time of its last change, its changes and its bytes |
+
+use std::io;
+
+use super::{Reader, Snapshot, WITH_ISOLATION, Writer, invalid, unknown_version};
+use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
+use crate::kv::keyspace::division::Division;
+use crate::machine::At;
+use crate::wire::codec::extension;
+
+const BAD_LENGTH: &str = "its extension has the wrong length";
+const BAD_ROOM: &str = "the earned room of the history is malformed";
+
+/// No count of earned room is larger, so their sums cannot overflow.
+const MAX_EARNED: u64 = 1 << 56;
+
+/// What cluster version 8 adds to the state.
+pub(super) struct Extension {
+    pub eviction_threshold: Option<u64>,
+    pub division: Division,
+    earned: Earned,
+}
+
+impl Extension {
+    /// The earned room of the history, in a state whose last command was at `last`.
+    pub fn earned(&self, last: At) -> io::Result<Earned> {
+        let is_valid =
+            |it: &Period| it.last_ms <= last.time_ms && it.changes.max(it.bytes) <= MAX_EARNED;
+        let earned = &self.earned;
+        match is_valid(&earned.open) && earned.closed.iter().all(is_valid) {
+            true => Ok(earned.clone()),
+            false => Err(invalid(BAD_ROOM)),
+        }
+    }
+}
+
+impl Writer<'_> {
+    pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
+        let threshold = state.maintenance.and_then(|it| it.eviction_threshold);
+        let earned = (state.keyspace.first.details()).and_then(|it| it.history.earned.as_ref());
+        let numbers = [WITH_ISOLATION as u64, threshold.unwrap_or(0)]
+            .into_iter()
+            .chain(state.keyspace.division.iter().flat_map(Division::numbers))
+            .chain(earned.into_iter().flat_map(Earned::numbers));
+        let body: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
+        self.bytes(&extension::frame(&body))
+    }
+}
+
+impl Reader<'_> {
+    /// Reads what follows the magic of an extension.
+    pub(super) fn extension(&mut self) -> io::Result<Extension> {
+        let body = extension::read_body(&mut self.input).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => invalid(super::TOO_SHORT),
+            io::ErrorKind::InvalidData => invalid(BAD_LENGTH),
+            _ => error,
+        })?;
+        let (numbers, rest) = body.as_chunks();
+        let mut numbers = numbers.iter().copied().map(u64::from_le_bytes);
+        let mut next = || numbers.next().ok_or_else(|| invalid(BAD_LENGTH));
+        let version = next()?;
+        if version != WITH_ISOLATION as u64 {
+            return Err(unknown_version(version));
+        }
+        let extension = Extension {
+            eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),
+            division: Division::from_numbers(&mut next)?,
+            earned: earned(&mut next)?,
+        };
+        match numbers.next().is_none() && rest.is_empty() {
+            true => Ok(extension),
+            false => Err(invalid(BAD_LENGTH)),
+        }
+    }
+}
+
+fn earned(mut next: impl FnMut() -> io::Result<u64>) -> io::Result<Earned> {
+    let (expired, count) = (next()?, next()?);
+    if expired > MAX_EARNED || count > MAX_CLOSED as u64 {
+        return Err(invalid(BAD_ROOM));
+    }
+    let mut period = || {
+        Ok(Period {
+            last_ms: next()?,
+            changes: next()?,
+            bytes: next()?,
+        })
+    };
+    Ok(Earned {
+        expired,
+        open: period()?,
+        closed: (0..count).map(|_| period()).collect::<io::Result<_>>()?,
+    })
+}
+
+/// Skips the extension of a later release. Only for tools that read keys: a replica that lost these
+/// fields would diverge.
+#[cfg(feature = "cli")]
+pub(crate) fn without_newer_extension(mut state: impl io::Read) -> io::Result<impl io::Read> {
+    let mut start = vec![0; extension::MAGIC.len()];
+    state.read_exact(&mut start)?;
+    if start == extension::MAGIC {
+        let body = extension::read_body(&mut state)?;
+        start = match body.first_chunk().copied().map(u64::from_le_bytes) {
+            Some(version) if version > WITH_ISOLATION as u64 => Vec::new(),
+            _ => extension::frame(&body),
+        };
+    }
+    Ok(io::Read::chain(io::Cursor::new(start), state))
+}
