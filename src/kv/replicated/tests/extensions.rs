@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::client::Client;
 use super::snapshots::{restored, written};
 use super::*;
+use crate::kv::history::earned::MAX_CLOSED;
 use crate::wire::codec::extension;
 
 proptest! {
@@ -32,6 +33,34 @@ proptest! {
                 restarting.replica.kv = restored(limits.clone(), &bytes).unwrap();
             }
         }
+    }
+
+    #[test]
+    fn every_number_of_an_extension_is_restored(
+        threshold_and_division in any::<[u64; 19]>(),
+        expired in 0..1u64 << 56,
+        period in (0..1u64 << 56, 0..1u64 << 56),
+    ) {
+        let bytes = written(&Client::newest().replica.kv);
+        let older = &bytes[extension::at_start(&bytes).len()..];
+        for closed in 0..=MAX_CLOSED as u64 {
+            let periods = (0..=closed).flat_map(|it| [0, period.0 ^ it, period.1]);
+            let numbers = [9].into_iter().chain(threshold_and_division).chain([expired, closed]);
+            let body = Vec::from_iter(numbers.chain(periods).flat_map(u64::to_le_bytes));
+            let state = [&extension::frame(&body), older].concat();
+            assert!(written(&restored(Limits::default(), &state).unwrap()) == state);
+        }
+    }
+}
+
+/// 0.5.0 refuses a state that marks a shorter string.
+#[test]
+fn strings_are_marked_as_paged_from_64_kib() {
+    for len in [8192, 65_535, 65_536] {
+        let mut client = Client::newest();
+        client.redis(&format!("SETRANGE k {} x", len - 1));
+        let (_, value) = client.replica.kv.keyspace.first.iter().next().unwrap();
+        assert_eq!(value.is_paged(), len == 65_536, "{len} bytes");
     }
 }
 
