@@ -134,6 +134,8 @@ main() {
     sizes)
         export RAFTKV_SCALE=${RAFTKV_SCALE:-100} RAFTKV_PROFILE=${RAFTKV_PROFILE:-release}
         need_number RAFTKV_SCALE "$RAFTKV_SCALE" 1 100
+        # The check allows a busy leader but not a lost one, and -LOADING would stand for both.
+        export RAFTKV_REDIS_OUTAGE_ERRORS=cluster
         ;;
     esac
     need_number RAFTKV_OUTAGE "${RAFTKV_OUTAGE:=$outage}" 1 3600
