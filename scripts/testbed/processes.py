@@ -95,7 +95,11 @@ def free_ports(base: int) -> Iterator[int]:
     """Yields each free port once, so that a stopped node keeps its port."""
     for port in range(base, 65536):
         with suppress(OSError):
-            socket.create_server((HOST, port)).close()
+            # A child that another thread starts keeps the probe for a moment. If the probe
+            # listened, that would block the port.
+            with socket.socket() as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((HOST, port))
             yield port
     raise RunError(f"no port from {base} on is free; start at a lower one")
 
