@@ -53,6 +53,12 @@ pub(super) fn replies(server: &str, result: JobResult) -> Replies {
 }
 
 impl Clerk {
+    /// Lets scripts and expensive reads fail over after one leader has died with them.
+    pub(crate) fn trusting(self) -> Self {
+        self.shared.state.lock().routes.known_good.is_trusting = true;
+        self
+    }
+
     /// Runs each [`transaction`] exactly once; those that write, in order. Below cluster version 5
     /// the whole call fails with [`Error::No`].
     pub(crate) fn redis(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {

@@ -11,6 +11,9 @@
 //! - or this client has never seen that script or command succeed, as a bug can kill at once;
 //! - or it has been at a dying server before.
 //!
+//! A client that [trusts](KnownGood::is_trusting) its requests suspects only one that has been at
+//! two different dying servers.
+//!
 //! A suspect is sent once more to the same server, in case only the connection broke. Unless that
 //! server still leads, the request is *withdrawn*. Every other request fails over as usual.
 
@@ -37,9 +40,14 @@ const LONG: Duration = Duration::from_millis(400);
 /// How many scripts and commands are remembered.
 const MAX_KNOWN_GOOD: usize = 4096;
 
-/// The fingerprints of the scripts and expensive commands that have succeeded.
+/// The requests that are unlikely to kill a server.
 #[derive(Debug, Default)]
-pub(super) struct KnownGood(BTreeSet<u64>);
+pub(in crate::client) struct KnownGood {
+    /// The fingerprints of the scripts and expensive commands that have succeeded.
+    succeeded: BTreeSet<u64>,
+    /// Whether that is assumed of all requests.
+    pub is_trusting: bool,
+}
 
 /// What the result of an attempt means for a checked request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +65,8 @@ pub(super) struct PoisonCheck {
     fingerprints: Vec<Vec<Option<u64>>>,
     /// The servers that have a copy and have not answered it, each with the time of its first.
     holders: Vec<(usize, Duration)>,
-    has_seen_death: bool,
+    /// The first server that died while it had the request.
+    first_death: Option<usize>,
     is_confirming: bool,
 }
 
@@ -84,7 +93,7 @@ impl PoisonCheck {
         Some(Self {
             fingerprints,
             holders: Vec::new(),
-            has_seen_death: false,
+            first_death: None,
             is_confirming: false,
         })
     }
@@ -130,9 +139,15 @@ impl PoisonCheck {
             return Verdict::Proceed;
         }
         let mut all = self.fingerprints.iter().flatten().flatten();
-        self.is_confirming = std::mem::replace(&mut self.has_seen_death, true)
-            || now.saturating_sub(since) >= LONG
-            || all.any(|it| !known_good.0.contains(it));
+        self.is_confirming = if known_good.is_trusting {
+            // Behind a proxy, every attempt at a stopped server looks like its death.
+            self.first_death.is_some_and(|first| first != server)
+        } else {
+            self.first_death.is_some()
+                || now.saturating_sub(since) >= LONG
+                || all.any(|it| !known_good.succeeded.contains(it))
+        };
+        self.first_death.get_or_insert(server);
         if self.is_confirming {
             Verdict::Confirm
         } else {
@@ -144,7 +159,7 @@ impl PoisonCheck {
     /// nothing.
     pub fn replied(&self, reply: &Reply, known_good: &mut KnownGood) {
         let mut all = self.fingerprints.iter().flatten().flatten();
-        if all.all(|it| known_good.0.contains(it)) {
+        if all.all(|it| known_good.succeeded.contains(it)) {
             return;
         }
         let results = response::decode(reply).unwrap_or_default();
@@ -153,10 +168,10 @@ impl PoisonCheck {
                 if let Some(fingerprint) = fingerprint
                     && !matches!(reply, Value::Error(_))
                 {
-                    if known_good.0.len() >= MAX_KNOWN_GOOD {
-                        known_good.0.pop_first();
+                    if known_good.succeeded.len() >= MAX_KNOWN_GOOD {
+                        known_good.succeeded.pop_first();
                     }
-                    known_good.0.insert(*fingerprint);
+                    known_good.succeeded.insert(*fingerprint);
                 }
             }
         }

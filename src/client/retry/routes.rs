@@ -61,7 +61,7 @@ pub struct Routes {
     /// The source of the jitter in pauses.
     random: ChaCha8Rng,
     /// The scripts and expensive reads that these servers have survived.
-    pub(super) known_good: KnownGood,
+    pub(in crate::client) known_good: KnownGood,
     /// How long the attempts took that brought a reply.
     pub(crate) latency: Latency,
 }

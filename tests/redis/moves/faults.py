@@ -1,5 +1,6 @@
 """Faults that can happen in every phase of an import with --follow."""
 
+import re
 import signal
 import time
 
@@ -158,8 +159,17 @@ def abandoned_import(move: Move) -> None:
     move.check_expiry()
     # A second import finds the keys of the first, of which the source may have deleted some.
     move.are_writers_stopped = False
+    code = "#!lua name=left\nredis.register_function('left',function()end)"
+    move.cluster.leader()("FUNCTION", "LOAD", code)
     move.start("--follow")
-    move.finish(Outcome.EITHER)
+    move.write_until_ready()
+    move.write()
+    move.stop_writers()
+    exit_code = move.running.exit_code()
+    # The operator follows the advice on libraries, which the import cannot know to be its own.
+    for name in re.findall(rb"library (\w+) exists only in raftkv", move.running.log.read_bytes()):
+        move.cluster.leader()("FUNCTION", "DELETE", name.decode())
+    move.judge(exit_code, Outcome.EITHER)
 
 
 FAULTS = [

@@ -151,6 +151,41 @@ def rewound_replica(move: Move) -> None:
     move.finish()
 
 
+def expiry_during_new_copy(move: Move) -> None:
+    """A second copy skips a key that has just expired, while raftkv has its former value."""
+    move.set_up("--enable-debug-command", "yes")
+    move.source("MSET", "brief", "old", "gone", 1)
+    move.source("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    move.start("--follow")
+    move.write_until_ready()
+    # The import looks for the deleted key after it has listed the file's keys, and before the load.
+    point = move.cluster.relays[0].breakpoint = Breakpoint(rb"scanfrom", holds_reply=True)
+    changes = [["SWAPDB", 0, 1]] * 2 + [["DEL", "gone"], ["SET", "brief", "new", "PX", 2000]]
+    move.source.pipeline([["MULTI"], *changes, ["EXEC"]])
+    with move.held_at(point):
+        move.stop_writers()
+        time.sleep(2.5)
+    move.finish()
+
+
+def crash_during_library_load(move: Move) -> None:
+    """A Clerk normally suspects a new script of having killed its leader, and gives it up."""
+    move.set_up(nodes=move.random.choice([1, 3]))
+    move.start("--follow")
+    move.write_until_ready()
+    point = Breakpoint(rb"name=held", holds_reply=True)
+    for relay in move.cluster.relays:
+        relay.breakpoint = point
+    move.source("FUNCTION", "LOAD", "#!lua name=held\nredis.register_function('h',function()end)")
+    with move.held_at(point):
+        leader = move.cluster.leader()
+        leader.kill()
+        move.cluster.relays[move.cluster.nodes.index(leader)].disconnect()
+    move.write()
+    leader.start()
+    move.finish()
+
+
 def without_follow(move: Move) -> None:
     """A copy with SCAN outlasts a lost connection, and does not overlook a write.
 
@@ -187,6 +222,8 @@ def start_shards(move: Move) -> list[Redis]:
     # An application loads its libraries on every shard alike, which the generator does not.
     application = move.application
     application.templates = [it for it in application.templates if "FUNCTION" not in it.line]
+    # Valkey 9.1 accepts MSETEX at a shard that does not own its keys.
+    application.templates = [it for it in application.templates if "MSETEX" not in it.line]
     application.prepared.clear()
     write_to_shards(move, shards)
     return shards
@@ -250,6 +287,8 @@ WORKLOADS = [
     expiring_keys,
     late_extension,
     write_to_copy,
+    expiry_during_new_copy,
+    crash_during_library_load,
     without_follow,
     shards_in_turn,
     shards_together,

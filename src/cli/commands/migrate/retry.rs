@@ -79,5 +79,5 @@ pub fn patient(clerk: &Clerk) -> Result<Clerk, Failure> {
         deadline: clerk.options().deadline.max(MAX_OUTAGE),
         ..clerk.options().clone()
     };
-    Ok(Clerk::over(clerk.transport(), clerk.servers(), options)?)
+    Ok(Clerk::over(clerk.transport(), clerk.servers(), options)?.trusting())
 }

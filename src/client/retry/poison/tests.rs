@@ -29,7 +29,12 @@ fn body(words: &[&'static str]) -> Bytes {
 
 impl Bench {
     fn new() -> Self {
-        let routes = Routes::new(["a:1", "b:1", "c:1"], 7).unwrap();
+        Self::with_trust(false)
+    }
+
+    fn with_trust(is_trusting: bool) -> Self {
+        let mut routes = Routes::new(["a:1", "b:1", "c:1"], 7).unwrap();
+        routes.known_good.is_trusting = is_trusting;
         let second = Duration::from_secs(1);
         let mut bench = Self {
             dispatcher: Dispatcher::new(routes, 4 * second, second / 2),
@@ -122,6 +127,20 @@ impl Bench {
         self.finish()
             .is_err_and(|error| error.refusal() == Some(crate::client::Cause::LeaderDied))
     }
+}
+
+#[test]
+fn a_trusted_script_outlives_one_leader_but_not_two() {
+    let mut bench = Bench::with_trust(true);
+    bench.write(SCRIPT);
+    let first = bench.disconnect(LONG);
+    assert_ne!(bench.refuse().server, first.server);
+    assert_eq!(bench.finish(), Ok(Value::Int(1)));
+
+    bench.write(SCRIPT);
+    bench.disconnect(AT_ONCE);
+    bench.die(AT_ONCE);
+    assert!(bench.is_withdrawn(), "the script reached a third leader");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use super::replication::{self, Stream};
 use super::{
     Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Stop, Until, redis_comparison,
 };
+use crate::cli::commands::migrate::libraries;
 use crate::cli::commands::migrate::rdb::{Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, unreadable};
 use crate::cli::commands::migrate::redis_role;
@@ -107,6 +108,9 @@ pub fn follow<'a>(
     if let Some(warning) = &replica.loss {
         report.note(warning);
     }
+    if followed.is_ok() {
+        replica.warn_of_other_libraries();
+    }
     followed
 }
 
@@ -189,6 +193,20 @@ impl Replica<'_> {
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
         self.progress.position = self.stream.offset;
         Ok(())
+    }
+
+    /// Such a library is no difference: all databases share the libraries, so it may be another
+    /// application's. A failure to list them must not fail a complete copy.
+    fn warn_of_other_libraries(&self) {
+        for name in libraries::names(self.target.clerk).unwrap_or_default() {
+            if !self.libraries.contains(&name[..]) {
+                self.report.note(&format!(
+                    "warning: library {} exists only in raftkv. If an earlier import has left it, \
+                     remove it with FUNCTION DELETE",
+                    name.escape_ascii()
+                ));
+            }
+        }
     }
 
     /// Returns whether a clock has been set, or has drifted, since the last call.
