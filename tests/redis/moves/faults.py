@@ -167,7 +167,9 @@ def abandoned_import(move: Move) -> None:
     move.stop_writers()
     exit_code = move.running.exit_code()
     # The operator follows the advice on libraries, which the import cannot know to be its own.
-    for name in re.findall(rb"library (\w+) exists only in raftkv", move.running.log.read_bytes()):
+    names = re.findall(rb"library (\w+) exists only in raftkv", move.running.log.read_bytes())
+    assert b"left" in names, "the import does not warn of a library that the source lacks"
+    for name in names:
         move.cluster.leader()("FUNCTION", "DELETE", name.decode())
     move.judge(exit_code, Outcome.EITHER)
 

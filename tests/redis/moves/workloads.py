@@ -155,12 +155,16 @@ def expiry_during_new_copy(move: Move) -> None:
     """A second copy skips a key that has just expired, while raftkv has its former value."""
     move.set_up("--enable-debug-command", "yes")
     move.source("MSET", "brief", "old", "gone", 1)
+    move.source("HSET", "fields", "old", 1)
     move.source("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     move.start("--follow")
     move.write_until_ready()
     # The import looks for the deleted key after it has listed the file's keys, and before the load.
     point = move.cluster.relays[0].breakpoint = Breakpoint(rb"scanfrom", holds_reply=True)
     changes = [["SWAPDB", 0, 1]] * 2 + [["DEL", "gone"], ["SET", "brief", "new", "PX", 2000]]
+    if "hpexpire" in move.application.commands:
+        changes += [["DEL", "fields"], ["HSET", "fields", "new", 1]]
+        changes += [["HPEXPIRE", "fields", 2000, "FIELDS", 1, "new"]]
     move.source.pipeline([["MULTI"], *changes, ["EXEC"]])
     with move.held_at(point):
         move.stop_writers()

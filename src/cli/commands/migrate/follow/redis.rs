@@ -21,7 +21,6 @@ use super::replication::{self, Stream};
 use super::{
     Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Stop, Until, redis_comparison,
 };
-use crate::cli::commands::migrate::libraries;
 use crate::cli::commands::migrate::rdb::{Selection, unix_ms};
 use crate::cli::commands::migrate::redis::{Url, unreadable};
 use crate::cli::commands::migrate::redis_role;
@@ -31,9 +30,11 @@ use crate::cli::commands::migrate::sink::Report;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
+use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{self, file::Record};
 use crate::kv::redis::state::libraries::Library;
 use crate::resp::Value;
+use crate::resp::number::integer;
 
 /// How many [remarks](Replica::remark) are printed.
 const MAX_REMARKS: u64 = 20;
@@ -108,9 +109,6 @@ pub fn follow<'a>(
     if let Some(warning) = &replica.loss {
         report.note(warning);
     }
-    if followed.is_ok() {
-        replica.warn_of_other_libraries();
-    }
     followed
 }
 
@@ -126,11 +124,42 @@ fn download(url: &Url, interrupt: &Interrupt, report: &Report) -> Result<(File, 
 #[derive(Default)]
 struct Names {
     key_hashes: HashSet<u64>,
+    /// The hash and the deadline of each expiring key that was imported before.
+    deadlines: Vec<(u64, i64)>,
     libraries: BTreeSet<Bytes>,
 }
 
+/// Finds when the last element of a collection expires.
+struct LastDeadline(Option<i64>);
+
+impl LastDeadline {
+    /// `None` unless the value is a hash whose fields all have a TTL.
+    fn of_all_fields(&self) -> Option<i64> {
+        self.0.filter(|end_ms| *end_ms < i64::MAX)
+    }
+}
+
+impl rdb::Visitor for LastDeadline {
+    fn string(&mut self, _: Vec<u8>) -> Result<(), rdb::Error> {
+        Ok(())
+    }
+
+    fn row(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), rdb::Error> {
+        let end_ms = match (row_type, row) {
+            (RowType::Hash, [_, _, end]) => integer(end),
+            _ => None,
+        };
+        self.0 = self.0.max(Some(end_ms.unwrap_or(i64::MAX)));
+        Ok(())
+    }
+
+    fn omit(&mut self, _: &str) {}
+
+    fn refuse(&mut self, _: String) {}
+}
+
 impl Names {
-    fn read(mut file: &File, selection: Selection) -> Result<Self, rdb::Error> {
+    fn read(mut file: &File, selection: Selection, imported: &Keys) -> Result<Self, rdb::Error> {
         file.rewind().map_err(rdb::Error::Io)?;
         let mut file = rdb::file::File::open(BufReader::new(file))?;
         let mut names = Self::default();
@@ -142,10 +171,15 @@ impl Names {
                     name,
                     end_ms,
                 } => {
+                    let mut value = LastDeadline(None);
+                    file.value(&mut value)?;
                     if selection.database == Some(database) && end_ms.is_none_or(|it| it > now_ms) {
                         names.key_hashes.insert(hash(&name));
+                        let end_ms = end_ms.into_iter().chain(value.of_all_fields()).min();
+                        if let Some(end_ms) = end_ms.filter(|_| imported.owns(&name)) {
+                            names.deadlines.push((hash(&name), end_ms));
+                        }
                     }
-                    file.skip_value()?;
                 }
                 Record::Library(code) => {
                     names
@@ -170,7 +204,7 @@ impl Replica<'_> {
             database: Some(url.database.into()),
             clock_ahead_ms: self.clocks.source_ahead_ms,
         };
-        let names = Names::read(&file, selection).map_err(|error| {
+        let names = Names::read(&file, selection, &self.keys).map_err(|error| {
             let why = format!("its RDB file is unusable: {error}. Import without --follow");
             unreadable(url, &io::Error::other(why))
         })?;
@@ -191,6 +225,14 @@ impl Replica<'_> {
         self.target.delete(&gone)?;
         self.replace_libraries(names.libraries)?;
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
+        // The load skips a key that expires before its turn, which leaves its former value.
+        let now_ms = unix_ms() + selection.clock_ahead_ms;
+        let expired = names
+            .deadlines
+            .iter()
+            .filter(|(_, end_ms)| *end_ms <= now_ms);
+        self.target
+            .delete(&expired.map(|(key, _)| *key).collect())?;
         self.progress.position = self.stream.offset;
         Ok(())
     }
@@ -198,10 +240,10 @@ impl Replica<'_> {
     /// Such a library is no difference: all databases share the libraries, so it may be another
     /// application's. A failure to list them must not fail a complete copy.
     fn warn_of_other_libraries(&self) {
-        for name in libraries::names(self.target.clerk).unwrap_or_default() {
-            if !self.libraries.contains(&name[..]) {
-                self.report.note(&format!(
-                    "warning: library {} exists only in raftkv. If an earlier import has left it, \
+        for name in self.target.libraries().unwrap_or_default() {
+            if !self.libraries.contains(&name) {
+                self.report.note_once(&format!(
+                    "warning: library {} exists only in raftkv. If an abandoned import left it, \
                      remove it with FUNCTION DELETE",
                     name.escape_ascii()
                 ));
@@ -306,7 +348,9 @@ impl Source for Replica<'_> {
     }
 
     fn compare_rest(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
-        self.compare_at_switch(comparison)
+        self.compare_at_switch(comparison)?;
+        self.warn_of_other_libraries();
+        Ok(())
     }
 
     fn doubt(&mut self) -> Result<Option<String>, Stop> {

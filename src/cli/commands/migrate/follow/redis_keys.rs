@@ -31,7 +31,7 @@ pub enum Meanwhile {
 pub struct Keys {
     /// The source's keys. The import deletes no others.
     owned: HashSet<u64>,
-    /// The keys that the source may have written since they were first copied or found equal.
+    /// The keys that the source has written since they were copied or found equal.
     unverified: HashSet<u64>,
     /// Each waiting key, after the time at which it is due.
     queue: BTreeSet<(Instant, Bytes)>,
@@ -48,8 +48,7 @@ impl Keys {
     /// Starts over with the keys of a new copy. Returns the keys that were owned and are not now.
     pub fn replace(&mut self, owned: HashSet<u64>) -> HashSet<u64> {
         let mut former = mem::take(self).owned;
-        // The new copy skips a key that expires before its turn, which leaves the former value.
-        self.unverified = former.extract_if(|key| owned.contains(key)).collect();
+        former.retain(|key| !owned.contains(key));
         self.owned = owned;
         self.has_unknown_changes = true;
         former

@@ -95,6 +95,20 @@ impl Target<'_> {
         Err(Error::bad_answer(&reply, "TIME"))
     }
 
+    /// The names of the function libraries. Unlike their code, any user may read them.
+    pub(super) fn libraries(&self) -> Result<Vec<Bytes>, Error> {
+        let reply = self.run_one(vec!["listlibraries".into()])?;
+        let name = |library: &Value| match library {
+            Value::Map(fields) => word(&fields.first()?.1),
+            _ => None,
+        };
+        let names = match &reply {
+            Value::Array(all) => all.iter().map(name).collect(),
+            _ => None,
+        };
+        names.ok_or_else(|| Error::bad_answer(&reply, "FUNCTION LIST"))
+    }
+
     pub(super) fn scan(&self, from: &Bytes) -> Result<Page, Error> {
         let mut words = command("scanfrom", from);
         words.extend(["0", "count", "1000"].map(Bytes::from));
