@@ -45,7 +45,7 @@ const MAX_KNOWN_GOOD: usize = 4096;
 pub(in crate::client) struct KnownGood {
     /// The fingerprints of the scripts and expensive commands that have succeeded.
     succeeded: BTreeSet<u64>,
-    /// Whether that is assumed of all requests.
+    /// Whether the client assumes that every request is harmless, as an import does.
     pub is_trusting: bool,
 }
 
@@ -140,7 +140,8 @@ impl PoisonCheck {
         }
         let mut all = self.fingerprints.iter().flatten().flatten();
         self.is_confirming = if known_good.is_trusting {
-            // Behind a proxy, every attempt at a stopped server looks like its death.
+            // A proxy accepts and closes each connection to a stopped server. Counting that server
+            // twice would withdraw the request after a single crash.
             self.first_death.is_some_and(|first| first != server)
         } else {
             self.first_death.is_some()

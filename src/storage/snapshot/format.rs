@@ -272,7 +272,8 @@ impl Footer {
         Ok((footer, extension::at_start(padding).to_vec()))
     }
 
-    /// Converts a footer's block for a download. A damaged one must not get a valid checksum.
+    /// Lowers the footer's format, so that `kvcli` 0.5.0 accepts the download. Leaves a damaged
+    /// footer unchanged, because a new checksum would hide the damage.
     pub(super) fn for_client(bytes: Bytes) -> Bytes {
         let is_valid = block::unseal::<Self>(FOOTER_MAGIC, &bytes).is_ok();
         match is_valid && block::format_of(&bytes) == EXTENDED {

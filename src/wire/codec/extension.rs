@@ -1,4 +1,5 @@
-//! The frame of a state's extension: new fields in front of a state of an older format.
+//! Encodes and finds an extension: the fields that a new state version writes in front of a state
+//! of the older format.
 //!
 //! A snapshot's file keeps an extension apart from the rest of the state, so that older tools can
 //! read the rest. The frame is [`MAGIC`] and the length of the body (4 bytes, little-endian).
@@ -19,7 +20,8 @@ pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
     [&MAGIC[..], &(body.len() as u32).to_le_bytes(), body].concat()
 }
 
-/// The whole extension with which `bytes` begin, including its frame, or else no bytes.
+/// Returns the extension at the start of `bytes`, including its frame. Returns an empty slice if
+/// the extension is missing or incomplete.
 pub(crate) fn at_start(bytes: &[u8]) -> &[u8] {
     let body = (bytes.strip_prefix(&MAGIC)).and_then(|mut rest| read_body(&mut rest).ok());
     &bytes[..body.map_or(0, |body| HEADER + body.len())]

@@ -237,8 +237,9 @@ impl Replica<'_> {
         Ok(())
     }
 
-    /// Such a library is no difference: all databases share the libraries, so it may be another
-    /// application's. A failure to list them must not fail a complete copy.
+    /// Warns of each library that raftkv has and the source lacks. The import still succeeds,
+    /// because all databases share the libraries and another application may own this one. An
+    /// error in listing the libraries is ignored, so that a complete copy does not fail.
     fn warn_of_other_libraries(&self) {
         for name in self.target.libraries().unwrap_or_default() {
             if !self.libraries.contains(&name) {
