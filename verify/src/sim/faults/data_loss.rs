@@ -160,6 +160,7 @@ impl World {
         node.fail_next = None;
         node.damaged = false;
         node.admitted = false;
+        node.self_repaired = false;
         self.stats.wiped += 1;
         self.restart_later(n);
     }

@@ -5,6 +5,7 @@ use crate::sim::node::address;
 use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, TICK, World};
 use raftkv::raft::{Configuration, Member, MemberRole, NodeId};
+use raftkv::storage::welcomes_needed;
 
 impl World {
     /// Ends all faults except those of [`keep_lasting_faults`](Self::keep_lasting_faults), and
@@ -74,7 +75,11 @@ impl World {
             };
             self.must_progress = (0..self.plan.nodes).filter(first).collect();
             self.live_nodes = all.clone().collect();
+            let lacks_witnesses = self.lacks_witnesses();
             for n in all {
+                // `wipe` would otherwise count the same node's loss a second time.
+                let node = &mut self.nodes[n];
+                node.damaged |= lacks_witnesses && node.self_repaired;
                 if self.nodes[n].damaged || self.may_still_stop(n) {
                     self.wipe(n);
                 }
@@ -117,6 +122,19 @@ impl World {
                 self.begin_to_join(n);
             }
         }
+    }
+
+    /// Whether so many founders repaired themselves during bootstrap that the rest cannot admit a
+    /// late one. An operator must then give them empty directories.
+    fn lacks_witnesses(&self) -> bool {
+        let founders = &self.nodes[..self.plan.nodes];
+        let able = founders.iter().filter(|it| it.damaged || !it.self_repaired);
+        let has_late = founders
+            .iter()
+            .any(|it| it.has_original_directory && !it.admitted);
+        let is_founding = self.checks.members.newest().is_none();
+        // The late founder is among them, and cannot be its own witness.
+        is_founding && has_late && able.count() <= welcomes_needed(founders.len())
     }
 
     /// Whether a node has a damaged data directory and cannot repair itself, because it is unknown

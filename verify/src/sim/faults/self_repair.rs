@@ -284,6 +284,7 @@ impl World {
         self.lost.extend(former.map(|who| (who, durable)));
         node.promises = Promises::default();
         node.admitted = false;
+        node.self_repaired = true;
         node.damaged = false;
         node.at_risk = false;
         self.stats.self_repairs += 1;

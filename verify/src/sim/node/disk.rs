@@ -63,6 +63,7 @@ impl Node {
             at_risk: false,
             retired: false,
             admitted: false,
+            self_repaired: false,
             has_original_directory: true,
             tick: TICK,
             was_up: false,

@@ -104,6 +104,8 @@ pub(super) struct Node {
     pub retired: bool,
     /// Whether its witnesses have admitted its data directory.
     pub admitted: bool,
+    /// Whether self-repair made its data directory, which is then never a witness.
+    pub self_repaired: bool,
     /// Whether no directory of this node was ever lost.
     pub has_original_directory: bool,
     /// The length of one of its ticks, in virtual time.
