@@ -100,6 +100,8 @@ pub(super) struct Listed<'a> {
     pub time: Option<UnixMs>,
     /// `None` if the state machine is not the store.
     names: Option<&'a LogContext>,
+    /// Whether the entry that was read before has another term, or there is none.
+    starts_term: bool,
 }
 
 impl<'a> Log<'a> {
@@ -149,6 +151,7 @@ impl<'a> Log<'a> {
             ),
         };
         let (store, mut names, mut next) = (Kv::of_identity(machine), None, 0);
+        let mut term = 0;
         let visit = |entry: &Entry| {
             let (index, time_ms) = (entry.id.index, entry.time_ms);
             if std::mem::replace(&mut next, index + 1) != index {
@@ -166,7 +169,13 @@ impl<'a> Log<'a> {
             // The cluster's clock comes first, so that a time means the same entry on every node.
             let common = names.and_then(|it| it.unix_ms(At { index, time_ms }));
             let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
-            visit(Listed { entry, time, names })
+            let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
+            visit(Listed {
+                entry,
+                time,
+                names,
+                starts_term,
+            })
         };
         match self {
             Self::Node(_, reader, _) => reader.for_each(visit),
@@ -206,7 +215,8 @@ impl Listed<'_> {
         match (&self.entry.payload, self.names) {
             (Payload::Command(command), Some(_)) => describe::command(command),
             (Payload::Command(command), None) => format!("a command of {} bytes", command.len()),
-            (Payload::Empty, _) => "the start of a term".into(),
+            (Payload::Empty, _) if self.starts_term => "the start of a term".into(),
+            (Payload::Empty, _) => "an empty entry".into(),
             (Payload::Configuration(_), _) => "a change of the members".into(),
         }
     }

@@ -33,7 +33,8 @@ impl Entry {
 /// What an entry carries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
-    /// The no-op with which a new leader commits entries of earlier terms (paper 5.4.2).
+    /// The no-op with which a new leader commits entries of earlier terms (paper 5.4.2). A leader
+    /// may also log one later, to test its disk.
     Empty,
     /// A command of the state machine, opaque to consensus.
     Command(#[serde(with = "super::log::arena")] Bytes),

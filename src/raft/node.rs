@@ -214,6 +214,13 @@ impl Raft {
         }
     }
 
+    /// Appends an entry without a command, if this node leads and no transfer is in progress.
+    pub(crate) fn propose_no_op(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.propose_no_op(&mut self.common);
+        }
+    }
+
     /// Requests a linearizable read (ReadIndex). `id` is returned in [`Output::reads`].
     ///
     /// # Errors
@@ -264,6 +271,14 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => leader.transfer(&mut self.common, to),
             _ => None,
+        }
+    }
+
+    /// Makes the voter `to` campaign although it lacks entries. Even if it loses, its higher term
+    /// deposes this leader, so that the others can elect one.
+    pub(crate) fn transfer_now(&mut self, to: NodeId) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.transfer_now(&mut self.common, to);
         }
     }
 
@@ -357,6 +372,13 @@ impl Raft {
     pub(crate) fn needs_log_read(&self) -> bool {
         self.common.log.needs_read()
             || matches!(&self.role, Role::Leader(leader) if leader.needs_log_read(&self.common))
+    }
+
+    /// Whether a read of the log on disk is needed or in flight.
+    pub(crate) fn awaits_log_read(&self) -> bool {
+        self.common.log.needs_read()
+            || self.common.log.awaits_disk
+            || matches!(&self.role, Role::Leader(leader) if leader.awaits_log_read(&self.common))
     }
 
     /// Takes a request to read entries. Report its result to [`log_read`](Self::log_read).

@@ -238,8 +238,8 @@ impl Raft {
     /// have a working disk, or this node is not the leader.
     /// - *If the local disk is behind*, this node cannot persist a vote. The others must form a
     ///   live quorum that can write, which is impossible with two voters. A voter can write if it
-    ///   has acknowledged an entry that the local disk lacks. One that awaits a snapshot from that
-    ///   disk also counts, or the cluster could stall for as long as the disk does.
+    ///   has acknowledged an entry that the local disk lacks. One that awaits entries or a snapshot
+    ///   from that disk also counts, or the cluster could stall for as long as the disk does.
     /// - *If the local disk has the whole log*, this node can still vote, which takes no space. Any
     ///   voter with the whole log will do.
     ///
@@ -249,6 +249,16 @@ impl Raft {
             return None;
         };
         leader.successor_by_disk(&self.common, but)
+    }
+
+    /// The voter that should start an election if the local disk stalls before this leader's first
+    /// commit. After a restart, the entries that the followers lack may be on that disk alone, so
+    /// none can catch up. `None` after that commit, or unless the others form a quorum.
+    pub(crate) fn lagging_successor(&self) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        leader.lagging_successor(&self.common)
     }
 
     /// Chooses the target of a leadership transfer among `voters`. Prefers an active voter with few

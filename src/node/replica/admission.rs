@@ -37,6 +37,11 @@ pub(super) enum Admission {
 }
 
 impl<W> Replica<W> {
+    /// Whether clients' writes are held for memory or disk space, which a snapshot may be freeing.
+    pub(super) fn writes_may_await_snapshot(&self) -> bool {
+        self.resources.is_compacting() || self.snapshot_pressure() == Pressure::Critical
+    }
+
     /// The first rule that applies decides.
     pub(super) fn admission(&self, command: &Bytes, source: Source) -> Admission {
         let leads = self.raft.role() == RoleName::Leader;

@@ -3,12 +3,13 @@
 //! - *Full:* the node refuses commands, serves reads, and transfers leadership to a voter with the
 //!   whole log. Writes in flight still fit, because preallocation fails a segment early.
 //! - *Behind:* the others commit without the leader's disk, so its backlog needs a limit.
-//! - *Stalled:* the leader transfers leadership if the others have committed what it cannot write.
+//! - *Stalled:* the leader transfers leadership if the others have committed what it cannot write,
+//!   or if they wait for entries from its disk.
 //!
-//! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
-//! locally. So that leadership does not circle among bad disks, a node transfers at most once in
-//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. A transfer that fails is
-//! repeated, up to one attempt for each other voter.
+//! The core picks the successor, and the transfer writes nothing locally. So that leadership does
+//! not circle among bad disks, a node transfers at most once in [`COOLDOWN_MS`], and ignores
+//! `TimeoutNow` while its disk is bad. A transfer that fails is repeated, up to one attempt for
+//! each other voter.
 
 use std::fmt;
 
@@ -102,6 +103,8 @@ pub(crate) struct DiskHealth {
     state: DiskState,
     /// The age of the write in flight.
     write_ticks: u64,
+    /// How long this leader may have been waiting for a log read or a snapshot.
+    wait_ticks: u64,
     /// The bytes of the last write that was handed out, until it is durable.
     write_bytes: usize,
     /// The bytes of commands that were proposed since.
@@ -173,8 +176,10 @@ impl DiskHealth {
         !(matches!(message, Message::TimeoutNow) && self.trouble(raft).is_some())
     }
 
-    /// Advances one tick. Returns the voter to transfer leadership to, if any.
-    pub fn tick(&mut self, raft: &Raft) -> Option<NodeId> {
+    /// Advances one tick. A leader with a bad disk transfers leadership. `awaits_disk` tells
+    /// whether the node may be waiting for a log read or a snapshot.
+    pub fn tick(&mut self, raft: &mut Raft, awaits_disk: bool) {
+        self.probe(raft, awaits_disk);
         self.cooldown = self.cooldown.saturating_sub(1);
         if self.state.write.is_some() {
             self.write_ticks += 1;
@@ -183,12 +188,32 @@ impl DiskHealth {
                 self.notices.push(DiskNotice::Hangs { ms });
             }
         }
-        if raft.role() != RoleName::Leader {
-            return None;
+        let Some(why) = self.trouble(raft) else {
+            return;
+        };
+        let is_stalled = self.write_ticks >= self.stall_ticks(raft);
+        if is_stalled && let Some(to) = raft.lagging_successor() {
+            if self.hand_over(to, why, raft) {
+                raft.transfer_now(to);
+            }
+        } else if let Some(to) = raft.successor_by_disk(self.handed_to)
+            && self.hand_over(to, why, raft)
+        {
+            raft.transfer(Some(to));
         }
-        let why = self.trouble(raft)?;
-        let to = raft.successor_by_disk(self.handed_to)?;
-        self.hand_over(to, why, raft).then_some(to)
+    }
+
+    /// Logs a no-op during a long wait for the disk. Only a log write reveals a stall, and the wait
+    /// can keep clients from making one. The interval doubles, so that few entries are added.
+    fn probe(&mut self, raft: &mut Raft, awaits_disk: bool) {
+        let waits = awaits_disk && raft.role() == RoleName::Leader;
+        self.wait_ticks = if waits { self.wait_ticks + 1 } else { 0 };
+        let first = STALL_TIMEOUTS * u64::from(raft.election_ticks());
+        let is_due =
+            self.wait_ticks.is_multiple_of(first) && (self.wait_ticks / first).is_power_of_two();
+        if is_due && self.state.write.is_none() && !self.state.is_full {
+            raft.propose_no_op();
+        }
     }
 
     /// Whether to transfer leadership now, because only the reserve is left on the disk.

@@ -231,9 +231,11 @@ impl<W> Replica<W> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.raft.tick();
-        if let Some(to) = self.disk_health.tick(&self.raft) {
-            self.raft.transfer(Some(to));
-        }
+        let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
+        let previous = self.raft.last();
+        self.disk_health.tick(&mut self.raft, awaits_disk);
+        // A no-op that tests the disk must not discard the result of a running script.
+        self.note_commuted(previous, self.raft.last());
         let late = self.writes.expired(self.ticks).into_iter();
         let late = late.chain(self.reads.expired(self.ticks));
         let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));

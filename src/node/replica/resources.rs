@@ -187,7 +187,11 @@ impl MemberResources {
 
     /// Whether it is refused only until compaction ends.
     pub fn delays(&self, command: &[u8]) -> bool {
-        self.cluster_space == Space::Compacting && self.refuses(command)
+        self.is_compacting() && self.refuses(command)
+    }
+
+    pub fn is_compacting(&self) -> bool {
+        self.cluster_space == Space::Compacting
     }
 
     fn space(&self) -> Space {

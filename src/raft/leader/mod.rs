@@ -150,6 +150,13 @@ impl Leader {
         Ok(self.count(common, id))
     }
 
+    /// Appends a no-op, except during a transfer, whose target must have the whole log.
+    pub fn propose_no_op(&mut self, common: &mut Common) {
+        if self.transfer.is_none() {
+            self.append(common, Payload::Empty);
+        }
+    }
+
     /// Appends an entry that holds no command.
     pub(crate) fn append(&mut self, common: &mut Common, payload: Payload) -> EntryId {
         let id = common.append(payload);

@@ -121,6 +121,14 @@ impl Leader {
         self.progress.values().any(|it| needs_disk(common, it))
     }
 
+    /// Whether a follower waits for entries from disk, whether or not their read has begun.
+    pub(crate) fn awaits_log_read(&self, common: &Common) -> bool {
+        // `active` would not do here, because every quorum check clears it.
+        let responds = |it: &Progress| it.silent_ticks < common.config.election_ticks;
+        let mut followers = self.progress.values();
+        followers.any(|it| responds(it) && is_ready_for_disk(common, it))
+    }
+
     /// Takes the next read. The follower that is nearest to catching up comes first.
     pub(crate) fn take_log_read(&mut self, common: &Common) -> Option<LogRead> {
         let ready = self
@@ -227,11 +235,13 @@ fn has_room(common: &Common, progress: &Progress) -> bool {
 }
 
 fn needs_disk(common: &Common, progress: &Progress) -> bool {
+    is_ready_for_disk(common, progress) && progress.active && !progress.awaits_disk
+}
+
+/// Whether a follower has room for its next entries, and they are only on disk.
+fn is_ready_for_disk(common: &Common, progress: &Progress) -> bool {
     let on_disk = common.log.compacted() + 1..=common.log.base().index;
-    on_disk.contains(&progress.next())
-        && progress.active
-        && !progress.awaits_disk
-        && has_room(common, progress)
+    on_disk.contains(&progress.next()) && has_room(common, progress)
 }
 
 /// Sends a follower its next entries.

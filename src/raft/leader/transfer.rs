@@ -31,6 +31,19 @@ impl Leader {
         Some(to)
     }
 
+    /// Starts a transfer without waiting for `to` to catch up.
+    pub fn transfer_now(&mut self, common: &mut Common, to: NodeId) {
+        let Some(progress) = self.progress.get(&to) else {
+            return;
+        };
+        self.transfer = Some(Transfer {
+            to,
+            elapsed: 0,
+            timeout_now_sent: true,
+        });
+        common.send_request(receiver(to, progress), Message::TimeoutNow);
+    }
+
     pub fn best_successor(&self, voters: impl Iterator<Item = NodeId>) -> Option<NodeId> {
         voters.max_by_key(|id| {
             let progress = self.progress.get(id)?;
@@ -73,15 +86,8 @@ impl Leader {
         let least = if log.durable() == log.last().index {
             log.durable()
         } else {
-            let missing = log.durable() + 1;
-            let writes = |p: &Progress| {
-                let is_able = p.matched() >= missing || p.lacks_snapshot(log.base().index);
-                Index::from(is_able && p.silent_ticks < election_ticks)
-            };
-            let configuration = common.configuration();
-            let others = |member: &Member| self.reached(common, member, 0, writes) == 1;
-            let majority_writes = configuration.has_quorum(others);
-            majority_writes.then(|| log.committed().max(missing))?
+            let majority_writes = self.others_can_write(common);
+            majority_writes.then(|| log.committed().max(log.durable() + 1))?
         };
         let heard = |p: &Progress| {
             if p.silent_ticks < election_ticks {
@@ -103,5 +109,33 @@ impl Leader {
         };
         let best = able.max_by_key(rank);
         best.map(|voter| voter.id)
+    }
+
+    /// Implements [`Raft::lagging_successor`](crate::raft::Raft::lagging_successor).
+    pub fn lagging_successor(&self, common: &Common) -> Option<NodeId> {
+        if common.log.committed() >= self.first || !self.others_can_write(common) {
+            return None;
+        }
+        let voters = common.configuration().voters();
+        let able = voters.filter(|voter| self.can_write(common, voter));
+        let rank = |id: &NodeId| self.progress.get(id).map(Progress::successor_rank);
+        able.map(|voter| voter.id).max_by_key(rank)
+    }
+
+    /// Whether the voters that [can write](Self::can_write) form a quorum without this node.
+    fn others_can_write(&self, common: &Common) -> bool {
+        let configuration = common.configuration();
+        configuration.has_quorum(|voter| self.can_write(common, voter))
+    }
+
+    /// Whether another voter responds, and is ahead of the local disk or needs entries or a
+    /// snapshot from it. In the second case, its own disk is assumed to work.
+    fn can_write(&self, common: &Common, voter: &Member) -> bool {
+        let log = &common.log;
+        let writes = |p: &Progress| {
+            let is_able = p.matched() > log.durable() || p.lacks_snapshot(log.base().index);
+            Index::from(is_able && p.silent_ticks < common.config.election_ticks)
+        };
+        self.reached(common, voter, 0, writes) == 1
     }
 }

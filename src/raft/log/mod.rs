@@ -46,7 +46,7 @@ pub(crate) struct Log {
     pub on_disk: OnDisk,
     read_ahead: ReadAhead,
     /// Whether a read for the replay is in flight.
-    awaits_disk: bool,
+    pub awaits_disk: bool,
     /// Entries that were dropped from `entries`, for the caller to free.
     removed: Removed,
     /// The last index issued to the disk. Truncation lowers it.

@@ -1,40 +1,74 @@
-//! Three replicas whose disks do what the test says.
+//! Replicas whose disks do what the test says.
 
 use super::*;
 use crate::node::{ReadyFilter, Replica};
-use crate::raft::{Config, Configuration, Envelope, HardState, Write};
+use crate::raft::{Config, Configuration, EntryId, Envelope, HardState, Index, Payload};
 
 const SIZE: u64 = 3;
 
-struct Trio {
+struct Cluster {
     replicas: Vec<Replica<&'static str>>,
     /// The write that each replica has handed out, and that is not on its disk.
     writes: Vec<Option<Write>>,
     /// The nodes whose disks do nothing.
     hung: Vec<NodeId>,
     full: Vec<NodeId>,
+    /// The nodes that receive no messages.
+    down: Vec<NodeId>,
     notices: Vec<(NodeId, DiskNotice)>,
 }
 
-impl Trio {
-    fn new() -> Self {
+impl Cluster {
+    fn without_leader(size: u64, start: impl Fn(NodeId, Config) -> Raft) -> Self {
         let replica = |id| {
-            let config = Config::new(id, Configuration::of_voters(1..=SIZE), id);
-            let raft = Raft::new(config, HardState::default(), Vec::new());
-            Replica::new(raft, 10, None)
+            let config = Config::new(id, Configuration::of_voters(1..=size), id);
+            Replica::new(start(id, config), 10, None)
         };
-        let mut trio = Self {
-            replicas: (1..=SIZE).map(replica).collect(),
-            writes: vec![None; SIZE as usize],
+        Self {
+            replicas: (1..=size).map(replica).collect(),
+            writes: vec![None; size as usize],
             hung: Vec::new(),
             full: Vec::new(),
+            down: Vec::new(),
             notices: Vec::new(),
-        };
-        while trio.leader().is_none() {
-            trio.tick();
         }
-        trio.settle();
-        trio
+    }
+
+    /// Node 1 leads after a restart, with 20 entries that are only on its disk. The others have
+    /// the first `lengths` of them. No read of that disk returns.
+    fn restarted(lengths: &[Index]) -> Self {
+        let entry = |index| Entry {
+            id: EntryId { term: 1, index },
+            time_ms: 0,
+            payload: Payload::Empty,
+        };
+        let mut cluster = Self::without_leader(lengths.len() as u64 + 1, |id, config| {
+            let entries = match id {
+                1 => vec![entry(1), entry(20)],
+                _ => (1..=lengths[id as usize - 2]).map(entry).collect(),
+            };
+            let hard_state = HardState {
+                term: 1,
+                vote: None,
+            };
+            Raft::restore_abridged(config, hard_state, None, entries)
+        });
+        for _ in 0..cluster.stall_ticks() {
+            cluster.replica(1).tick();
+            cluster.settle();
+        }
+        assert_eq!(cluster.leader(), Some(1));
+        cluster
+    }
+
+    fn new() -> Self {
+        let start = |_, config| Raft::new(config, HardState::default(), Vec::new());
+        let mut cluster = Self::without_leader(SIZE, start);
+        while cluster.leader().is_none() {
+            cluster.tick();
+        }
+        cluster.settle();
+        cluster
     }
 
     fn replica(&mut self, id: NodeId) -> &mut Replica<&'static str> {
@@ -75,6 +109,7 @@ impl Trio {
             if messages.is_empty() && self.writes.iter().enumerate().all(at_rest) {
                 return;
             }
+            messages.retain(|message| !self.down.contains(&message.to));
             for message in messages {
                 self.replica(message.to).step(message);
             }
@@ -98,6 +133,19 @@ impl Trio {
         accepted.is_some()
     }
 
+    /// Lets the time pass that `count` writes need to count as stalled.
+    fn wait_stalls(&mut self, count: u64) {
+        (0..count * self.stall_ticks()).for_each(|_| self.tick());
+    }
+
+    fn assert_node_1_is_replaced(&mut self, case: impl fmt::Debug) {
+        let next = self.leader().expect("the others can elect one");
+        assert_ne!(next, 1, "it still leads: {case:?}");
+        assert!(self.put(next), "{case:?}");
+        let raft = self.replica(next).raft();
+        assert_eq!(raft.commit(), raft.last().index, "{case:?}");
+    }
+
     fn stall_ticks(&self) -> u64 {
         DiskHealth::default().stall_ticks(self.replicas[0].raft())
     }
@@ -105,143 +153,218 @@ impl Trio {
 
 #[test]
 fn a_leader_with_a_hung_disk_transfers_leadership_once_followers_are_ahead() {
-    let mut trio = Trio::new();
-    let first = trio.leader().expect("one leads");
-    trio.hung.push(first);
-    for _ in 0..2 * trio.stall_ticks() {
-        trio.tick();
+    let mut cluster = Cluster::new();
+    let first = cluster.leader().expect("one leads");
+    cluster.hung.push(first);
+    for _ in 0..2 * cluster.stall_ticks() {
+        cluster.tick();
     }
-    assert_eq!(trio.leader(), Some(first), "nothing is under way");
-    assert!(trio.put(first));
-    for _ in 1..trio.stall_ticks() {
-        trio.tick();
-        assert_eq!(trio.leader(), Some(first), "not so soon");
+    assert_eq!(cluster.leader(), Some(first), "nothing is under way");
+    assert!(cluster.put(first));
+    for _ in 1..cluster.stall_ticks() {
+        cluster.tick();
+        assert_eq!(cluster.leader(), Some(first), "not so soon");
     }
-    trio.tick();
-    let next = trio.leader().expect("the others can elect one");
+    cluster.tick();
+    let next = cluster.leader().expect("the others can elect one");
     assert_ne!(next, first);
-    let ms = trio.stall_ticks() * trio.replicas[0].raft().tick_ms();
+    let ms = cluster.stall_ticks() * cluster.replicas[0].raft().tick_ms();
     let why = DiskProblem::Hangs { ms };
     let hands_over = DiskNotice::HandsOver { to: next, why };
     assert_eq!(
-        trio.notices,
+        cluster.notices,
         [(first, DiskNotice::Hangs { ms }), (first, hands_over)]
     );
-    let said = trio.notices[1].1.to_string();
+    let said = cluster.notices[1].1.to_string();
     assert!(said.contains("has not returned for"), "{said}");
-    assert!(trio.put(next));
+    assert!(cluster.put(next));
 }
 
 #[test]
 fn a_leader_with_a_hung_disk_tries_each_voter_once_before_its_cooldown() {
     let attempts_if_declined_by = |count: usize| {
-        let mut trio = Trio::new();
-        let first = trio.leader().expect("one leads");
-        trio.hung.push(first);
-        assert!(trio.put(first));
+        let mut cluster = Cluster::new();
+        let first = cluster.leader().expect("one leads");
+        cluster.hung.push(first);
+        assert!(cluster.put(first));
         // Between equal voters, the higher id is tried first.
         let others = (1..=SIZE).rev().filter(|id| *id != first);
-        trio.full = others.take(count).collect();
-        for _ in 0..10 * trio.stall_ticks() {
-            trio.tick();
+        cluster.full = others.take(count).collect();
+        for _ in 0..10 * cluster.stall_ticks() {
+            cluster.tick();
         }
-        let notices = trio.notices.iter();
+        let notices = cluster.notices.iter();
         let attempts = notices.filter(|(_, it)| matches!(it, DiskNotice::HandsOver { .. }));
-        (attempts.count(), trio.leader() == Some(first))
+        (attempts.count(), cluster.leader() == Some(first))
     };
     assert_eq!(attempts_if_declined_by(1), (2, false), "it still leads");
     assert_eq!(attempts_if_declined_by(2), (2, true));
 }
 
 #[test]
-fn a_slow_disk_that_completes_its_writes_causes_no_transfer() {
-    let mut trio = Trio::new();
-    let leader = trio.leader().expect("one leads");
-    for _ in 0..5 {
-        trio.hung = vec![leader];
-        assert!(trio.put(leader));
-        // One tick comes before the disk is seen to have returned.
-        for _ in 2..trio.stall_ticks() {
-            trio.tick();
+fn a_restarted_leader_with_a_hung_disk_is_replaced_however_far_the_others_lag() {
+    for second in [0, 1, 10, 19, 20] {
+        for third in [0, 1, 10, 19, 20] {
+            for pending in ["write", "read in flight", "queued read"] {
+                let mut cluster = Cluster::restarted(&[second, third]);
+                cluster.hung.push(1);
+                match pending {
+                    "write" => assert!(cluster.put(1)),
+                    "read in flight" => while cluster.replica(1).take_log_read().is_some() {},
+                    _ => {}
+                }
+                cluster.wait_stalls(3);
+                cluster.assert_node_1_is_replaced((second, third, pending));
+            }
         }
-        trio.hung.clear();
-        trio.tick();
     }
-    assert_eq!(trio.leader(), Some(leader));
-    assert_eq!(trio.notices, []);
+}
+
+#[test]
+fn a_restarted_leader_with_a_hung_disk_is_replaced_although_its_best_follower_fails() {
+    for length in [15, 20] {
+        // A voter that is down costs no attempt.
+        for (fault, stalls) in [("down", 2), ("full", 6), ("hung", 6)] {
+            let mut cluster = Cluster::restarted(&[length, 10, 5, 0]);
+            cluster.hung.push(1);
+            assert!(cluster.put(1));
+            match fault {
+                "down" => cluster.down.push(2),
+                "full" => cluster.full.push(2),
+                _ => cluster.hung.push(2),
+            }
+            (1..stalls * cluster.stall_ticks()).for_each(|_| cluster.tick());
+            cluster.assert_node_1_is_replaced((length, fault));
+        }
+    }
+}
+
+#[test]
+fn a_lagging_voter_does_not_campaign_without_a_quorum() {
+    let mut cluster = Cluster::restarted(&[10, 10]);
+    (cluster.hung, cluster.down) = (vec![1], vec![3]);
+    cluster.wait_stalls(6);
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+#[test]
+fn followers_may_catch_up_from_a_disk_that_is_full_and_slow() {
+    let mut cluster = Cluster::restarted(&[10, 10]);
+    (cluster.hung, cluster.full) = (vec![1], vec![1]);
+    assert!(cluster.put(1));
+    let last = cluster.replica(1).raft().last();
+    (2..cluster.stall_ticks()).for_each(|_| cluster.tick());
+    cluster.hung.clear();
+    cluster.wait_stalls(6);
+    assert_eq!(cluster.leader(), Some(1));
+    assert_eq!(cluster.replica(1).raft().last(), last);
+}
+
+#[test]
+fn a_long_wait_for_a_working_disk_adds_few_entries_and_idleness_adds_none() {
+    for (mut cluster, added) in [(Cluster::restarted(&[10, 10]), 6), (Cluster::new(), 0)] {
+        let before = cluster.replica(1).raft().last();
+        cluster.wait_stalls(40);
+        let after = cluster.replica(1).raft().last();
+        assert_eq!(
+            (after.term, after.index),
+            (before.term, before.index + added)
+        );
+    }
+}
+
+#[test]
+fn a_slow_disk_that_completes_its_writes_causes_no_transfer() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader().expect("one leads");
+    for _ in 0..5 {
+        cluster.hung = vec![leader];
+        assert!(cluster.put(leader));
+        // One tick comes before the disk is seen to have returned.
+        for _ in 2..cluster.stall_ticks() {
+            cluster.tick();
+        }
+        cluster.hung.clear();
+        cluster.tick();
+    }
+    assert_eq!(cluster.leader(), Some(leader));
+    assert_eq!(cluster.notices, []);
 }
 
 #[test]
 fn a_leader_with_a_hung_disk_stays_if_no_majority_can_write_without_it() {
-    let mut trio = Trio::new();
-    let leader = trio.leader().expect("one leads");
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader().expect("one leads");
     let other = leader % SIZE + 1;
-    trio.hung = vec![leader, other];
-    assert!(trio.put(leader));
-    for _ in 0..3 * trio.stall_ticks() {
-        trio.tick();
+    cluster.hung = vec![leader, other];
+    assert!(cluster.put(leader));
+    for _ in 0..3 * cluster.stall_ticks() {
+        cluster.tick();
     }
-    assert_eq!(trio.leader(), Some(leader));
+    assert_eq!(cluster.leader(), Some(leader));
     // As soon as the other one writes, it can take over.
-    trio.hung = vec![leader];
+    cluster.hung = vec![leader];
     for _ in 0..2 {
-        trio.tick();
+        cluster.tick();
     }
-    assert_ne!(trio.leader(), Some(leader));
+    assert_ne!(cluster.leader(), Some(leader));
 }
 
 #[test]
 fn with_all_disks_full_each_voter_is_tried_once_per_minute() {
-    let mut trio = Trio::new();
-    let leader = trio.leader().expect("one leads");
-    trio.full = vec![1, 2, 3];
-    trio.tick();
-    assert!(!trio.put(leader), "there is no space");
-    let ticks = COOLDOWN_MS / trio.replicas[0].raft().tick_ms();
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader().expect("one leads");
+    cluster.full = vec![1, 2, 3];
+    cluster.tick();
+    assert!(!cluster.put(leader), "there is no space");
+    let ticks = COOLDOWN_MS / cluster.replicas[0].raft().tick_ms();
     for _ in 0..2 * ticks - 10 {
-        trio.tick();
+        cluster.tick();
     }
     assert_eq!(
-        trio.leader(),
+        cluster.leader(),
         Some(leader),
         "nobody without space campaigns"
     );
     let hands_over =
         |(_, notice): &&(NodeId, DiskNotice)| matches!(notice, DiskNotice::HandsOver { .. });
-    let tried: Vec<_> = trio.notices.iter().filter(hands_over).collect();
+    let tried: Vec<_> = cluster.notices.iter().filter(hands_over).collect();
     assert_eq!(tried.len(), 4, "{tried:?}");
     assert_ne!(tried[0], tried[1], "it is not the same one twice");
     // One of them has space again.
     let other = leader % SIZE + 1;
-    trio.full.retain(|id| *id != other);
+    cluster.full.retain(|id| *id != other);
     for _ in 0..2 * ticks {
-        trio.tick();
+        cluster.tick();
     }
-    assert_eq!(trio.leader(), Some(other));
-    assert!(trio.put(other));
+    assert_eq!(cluster.leader(), Some(other));
+    assert!(cluster.put(other));
 }
 
 #[test]
 fn commands_wait_while_the_leaders_disk_is_behind_and_a_large_write_is_no_stall() {
-    let mut trio = Trio::new();
-    let leader = trio.leader().unwrap();
-    let before = trio.replica(leader).raft().last().index;
-    let logged = |trio: &mut Trio| trio.replica(leader).raft().commit() - before;
-    trio.hung.push(leader);
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader().unwrap();
+    let before = cluster.replica(leader).raft().last().index;
+    let logged = |cluster: &mut Cluster| cluster.replica(leader).raft().commit() - before;
+    cluster.hung.push(leader);
     let command = bytes::Bytes::from(vec![0; 8 << 20]);
     for _ in 0..6 {
-        (trio.replica(leader)).submit_or_hold(command.clone(), 1000, "put");
-        trio.settle();
+        (cluster.replica(leader)).submit_or_hold(command.clone(), 1000, "put");
+        cluster.settle();
     }
-    assert_eq!(logged(&mut trio), 2, "the backlog has no limit");
-    (trio.replica(leader)).submit_or_hold(command, 1000, "one too many");
-    let ended = trio.replica(leader).output(ReadyFilter::NOTHING).ended;
+    assert_eq!(logged(&mut cluster), 2, "the backlog has no limit");
+    (cluster.replica(leader)).submit_or_hold(command, 1000, "one too many");
+    let ended = cluster.replica(leader).output(ReadyFilter::NOTHING).ended;
     assert_eq!(ended, [("one too many", crate::node::End::Busy)]);
 
     // One and a half times as long as a small write may take.
-    (0..150).for_each(|_| trio.tick());
-    assert_eq!((trio.leader(), &trio.notices[..]), (Some(leader), &[][..]));
-    trio.hung.clear();
-    trio.settle();
-    assert_eq!(logged(&mut trio), 6);
+    (0..150).for_each(|_| cluster.tick());
+    assert_eq!(
+        (cluster.leader(), &cluster.notices[..]),
+        (Some(leader), &[][..])
+    );
+    cluster.hung.clear();
+    cluster.settle();
+    assert_eq!(logged(&mut cluster), 6);
 }

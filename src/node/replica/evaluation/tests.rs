@@ -1,6 +1,7 @@
 use super::*;
 use crate::node::replica::apply_batch::ApplyBudget;
 use crate::node::replica::output::ReadyFilter;
+use crate::node::replica::resources::Space;
 use crate::raft::{Config, Configuration, Envelope, HardState, Message, Raft};
 use crate::users::{Principal, UserId};
 
@@ -134,6 +135,20 @@ fn a_long_round_admits_renewals_and_then_logs_only_its_first_result() {
             "the order in the log"
         );
     }
+}
+
+#[test]
+fn a_test_of_the_disk_does_not_discard_a_running_script() {
+    let mut replica = leader();
+    submit(&mut replica, GUEST, "script");
+    let round = begin(&mut replica).unwrap();
+    replica.note_space(Space::Compacting);
+    pass(&mut replica, SECOND * 3 / 2);
+    assert_eq!(replica.raft().last().index, round.last.index + 1);
+    replica.note_space(Space::Enough);
+    replica.tick();
+    finish(&mut replica, &round, SECOND);
+    assert_eq!(replica.raft().last().index, round.last.index + 2);
 }
 
 #[test]

@@ -283,6 +283,26 @@ fn writes_wait_while_a_snapshot_retains_too_much_memory() {
 }
 
 #[test]
+fn a_leader_tests_its_disk_with_a_write_while_clients_wait_for_a_snapshot() {
+    for (space, percent, added) in [
+        (Space::Enough, 70, 0),
+        (Space::Enough, 93, 1),
+        (Space::Compacting, 70, 1),
+    ] {
+        let mut leader = Leader::new();
+        leader.begin_snapshot();
+        leader.replica.note_space(space);
+        leader.grows_to(percent);
+        let before = leader.replica.raft().last().index;
+        for _ in 0..5 * leader.replica.raft().election_ticks() {
+            leader.is_told(2, space, 8);
+        }
+        let after = leader.replica.raft().last().index;
+        assert_eq!(after - before, added, "{space:?} at {percent} %");
+    }
+}
+
+#[test]
 fn writes_keep_pace_with_a_snapshot_by_their_memory_however_long_the_log_is() {
     let mut leader = Leader::new();
     leader.replica.note_resources(Some(Resources {
