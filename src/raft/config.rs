@@ -38,7 +38,7 @@ pub struct Config {
     pub max_inflight_bytes: usize,
     /// The limit on unacknowledged appends per follower.
     pub max_inflight_messages: usize,
-    /// The limit on the leader's uncommitted entry bytes; further proposals are refused.
+    /// The leader refuses proposals while its uncommitted entries have more bytes than this.
     pub max_uncommitted_bytes: usize,
     /// Bytes of entries to retain in memory after a snapshot, for slightly lagging followers.
     pub trailing_bytes: usize,

@@ -139,11 +139,9 @@ impl Leader {
         if self.transfer.is_some() {
             return Err(ProposeError::Busy);
         }
-        // Bound the log of a leader without a quorum. An oversized command is accepted when nothing
-        // else is uncommitted, or it would never be.
-        let full = self.uncommitted_bytes > 0
-            && self.uncommitted_bytes + command.len() > common.config.max_uncommitted_bytes;
-        if full {
+        // Bound the log of a leader without a quorum. The command's own size is ignored, because
+        // small commands could otherwise keep taking the room that a large one needs.
+        if self.uncommitted_bytes > common.config.max_uncommitted_bytes {
             return Err(ProposeError::Busy);
         }
         let id = common.append_at(Payload::Command(arena::repack(command)), time_ms);

@@ -85,3 +85,18 @@ fn each_entry_is_sent_immediately_until_the_window_is_full() {
         cluster.executed(follower) == ["a", "b", "c", "d", "e"]
     });
 }
+
+#[test]
+fn the_limit_on_uncommitted_bytes_treats_small_and_large_commands_alike() {
+    for pending in [1, 500, 900, 1001, 5000] {
+        for size in [1, 600, 5000] {
+            let mut cluster = Cluster::with(3, |config| config.max_uncommitted_bytes = 1000);
+            let leader = cluster.elect();
+            cluster.settle();
+            let raft = cluster.node(leader);
+            raft.propose(vec![0; pending].into()).unwrap();
+            let is_accepted = raft.propose(vec![0; size].into()).is_ok();
+            assert_eq!(is_accepted, pending < 1000, "{size} bytes after {pending}");
+        }
+    }
+}

@@ -196,7 +196,8 @@ fn proposals_are_refused_by_followers_and_beyond_the_uncommitted_limit() {
     let mut raft = established(&[], 0);
     let large = vec![0; 40 << 20];
     assert!(raft.propose(large.clone().into()).is_ok());
-    assert_eq!(raft.propose(large.clone().into()), Err(ProposeError::Busy));
+    assert!(raft.propose(large.clone().into()).is_ok());
+    assert_eq!(raft.propose("a".into()), Err(ProposeError::Busy));
     sync(&mut raft);
     give(&mut raft, 2, 2, accepted(2));
     assert!(raft.propose(large.into()).is_ok(), "there is room again");
