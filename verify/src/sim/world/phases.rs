@@ -55,7 +55,7 @@ impl World {
     /// Stops the workload, waits for the cluster to converge, and checks the clients' history.
     pub(crate) fn until_settled(&mut self) -> Result<(), Failure> {
         self.closing = true;
-        let limit = CONVERGENCE_LIMIT + self.replay_time();
+        let limit = CONVERGENCE_LIMIT + self.replay_time() + self.log_read_time();
         self.until(limit, "convergence", Self::has_settled)?;
         let caught_up = self.live_nodes.iter().find(|n| self.has_caught_up(**n));
         let node = &self.nodes[*caught_up.expect("a quorum has caught up")];
@@ -76,6 +76,20 @@ impl World {
         }
         let round_trip = 2 * (network.min_delay + network.mean_delay);
         self.checks.last().index * (round_trip + plan.sync)
+    }
+
+    /// The time that the leader needs to read what the live nodes lack, in plans that read one
+    /// entry at a time. Its disk serves one read after another, however many appends are in flight.
+    fn log_read_time(&self) -> Time {
+        if self.plan.max_append_bytes > 1 {
+            return 0;
+        }
+        let lacks = |n: &usize| {
+            let running = self.nodes[*n].running.as_ref();
+            let has = running.map_or(0, |it| it.shared.with_raft(Raft::last).index);
+            self.checks.last().index.saturating_sub(has)
+        };
+        self.live_nodes.iter().map(lacks).sum::<u64>() * self.plan.sync
     }
 
     /// Whether a client may begin another operation.

@@ -63,7 +63,7 @@ fn limit_memory(plan: &mut Plan, random: &mut Random) {
     plan.capacity.memory = memory;
 }
 
-/// As in production, the reserve for the log is four times what may be uncommitted.
+/// As in production, the reserve for the log is four times the limit on uncommitted bytes.
 fn limit_disks(plan: &mut Plan, random: &mut Random) {
     let bytes = random.between(12, 16) * MIB;
     plan.capacity.disk_bytes = Some(bytes);
