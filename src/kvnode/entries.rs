@@ -100,7 +100,7 @@ pub(super) struct Listed<'a> {
     pub time: Option<UnixMs>,
     /// `None` if the state machine is not the store.
     names: Option<&'a LogContext>,
-    /// Whether the entry that was read before has another term, or there is none.
+    /// Whether this is the first listed entry of its term. A later no-op marks no election.
     starts_term: bool,
 }
 

@@ -37,7 +37,8 @@ pub(super) enum Admission {
 }
 
 impl<W> Replica<W> {
-    /// Whether clients' writes are held for memory or disk space, which a snapshot may be freeing.
+    /// Whether the leader holds clients' writes until memory or disk space is freed. That may
+    /// need a snapshot, which never ends if the disk hangs.
     pub(super) fn writes_may_await_snapshot(&self) -> bool {
         self.resources.is_compacting() || self.snapshot_pressure() == Pressure::Critical
     }

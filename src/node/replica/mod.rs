@@ -234,7 +234,7 @@ impl<W> Replica<W> {
         let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
         let previous = self.raft.last();
         self.disk_health.tick(&mut self.raft, awaits_disk);
-        // A no-op that tests the disk must not discard the result of a running script.
+        // The tick may log a no-op, which would make a running script's result look stale.
         self.note_commuted(previous, self.raft.last());
         let late = self.writes.expired(self.ticks).into_iter();
         let late = late.chain(self.reads.expired(self.ticks));

@@ -121,7 +121,8 @@ impl Leader {
         self.progress.values().any(|it| needs_disk(common, it))
     }
 
-    /// Whether a follower waits for entries from disk, whether or not their read has begun.
+    /// Whether a follower waits for entries from the leader's disk. A queued read counts too,
+    /// because a hung disk may block the I/O thread before that read begins.
     pub(crate) fn awaits_log_read(&self, common: &Common) -> bool {
         // `active` would not do here, because every quorum check clears it.
         let responds = |it: &Progress| it.silent_ticks < common.config.election_ticks;
