@@ -450,6 +450,7 @@ impl Raft {
     /// not installed, because this node has committed as much or is no longer a follower.
     ///
     /// A snapshot holds only committed state, so it may be installed after the term has changed.
+    /// It is acknowledged once the log on disk reaches it, which may take a write without entries.
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
         self.common.snapshots.reported();
         let meta = snapshot.meta.clone();
@@ -470,8 +471,7 @@ impl Raft {
             self.common.time.follow_entry(last_ms);
             self.common.snapshots.to_install = Some(meta);
         }
-        // The acknowledgement is true in either case: the log up to `index` is covered by a durable
-        // snapshot, or committed.
+        // In either case, the log is committed up to `index`, so it matches the leader's.
         if let Some(leader) = leader {
             self.common.acknowledge(leader, index);
         }

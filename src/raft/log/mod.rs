@@ -362,6 +362,9 @@ impl Log {
 
     /// Replaces the log prefix with a snapshot beyond the commit index. The suffix is retained if
     /// the log `fits`: it contains the snapshot's last entry (paper figure 13, steps 6 and 7).
+    ///
+    /// The snapshot's entries count as durable only once the log on disk reaches them. Until then,
+    /// a node that cannot read the snapshot would restart without them, and not notice.
     pub fn install(&mut self, meta: &SnapshotMeta, fits: bool) {
         let last = meta.last;
         assert!(last.index > self.committed, "a snapshot of the past");
@@ -379,7 +382,7 @@ impl Log {
             for (_, covers) in &mut self.in_flight {
                 *covers = 0;
             }
-            self.durable = last.index;
+            self.durable = self.durable.min(self.committed);
         }
         if fits && last.index < self.base.index {
             // The replay continues after the snapshot.
@@ -391,8 +394,6 @@ impl Log {
         self.base_time_ms = meta.time_ms;
         self.removed.add(self.read_ahead.split_off(0));
         self.configurations.installed(meta, fits);
-        // The snapshot is durable, and with it the log up to `last`.
-        self.durable = self.durable.max(last.index);
         self.issued = self.issued.max(last.index);
         self.committed = last.index;
         self.applying = last.index;

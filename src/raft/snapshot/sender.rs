@@ -9,7 +9,7 @@
 //! stores it and reports `received + 1`, they were lost, and the sender repeats them.
 //!
 //! One byte must always be left to probe with: `received < size`. The follower therefore replies to
-//! the last chunk with `Accepted` once it has installed the snapshot, or with offset 0 if
+//! the last chunk with `Accepted` once its log on disk reaches the snapshot, or with offset 0 if
 //! verification fails.
 
 use std::ops::Range;

@@ -4,7 +4,7 @@ use super::harness::{
     Cluster, EXECUTION, PARTS, SNAPSHOT_BYTES, take_entries, take_messages, take_write,
 };
 use crate::raft::{
-    Capacity, Config, EntryId, Envelope, Message, NodeId, SnapshotMeta, StoredSnapshot,
+    Capacity, Config, EntryId, Envelope, Message, NodeId, Raft, SnapshotMeta, StoredSnapshot,
 };
 
 /// Three nodes that keep nothing of the log that a snapshot covers, and send small parts.
@@ -117,6 +117,7 @@ fn an_outdated_snapshot_is_refused_before_its_data_is_stored() {
     let (leader, _) = fall_behind(&mut cluster);
     cluster.heal();
     cluster.until("all have it", |c| all_have(c, &["a", "b", "c", "d"]));
+    cluster.settle();
     let leader_term = cluster.node(leader).term();
     let follower = (1..=3).find(|id| *id != leader).expect("two followers");
     let snapshot = cluster.node(leader).newest_snapshot().cloned();
@@ -308,6 +309,68 @@ fn a_log_that_contradicts_the_snapshot_is_reset_on_disk_too() {
     let write = take_write(raft).expect("the disk has to know");
     assert_eq!((write.restart, write.entries.len()), (Some(last), 0));
     assert_eq!(raft.last(), last);
+}
+
+/// The follower's log ends before, at or after the snapshot, matches it or not, and is in memory,
+/// being written or durable.
+#[test]
+fn a_snapshot_is_acknowledged_once_the_log_on_disk_reaches_it() {
+    for case in 0..90 {
+        let (synced, length, newer_term, stage) = (case / 30, case % 5, case % 2, case % 3);
+        let mut cluster = cluster();
+        let (leader, behind) = fall_behind(&mut cluster);
+        let snapshot = cluster.node(leader).newest_snapshot().cloned();
+        let mut snapshot = snapshot.expect("it was taken");
+        snapshot.meta.last.term += newer_term;
+        let (raft, last) = (cluster.node(behind), snapshot.meta.last);
+        let prev = raft.last();
+        let entry = |index| crate::raft::Entry {
+            id: EntryId { index, ..prev },
+            time_ms: u64::MAX,
+            payload: crate::raft::Payload::Empty,
+        };
+        let append = |length| Envelope {
+            from: leader,
+            from_folder: leader.into(),
+            to: behind,
+            to_folder: Some(behind.into()),
+            term: last.term,
+            message: Message::Append {
+                prev,
+                entries: (prev.index + 1..=prev.index + length).map(entry).collect(),
+                commit: 0,
+            },
+        };
+        let sync = |raft: &mut Raft| take_write(raft).map(|write| raft.durable(write.id));
+        raft.step(append(synced));
+        sync(raft);
+        raft.step(append(length));
+        let in_flight = (stage == 1).then(|| take_write(raft)).flatten();
+        if stage == 2 {
+            sync(raft);
+        }
+        take_messages(raft);
+        let fits = raft.term_at(last.index) == Some(last.term);
+        let acknowledges = |raft: &mut Raft| {
+            let is_ack = |it: &Envelope| match it.message {
+                Message::Accepted { matched } => matched >= last.index,
+                _ => false,
+            };
+            take_messages(raft).iter().any(is_ack)
+        };
+
+        assert!(raft.install(snapshot));
+        let case = format!("{synced} then {length} entries, fits: {fits}, stage {stage}");
+        let is_on_disk = fits && stage == 2;
+        assert_eq!(acknowledges(raft), is_on_disk, "before the sync: {case}");
+        if let Some(write) = in_flight {
+            raft.durable(write.id);
+            assert_eq!(raft.durable_index() >= last.index, fits, "{case}");
+        }
+        sync(raft);
+        assert_eq!(acknowledges(raft), !is_on_disk, "after the sync: {case}");
+        assert_eq!(raft.durable_index(), raft.last().index, "{case}");
+    }
 }
 
 #[test]

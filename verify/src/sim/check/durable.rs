@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Promises;
 use crate::sim::Failure;
-use raftkv::raft::{Entry, EntryId, HardState, Index, Write};
+use raftkv::raft::{Entry, EntryId, Envelope, HardState, Index, Message, Raft, Write};
 use raftkv::storage::Recovered;
 
 /// Everything that a node has reported durable, and the write that was in flight.
@@ -118,6 +118,23 @@ impl Durable {
         covered || self.base.index > id.index || self.id_at(id.index) == Some(id)
     }
 
+    /// Checks an outgoing message. A snapshot alone cannot back an acknowledgement: if it is
+    /// damaged, only the log shows that entries are missing.
+    pub fn check_acknowledgement(&self, envelope: &Envelope, raft: &Raft) -> Result<(), Failure> {
+        let Message::Accepted { matched } = envelope.message else {
+            return Ok(());
+        };
+        let (node, last) = (envelope.from, self.last());
+        let both = self.id_at(matched).zip(raft.term_at(matched));
+        let is_stored = matched <= last.index && both.is_none_or(|(id, term)| id.term == term);
+        // The leader of a later term may have replaced the entry since.
+        if is_stored || envelope.term < raft.term() {
+            return Ok(());
+        }
+        let detail = format!("node {node} acknowledges {matched}; its log on disk ends at {last}");
+        Err(Failure::new("acknowledgements wait for the log", detail))
+    }
+
     /// The entry at an index, if it is on the disk.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         let place = index.checked_sub(self.base.index + 1)?;
@@ -192,7 +209,7 @@ impl Durable {
                 Damage::Fatal
             };
         }
-        // Entries acknowledged through the snapshot must also be in the log.
+        // The snapshot's entries must also be in the log.
         let lacks_nothing = self.id_at(last.index) == Some(last);
         if self.cut <= newest.index && lacks_nothing {
             Damage::Harmless

@@ -501,9 +501,10 @@ impl World {
             let node = &mut self.nodes[n];
             let running = node.running.as_ref().expect("the node is running");
             let (promises, checks) = (&mut node.promises, &mut self.checks);
-            running
-                .shared
-                .with_raft(|raft| promises.note(&envelope, raft, checks));
+            running.shared.with_raft(|raft| {
+                promises.note(&envelope, raft, checks);
+                node.durable.check_acknowledgement(&envelope, raft)
+            })?;
             checks.members.record_message(&envelope);
             self.check_part(n, &envelope)?;
             self.send_message(n, envelope);
