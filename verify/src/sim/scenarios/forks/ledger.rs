@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raftkv::kv::{Kv, Reply, Revision, SessionId};
 use raftkv::machine::{At, StateMachine};
-use raftkv::raft::Index;
+use raftkv::raft::{Index, Payload, Raft};
 use raftkv::users::Principal;
 
 use crate::sim::client::history::number_of;
@@ -107,6 +107,25 @@ impl Ledger {
             a == Position::default() || self.histories[b.history].parent == Some(a)
         };
         a.history == b.history || precedes(a, b) || precedes(b, a)
+    }
+
+    /// The states that a replica at `from` may have served since `time`. A restored replica is at
+    /// its backup's position until it applies a command, but has left that history. Its log then
+    /// shows which history it has joined, if any has begun.
+    pub fn states_of_replica(&self, from: Position, cut: Cut, raft: &Raft, time: Time) -> Vec<&Kv> {
+        if self.state(from).last().index > cut.index {
+            return self.histories[from.history].states_since(time).collect();
+        }
+        let is_logged = |step: &Step| {
+            let entry = raft.entry(step.at.index);
+            entry.is_some_and(|it| it.payload == Payload::Command(step.command.clone()))
+        };
+        let is_joined =
+            |it: &&History| it.parent == Some(from) && it.steps.first().is_some_and(is_logged);
+        match self.histories.iter().find(is_joined) {
+            Some(history) => history.states_since(time).collect(),
+            None => vec![self.state(from)],
+        }
     }
 
     /// Records that a replica at `from` applies a command, and returns its next position.

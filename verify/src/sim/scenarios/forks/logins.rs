@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftkv::kv::Query;
 use raftkv::machine::StateMachine;
 use raftkv::node::steps::{ConfirmTimeout, LeaderRead, Stale};
-use raftkv::users::{ConnectionIdentity, User, Users};
+use raftkv::users::{ConnectionIdentity, User};
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::handshake::Login;
 
@@ -62,9 +62,7 @@ impl Site {
             password: user.password,
             opened: self.now,
         };
-        if !self.was_allowed(position(&shared), self.now, |users| {
-            connection.proves(users.named(USER))
-        }) {
+        if !self.was_valid(n, &connection) {
             self.count("revoked password at a stale node");
         }
         let decided = self.process(n).logins.decided.clone();
@@ -126,6 +124,16 @@ impl Site {
         self.process_output(to.client)
     }
 
+    fn was_valid(&self, n: usize, connection: &Connection) -> bool {
+        let shared = self.servers[n].shared().expect("the node runs");
+        let (from, cut) = (position(&shared), self.servers[n].cut);
+        shared.with_raft(|raft| {
+            let ledger = self.ledger.lock();
+            let states = ledger.states_of_replica(from, cut, raft, connection.opened);
+            (states.iter()).any(|state| connection.proves(state.users().named(USER)))
+        })
+    }
+
     /// A login succeeds only with a password that was valid at some moment since it was sent.
     pub(super) fn check_logins(&mut self, n: usize) -> Result<(), Failure> {
         let decided = std::mem::take(&mut *self.process(n).logins.decided.lock());
@@ -141,7 +149,6 @@ impl Site {
                 }
                 Decision::Authorized(who) => who,
             };
-            let is_valid = |users: &Users| connection.proves(users.named(USER));
             match who {
                 None => self.count("login refused"),
                 Some(who) if who.is_provisional() => {
@@ -151,7 +158,7 @@ impl Site {
                         Event::UseLogin(n, self.servers[n].incarnation, connection, who),
                     );
                 }
-                Some(_) if self.was_allowed(position(&shared), connection.opened, is_valid) => {
+                Some(_) if self.was_valid(n, &connection) => {
                     self.count("login");
                     if self.process(n).runs_slow_command {
                         self.count("login during a slow command");

@@ -79,12 +79,7 @@ impl Site {
     }
 
     /// Whether the users of a history allowed something at any moment since a request was sent.
-    pub(super) fn was_allowed(
-        &self,
-        at: Position,
-        since: Time,
-        allows: impl Fn(&Users) -> bool,
-    ) -> bool {
+    fn was_allowed(&self, at: Position, since: Time, allows: impl Fn(&Users) -> bool) -> bool {
         let ledger = self.ledger.lock();
         ledger.histories[at.history]
             .states_since(since)
