@@ -10,7 +10,7 @@ use crate::sim::node::address;
 use crate::sim::node::disk::data_directory;
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
-use raftkv::raft::{Configuration, Member, MemberId, MemberRole, NodeId};
+use raftkv::raft::{Configuration, Member, MemberId, MemberRole, NodeId, Raft};
 use raftkv::storage::SimDisk;
 
 impl World {
@@ -107,7 +107,18 @@ impl World {
     /// of the founders that have answered it, so none of these may have been lost.
     pub(crate) fn may_log_founders(&self, n: usize) -> bool {
         let at_risk = self.nodes.iter().any(|node| node.at_risk);
-        !at_risk && self.lost_at < self.nodes[n].leads_since
+        let keeps_quorum = self.in_fault_phase || self.has_live_quorum_answered(n);
+        !at_risk && self.lost_at < self.nodes[n].leads_since && keeps_quorum
+    }
+
+    /// A founder that has not answered is logged without a directory, and cannot vote until a
+    /// quorum of the others admits it (`docs/internals/failures.md`).
+    fn has_live_quorum_answered(&self, leader: usize) -> bool {
+        let running = self.nodes[leader].running.iter();
+        let members = running.flat_map(|it| it.shared.with_raft(Raft::member_progress));
+        let answered = members.filter(|it| it.matched > 0);
+        let answered = answered.map(|it| it.id as usize - 1).chain([leader]);
+        answered.filter(|n| self.live_nodes.contains(n)).count() >= self.plan.quorum()
     }
 
     /// Whether a leader was asked for the first change and has not yet logged the directories.
