@@ -31,8 +31,7 @@ export RAFTKV_PROFILE=release
 
 last_release() { basename -a tests/api/*/ | sort -V | tail -n 1; }
 
-# With --workspace, the tier's other optimised test reuses the library.
-course() { cargo test --locked --profile verify --workspace --test virtual "$@"; }
+course() { cargo test --locked --profile verify --package raftkv-verify --test virtual "$@"; }
 
 # The course's build includes the programs of verify/. kvsoak looks for the nodes beside itself.
 collect_programs() {
