@@ -11,11 +11,11 @@
 //! - or this client has never seen that script or command succeed, as a bug can kill at once;
 //! - or it has been at a dying server before.
 //!
-//! A client that [trusts](KnownGood::is_trusting) its requests suspects only one that has been at
-//! two different dying servers.
-//!
 //! A suspect is sent once more to the same server, in case only the connection broke. Unless that
 //! server still leads, the request is *withdrawn*. Every other request fails over as usual.
+//!
+//! A client that [trusts](KnownGood::is_trusting) its requests withdraws one only after two servers
+//! have died with it. It confirms each death, since connections to live servers also break.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -120,7 +120,13 @@ impl PoisonCheck {
             );
             // After a timeout the server is alive but slow, and stays a holder.
             if !leads && (is_dead || !is_held) {
-                return Verdict::Withdraw;
+                let has_died = is_dead || result.is_err();
+                let is_second = has_died && *self.first_death.get_or_insert(server) != server;
+                return if is_second || !known_good.is_trusting {
+                    Verdict::Withdraw
+                } else {
+                    Verdict::Proceed
+                };
             }
         }
         let place = self.holders.iter().position(|(it, _)| *it == server);
@@ -140,15 +146,13 @@ impl PoisonCheck {
         }
         let mut all = self.fingerprints.iter().flatten().flatten();
         self.is_confirming = if known_good.is_trusting {
-            // A proxy accepts and closes each connection to a stopped server. Counting that server
-            // twice would withdraw the request after a single crash.
-            self.first_death.is_some_and(|first| first != server)
+            // A proxy accepts and closes each connection to a stopped server.
+            self.first_death != Some(server)
         } else {
-            self.first_death.is_some()
+            self.first_death.replace(server).is_some()
                 || now.saturating_sub(since) >= LONG
                 || all.any(|it| !known_good.succeeded.contains(it))
         };
-        self.first_death.get_or_insert(server);
         if self.is_confirming {
             Verdict::Confirm
         } else {

@@ -133,14 +133,41 @@ impl Bench {
 fn a_trusted_script_outlives_one_leader_but_not_two() {
     let mut bench = Bench::with_trust(true);
     bench.write(SCRIPT);
-    let first = bench.disconnect(LONG);
+    let first = bench.die(LONG);
     assert_ne!(bench.refuse().server, first.server);
     assert_eq!(bench.finish(), Ok(Value::Int(1)));
 
     bench.write(SCRIPT);
-    bench.disconnect(AT_ONCE);
+    bench.die(AT_ONCE);
     bench.die(AT_ONCE);
     assert!(bench.is_withdrawn(), "the script reached a third leader");
+}
+
+/// All three connections break, and any subset of the servers is dead.
+#[test]
+fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
+    let known_good = KnownGood {
+        is_trusting: true,
+        ..KnownGood::default()
+    };
+    let closed = Err(CallError::Lost(crate::client::cause::CLOSED.into()));
+    let follows = Ok(Answer::NotLeader(crate::wire::client::NotLeader {
+        id: 1,
+        role: crate::raft::RoleName::Follower,
+        term: 1,
+        leader: None,
+    }));
+    for dead in 0..8_u8 {
+        let ask = Ask::Query(request::query(&body(&["SUNION", "a", "b"])));
+        let mut check = PoisonCheck::of(&ask).unwrap();
+        let is_withdrawn = (0..3).cycle().take(6).any(|server| {
+            let mut judge = |result| check.judge((AT_ONCE, LONG), server, result, &known_good);
+            let is_dead = dead & (1 << server) != 0;
+            let again = if is_dead { &closed } else { &follows };
+            judge(&closed) == Verdict::Confirm && judge(again) == Verdict::Withdraw
+        });
+        assert_eq!(is_withdrawn, dead.count_ones() >= 2, "dead: {dead:03b}");
+    }
 }
 
 #[test]
