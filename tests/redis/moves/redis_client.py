@@ -63,5 +63,5 @@ class Client:
         return reply
 
     def info(self, name: str) -> str | None:
-        lines = self("INFO", "stats", "memory", "replication").splitlines()
+        lines = self("INFO", "stats", "memory", "replication", "persistence").splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line).get(name)

@@ -136,6 +136,8 @@ def rewound_replica(move: Move) -> None:
     move.address.target = replica.port
     move.start("--follow")
     move.write_until_ready()
+    # Redis refuses SAVE until it has reaped the child that wrote the import's RDB file.
+    wait_for("the background save", lambda: replica.info("rdb_bgsave_in_progress") == "0")
     replica("SAVE")
     point = move.address.breakpoint = Breakpoint(rb"\nrecent\r")
     move.source("SET", "recent", 1)
