@@ -146,7 +146,8 @@ impl PoisonCheck {
         }
         let mut all = self.fingerprints.iter().flatten().flatten();
         self.is_confirming = if known_good.is_trusting {
-            // A proxy accepts and closes each connection to a stopped server.
+            // Confirm a server's death only once. A proxy accepts and closes each connection to a
+            // stopped server, so every later attempt there looks like another death.
             self.first_death != Some(server)
         } else {
             self.first_death.replace(server).is_some()

@@ -143,7 +143,8 @@ fn a_trusted_script_outlives_one_leader_but_not_two() {
     assert!(bench.is_withdrawn(), "the script reached a third leader");
 }
 
-/// All three connections break, and any subset of the servers is dead.
+/// A network fault also breaks connections to live servers. If those counted as deaths, an import
+/// would give up after a single crash.
 #[test]
 fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
     let known_good = KnownGood {

@@ -127,7 +127,8 @@ impl Durable {
         let (node, last) = (envelope.from, self.last());
         let both = self.id_at(matched).zip(raft.term_at(matched));
         let is_stored = matched <= last.index && both.is_none_or(|(id, term)| id.term == term);
-        // The leader of a later term may have replaced the entry since.
+        // Skip acknowledgements of earlier terms: a newer leader may have overwritten the entry
+        // while the message was queued, which is no violation.
         if is_stored || envelope.term < raft.term() {
             return Ok(());
         }

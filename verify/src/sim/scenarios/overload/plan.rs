@@ -63,7 +63,8 @@ fn limit_memory(plan: &mut Plan, random: &mut Random) {
     plan.capacity.memory = memory;
 }
 
-/// As in production, the reserve for the log is four times the limit on uncommitted bytes.
+/// Gives the nodes small disks. As in production, the log's reserve is four times the limit on
+/// uncommitted bytes, so that accepted writes still fit when a disk runs low.
 fn limit_disks(plan: &mut Plan, random: &mut Random) {
     let bytes = random.between(12, 16) * MIB;
     plan.capacity.disk_bytes = Some(bytes);
