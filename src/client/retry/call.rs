@@ -229,13 +229,15 @@ impl Call {
     }
 
     /// Makes a newly named leader the next server, without a pause. Returns false, and does
-    /// nothing, if the call backs off from an overloaded one.
+    /// nothing, if the call backs off from an overloaded one, or its request may have killed one.
     pub(crate) fn redirect(&mut self, leader: usize) -> bool {
-        if !self.overloaded {
+        let is_suspect = (self.poison_check.as_deref()).is_some_and(PoisonCheck::is_confirming);
+        let may_redirect = !self.overloaded && !is_suspect;
+        if may_redirect {
             (self.hint, self.not_before) = (Some(leader), Duration::ZERO);
             self.asked &= !(1 << leader);
         }
-        !self.overloaded
+        may_redirect
     }
 
     /// Whether the call may leave an attempt for a new leader, and after how long it looks for one.

@@ -161,6 +161,11 @@ impl PoisonCheck {
         }
     }
 
+    /// Whether the request must stay with the last server until its death is confirmed or refuted.
+    pub fn is_confirming(&self) -> bool {
+        self.is_confirming
+    }
+
     /// Remembers the scripts and commands that succeeded. An error such as `NOSCRIPT` proves
     /// nothing.
     pub fn replied(&self, reply: &Reply, known_good: &mut KnownGood) {

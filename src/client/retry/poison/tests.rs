@@ -1,7 +1,7 @@
 use std::io::ErrorKind;
 
 use super::*;
-use crate::client::{Attempt, Dispatcher, Error, Kind, RequestKind, Routes, Step};
+use crate::client::{Attempt, Dispatcher, Error, Idempotency, Kind, RequestKind, Routes, Step};
 use crate::kv::redis::request::{Job, Request};
 use crate::kv::{Command, Kv, Limits};
 use crate::machine::{At, StateMachine};
@@ -25,6 +25,33 @@ fn body(words: &[&'static str]) -> Bytes {
         jobs: vec![Job::single(0, words)],
     };
     request.encode().into()
+}
+
+fn expensive_read() -> Ask {
+    Ask::Query(request::query(&body(&["SUNION", "a", "b"])))
+}
+
+fn closed() -> Result<Answer, CallError> {
+    Err(CallError::Lost(crate::client::cause::CLOSED.into()))
+}
+
+fn follows() -> Result<Answer, CallError> {
+    Ok(Answer::NotLeader(crate::wire::client::NotLeader {
+        id: 1,
+        role: crate::raft::RoleName::Follower,
+        term: 1,
+        leader: None,
+    }))
+}
+
+/// The results that confirm a server's death.
+fn deaths() -> [Result<Answer, CallError>; 4] {
+    [
+        closed(),
+        Err(CallError::NotSent(ErrorKind::ConnectionRefused.to_string())),
+        Err(CallError::NotSent(ErrorKind::HostUnreachable.to_string())),
+        Ok(Answer::Unknown(Doubt::ShuttingDown)),
+    ]
 }
 
 impl Bench {
@@ -151,23 +178,60 @@ fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
         is_trusting: true,
         ..KnownGood::default()
     };
-    let closed = Err(CallError::Lost(crate::client::cause::CLOSED.into()));
-    let follows = Ok(Answer::NotLeader(crate::wire::client::NotLeader {
-        id: 1,
-        role: crate::raft::RoleName::Follower,
-        term: 1,
-        leader: None,
-    }));
-    for dead in 0..8_u8 {
-        let ask = Ask::Query(request::query(&body(&["SUNION", "a", "b"])));
-        let mut check = PoisonCheck::of(&ask).unwrap();
-        let is_withdrawn = (0..3).cycle().take(6).any(|server| {
-            let mut judge = |result| check.judge((AT_ONCE, LONG), server, result, &known_good);
-            let is_dead = dead & (1 << server) != 0;
-            let again = if is_dead { &closed } else { &follows };
-            judge(&closed) == Verdict::Confirm && judge(again) == Verdict::Withdraw
-        });
-        assert_eq!(is_withdrawn, dead.count_ones() >= 2, "dead: {dead:03b}");
+    for death in deaths() {
+        for dead in 0..8_u8 {
+            let mut check = PoisonCheck::of(&expensive_read()).unwrap();
+            let is_withdrawn = (0..3).cycle().take(6).any(|server| {
+                let mut judge =
+                    |result: &_| check.judge((AT_ONCE, LONG), server, result, &known_good);
+                let is_dead = dead & (1 << server) != 0;
+                let again = if is_dead { &death } else { &follows() };
+                judge(&closed()) == Verdict::Confirm && judge(again) == Verdict::Withdraw
+            });
+            assert_eq!(
+                is_withdrawn,
+                dead.count_ones() >= 2,
+                "dead: {dead:03b}, {death:?}"
+            );
+        }
+    }
+}
+
+/// A leader that crashed and restarted answers as a follower, so that answer clears no request.
+#[test]
+fn a_proven_request_is_withdrawn_at_its_second_disconnect_from_any_server() {
+    for again in deaths().into_iter().chain([follows()]) {
+        for second in 0..2 {
+            let mut check = PoisonCheck::of(&expensive_read()).unwrap();
+            let known_good = KnownGood {
+                succeeded: check.fingerprints.concat().into_iter().flatten().collect(),
+                is_trusting: false,
+            };
+            let verdicts = [(0, &closed()), (second, &closed()), (second, &again)]
+                .map(|(server, result)| check.judge((LONG, LONG), server, result, &known_good));
+            let expected = [Verdict::Proceed, Verdict::Confirm, Verdict::Withdraw];
+            assert_eq!(verdicts, expected, "server {second}, {again:?}");
+        }
+    }
+}
+
+#[test]
+fn a_suspect_is_not_redirected_to_a_new_leader() {
+    for is_trusting in [false, true] {
+        let routes = &mut Routes::new(["a:1", "b:1", "c:1"], 7).unwrap();
+        routes.known_good.is_trusting = is_trusting;
+        routes.set_leader(0);
+        let mut call = crate::client::Call::new(Idempotency::Harmless, AT_ONCE, 10 * LONG, LONG);
+        call.watch(&expensive_read());
+        let first = call.next(AT_ONCE, routes);
+        call.heard(AT_ONCE, 0, closed(), routes);
+        routes.set_leader(1);
+        call.redirect(1);
+        assert_eq!(
+            call.next(AT_ONCE, routes),
+            first,
+            "the suspect reached the next leader"
+        );
     }
 }
 
