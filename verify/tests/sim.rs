@@ -170,6 +170,11 @@ fn the_live_nodes_stay_a_quorum_when_one_of_two_joining_members_is_promoted() {
 }
 
 #[test]
+fn the_live_nodes_stay_a_quorum_when_the_founders_are_about_to_be_logged() {
+    run_checked(Scenario::Drawn, 128_931_451);
+}
+
+#[test]
 fn an_overloaded_cluster_serves_a_reading_script_whose_reply_was_lost() {
     run_checked(Scenario::Overload, 13_540_901);
 }

@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Whether a leader was asked for the first change and has not yet logged the directories.
-    fn is_logging_founders(&self) -> bool {
+    pub(super) fn is_logging_founders(&self) -> bool {
         let Some((n, incarnation)) = self.first_change_leader else {
             return false;
         };

@@ -158,6 +158,12 @@ impl World {
 
     /// Whether these nodes are a quorum of every possible configuration.
     pub(crate) fn are_quorum(&self, these: &[usize]) -> bool {
+        // The first configuration may list the directories of a bare majority. Which founders those
+        // are is not known until it is logged, so the quorum may need any of them.
+        let is_left_out = |n| self.is_intact(n) && !these.contains(&n);
+        if self.is_logging_founders() && (0..self.plan.nodes).any(is_left_out) {
+            return false;
+        }
         let counts = |voter: &Member| {
             let n = voter.id as usize - 1;
             let node = &self.nodes[n];
