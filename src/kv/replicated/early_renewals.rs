@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Kv, renewals};
+use crate::kv::Numbers;
 use crate::kv::api::administration::Administration;
-use crate::kv::api::command::{CommandOf, OpOf, Reply};
+use crate::kv::api::command::{CommandOf, OpOf, Reply, SessionId};
 use crate::kv::api::logged::{Logged, user_command};
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
@@ -20,6 +21,7 @@ use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{self, Outcome, Response};
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::cluster_version;
+use crate::kv::sessions::session::Admission;
 use crate::kv::store::expiry::{Deadlines, Lease};
 use crate::machine::{At, StateMachine};
 use crate::users::pending::{PendingChanges, UserCommand};
@@ -33,6 +35,8 @@ pub(super) struct EarlyRenewals {
     copy: Option<Kv>,
     /// The revision at which the copy was made.
     since: Revision,
+    /// The numbered commands since then. The owner keeps users from using up each other's numbers.
+    seen: BTreeSet<(UserId, SessionId, u64)>,
     revoked: BTreeSet<LeaseId>,
     /// The revocations that were checked, by sender and lease.
     checked: BTreeSet<(Option<UserId>, LeaseId)>,
@@ -61,6 +65,7 @@ impl EarlyRenewals {
         (has_leases && kv.version >= cluster_version::DATABASES).then(|| Self {
             copy: Some(kv.clone()),
             since: kv.revision(),
+            seen: BTreeSet::new(),
             revoked: BTreeSet::new(),
             checked: BTreeSet::new(),
             chosen: BTreeSet::new(),
@@ -69,20 +74,10 @@ impl EarlyRenewals {
     }
 
     pub fn reply(&mut self, at: At, command: &Bytes) -> Option<Reply> {
-        let copy = self.copy.as_mut()?;
         let (sender, _) = Principal::read(command).ok()?;
-        // Each command tells its session which sequence numbers are answered, and the session
-        // refuses later duplicates of those numbers. The copy must learn the same bound. Otherwise
-        // a delayed duplicate of a renewal would extend the lease only on the copy, and a later
-        // early reply could confirm a lease that has expired.
-        if let Some(numbers) = Logged::open(command).numbers(command) {
-            let revision = At {
-                index: at.index + copy.index_offset(),
-                ..at
-            };
-            let session = (sender, numbers.session);
-            (copy.sessions).keep_alive(revision, session, numbers.lowest_unanswered, &copy.limits);
-        }
+        let numbers = Logged::open(command).numbers(command);
+        let is_admitted = numbers.is_none_or(|it| self.admit(at, sender, it));
+        let copy = self.copy.as_mut()?;
         if let Some((_, change)) = user_command(command) {
             self.users.note(sender, &change);
             // A node issues no token before its key is committed.
@@ -98,7 +93,8 @@ impl EarlyRenewals {
             }
         };
         let (copy, ended) = self.copy.as_mut().zip(ended)?;
-        let reply = (self.users.keeps_rights(sender)).then(|| copy.apply(at, command))?;
+        let may_run = is_admitted && self.users.keeps_rights(sender);
+        let reply = may_run.then(|| copy.apply(at, command))?;
         // Only a success is sent early. The copy may refuse a renewal that the real state accepts,
         // because the user may have gained a permission since the copy was made.
         let is_success = match response::decode(&reply) {
@@ -109,6 +105,32 @@ impl EarlyRenewals {
             _ => matches!(reply, Reply::Opened(_) | Reply::Transacted(_)),
         };
         is_success.then_some(reply)
+    }
+
+    /// Records a command's use of its session, and returns whether the copy may run the command.
+    ///
+    /// The copy must never execute a duplicate. That would extend the lease only on the copy, and a
+    /// later early reply could confirm a lease that has expired.
+    fn admit(&mut self, at: At, sender: Principal, numbers: Numbers) -> bool {
+        let Some(copy) = &mut self.copy else {
+            return false;
+        };
+        let revision = At {
+            index: at.index + copy.index_offset(),
+            ..at
+        };
+        let session = (sender, numbers.session);
+        // The real session refuses duplicates below this bound, so the copy must learn it too.
+        (copy.sessions).keep_alive(revision, session, numbers.lowest_unanswered, &copy.limits);
+        let is_first = (self.seen).insert((sender.owner(), numbers.session, numbers.seq));
+        match (copy.sessions).admission(at.time_ms, session, numbers.seq, &copy.limits) {
+            // The two sessions keep different replies, so the real one may have had room for an
+            // earlier attempt that this one refused.
+            Admission::Execute => is_first,
+            Admission::Repeated(_) => true,
+            // A renewal takes effect even if its session refuses it, and this may be a duplicate.
+            Admission::Refused(_) => false,
+        }
     }
 
     /// Counts only the changes that the sender may make. Otherwise any user could make another

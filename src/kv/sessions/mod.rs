@@ -206,6 +206,21 @@ impl Sessions {
             && self.by_id[&numbers.session].would_execute(numbers, limits)
     }
 
+    /// How a session would treat operation `seq` now. Changes nothing.
+    pub fn admission(
+        &self,
+        now_ms: u64,
+        session: (Principal, SessionId),
+        seq: u64,
+        limits: &Limits,
+    ) -> Admission {
+        if self.is_open(now_ms, session, limits) {
+            self.by_id[&session.1].admit(seq, limits)
+        } else {
+            Admission::Refused(Reply::NoSession(session.1))
+        }
+    }
+
     /// Removes the least recently used sessions until the rest keep at most `bytes` of replies. The
     /// last one stays: a client must not lose its session because of replies that it waits for.
     pub fn limit_replies(&mut self, bytes: u64) {

@@ -9,7 +9,7 @@ use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::logged::user_command;
 use crate::kv::etcd::import;
 use crate::kv::etcd::request::Request;
-use crate::kv::{Condition, Step, Transaction};
+use crate::kv::{Condition, Numbers, Step, Transaction};
 use crate::users::pending::{PendingChanges, UserCommand};
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Grant, Range, Right, Users};
@@ -230,6 +230,120 @@ fn an_anonymous_renewal_is_early_until_its_lease_runs_out_or_a_user_exists() {
         let before = (Principal::Node, action);
         let count = compare(client.clone(), &[&before, &renewal, &before, &renewal]);
         assert_eq!(count, expected, "{before:?}");
+    }
+}
+
+/// A replica with a lease and a 200-byte value.
+fn with_lease(limits: Limits) -> (Replica, i64) {
+    let mut client = Client::of(Replica::new(limits));
+    let level = cluster_version::NEWEST;
+    client.replica.apply(&Command::Raise { level });
+    let lease = client.grant(0).unwrap();
+    let session = client.replica.open();
+    let (key, value) = ("k".into(), vec![b'v'; 200].into());
+    (client.replica).apply(&numbered(session, 1, 1, Op::Append { key, value }));
+    (client.replica, lease)
+}
+
+/// A native or an etcd renewal.
+fn renewal(is_etcd: bool, id: i64, (session, seq, lowest_unanswered): (u64, u64, u64)) -> Bytes {
+    if is_etcd {
+        let numbers = Numbers {
+            session,
+            seq,
+            lowest_unanswered,
+        };
+        return crate::kv::etcd::request::command(numbers, &Request::Renew(vec![id]).encode());
+    }
+    let transaction = Transaction {
+        then: vec![Step::Renew { lease: id as u64 }],
+        ..Transaction::default()
+    };
+    numbered(session, seq, lowest_unanswered, Op::Transact(transaction)).to_bytes()
+}
+
+fn after_expiry(replica: &Replica, id: i64) -> At {
+    let deadlines = &replica.kv.keyspace.first.details().unwrap().deadlines;
+    At {
+        index: replica.at.index + 1,
+        time_ms: deadlines.lease(id as u64).unwrap().ends_ms + 1,
+    }
+}
+
+/// The copy skips the get, so its session and the real one are full at different times.
+#[test]
+fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
+    let (mut start, id) = with_lease(Limits {
+        max_session_reply_bytes: 100,
+        ..Limits::default()
+    });
+    let (session, other) = (start.open(), start.open());
+    let logs = proptest::collection::vec((3..7_u64, 1..5_u64), 1..10);
+    let mut runner = TestRunner::deterministic();
+    for is_etcd in [false, true].repeat(1000) {
+        let mut log = logs.new_tree(&mut runner).unwrap().current();
+        log.sort_by_key(|(_, lowest)| *lowest);
+        let mut replica = start.clone();
+        let mut early = replica.kv.early_replies().unwrap();
+        let renew = |&(seq, lowest)| renewal(is_etcd, id, (session, seq, u64::min(seq, lowest)));
+        let fill = numbered(session, 1, 1, get()).to_bytes();
+        for command in [fill].into_iter().chain(log.iter().map(renew)) {
+            replica.at.time_ms += 1;
+            replica.apply_encoded(&command);
+            early(replica.at, &command);
+        }
+        let expired = after_expiry(&replica, id);
+        let reply = early(expired, &renewal(is_etcd, id, (other, 1, 1)));
+        assert_eq!(reply, None, "an expired lease is confirmed after {log:?}");
+    }
+}
+
+/// The copy skips the close, so only the copy evicts a session to open the next.
+#[test]
+fn a_retry_in_a_session_that_only_the_copy_has_evicted_extends_no_lease() {
+    let (mut replica, id) = with_lease(Limits {
+        max_sessions: 2,
+        ..Limits::default()
+    });
+    let retried = renewal(false, id, (replica.open(), 1, 1));
+    replica.apply_encoded(&retried);
+    let close = Command::CloseSession {
+        session: replica.open(),
+    };
+    let mut early = replica.kv.early_replies().unwrap();
+    let replies = [close.to_bytes(), Command::OpenSession.to_bytes(), retried].map(|command| {
+        replica.at.time_ms += 1;
+        replica.apply_encoded(&command);
+        early(replica.at, &command)
+    });
+    let [None, Some(Reply::Opened(other)), None] = replies else {
+        panic!("only the new session must be answered early: {replies:?}");
+    };
+    assert_eq!(
+        early(
+            after_expiry(&replica, id),
+            &renewal(false, id, (other, 1, 1))
+        ),
+        None
+    );
+}
+
+#[test]
+fn a_renewal_and_its_retry_are_early_although_others_use_the_same_number() {
+    for is_etcd in [false, true] {
+        let (mut replica, id) = with_lease(Limits::default());
+        let sessions = [replica.open(), replica.open()];
+        let mut early = replica.kv.early_replies().unwrap();
+        for session in sessions.repeat(2) {
+            for seq in [1, 2] {
+                let own = renewal(is_etcd, id, (session, seq, 1));
+                let foreign = Principal::User(9).with_header(&own);
+                for (command, is_early) in [(foreign, false), (own, true)] {
+                    let real = replica.apply_encoded(&command);
+                    assert_eq!(early(replica.at, &command), is_early.then_some(real));
+                }
+            }
+        }
     }
 }
 
