@@ -100,7 +100,7 @@ impl World {
             for n in order {
                 let mut rest = live_nodes.clone();
                 rest.retain(|other| *other != n);
-                if self.random.chance(likely) && self.are_quorum(&rest) {
+                if self.random.chance(likely) && self.may_stop_all_but(&rest) {
                     live_nodes = rest;
                 }
             }
@@ -156,14 +156,14 @@ impl World {
         counts && !node.damaged && !self.may_still_stop(n)
     }
 
+    /// Whether the other nodes may fail permanently. The first configuration may list the
+    /// directories of a bare majority, so the quorum may need any founder until that is logged.
+    pub(super) fn may_stop_all_but(&self, these: &[usize]) -> bool {
+        !self.is_logging_founders() && self.are_quorum(these)
+    }
+
     /// Whether these nodes are a quorum of every possible configuration.
-    pub(crate) fn are_quorum(&self, these: &[usize]) -> bool {
-        // The first configuration may list the directories of a bare majority. Which founders those
-        // are is not known until it is logged, so the quorum may need any of them.
-        let is_left_out = |n| self.is_intact(n) && !these.contains(&n);
-        if self.is_logging_founders() && (0..self.plan.nodes).any(is_left_out) {
-            return false;
-        }
+    fn are_quorum(&self, these: &[usize]) -> bool {
         let counts = |voter: &Member| {
             let n = voter.id as usize - 1;
             let node = &self.nodes[n];

@@ -105,7 +105,7 @@ impl World {
         }
         let node = &self.nodes[n];
         let was_in_order = |running: &Running| !running.had_bad_disk && !node.has_bad_disk;
-        if node.running.as_ref().is_some_and(was_in_order) && self.are_quorum(&others) {
+        if node.running.as_ref().is_some_and(was_in_order) && self.may_stop_all_but(&others) {
             self.hanging = Some(n);
             *live_nodes = others;
         }
