@@ -124,11 +124,12 @@ impl EarlyRenewals {
         (copy.sessions).keep_alive(revision, session, numbers.lowest_unanswered, &copy.limits);
         let is_first = (self.seen).insert((sender.owner(), numbers.session, numbers.seq));
         match (copy.sessions).admission(at.time_ms, session, numbers.seq, &copy.limits) {
-            // The two sessions keep different replies, so the real one may have had room for an
-            // earlier attempt that this one refused.
+            // The real state may have executed an earlier attempt that the copy refused as its
+            // session was full. Executing the retry would then extend the lease only on the copy.
             Admission::Execute => is_first,
             Admission::Repeated(_) => true,
-            // A renewal takes effect even if its session refuses it, and this may be a duplicate.
+            // `Kv::apply` renews a lease even if the session is full or gone. The copy would then
+            // execute a retry that the real state recognises as a duplicate.
             Admission::Refused(_) => false,
         }
     }

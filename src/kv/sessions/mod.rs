@@ -206,7 +206,8 @@ impl Sessions {
             && self.by_id[&numbers.session].would_execute(numbers, limits)
     }
 
-    /// How a session would treat operation `seq` now. Changes nothing.
+    /// Returns whether a session would execute, repeat or refuse operation `seq`, without changing
+    /// the session. Early renewals ask first, so that they never execute a duplicate.
     pub fn admission(
         &self,
         now_ms: u64,

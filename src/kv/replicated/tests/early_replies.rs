@@ -270,7 +270,8 @@ fn after_expiry(replica: &Replica, id: i64) -> At {
     }
 }
 
-/// The copy skips the get, so its session and the real one are full at different times.
+/// Early replies come from a copy of the state that ignores `Get`. The large reply therefore fills
+/// only the real session, and the two states accept different attempts of the same renewal.
 #[test]
 fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
     let (mut start, id) = with_lease(Limits {
@@ -298,7 +299,8 @@ fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
     }
 }
 
-/// The copy skips the close, so only the copy evicts a session to open the next.
+/// Early replies come from a copy of the state that ignores `CloseSession`. The copy therefore
+/// reaches `max_sessions`, and evicts the session that would recognise the retry.
 #[test]
 fn a_retry_in_a_session_that_only_the_copy_has_evicted_extends_no_lease() {
     let (mut replica, id) = with_lease(Limits {
