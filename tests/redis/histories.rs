@@ -9,9 +9,11 @@ mod clients;
 
 use std::cell::RefCell;
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::thread;
 
-use raftkv::raft::{EntryId, Payload, Raft};
+use raftkv::raft::{EntryId, Raft};
+use raftkv::storage::{ReadOnlyDisk, inspect_with};
 use raftkv::testkit::{Cable, Proxy, Quality, Way, free_addresses};
 
 use crate::common::resp::strings;
@@ -86,19 +88,20 @@ impl Cluster {
         self.nodes.nodes[place].with_raft(Raft::last)
     }
 
-    /// Whether a committed entry that is still in memory holds both a push and a blocking pop.
+    /// Whether a committed entry holds both a push and a blocking pop. Reads the disk, because an
+    /// entry leaves memory as soon as all members have it.
     fn has_pop_with_push(&self) -> bool {
-        let has_both = |payload: &Payload| {
-            let Payload::Command(command) = payload else {
-                return false;
-            };
+        let report_both = |command: &[u8]| {
             let text = String::from_utf8_lossy(command);
-            text.contains("RPUSH") && text.contains("BLPOP")
+            match text.contains("RPUSH") && text.contains("BLPOP") {
+                true => Err("a push and a pop".to_owned()),
+                false => Ok(()),
+            }
         };
-        self.nodes.nodes[0].with_raft(|raft| {
-            let mut entries = (raft.first_index()..=raft.commit()).filter_map(|it| raft.entry(it));
-            entries.any(|it| has_both(&it.payload))
-        })
+        let commit = self.nodes.nodes[0].with_raft(Raft::commit);
+        let disk = Arc::new(ReadOnlyDisk::new(self.nodes.data_dir(0)));
+        let log = inspect_with(disk, |_| Box::new(report_both)).unwrap();
+        log.inadmissible.iter().any(|it| it.id.index <= commit)
     }
 
     fn lost_chunks(&self) -> u64 {
