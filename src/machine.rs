@@ -68,8 +68,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Whether each command and each query takes microseconds and never waits for anything. If so,
     /// the thread that has committed a command executes it, without waking the apply thread. That
-    /// thread also answers heartbeats or writes the log: a slow machine that sets `QUICK` delays
-    /// both, and may cost the leader its leadership.
+    /// thread also reads the sockets or writes the log: a slow machine that sets `QUICK` delays
+    /// both, and a command of over five seconds may cost the leader its leadership.
     const QUICK: bool = false;
 
     /// The highest cluster version (*level*) that this machine supports.

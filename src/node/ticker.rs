@@ -87,11 +87,13 @@ impl Ticker {
         }
         let disk = shared.files.disk_state();
         let unix_ms = shared.files.snapshots.now_ms();
+        let is_stalled = shared.execution.stall.step(self.tick);
         let time = shared.update_and_send(|replica| {
             replica.note_wall_clock(unix_ms, shared.has_front_ends.load(Ordering::Relaxed));
             for _ in 0..ticks {
                 replica.note_disk(disk);
-                if self.starvation.excuses_tick() {
+                replica.note_stall(is_stalled);
+                if is_stalled || self.starvation.excuses_tick() {
                     replica.extend_timeout();
                 }
                 replica.tick();

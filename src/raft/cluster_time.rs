@@ -15,7 +15,7 @@
 //!
 //! Cluster time does fall behind. A failover loses up to one heartbeat interval plus the leaderless
 //! period, during which no client could renew a lease anyway. For the same reason, a process pause
-//! counts as at most one election timeout.
+//! or a reported stall of the event loop counts as at most one election timeout.
 
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ pub(super) struct ClusterTime {
     time: Duration,
     /// The last reading of the local clock.
     clock: Duration,
+    /// How much of the current stall has counted, if there is one.
+    stall: Option<Duration>,
 }
 
 impl ClusterTime {
@@ -33,6 +35,7 @@ impl ClusterTime {
         Self {
             time: Duration::from_millis(last_entry_ms),
             clock: Duration::ZERO,
+            stall: None,
         }
     }
 
@@ -45,8 +48,16 @@ impl ClusterTime {
         let passed = now.saturating_sub(self.clock);
         self.clock += passed;
         if has_led {
-            self.time += passed.min(most);
+            let counted = passed.min(most.saturating_sub(self.stall.unwrap_or_default()));
+            self.time += counted;
+            self.stall = self.stall.map(|before| before + counted);
         }
+    }
+
+    /// The ticker keeps reading the clock during a stall, so those readings share one cap.
+    /// Otherwise leases whose renewals are unread would expire.
+    pub fn note_stall(&mut self, is_stalled: bool) {
+        self.stall = is_stalled.then(|| self.stall.unwrap_or_default());
     }
 
     /// Adopts the timestamp of the log's new last entry.

@@ -122,6 +122,17 @@ impl Raft {
         }
     }
 
+    /// Reports before a tick whether this node is too busy to read messages. That must not make any
+    /// member look dead, or expire a lease whose renewal is unread.
+    pub(crate) fn note_stall(&mut self, is_stalled: bool) {
+        self.common.time.note_stall(is_stalled);
+        match &mut self.role {
+            Role::Follower(it) if is_stalled => it.repeat_heartbeat_reply(&mut self.common),
+            Role::Leader(it) if is_stalled => it.excuse_silence(),
+            _ => {}
+        }
+    }
+
     /// Restores the commit index that an earlier run had with this log. Call before other inputs.
     pub(crate) fn restore_commit(&mut self, index: Index) {
         self.common.log.commit_to(index);

@@ -10,4 +10,5 @@ mod long_work;
 mod probe;
 mod slowness;
 mod snapshots;
+mod stalls;
 mod time;

@@ -16,6 +16,7 @@ use crate::node::outcome::Waiter;
 use crate::node::replica::apply_batch::{
     ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
 };
+use crate::node::runtime::stall::Stall;
 use crate::node::runtime::sync::Mutex;
 use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta};
@@ -34,6 +35,7 @@ pub(crate) struct ApplyState<S: StateMachine> {
     pub(super) tracker: Tracker,
     pub(super) early: Early<S::Reply>,
     pub observations: Observations,
+    pub stall: Stall,
     /// Set at each tick of a defragmentation, so that the `apply` thread does a slice of it.
     pub is_slice_due: AtomicBool,
 }
@@ -47,6 +49,7 @@ impl<S: StateMachine> ApplyState<S> {
             tracker: Tracker::default(),
             early: Early::default(),
             observations: Observations::default(),
+            stall: Stall::default(),
             is_slice_due: AtomicBool::new(false),
         }
     }

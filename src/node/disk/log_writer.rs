@@ -116,6 +116,8 @@ impl LogWriter {
         if shared.files.spares.are_wanted() {
             shared.wake(Task::Carry);
         }
+        // This thread may now apply commands, and a long one must not look like a hung disk.
+        shared.files.note_write(None);
         let next = apply_loop::update_and_apply(shared, durable, ReadyFilter::WRITE, |replica| {
             replica.durable(write.id);
         });

@@ -260,6 +260,11 @@ impl<W> Replica<W> {
         self.raft.extend_timeout();
     }
 
+    /// See [`Raft::note_stall`].
+    pub(crate) fn note_stall(&mut self, is_stalled: bool) {
+        self.raft.note_stall(is_stalled);
+    }
+
     /// Handles a peer's message.
     pub fn step(&mut self, mut envelope: Envelope) {
         if self.take_clock_report(&envelope) {

@@ -14,6 +14,7 @@ use crate::node::history::conflict::stop_if_outgrown;
 use crate::node::history::second_bootstrap::is_from_second_cluster;
 use crate::node::metrics::stages::Acknowledged;
 use crate::node::outcome::{Outcome, Waiter};
+use crate::node::replica::Replica;
 use crate::node::replica::output::{End, ReadyFilter};
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
@@ -126,7 +127,7 @@ impl<S: StateMachine> Intake<S> {
         self.shared.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
         let (inputs, mut has_scripts) = (self.inputs.drain(..), false);
-        apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, |replica| {
+        let feed = |replica: &mut Replica<Waiter<S::Reply>>| {
             for input in inputs {
                 match input {
                     Input::Absent(peer) => replica.absent(peer),
@@ -142,7 +143,9 @@ impl<S: StateMachine> Intake<S> {
                 }
             }
             has_scripts = replica.awaits_evaluation();
-        });
+        };
+        let batch = || apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, feed);
+        self.shared.execution.stall.track(batch);
         if has_scripts {
             self.shared.evaluator.wake();
         }

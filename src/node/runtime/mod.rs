@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod scheduling;
+pub(crate) mod stall;
 pub(crate) mod starvation;
 pub(crate) mod sync;
 pub(crate) mod threads;

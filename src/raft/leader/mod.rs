@@ -128,6 +128,13 @@ impl Leader {
         self.quorum_elapsed = self.quorum_elapsed.saturating_sub(1);
     }
 
+    /// Takes one tick off each follower's silence, because its replies may be unread.
+    pub fn excuse_silence(&mut self) {
+        for progress in self.progress.values_mut() {
+            progress.silent_ticks = progress.silent_ticks.saturating_sub(1);
+        }
+    }
+
     /// Appends a command. A refused command is in no log, so the client may ask another node.
     pub fn propose(
         &mut self,
@@ -208,8 +215,8 @@ impl Leader {
         from: Sender,
         message: Message,
     ) -> Option<Transition> {
-        // Only responses prove that the follower hears this leader. Other messages may predate the
-        // election or come from a node that is not admitted.
+        // Only responses prove that the follower has heard this leader. Other messages may predate
+        // the election or come from a node that is not admitted.
         let answers = matches!(
             message,
             Message::Accepted { .. }

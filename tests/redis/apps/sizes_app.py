@@ -108,7 +108,8 @@ def large_replies(client: redis.Redis) -> None:
         client.hset("hash", mapping=dict.fromkeys(fields[start : start + 1024], value))
     with measured(f"HGETALL of {REPLY_MIB} MiB"):
         assert client.hgetall("hash") == dict.fromkeys(fields, value)
-    client.delete("hash")
+    with measured(f"DEL of a hash of {REPLY_MIB} MiB"):
+        assert client.delete("hash") == 1
 
 
 def cleanup(client: redis.Redis) -> None:

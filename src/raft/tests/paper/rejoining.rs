@@ -88,6 +88,21 @@ fn a_pre_candidate_adopts_the_higher_term_of_a_refusal() {
 }
 
 #[test]
+fn a_repeated_heartbeat_reply_confirms_no_read_and_goes_only_to_a_leader_that_is_heard() {
+    let mut raft = hearing_a_leader(5);
+    raft.note_stall(false);
+    assert_eq!(said(&mut raft), []);
+    raft.note_stall(true);
+    assert!(matches!(
+        said(&mut raft)[..],
+        [(2, 5, Message::HeartbeatReply { round: 0, .. })]
+    ));
+    raft.absent(2);
+    raft.note_stall(true);
+    assert_eq!(said(&mut raft), []);
+}
+
+#[test]
 fn a_leader_whose_timeout_is_extended_waits_longer_for_its_quorum() {
     let mut raft = leader(3, 5, &[]);
     for _ in 0..100 {
