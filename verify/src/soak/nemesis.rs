@@ -130,11 +130,21 @@ impl Nemesis<'_> {
         Ok(node_list(ids))
     }
 
-    fn stop(&mut self, id: NodeId, fault: &Fault) -> Verdict<String> {
+    /// Sends SIGTERM and expects a clean exit. Waits for the node to answer first, because a
+    /// process that has just been launched has no signal handler yet.
+    pub fn shut_down(&mut self, id: NodeId) -> Verdict<()> {
+        self.until(&format!("node {id} did not start"), &|this: &Self| {
+            this.testbed.status(id).is_some()
+        })?;
         let status = self.testbed.nodes.stop(id).map_err(error_text)?.status;
         if !status.success() {
             return Err(format!("node {id} did not shut down cleanly: {status}"));
         }
+        Ok(())
+    }
+
+    fn stop(&mut self, id: NodeId, fault: &Fault) -> Verdict<String> {
+        self.shut_down(id)?;
         self.hold(fault)?;
         Ok(node_list(&[id]))
     }

@@ -90,10 +90,7 @@ impl Nemesis<'_> {
     }
 
     fn replace(&mut self, id: NodeId, program: &std::path::Path, fault: &Fault) -> Verdict<String> {
-        let status = self.testbed.nodes.stop(id).map_err(error_text)?.status;
-        if !status.success() {
-            return Err(format!("node {id} did not shut down cleanly: {status}"));
-        }
+        self.shut_down(id)?;
         self.testbed.nodes.run(id, program);
         self.testbed.nodes.launch([id]).map_err(error_text)?;
         self.hold(fault)?;
