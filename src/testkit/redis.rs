@@ -80,6 +80,13 @@ impl RedisNode {
         })
     }
 
+    /// Gives scripts the longest time limit, so that a heavy one also ends on a slow machine.
+    #[cfg(feature = "unstable")]
+    pub fn allow_long_scripts(&mut self) {
+        let store = self.leader.kv.clone();
+        self.leader.kv = store.with_script_time_limit(Some(Kv::MAX_SCRIPT_TIME_LIMIT));
+    }
+
     /// Connects a client and returns its number.
     ///
     /// # Errors

@@ -326,6 +326,7 @@ fn a_client_that_gets_a_streamed_reply_cannot_become_the_target_of_a_redirect() 
 #[test]
 fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
     let mut node = Alone::at(6);
+    node.0.allow_long_scripts();
     let script = "for i = 1, 6 do redis.call('SET', i, ARGV[1 + i % 3]) end return 7";
     let arguments = (0..3).map(|number| text(number, 3 * MIB));
     assert_eq!(node.eval(script, arguments), ":7\r\n");
@@ -363,7 +364,10 @@ fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
 
 #[test]
 fn the_leader_replicates_the_parts_of_a_script() {
-    let (nodes, follower) = cluster();
+    let limit = Some(Kv::MAX_SCRIPT_TIME_LIMIT);
+    let store = || Kv::new(Limits::default()).with_script_time_limit(limit);
+    let nodes = Nodes::steady_of_store(3, store);
+    let follower = (nodes.leader() + 1) % 3;
     let script = "for i = 1, 18 do redis.call('SET', i, ('x'):rep(2^20)) end return 7";
     assert_eq!(nodes.client(follower).eval(script, "0"), ":7\r\n");
     nodes.change_leader();
