@@ -80,7 +80,8 @@ impl RedisNode {
         })
     }
 
-    /// Gives scripts the longest time limit, so that a heavy one also ends on a slow machine.
+    /// Raises the script time limit to its maximum. The limit is in real time, so the default can
+    /// abort a test's heavy script in a debug build on a busy machine.
     #[cfg(feature = "unstable")]
     pub fn allow_long_scripts(&mut self) {
         let store = self.leader.kv.clone();

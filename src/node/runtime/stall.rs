@@ -1,8 +1,8 @@
 //! Tells the ticker that a command keeps the event loop from reading its peers' messages.
 //!
-//! The cost of a short command can depend on the data, as that of deleting a large collection does.
-//! Every node applies it at about the same time, so without this each would time out. An
-//! election would not help, because the next leader has the same work.
+//! The event loop applies short commands itself, but some take long, such as `DEL` of a large hash.
+//! The ticker suspends the election timer and the quorum check meanwhile. Otherwise the unread
+//! heartbeats would cause an election, although every node is busy with the same command.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,8 +26,8 @@ impl Stall {
         result
     }
 
-    /// Call once in each step of the ticker. Returns whether the event loop is stalled. Under load
-    /// some batch is usually running, so only a batch that spans two steps counts.
+    /// Returns whether the event loop is still in the batch that the ticker's previous step saw.
+    /// Call once per step. Counting shorter batches would delay every failover under load.
     pub fn step(&self, tick: Duration) -> bool {
         let count = |steps| (steps > 0).then_some(steps + 1);
         let steps = self.steps.fetch_update(Relaxed, Relaxed, count);

@@ -128,7 +128,8 @@ impl Leader {
         self.quorum_elapsed = self.quorum_elapsed.saturating_sub(1);
     }
 
-    /// Takes one tick off each follower's silence, because its replies may be unread.
+    /// Takes one tick off each follower's silence while this leader cannot read replies. Otherwise
+    /// the leader would take live followers for dead, and stop retaining their entries.
     pub fn excuse_silence(&mut self) {
         for progress in self.progress.values_mut() {
             progress.silent_ticks = progress.silent_ticks.saturating_sub(1);
@@ -215,8 +216,8 @@ impl Leader {
         from: Sender,
         message: Message,
     ) -> Option<Transition> {
-        // Only responses prove that the follower has heard this leader. Other messages may predate
-        // the election or come from a node that is not admitted.
+        // The quorum check counts only responses. Other messages may predate the election or come
+        // from a node that may not vote yet, and would keep a leader that cannot commit.
         let answers = matches!(
             message,
             Message::Accepted { .. }
