@@ -8,8 +8,8 @@ use raftkv::raft::NodeId;
 
 use super::scheduled::{await_rotation, backups, reported, start};
 use super::{refused, said};
-use crate::common::http;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
+use crate::common::{http, wait_for};
 
 /// Nodes compact their logs after a few writes.
 const SHORT_LOG: [&str; 2] = ["--snapshot-log-bytes", "100000"];
@@ -111,6 +111,23 @@ fn log_files(archive: &Path) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(paths.filter(|it| it.extension().is_none()));
     files.sort();
     files
+}
+
+fn first_index(log_file: &Path) -> u64 {
+    let name = log_file.file_name().unwrap().to_str().unwrap();
+    name[4..24].parse().unwrap()
+}
+
+/// The index of the last entry in the first backup of node 1, from its audit record.
+fn first_backup_index(cluster: &Cluster) -> u64 {
+    wait_for(|| {
+        let log = fs::read_to_string(cluster.log(1)).unwrap();
+        let record = log
+            .lines()
+            .find(|it| it.contains("event=backup outcome=ok"));
+        let index = record.and_then(|it| it.rsplit_once(" index=")?.1.parse().ok());
+        index.ok_or("no backup is logged")
+    })
 }
 
 #[test]
@@ -269,11 +286,10 @@ fn a_damaged_archive_is_never_replayed_past_the_damage() {
     cluster.restart([1]).unwrap();
     archived_put(&cluster, &directory, "k3");
     cluster.kill([1]).unwrap();
-    let first = |file: &PathBuf| file.file_name().unwrap().to_str().unwrap()[4..24].parse::<u64>();
     let files = log_files(&archive_of(&directory, 1));
     let file = files
         .iter()
-        .rfind(|it| first(it).unwrap() <= index.parse().unwrap())
+        .rfind(|it| first_index(it) <= index.parse().unwrap())
         .unwrap();
     let mut bytes = fs::read(file).unwrap();
     bytes[4096] ^= 1;
@@ -284,7 +300,7 @@ fn a_damaged_archive_is_never_replayed_past_the_damage() {
         "cannot be read",
     );
     assert_eq!(inspect(&directory).output().unwrap().status.code(), Some(4));
-    let intact = first(file).unwrap().to_string();
+    let intact = first_index(file).to_string();
     assert_eq!(
         keys_before(&directory, &["--before-index", &intact]).unwrap(),
         "k1 "
@@ -389,8 +405,13 @@ fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
     cluster.kill([1]).unwrap();
     cluster.give(1, &["--backup-dir", directory.to_str().unwrap()]);
     cluster.restart([1]).unwrap();
-    cluster.await_that("the first backup", || !backups(&directory, 1).is_empty());
+    let backup_index = first_backup_index(&cluster);
     let (index, _) = archived_put(&cluster, &directory, "k1");
+    // If the node deleted these files after the disk was filled, the next write would fit.
+    cluster.await_that("the log before the backup is deleted", || {
+        let files = log_files(&archive_of(&directory, 1));
+        files.get(1).is_none_or(|it| first_index(it) > backup_index)
+    });
     let filler = directory.join("filler");
     fs::write(&filler, vec![1; 9 << 20]).unwrap_err();
     cluster.clerk().put("k2", "v").unwrap();
