@@ -25,7 +25,7 @@ pub(super) struct ClusterTime {
     time: Duration,
     /// The last reading of the local clock.
     clock: Duration,
-    /// How much of the current stall has counted, if there is one.
+    /// How far cluster time has advanced since the event loop stalled; `None` outside a stall.
     stall: Option<Duration>,
 }
 
@@ -54,8 +54,8 @@ impl ClusterTime {
         }
     }
 
-    /// The ticker keeps reading the clock during a stall, so those readings share one cap.
-    /// Otherwise leases whose renewals are unread would expire.
+    /// Limits cluster time to advancing one election timeout in total while the event loop is
+    /// blocked. Otherwise leases would expire while their renewals wait unread in the sockets.
     pub fn note_stall(&mut self, is_stalled: bool) {
         self.stall = is_stalled.then(|| self.stall.unwrap_or_default());
     }

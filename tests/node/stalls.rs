@@ -103,7 +103,8 @@ impl Cluster {
             sockets,
             longest_silence_ms: AtomicU64::new(0),
         });
-        // The seed also shifts the command against the heartbeats and the quorum check.
+        // Each seed waits a different number of ticks. With a fixed delay, a short stall could
+        // always fall between two quorum checks, and hide a leader that steps down.
         cluster.run_until(NOW.get() + 2 * SECOND + TICK * seed as u32);
         cluster
     }

@@ -116,7 +116,8 @@ impl LogWriter {
         if shared.files.spares.are_wanted() {
             shared.wake(Task::Carry);
         }
-        // This thread may now apply commands, and a long one must not look like a hung disk.
+        // Mark the write as finished before applying commands. Otherwise a slow command would count
+        // as a hung disk write, and the leader would transfer its leadership.
         shared.files.note_write(None);
         let next = apply_loop::update_and_apply(shared, durable, ReadyFilter::WRITE, |replica| {
             replica.durable(write.id);

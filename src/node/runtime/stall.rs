@@ -8,7 +8,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A longer stall may be a hang, so the node's timeouts resume and another node can lead.
+/// How long a blocked event loop may suspend the election timer and the quorum check. Without this
+/// limit, a leader whose event loop hangs would never step down.
 const LONGEST: Duration = Duration::from_secs(5);
 
 #[derive(Default)]

@@ -128,8 +128,8 @@ impl Leader {
         self.quorum_elapsed = self.quorum_elapsed.saturating_sub(1);
     }
 
-    /// Takes one tick off each follower's silence while this leader cannot read replies. Otherwise
-    /// the leader would take live followers for dead, and stop retaining their entries.
+    /// Excludes one tick from the time since each follower's last reply. A leader that is too busy
+    /// to read replies would otherwise consider the followers down, and drop entries they need.
     pub fn excuse_silence(&mut self) {
         for progress in self.progress.values_mut() {
             progress.silent_ticks = progress.silent_ticks.saturating_sub(1);

@@ -270,8 +270,9 @@ fn after_expiry(replica: &Replica, id: i64) -> At {
     }
 }
 
-/// Early replies come from a copy of the state that ignores `Get`. The large reply therefore fills
-/// only the real session, and the two states accept different attempts of the same renewal.
+/// During a slow command, a copy of the state answers lease renewals. The copy skips `Get`, so a
+/// large reply fills only the real session's reply cache. If only the copy then executed a retried
+/// renewal, the lease would expire earlier than the client was told.
 #[test]
 fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
     let (mut start, id) = with_lease(Limits {
