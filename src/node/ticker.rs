@@ -87,11 +87,13 @@ impl Ticker {
         }
         let disk = shared.files.disk_state();
         let unix_ms = shared.files.snapshots.now_ms();
-        let is_stalled = shared.execution.stall.step(self.tick);
+        let is_stalled = shared.execution.event_loop_stall.step(self.tick);
+        let do_renewals_wait = shared.execution.command_stall.step(self.tick) || is_stalled;
         let time = shared.update_and_send(|replica| {
             replica.note_wall_clock(unix_ms, shared.has_front_ends.load(Ordering::Relaxed));
             for _ in 0..ticks {
                 replica.note_disk(disk);
+                replica.limit_time(do_renewals_wait);
                 replica.note_stall(is_stalled);
                 if is_stalled || self.starvation.excuses_tick() {
                     replica.extend_timeout();

@@ -15,7 +15,7 @@
 //!
 //! Cluster time does fall behind. A failover loses up to one heartbeat interval plus the leaderless
 //! period, during which no client could renew a lease anyway. For the same reason, a process pause
-//! or a reported stall of the event loop counts as at most one election timeout.
+//! or a reported stall counts as at most one election timeout.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) struct ClusterTime {
     time: Duration,
     /// The last reading of the local clock.
     clock: Duration,
-    /// How far cluster time has advanced since the event loop stalled; `None` outside a stall.
+    /// How far cluster time has advanced since the node stalled; `None` outside a stall.
     stall: Option<Duration>,
 }
 
@@ -54,8 +54,8 @@ impl ClusterTime {
         }
     }
 
-    /// Limits cluster time to advancing one election timeout in total while the event loop is
-    /// blocked. Otherwise leases would expire while their renewals wait unread in the sockets.
+    /// Limits cluster time to advancing one election timeout in total while the node is stalled.
+    /// Otherwise leases would expire while their clients wait for the reply to a renewal.
     pub fn note_stall(&mut self, is_stalled: bool) {
         self.stall = is_stalled.then(|| self.stall.unwrap_or_default());
     }

@@ -123,14 +123,19 @@ impl Raft {
     }
 
     /// Reports before a tick whether this node is too busy to read messages. That must not make any
-    /// member look dead, or expire a lease whose renewal is unread.
+    /// member look dead.
     pub(crate) fn note_stall(&mut self, is_stalled: bool) {
-        self.common.time.note_stall(is_stalled);
         match &mut self.role {
             Role::Follower(it) if is_stalled => it.repeat_heartbeat_reply(&mut self.common),
             Role::Leader(it) if is_stalled => it.excuse_silence(),
             _ => {}
         }
+    }
+
+    /// Reports before a tick whether this node is too busy to answer lease renewals. Such a period
+    /// adds at most one election timeout to cluster time.
+    pub(crate) fn limit_time(&mut self, do_renewals_wait: bool) {
+        self.common.time.note_stall(do_renewals_wait);
     }
 
     /// Restores the commit index that an earlier run had with this log. Call before other inputs.

@@ -3,7 +3,7 @@
 //! clock, as below cluster version 7. Without the file, `--before-time` would refuse such entries.
 //!
 //! Cluster time stands still while there is no leader, so its offset from the wall clock changes
-//! with each term. Within a term it changes only if the leader pauses or the clock is set. The node
+//! with each term. Within a term it changes only if the leader stalls or the clock is set. The node
 //! records each offset that it observes. An observation is never too low, and is too high by the
 //! delay with which the node has learnt the cluster time. So a lower one corrects earlier ones.
 //!

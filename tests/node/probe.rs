@@ -25,17 +25,25 @@ pub struct Probe<const QUICK: bool = false> {
 
 /// A command that the leader evaluates.
 pub const SCRIPT: &[u8] = b"script";
+/// A command that the machine declares slow.
+pub const SLOW: &[u8] = b"declared slow";
 /// A query with a large answer.
 pub const SCAN: &[u8] = b"scan";
 /// The answer to [`SCAN`].
 const LARGE: u64 = u64::MAX;
 
-impl Probe {
-    pub fn new(step: impl Fn(At) + Send + Sync + 'static) -> Self {
+impl<const QUICK: bool> Probe<QUICK> {
+    pub fn with_step(step: impl Fn(At) + Send + Sync + 'static) -> Self {
         Self {
             step: Arc::new(step),
             long_work: Arc::new(|| {}),
         }
+    }
+}
+
+impl Probe {
+    pub fn new(step: impl Fn(At) + Send + Sync + 'static) -> Self {
+        Self::with_step(step)
     }
 }
 
@@ -50,10 +58,7 @@ impl Probe<true> {
 
     /// One that says of itself that it is quick.
     pub fn quick(step: impl Fn(At) + Send + Sync + 'static) -> Self {
-        Self {
-            step: Arc::new(step),
-            long_work: Arc::new(|| {}),
-        }
+        Self::with_step(step)
     }
 }
 
@@ -75,6 +80,10 @@ impl<const QUICK: bool> StateMachine for Probe<QUICK> {
     fn apply(&mut self, at: At, _: &Bytes) -> u64 {
         (self.step)(at);
         at.time_ms
+    }
+
+    fn is_slow(command: &[u8]) -> bool {
+        command == SLOW
     }
 
     fn needs_evaluation(command: &[u8]) -> bool {

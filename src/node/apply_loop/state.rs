@@ -35,7 +35,9 @@ pub(crate) struct ApplyState<S: StateMachine> {
     pub(super) tracker: Tracker,
     pub(super) early: Early<S::Reply>,
     pub observations: Observations,
-    pub stall: Stall,
+    pub event_loop_stall: Stall,
+    /// Tracks the commands that the machine expects to be quick. They get no early replies.
+    pub command_stall: Stall,
     /// Set at each tick of a defragmentation, so that the `apply` thread does a slice of it.
     pub is_slice_due: AtomicBool,
 }
@@ -49,7 +51,8 @@ impl<S: StateMachine> ApplyState<S> {
             tracker: Tracker::default(),
             early: Early::default(),
             observations: Observations::default(),
-            stall: Stall::default(),
+            event_loop_stall: Stall::default(),
+            command_stall: Stall::default(),
             is_slice_due: AtomicBool::new(false),
         }
     }
@@ -185,7 +188,11 @@ impl<S: StateMachine> Machine<S> {
                 // that has renewed a lease must not wait for any: it would send no further renewal.
                 self.answers.replies.flush();
             }
-            let result = self.applier.execute(&mut self.state, &entry);
+            let mut apply = || self.applier.execute(&mut self.state, &entry);
+            let result = match S::QUICK && !is_slow {
+                true => shared.execution.command_stall.track(apply),
+                false => apply(),
+            };
             if has_early_replies {
                 early::end(shared, entries.as_mut_slice());
             }

@@ -260,6 +260,11 @@ impl<W> Replica<W> {
         self.raft.extend_timeout();
     }
 
+    /// See [`Raft::limit_time`].
+    pub(crate) fn limit_time(&mut self, do_renewals_wait: bool) {
+        self.raft.limit_time(do_renewals_wait);
+    }
+
     /// See [`Raft::note_stall`].
     pub(crate) fn note_stall(&mut self, is_stalled: bool) {
         self.raft.note_stall(is_stalled);

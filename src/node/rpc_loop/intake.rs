@@ -145,7 +145,7 @@ impl<S: StateMachine> Intake<S> {
             has_scripts = replica.awaits_evaluation();
         };
         let batch = || apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, feed);
-        self.shared.execution.stall.track(batch);
+        self.shared.execution.event_loop_stall.track(batch);
         if has_scripts {
             self.shared.evaluator.wake();
         }

@@ -1,34 +1,34 @@
-//! Tells the ticker that a command keeps the event loop from reading its peers' messages.
+//! Tells the ticker that work which should be quick takes long, such as `DEL` of a large hash.
 //!
-//! The event loop applies short commands itself, but some take long, such as `DEL` of a large hash.
-//! The ticker suspends the election timer and the quorum check meanwhile. Otherwise the unread
-//! heartbeats would cause an election, although every node is busy with the same command.
+//! Lease renewals wait behind such a command on any thread, so the ticker limits cluster time. If
+//! the event loop is stalled, it also suspends the election timer and the quorum check. Otherwise
+//! unread heartbeats would cause an election, although every node is busy with the same command.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a blocked event loop may suspend the election timer and the quorum check. Without this
-/// limit, a leader whose event loop hangs would never step down.
+/// How long a stall is reported. Without this limit, a leader whose event loop hangs would never
+/// step down, and a command that hangs would stop cluster time.
 const LONGEST: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Stall {
-    /// One more than the ticker's steps during the current batch; 0 between batches.
+    /// One more than the ticker's steps during the current work; 0 if there is none.
     steps: AtomicU64,
 }
 
 impl Stall {
-    /// Runs one batch of the event loop, so that the ticker can see how long the batch takes.
-    pub fn track<T>(&self, batch: impl FnOnce() -> T) -> T {
+    /// Runs `work`, so that the ticker can see how long it takes. Calls must not overlap.
+    pub fn track<T>(&self, work: impl FnOnce() -> T) -> T {
         self.steps.store(1, Relaxed);
-        let result = batch();
+        let result = work();
         self.steps.store(0, Relaxed);
         result
     }
 
-    /// Returns whether the event loop is still in the batch that the ticker's previous step saw.
-    /// Call once per step. Counting shorter batches would delay every failover under load.
+    /// Returns whether the work that the ticker's previous step saw is still running. Call once per
+    /// step. Counting shorter work would delay every failover under load.
     pub fn step(&self, tick: Duration) -> bool {
         let count = |steps| (steps > 0).then_some(steps + 1);
         let steps = self.steps.fetch_update(Relaxed, Relaxed, count);
