@@ -175,6 +175,11 @@ fn the_live_nodes_stay_a_quorum_when_the_founders_are_about_to_be_logged() {
 }
 
 #[test]
+fn a_founder_is_admitted_soon_after_its_slow_disk_recovers() {
+    run_checked(Scenario::Drawn, 487_409_219);
+}
+
+#[test]
 fn a_renewal_that_is_retried_in_a_full_session_gets_no_wrong_early_reply() {
     run_checked(Scenario::Drawn, 128_935_229);
 }

@@ -253,12 +253,16 @@ impl World {
         self.nodes[n].disk.fail_reads(Unreadable::Nothing);
         let latest = self.now + self.disk_time(n);
         let incarnation = self.nodes[n].incarnation;
+        // A slow write of the peer registry may outlast its fault, but not the fault phase: the
+        // first election waits for it.
+        let has_healed = !self.in_fault_phase;
         let on_disk = |event: &Event| {
             let tasks = [Task::Replicate, Task::Carry, Task::TakeSnapshot].map(Step::Run);
             let Event::Node(of, in_incarnation, step) = event else {
                 return false;
             };
-            (*of, *in_incarnation) == (n, incarnation) && tasks.contains(step)
+            let uses_disk = tasks.contains(step) || has_healed && *step == Step::Register;
+            (*of, *in_incarnation) == (n, incarnation) && uses_disk
         };
         self.queue.bring_forward(latest, on_disk);
     }
