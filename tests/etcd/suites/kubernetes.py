@@ -31,6 +31,10 @@ from testbed.processes import Process
 WRITERS = 8
 # In seconds, for anything that waits for Kubernetes.
 PATIENCE = 300
+# In seconds. The watch cache resumes after "no leader" for 30 seconds from the first such error,
+# and starts counting again only after a minute without one. Otherwise it lists again, also on etcd,
+# and watches that are behind get 410.
+BETWEEN_PARTITIONS = 60
 MAPS = "/api/v1/namespaces/load/configmaps"
 
 
@@ -61,7 +65,7 @@ class Kubernetes:
             "current-context": "local",
         }
         (folder / "kubeconfig").write_text(json.dumps(config))
-        self.sandbox, self.name = sandbox, name
+        self.sandbox, self.name, self.cache = sandbox, name, cache
         self.api_server = [
             "kube-apiserver",
             f"--etcd-prefix=/{name}",
@@ -271,6 +275,8 @@ def load(api: Kubernetes, cluster: Cluster, count: int, faults: str) -> None:
     equal({name: listed[name] for name in acknowledged}, acknowledged)
     say("listed them in pages of one revision, across updates and a killed leader")
 
+    if api.cache and isinstance(cluster, Partitionable):
+        time.sleep(BETWEEN_PARTITIONS)
     under_faults(cluster, names, lambda name: api.call("DELETE", f"{MAPS}/{name}"))
     equal([item for page in api.pages(MAPS, 500) for item in page["items"]], [])
     say(f"deleted them under the same faults; {api.repeats} requests had to be repeated")
