@@ -25,7 +25,8 @@ pub(super) struct ClusterTime {
     time: Duration,
     /// The last reading of the local clock.
     clock: Duration,
-    /// How far cluster time has advanced since the node stalled; `None` outside a stall.
+    /// How far cluster time has advanced while lease renewals have been blocked; `None` if they are
+    /// not. The cap applies to this sum, because each tick alone would stay below the cap.
     stall: Option<Duration>,
 }
 

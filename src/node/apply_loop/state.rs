@@ -36,7 +36,7 @@ pub(crate) struct ApplyState<S: StateMachine> {
     pub(super) early: Early<S::Reply>,
     pub observations: Observations,
     pub event_loop_stall: Stall,
-    /// Tracks the commands that the machine expects to be quick. They get no early replies.
+    /// Detects a command that takes long without being declared slow, and so blocks lease renewals.
     pub command_stall: Stall,
     /// Set at each tick of a defragmentation, so that the `apply` thread does a slice of it.
     pub is_slice_due: AtomicBool,

@@ -1,4 +1,4 @@
-//! Tells the ticker that work which should be quick takes long, such as `DEL` of a large hash.
+//! Detects a stall: a normally quick command, such as `DEL`, blocks its thread for over a tick.
 //!
 //! Lease renewals wait behind such a command on any thread, so the ticker limits cluster time. If
 //! the event loop is stalled, it also suspends the election timer and the quorum check. Otherwise
@@ -19,7 +19,8 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    /// Runs `work`, so that the ticker can see how long it takes. Calls must not overlap.
+    /// Runs a command or an event loop batch, while [`step`](Self::step) counts the ticks it takes.
+    /// Calls must not overlap: the second call would reset the count and hide a stall.
     pub fn track<T>(&self, work: impl FnOnce() -> T) -> T {
         self.steps.store(1, Relaxed);
         let result = work();
@@ -27,8 +28,9 @@ impl Stall {
         result
     }
 
-    /// Returns whether the work that the ticker's previous step saw is still running. Call once per
-    /// step. Counting shorter work would delay every failover under load.
+    /// Returns whether one tracked call has been running since the previous tick. The ticker calls
+    /// this once per step. Under load some call is nearly always running, so reporting every
+    /// running call would keep suspending the election timer.
     pub fn step(&self, tick: Duration) -> bool {
         let count = |steps| (steps > 0).then_some(steps + 1);
         let steps = self.steps.fetch_update(Relaxed, Relaxed, count);
