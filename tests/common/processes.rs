@@ -162,12 +162,17 @@ impl Cluster {
     pub fn start_newest(size: u64, options: &[&str]) -> Self {
         let cluster = Self::start_with(size, options);
         cluster.settle();
-        let newest = Kv::new(Limits::default()).newest_level();
-        let is_newest = |id| cluster.status(id).level == newest;
-        cluster.await_that("the newest version", || {
-            cluster.ids().into_iter().all(is_newest)
-        });
+        cluster.await_newest_version();
         cluster
+    }
+
+    /// Waits until each node has applied the newest cluster version.
+    pub fn await_newest_version(&self) {
+        let newest = Kv::new(Limits::default()).newest_level();
+        let is_newest = |id| self.status(id).level == newest;
+        self.await_that("the newest version", || {
+            self.ids().into_iter().all(is_newest)
+        });
     }
 
     /// Waits until each node knows that the log names the members with their directories.

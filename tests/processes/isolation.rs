@@ -19,6 +19,9 @@ fn led_by_node_1(cable: &Cable) -> Cluster {
         }
         cluster.give(1, &["--election-ms", "30000"]);
     });
+    // After the version is raised, a leader holds writes until a quorum has reported its clocks.
+    // If it were isolated in between, it would answer `Busy` instead of logging the write.
+    cluster.await_newest_version();
     // A transfer has only one attempt, and is abandoned after an election timeout.
     wait_for(|| match cluster.leader() {
         1 => Ok(()),
