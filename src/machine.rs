@@ -69,9 +69,9 @@ pub trait StateMachine: Send + 'static {
     /// Whether each command and each query takes microseconds and never waits for anything. If so,
     /// the thread that has committed a command executes it, without waking the apply thread. That
     /// thread also reads the sockets or writes the log: a slow machine that sets `QUICK` delays
-    /// both, and a command of over five seconds may cost the leader its leadership. Cluster time
-    /// falls behind during a command that outlasts the election timeout, unless it is declared
-    /// [slow](Self::is_slow).
+    /// both, and a command of over five seconds may cost the leader its leadership. Lease renewals
+    /// wait behind a command that is not declared [slow](Self::is_slow). So that leases survive,
+    /// the first five seconds of such a command add at most one election timeout to cluster time.
     const QUICK: bool = false;
 
     /// The highest cluster version (*level*) that this machine supports.

@@ -3,9 +3,10 @@
 //! clock, as below cluster version 7. Without the file, `--before-time` would refuse such entries.
 //!
 //! Cluster time stands still while there is no leader, so its offset from the wall clock changes
-//! with each term. Within a term it changes only if the leader stalls or the clock is set. The node
-//! records each offset that it observes. An observation is never too low, and is too high by the
-//! delay with which the node has learnt the cluster time. So a lower one corrects earlier ones.
+//! with each term. The offset also changes if a stalled leader holds cluster time back, or if the
+//! wall clock is set. One offset would therefore misdate entries, so the node records each offset
+//! that it observes. An observation is never too low, and is too high by the delay with which the
+//! node has learnt the cluster time. So a lower observation corrects earlier ones.
 //!
 //! Each line is an [`Anchor`]: term, cluster time and offset. The file is overwritten without a
 //! sync, and a line that cannot be read is ignored: nothing but the display of times, and the

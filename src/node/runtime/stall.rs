@@ -14,7 +14,8 @@ const LONGEST: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Stall {
-    /// One more than the ticker's steps during the current work; 0 if there is none.
+    /// `track` sets this counter to 1 while a call runs, and the ticker adds 1 at each step. The
+    /// value 0 means that no call runs, so an idle thread is never reported as stalled.
     steps: AtomicU64,
 }
 
