@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Looks at the page of a cluster in a headless Chromium, under load: while the node that has served
 # it, which leads, is killed, and when it is back. Then, through a forwarded port, it folds and
-# edits keys, first anonymously and then as three users. Takes pictures of it.
+# edits keys, first anonymously and then as three users. Last, the quorum is lost. Takes pictures
+# of it.
 #
 # usage: scripts/browser.sh [FOLDER]
 #
@@ -71,6 +72,10 @@ main() {
         restart) cluster restart "$leader" ;;
         users) add_users "$addresses" ;;
         change) "$KVCLI" --cluster "$addresses" put fruit/apple yellow >/dev/null ;;
+        minority)
+            cluster kill $((leader % 3 + 1))
+            cluster kill $(((leader + 1) % 3 + 1))
+            ;;
         done) ended=1 ;;
         esac
     done < <(node "$ROOT/tests/http/browser.js" \

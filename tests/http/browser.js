@@ -74,6 +74,16 @@ async function picture(name, { width, height, scheme, of }) {
   if (overflow > 0) throw new Error(`${name}: the page is ${overflow} pixels too wide`);
 }
 
+/** Takes pictures of the whole page, on a phone and on a wide screen. */
+async function pictures(name) {
+  for (const [size, width] of [["narrow", 390], ["wide", 1100]]) {
+    await picture(`${name}-${size}`, { width, height: 700, scheme: "light" });
+    // The page's height is known only at this width.
+    const height = await read("document.documentElement.scrollHeight");
+    await picture(`${name}-${size}`, { width, height, scheme: "light" });
+  }
+}
+
 async function key(name, code) {
   for (const type of ["keyDown", "keyUp"]) {
     const text = type === "keyDown" && name === "Enter" ? "\r" : undefined;
@@ -140,9 +150,10 @@ async function users(wide) {
   await tell("Fetch.enable", { patterns: [{ urlPattern: "*" }], handleAuthRequests: true });
   console.log("users");
   await until("it does not say that a login is needed", says("#state", "log in"));
-  await picture("login", { width: 390, height: 700, scheme: "light" });
+  await pictures("login");
   await logIn("ann", "wrong");
   await until("a wrong password is not told", says("#login", "the password is wrong"));
+  await pictures("wrong-password");
   await read("document.querySelector('#login input').focus()");
   await read("document.querySelector('#login input').select()");
   await logIn("ann", "ann's");
@@ -188,6 +199,7 @@ async function users(wide) {
   await until("it does not show the value", `!!${find("#list textarea")}`);
   await click("#list .value button");
   await until("who may not change a key is not told so", says("#list .value", "may not write"));
+  await pictures("denied");
   await click("#user button");
   await read("document.querySelector('#login input').select()");
   await logIn("bob", "bob's");
@@ -196,6 +208,7 @@ async function users(wide) {
   await toggle("user:");
   await until("a user of database 1 does not land on the permitted prefixes",
     `!!${row("cart:7")} && !!${row("user:1:")} && !${row("plain")}`);
+  await pictures("database-user");
 }
 
 /** A Redis hash shows its type, length and fields, and markup in it stays text. */
@@ -208,7 +221,7 @@ async function collection() {
   await until("it does not show the type", says("#list .says", "hash, length 1"));
   await until("it does not show the field as text", says("#list .elements", "<i>fig</i>"));
   await until("it does not show bytes", says("#list .elements", "hex ff"));
-  await picture("hash", { width: 390, height: 2500, scheme: "light", of: "#keys" });
+  await pictures("hash");
   await press("Delete");
   await press("Confirm delete");
   await until("the hash is not deleted", `!${row("basket")}`);
@@ -232,7 +245,7 @@ async function folding() {
     `${row("user:")}.querySelectorAll(".prefix").length === 30`);
   await until("the table of databases has no style", `!${find("#databases")}.hidden &&
     ${find("#databases table")}.offsetWidth >= ${find("#databases")}.clientWidth`);
-  await picture("folded", { width: 390, height: 4500, scheme: "dark", of: "#keys" });
+  await pictures("folded");
   await click("#find [name=fold]");
   await until("the list stays folded", `!!${row("user:0:name")} && !${find("#list .prefix")}`);
 }
@@ -284,6 +297,7 @@ async function keepsNewLease(setTtl) {
   await etcd("kv/put", { key: btoa("a-lock"), lease: ID });
   await setTtl("1h");
   await until("a TTL may replace a new lease", says(".ttl", "now expires with lease"));
+  await pictures("ttl-conflict");
   await etcd("lease/revoke", { ID });
 }
 
@@ -329,7 +343,7 @@ async function databases() {
     await until(`${name} does not open`,
       `${find(`${row} textarea`)}?.value === ${JSON.stringify(`of ${name}`)}`);
   }
-  await picture("databases", { width: 1100, height: 2500, scheme: "light", of: "#keys" });
+  await pictures("databases");
   await select(0);
 }
 
@@ -358,13 +372,13 @@ async function main() {
   await key("Tab", 9);
   await key("Enter", 13);
   await until("Enter opens no node", "document.querySelector('details').open");
-  await picture("open", { ...wide, height: 1250, scheme: "light" });
+  await pictures("open");
   // The node that has served the page leads, and is killed now.
   console.log("kill");
   await until("it does not say that its node is lost",
     "document.getElementById('lost').innerText.includes('using the other nodes')");
   await until("it shows no new leader", `/^node \\d leads · 2 of 3 up/.test(${state})`);
-  await picture("lost", { ...wide, scheme: "light" });
+  await pictures("lost");
   console.log("restart");
   await until("it does not see the node again", `${state}.includes('all 3 nodes up')`);
   const events = await read("document.getElementById('events').innerText");
@@ -379,6 +393,13 @@ async function main() {
   await ttls();
   await databases();
   await users(wide);
+  await tell("Page.navigate", { url });
+  await logIn("root", "root's");
+  await until("it does not show all nodes", says("#state", "all 3 nodes up"));
+  console.log("minority");
+  await until("it does not report the lost quorum", `${says("#state", "1 of 3 up")} &&
+    !${says("#state", "leads")}`);
+  await pictures("no-quorum");
   if (problems.length) throw new Error(problems.join("\n"));
   console.log("done");
 }
