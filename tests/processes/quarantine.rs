@@ -6,13 +6,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use raftkv::node::offline;
 use raftkv::raft::{Entry, EntryId, NodeId, Payload};
 use raftkv::storage::{Options, RealDisk, Storage};
 use raftkv::wire::replica::gauge;
 
 use super::inadmissible::{append_as_node_2, inspected};
 use crate::common::STEADY;
-use crate::common::processes::{Cluster, text};
+use crate::common::processes::{Cluster, kvnode, text};
 use crate::common::subject::{BankMachine, Subject, on_store_and_bank};
 
 /// Writes the key `k`, and returns a committed index that is not before the write.
@@ -168,6 +169,10 @@ fn a_diverged_bank_is_reported_and_restored_from_a_chosen_replica() {
     let mut cluster = Cluster::of::<BankMachine>(3, &[]);
     corrupt(&mut cluster, 3);
     make_leader(&cluster, 3);
+    // Before `verify`, so that doctor has to compare the replicas itself.
+    let said = cluster.doctor();
+    assert!(said.contains("replicas had different data"), "{said}");
+    assert!(said.contains("correct the program"), "{said}");
     verify(&cluster, 1, "different");
     assert_eq!(cluster.client().get("k").unwrap().unwrap(), "wrong");
     let file = cluster.folder().join("backup");
@@ -263,6 +268,28 @@ fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_
     cluster.launch([1]).unwrap();
     cluster.node(1).line("save them with kvnode backup");
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
+
+    let (data, file) = (cluster.data(1), cluster.folder().join("backup"));
+    let output = kvnode()
+        .arg("backup")
+        .args([&data, &file])
+        .output()
+        .unwrap();
+    if S::IS_BANK {
+        // Each error names the next step.
+        assert!(
+            text(&output.stderr).contains("offline::back_up"),
+            "{output:?}"
+        );
+        let mut options = offline::Options::default();
+        let error = offline::back_up(&data, &file, S::empty(), &options).unwrap_err();
+        assert!(error.to_string().contains("allows_incomplete"), "{error}");
+        options.allows_incomplete = true;
+        offline::back_up(&data, &file, S::empty(), &options).unwrap();
+    }
+    cluster.restore_as(&file, &[1], [1]);
+    cluster.restart([1]).unwrap();
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "second");
 }
 on_store_and_bank!(a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it);
 
