@@ -6,10 +6,12 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 
+use raftkv::kv::Kv;
 use raftkv::testkit::{End, free_addresses};
 
 use super::settings::{refusal, sentence};
 use crate::common::processes::{Cluster, kvnode};
+use crate::common::subject::{Subject, on_store_and_bank};
 
 const SEGMENT: &str = "log-00000000000000000001";
 
@@ -30,8 +32,12 @@ pub fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 /// A stopped node with something in its directory.
 pub fn stopped() -> Cluster {
-    let mut cluster = Cluster::start(1);
-    let clerk = cluster.clerk();
+    stopped_node::<Kv>()
+}
+
+fn stopped_node<S: Subject>() -> Cluster {
+    let mut cluster = Cluster::of::<S>(1, &[]);
+    let clerk = cluster.client();
     for number in 0..10 {
         clerk.put(format!("key-{number}"), "value").unwrap();
     }
@@ -48,7 +54,7 @@ fn refused_folder(cluster: &Cluster, options: &[&str]) -> End {
 /// With the right settings the node starts and has what it had.
 fn still_works(cluster: &mut Cluster) {
     cluster.restart([1]).unwrap();
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     for number in 0..10 {
         assert_eq!(clerk.get(format!("key-{number}")), Ok(Some("value".into())));
     }
@@ -122,9 +128,8 @@ fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     still_works(&mut cluster);
 }
 
-#[test]
-fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used() {
-    let mut cluster = stopped();
+fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used<S: Subject>() {
+    let mut cluster = stopped_node::<S>();
     let path = cluster.data(1).join(SEGMENT);
     let original = fs::read(&path).unwrap();
     // In the header of the first record, in its payload, and the header of the segment itself.
@@ -146,10 +151,10 @@ fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used() {
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
+on_store_and_bank!(a_log_damaged_in_the_middle_is_neither_truncated_nor_used);
 
-#[test]
-fn a_lost_vote_file_is_not_recreated() {
-    let mut cluster = stopped();
+fn a_lost_vote_file_is_not_recreated<S: Subject>() {
+    let mut cluster = stopped_node::<S>();
     let path = cluster.data(1).join("vote");
     let original = fs::read(&path).unwrap();
     fs::remove_file(&path).unwrap();
@@ -164,6 +169,7 @@ fn a_lost_vote_file_is_not_recreated() {
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
+on_store_and_bank!(a_lost_vote_file_is_not_recreated);
 
 #[test]
 fn a_directory_in_use_is_refused_and_its_node_does_not_notice() {
@@ -217,10 +223,9 @@ fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
     assert_eq!(fs::read(&file).unwrap(), b"something");
 }
 
-#[test]
-fn a_node_stops_when_its_files_are_moved_away() {
-    let mut cluster = Cluster::start(1);
-    cluster.clerk().put("k", "v").unwrap();
+fn a_node_stops_when_its_files_are_moved_away<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
+    cluster.client().put("k", "v").unwrap();
     let (data, aside) = (cluster.data(1), cluster.folder().join("aside"));
     std::fs::rename(data.join("vote"), &aside).unwrap();
     cluster.end(1).unwrap();
@@ -228,12 +233,12 @@ fn a_node_stops_when_its_files_are_moved_away() {
     assert!(log.contains("its vote was moved or deleted"), "{log}");
     std::fs::rename(&aside, data.join("vote")).unwrap();
     cluster.restart([1]).unwrap();
-    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "v");
 }
+on_store_and_bank!(a_node_stops_when_its_files_are_moved_away);
 
-#[test]
-fn a_node_stops_when_a_copy_takes_the_place_of_its_files() {
-    let mut cluster = Cluster::start(1);
+fn a_node_stops_when_a_copy_takes_the_place_of_its_files<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(1, &[]);
     let (identity, copy) = (
         cluster.data(1).join("identity"),
         cluster.folder().join("copy"),
@@ -247,3 +252,4 @@ fn a_node_stops_when_a_copy_takes_the_place_of_its_files() {
     });
     cluster.end(1).unwrap();
 }
+on_store_and_bank!(a_node_stops_when_a_copy_takes_the_place_of_its_files);

@@ -1,10 +1,15 @@
 //! `kill -9`: nothing that was acknowledged is lost, and nothing happens twice.
 
 use std::hash::{BuildHasher, RandomState};
+use std::thread;
+
+use bytes::Bytes;
+use raftkv::embed;
 
 use super::load::Load;
 use crate::common::processes::Cluster;
 use crate::common::scaled;
+use crate::common::subject::{Bank, BankMachine};
 
 /// A number below `bound`, another one in each run: where in its work a node is hit must differ.
 /// It is printed for a failure's report. A seed would not repeat the timing of real processes.
@@ -30,6 +35,31 @@ fn acknowledged_writes_outlive_a_crash_of_all_nodes_under_load() {
         expected.check(&cluster.clerk());
         clear(&cluster);
     }
+}
+
+#[test]
+fn each_deposit_counts_once_when_all_nodes_of_the_bank_crash() {
+    let mut cluster = Cluster::of::<BankMachine>(3, &[]);
+    let bank = embed::Client::<Bank>::from(cluster.clerk());
+    let (sender, balances) = crossbeam::channel::unbounded();
+    let depositor = thread::spawn(move || {
+        let deposit = ("ann".to_string(), Bytes::new());
+        for expected in 1.. {
+            assert_eq!(bank.apply(&deposit), Ok(expected));
+            if sender.send(expected).is_err() {
+                break;
+            }
+        }
+    });
+    for _ in 0..3 {
+        balances.iter().nth(20 + chance(200)).unwrap();
+        cluster.kill(1..=3).unwrap();
+        balances.try_iter().for_each(drop);
+        cluster.restart(1..=3).unwrap();
+    }
+    balances.iter().nth(20).unwrap();
+    drop(balances);
+    depositor.join().unwrap();
 }
 
 /// The next round begins with nothing.

@@ -7,12 +7,12 @@ use raftkv::client::Kind;
 use raftkv::testkit::{Cable, Quality};
 
 use crate::common::processes::Cluster;
+use crate::common::subject::{Subject, on_store_and_bank};
 
-#[test]
-fn founders_with_different_data_form_no_cluster_and_report_their_origins() {
-    let mut cluster = Cluster::start(3);
+fn founders_with_different_data_form_no_cluster_and_report_their_origins<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
     let older = cluster.back_up("older");
-    cluster.clerk().put("k", "v").unwrap();
+    cluster.client().put("k", "v").unwrap();
     let newer = cluster.back_up("newer");
     for others in ["started empty", "was restored from backup"] {
         cluster.kill(1..=3).unwrap();
@@ -22,7 +22,8 @@ fn founders_with_different_data_form_no_cluster_and_report_their_origins() {
             (2..=3).for_each(|id| cluster.lose_data(id).unwrap());
         }
         cluster.restart(1..=3).unwrap();
-        let put = cluster.clerk_for(Duration::from_secs(3)).put("new", "v");
+        let client = cluster.client_over(cluster.clerk_for(Duration::from_secs(3)));
+        let put = client.put("new", "v");
         assert_eq!(
             put.expect_err("unequal founders serve").kind(),
             Kind::Unavailable
@@ -39,12 +40,12 @@ fn founders_with_different_data_form_no_cluster_and_report_their_origins() {
     cluster.kill(1..=3).unwrap();
     cluster.restore(&newer, 1..=3);
     cluster.restart(1..=3).unwrap();
-    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+    assert_eq!(cluster.client().get("k").unwrap().unwrap(), "v");
 }
+on_store_and_bank!(founders_with_different_data_form_no_cluster_and_report_their_origins);
 
-#[test]
-fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it() {
-    let mut cluster = Cluster::start_settled(3);
+fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
     let (backup, seat) = (cluster.back_up("backup"), cluster.folder_of(3, 1));
     cluster.kill([3]).unwrap();
     cluster.restore(&backup, [3]);
@@ -55,28 +56,30 @@ fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it() {
     });
     assert_eq!(cluster.folder_of(3, 1), seat);
 }
+on_store_and_bank!(a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it);
 
-#[test]
-fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored() {
-    let mut cluster = Cluster::start_settled(5);
+fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(5, &[]);
     let backup = cluster.back_up("backup");
-    cluster.clerk().put("lost", "v").unwrap();
+    cluster.client().put("lost", "v").unwrap();
     cluster.kill(1..=4).unwrap();
     cluster.restore(&backup, 1..=4);
     cluster.restart(1..=4).unwrap();
     cluster.node(5).line("different initial data");
     cluster.kill([5]).unwrap();
-    assert_eq!(cluster.clerk().get("lost").unwrap(), None);
+    assert_eq!(cluster.client().get("lost").unwrap(), None);
     cluster.restore(&backup, [5]);
     cluster.restart([5]).unwrap();
     cluster.await_members(5, |now| {
         now.voters().any(|it| it.id == 5 && it.folder.is_some())
     });
 }
+on_store_and_bank!(
+    four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored
+);
 
-#[test]
-fn a_restored_founder_that_is_admitted_too_late_joins_by_itself() {
-    let mut cluster = Cluster::start_settled(3);
+fn a_restored_founder_that_is_admitted_too_late_joins_by_itself<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(3, &[]);
     let backup = cluster.back_up("backup");
     cluster.kill(1..=3).unwrap();
     cluster.restore(&backup, 1..=3);
@@ -93,15 +96,15 @@ fn a_restored_founder_that_is_admitted_too_late_joins_by_itself() {
         now.voters().any(|it| it.id == 1 && it.folder.is_some())
     });
 }
+on_store_and_bank!(a_restored_founder_that_is_admitted_too_late_joins_by_itself);
 
-#[test]
-fn two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart() {
-    let mut cluster = Cluster::start_settled(5);
+fn two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart<S: Subject>() {
+    let mut cluster = Cluster::of::<S>(5, &[]);
     let backup = cluster.back_up("backup");
     cluster.kill(1..=5).unwrap();
     cluster.restore(&backup, [1, 2, 3, 5]);
     cluster.restart([1, 2, 3, 5]).unwrap();
-    cluster.clerk().put("k", "first restore").unwrap();
+    cluster.client().put("k", "first restore").unwrap();
     cluster.await_members(3, |now| !now.is_founding());
     cluster.kill([1, 2, 3, 5]).unwrap();
     cluster.restore(&backup, [1, 2, 4, 5]);
@@ -110,9 +113,10 @@ fn two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart() {
         cluster.node(id).line("two restores of one backup");
     }
     cluster.restart([1, 2, 5]).unwrap();
-    assert_eq!(cluster.clerk().get("k").unwrap(), None);
+    assert_eq!(cluster.client().get("k").unwrap(), None);
     assert_eq!(cluster.folder_of(3, 1), None);
 }
+on_store_and_bank!(two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart);
 
 #[test]
 fn four_of_five_founders_serve_logins_and_all_commands() {

@@ -5,8 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use raftkv::kv::Kv;
+
 use crate::common::PATIENCE;
 use crate::common::processes::Cluster;
+use crate::common::subject::{BankMachine, Subject};
 
 /// A file system in a file, where the system lets this program mount one and freeze it.
 struct Freezable(PathBuf);
@@ -51,17 +54,26 @@ impl Drop for Freezable {
 #[test]
 #[ignore = "needs fsfreeze"]
 fn a_leader_with_a_frozen_file_system_is_replaced_and_clients_continue() {
-    let mut disk = None;
-    let cluster = Cluster::start_as(3, |cluster| {
-        let folder = cluster.data(1);
-        fs::create_dir_all(&folder).unwrap();
-        disk = Freezable::mount(&folder.with_extension("image"), &folder);
-    });
+    freeze_the_leader::<Kv>();
+}
+
+#[test]
+#[ignore = "needs fsfreeze"]
+fn an_embedded_leader_with_a_frozen_file_system_is_replaced() {
+    freeze_the_leader::<BankMachine>();
+}
+
+fn freeze_the_leader<S: Subject>() {
+    let mut cluster = Cluster::prepare::<S>(3);
+    let folder = cluster.data(1);
+    fs::create_dir_all(&folder).unwrap();
+    let disk = Freezable::mount(&folder.with_extension("image"), &folder);
     let disk = disk.expect("cannot mount and freeze a file system: run this test as root");
+    cluster.restart(1..=3).unwrap();
     while cluster.leader() != 1 {
         assert_eq!(cluster.run(&["transfer", "1"]).status.code(), Some(0));
     }
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     let mut number = 0;
     let mut put = || {
         let asked = Instant::now();

@@ -12,13 +12,13 @@ pub fn refusal(command: &mut Command) -> End {
     Process::spawn(command).unwrap().end().unwrap()
 }
 
-/// The single sentence with which `kvnode` ended.
+/// The single sentence with which `kvnode` or the bank ended.
 pub fn sentence(end: &End) -> &str {
     // This warning describes the test machine.
     let is_about_files = |line: &&String| line.contains("files open, so the node serves at most");
     let lines: Vec<_> = end.lines.iter().skip_while(is_about_files).collect();
     match &lines[..] {
-        [line] if line.starts_with("kvnode: ") => line,
+        [line] if line.starts_with("kvnode: ") || line.starts_with("bank: ") => line,
         lines => panic!("not one sentence: {lines:#?}"),
     }
 }

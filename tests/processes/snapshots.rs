@@ -6,13 +6,15 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use raftkv::kv::Kv;
 use raftkv::testkit::{Process, free_addresses};
 
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
+use crate::common::subject::{Subject, on_store_and_bank};
 
 /// Writes so many keys, as one client that has gone when this returns.
 fn fill(cluster: &Cluster, keys: u32) {
-    let clerk = cluster.clerk();
+    let clerk = cluster.client();
     for key in 0..keys {
         let value = format!("value {key} ").repeat(20);
         clerk.put(format!("key-{key}"), value).unwrap();
@@ -40,7 +42,11 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 /// A stopped node with ten keys and a snapshot of them.
 fn stopped() -> Cluster {
-    let mut cluster = Cluster::start(1);
+    stopped_node::<Kv>()
+}
+
+fn stopped_node<S: Subject>() -> Cluster {
+    let mut cluster = Cluster::of::<S>(1, &[]);
     fill(&cluster, 10);
     assert_eq!(cluster.run(&["snapshot"]).status.code(), Some(0));
     assert!(cluster.stop(1).unwrap().status.success());
@@ -241,9 +247,8 @@ fn inspect_reports_the_contents_of_a_healthy_directory_even_while_it_is_in_use()
     assert_eq!(output.status.code(), Some(0), "{output:?}");
 }
 
-#[test]
-fn inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing() {
-    let cluster = stopped();
+fn inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing<S: Subject>() {
+    let cluster = stopped_node::<S>();
     let data = cluster.data(1);
     fs::remove_file(data.join("lock")).unwrap();
     damage(&file_named(&data, "log-"), 4096 + 40);
@@ -264,6 +269,7 @@ fn inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing() {
     assert!(shown.contains("the node would not start"), "{shown}");
     assert!(contents(&data) == before, "a file was changed");
 }
+on_store_and_bank!(inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing);
 
 #[test]
 fn inspecting_something_that_is_not_a_data_directory_fails() {
