@@ -18,7 +18,8 @@ pub fn sentence(end: &End) -> &str {
     let is_about_files = |line: &&String| line.contains("files open, so the node serves at most");
     let lines: Vec<_> = end.lines.iter().skip_while(is_about_files).collect();
     match &lines[..] {
-        [line] if line.starts_with("kvnode: ") || line.starts_with("bank: ") => line,
+        [line] if line.starts_with("kvnode: ") => line,
+        [hint, line] if hint.contains("embedded.md") && line.starts_with("bank: ") => line,
         lines => panic!("not one sentence: {lines:#?}"),
     }
 }
