@@ -41,7 +41,7 @@ fn acknowledged_writes_outlive_a_crash_of_all_nodes_under_load() {
 fn each_deposit_counts_once_when_all_nodes_of_the_bank_crash() {
     let mut cluster = Cluster::of::<BankMachine>(3, &[]);
     let bank = embed::Client::<Bank>::from(cluster.clerk());
-    let (sender, balances) = crossbeam::channel::unbounded();
+    let (sender, balances) = crossbeam::channel::bounded(1000);
     let depositor = thread::spawn(move || {
         let deposit = ("ann".to_string(), Bytes::new());
         for expected in 1.. {
