@@ -5,8 +5,8 @@
 //! Cluster time stands still while there is no leader, so its offset from the wall clock changes
 //! with each term. The offset also changes if a stalled leader holds cluster time back, or if the
 //! wall clock is set. One offset would therefore misdate entries, so the node records each offset
-//! that it observes. An observation is never too low, and is too high by the delay with which the
-//! node has learnt the cluster time. So a lower observation corrects earlier ones.
+//! that it observes. The node learns the cluster time with a delay, which makes an observed offset
+//! too high. A lower offset is therefore more accurate, and corrects the earlier observations.
 //!
 //! Each line is an [`Anchor`]: term, cluster time and offset. The file is overwritten without a
 //! sync, and a line that cannot be read is ignored: nothing but the display of times, and the

@@ -166,7 +166,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until each node has applied the newest cluster version.
+    /// Waits until each node has applied the newest cluster version. A new cluster raises its
+    /// version after it starts, so a test that does not wait races with that change.
     pub fn await_newest_version(&self) {
         let newest = Kv::new(Limits::default()).newest_level();
         let is_newest = |id| self.status(id).level == newest;

@@ -78,7 +78,7 @@ async function picture(name, { width, height, scheme, of }) {
 async function pictures(name) {
   for (const [size, width] of [["narrow", 390], ["wide", 1100]]) {
     await picture(`${name}-${size}`, { width, height: 700, scheme: "light" });
-    // The page's height is known only at this width.
+    // The first picture sets the width, on which the page's height depends.
     const height = await read("document.documentElement.scrollHeight");
     await picture(`${name}-${size}`, { width, height, scheme: "light" });
   }

@@ -169,7 +169,7 @@ fn a_diverged_bank_is_reported_and_restored_from_a_chosen_replica() {
     let mut cluster = Cluster::of::<BankMachine>(3, &[]);
     corrupt(&mut cluster, 3);
     make_leader(&cluster, 3);
-    // Before `verify`, so that doctor has to compare the replicas itself.
+    // `doctor` runs first, because it could otherwise just repeat the result of `verify`.
     let said = cluster.doctor();
     assert!(said.contains("replicas had different data"), "{said}");
     assert!(said.contains("correct the program"), "{said}");
@@ -276,7 +276,7 @@ fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_
         .output()
         .unwrap();
     if S::IS_BANK {
-        // Each error names the next step.
+        // kvnode cannot execute the bank's log, so the errors must lead the user to the library.
         assert!(
             text(&output.stderr).contains("offline::back_up"),
             "{output:?}"
