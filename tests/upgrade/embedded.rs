@@ -1,4 +1,4 @@
-//! The data directory of a program that embeds the library of 0.5.0 through `raftkv::embed`. It
+//! The data directory of a program that embeds a released library through `raftkv::embed`. It
 //! has a snapshot with an open session, and commands after it.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::common::{PATIENCE, wait_for};
 
 /// The fixture depends on the names in this type and in [`Command`].
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Stock {
+struct Stock<const VERSION: u32> {
     items: BTreeMap<String, u64>,
 }
 
@@ -30,8 +30,9 @@ enum Command {
     Double,
 }
 
-impl State for Stock {
+impl<const VERSION: u32> State for Stock<VERSION> {
     const NAME: &str = "stock";
+    const VERSION: u32 = VERSION;
     type Command = Command;
     type Reply = u64;
     type Query = ();
@@ -51,7 +52,7 @@ impl State for Stock {
     }
 }
 
-fn start(data: &Path) -> (Handle<Machine<Stock>>, String) {
+fn start<const VERSION: u32>(data: &Path) -> (Handle<Machine<Stock<VERSION>>>, String) {
     let address = free_addresses(1).unwrap()[0].to_string();
     let mut config = Config::new(1, [(1, address.clone())], data);
     config.listen = Some(address.clone());
@@ -62,10 +63,10 @@ fn start(data: &Path) -> (Handle<Machine<Stock>>, String) {
     (node, address)
 }
 
-fn record(to: &Path) {
+fn record<const VERSION: u32>(to: &Path) {
     let data = TempDir::new().unwrap();
-    let (node, address) = start(data.path());
-    let client = Client::<Stock>::connect([address]).unwrap();
+    let (node, address) = start::<VERSION>(data.path());
+    let client = Client::<Stock<VERSION>>::connect([address]).unwrap();
     client.apply(&Command::Add("bolt".into(), 3)).unwrap();
     client.apply(&Command::Add("nut".into(), 500)).unwrap();
     node.take_snapshot();
@@ -92,38 +93,48 @@ fn record(to: &Path) {
 }
 
 /// With `RAFTKV_RECORD`, first writes the fixture if it is missing.
-fn unpack_into(directory: &Path, release: &str) -> PathBuf {
+fn unpack_into<const VERSION: u32>(directory: &Path, release: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let fixture = root.join(format!("tests/upgrade/{release}/embedded"));
     if env::var_os("RAFTKV_RECORD").is_some() && !fixture.exists() {
-        record(&fixture);
+        record::<VERSION>(&fixture);
     }
     let data = directory.join("data");
     unpack_directory(&fixture, &data);
     data
 }
 
-#[test]
-fn an_embedded_state_of_0_5_0_keeps_its_snapshot_bytes_and_replays_its_log() {
+fn assert_opens<const VERSION: u32>(release: &str) {
     let directory = TempDir::new().unwrap();
-    let data = unpack_into(directory.path(), "0.5.0");
+    let data = unpack_into::<VERSION>(directory.path(), release);
 
     let (_, mut snapshot) = open_backup(&data.join(&look(&data).snapshots[0].name)).unwrap();
     let mut recorded = Vec::new();
     snapshot.read_to_end(&mut recorded).unwrap();
-    let machine = Machine::<Stock>::default()
+    let machine = Machine::<Stock<VERSION>>::default()
         .restore(&mut &recorded[..])
         .unwrap();
     assert_eq!(
         machine.state().items,
         [("bolt".into(), 3), ("nut".into(), 500)].into()
     );
+    assert_eq!(machine.level(), VERSION);
     let mut written = Vec::new();
-    Machine::<Stock>::write_snapshot(&machine.snapshot(), &mut written).unwrap();
+    Machine::<Stock<VERSION>>::write_snapshot(&machine.snapshot(), &mut written).unwrap();
     assert_eq!(written, recorded);
 
-    let (node, _) = start(&data);
+    let (node, _) = start::<VERSION>(&data);
     let items = node.with_machine(|machine| machine.state().items.clone());
     node.shutdown();
     assert_eq!(items, [("bolt".into(), 6), ("pin".into(), 1)].into());
+}
+
+#[test]
+fn an_embedded_state_of_0_5_0_keeps_its_snapshot_bytes_and_replays_its_log() {
+    assert_opens::<1>("0.5.0");
+}
+
+#[test]
+fn a_versioned_embedded_state_of_0_6_0_keeps_its_snapshot_bytes_and_replays_its_log() {
+    assert_opens::<2>("0.6.0");
 }

@@ -10,7 +10,9 @@ use raftkv::testkit::{RedisRequest, etcd};
 use raftkv::users::Principal;
 use raftkv::wire::codec;
 
-use super::{Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, contains, exceeds_budget};
+use super::{
+    Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, contains, exceeds_budget,
+};
 
 #[rustfmt::skip]
 const SINCE_5: &[&str] = &[
@@ -54,6 +56,8 @@ const SINCE_7: &[&str] = &[
     "role change 5", "role change 6", "role change 7", "role change 8", "role change 9",
     "role change 10",
 ];
+
+const SINCE_8: &[&str] = &["EvictionThreshold", "native command of version 8"];
 
 const MODES: [&str; 7] = [
     "pipeline",
@@ -178,6 +182,10 @@ impl Situations {
 
     fn read_entry(&mut self, it: &Applied) {
         let protocol = protocol(it.command);
+        self.add(format!(
+            "{protocol} command of version {}",
+            it.after().required_version
+        ));
         match protocol {
             "native" => self.read_native(it),
             "Redis" => self.read_redis(it),
@@ -348,5 +356,15 @@ fn logs_of_cluster_version_7_contain_every_command_and_situation() {
         &VERSION_7,
         7,
         &[SINCE_5, SINCE_6, SINCE_7, &[&limit]].concat(),
+    );
+}
+
+#[test]
+fn logs_of_cluster_version_8_contain_every_command_and_situation() {
+    let limit = format!("work {MAX_WORK}");
+    assert_contains(
+        &VERSION_8,
+        8,
+        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat(),
     );
 }

@@ -30,6 +30,7 @@ const MAX_DIGESTED: u64 = 4 << 20;
 static VERSION_5: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 5));
 static VERSION_6: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 6));
 static VERSION_7: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.5.0", 7));
+static VERSION_8: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.6.0", 8));
 
 /// The steps that one store has taken since it was empty.
 #[derive(Clone, Serialize, Deserialize)]
@@ -170,8 +171,9 @@ impl Effects {
             |it: &String| store.level() < 7 && newer.iter().any(|event| it.starts_with(event));
         // Nor did 0.5.0 audit function libraries, or a range without keys.
         let is_newest = |it: &String| {
-            it.starts_with("event=function")
-                || it.starts_with("event=delete") && it.contains(" keys=0 ")
+            store.level() < 8
+                && (it.starts_with("event=function")
+                    || it.starts_with("event=delete") && it.contains(" keys=0 "))
         };
         let records = records
             .iter()
@@ -343,8 +345,18 @@ fn logs_of_cluster_version_7_replay_as_recorded() {
 }
 
 #[test]
+fn logs_of_cluster_version_8_replay_as_recorded() {
+    assert_replays(&VERSION_8, Replica::Continuous);
+}
+
+#[test]
 fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_7, Replica::Restarting);
+}
+
+#[test]
+fn logs_of_cluster_version_8_replay_as_recorded_from_their_snapshots() {
+    assert_replays(&VERSION_8, Replica::Restarting);
 }
 
 /// `kvcli` 0.5.0 reads what follows the extension.

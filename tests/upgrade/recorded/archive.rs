@@ -1,4 +1,4 @@
-//! The backup directory of a node of 0.5.0: one scheduled backup, and the log archive after it.
+//! The backup directory of a release's node: one scheduled backup, and the log archive after it.
 //!
 //! The release also wrote `backup-1` and `backup-2` from its running node. Between them lie the
 //! moment in `time.txt` and a restart, which begins another file of the archive.
@@ -15,10 +15,12 @@ use crate::common::processes::{kvnode, text};
 use crate::common::resp;
 use crate::upgrade::unpack_directory;
 
+const RELEASES: [&str; 2] = ["0.5.0", "0.6.0"];
+
 /// Replays the archive into a backup file, with these options of `kvnode backup`.
-fn replay(directory: &Path, options: &[&str]) -> PathBuf {
+fn replay(release: &str, directory: &Path, options: &[&str]) -> PathBuf {
     let backups = directory.join("backups");
-    unpack_directory(&fixture("0.5.0/archive/backups"), &backups);
+    unpack_directory(&fixture(release).join("archive/backups"), &backups);
     let file = directory.join("replayed");
     let output = kvnode()
         .arg("backup")
@@ -31,34 +33,40 @@ fn replay(directory: &Path, options: &[&str]) -> PathBuf {
 }
 
 #[test]
-fn the_log_archive_of_0_5_0_replays_to_the_same_snapshot_bytes() {
-    for number in [1, 2] {
-        let directory = TempDir::new().unwrap();
-        let expected = backup(&format!("0.5.0/archive/backup-{number}.lz4"));
-        let next = (expected.0 + 1).to_string();
-        let file = replay(directory.path(), &["--before-index", &next]);
-        assert!(read_backup(&file) == expected, "backup {number}");
+fn the_log_archive_of_a_release_replays_to_the_same_snapshot_bytes() {
+    for release in RELEASES {
+        for number in [1, 2] {
+            let directory = TempDir::new().unwrap();
+            let expected = backup(&format!("{release}/archive/backup-{number}.lz4"));
+            let next = (expected.0 + 1).to_string();
+            let file = replay(release, directory.path(), &["--before-index", &next]);
+            assert!(read_backup(&file) == expected, "{release}, backup {number}");
+        }
     }
 }
 
 #[test]
-fn the_log_archive_of_0_5_0_restores_a_moment() {
-    let directory = TempDir::new().unwrap();
-    let time = fs::read_to_string(fixture("0.5.0/archive/time.txt")).unwrap();
-    let file = replay(directory.path(), &["--before-time", time.trim()]);
-    let cluster = Cluster::of_backup(&file, directory.path());
-    assert_keys(&cluster.clerk(None), &["early/"]);
+fn the_log_archive_of_a_release_restores_a_moment() {
+    for release in RELEASES {
+        let directory = TempDir::new().unwrap();
+        let time = fs::read_to_string(fixture(release).join("archive/time.txt")).unwrap();
+        let file = replay(release, directory.path(), &["--before-time", time.trim()]);
+        let cluster = Cluster::of_backup(&file, directory.path());
+        assert_keys(&cluster.clerk(None), &["early/"]);
+    }
 }
 
 #[test]
-fn the_log_archive_of_0_5_0_restores_the_grants_and_quotas_of_databases() {
-    let directory = TempDir::new().unwrap();
-    let cluster = Cluster::of_backup(&replay(directory.path(), &[]), directory.path());
-    assert_keys(&cluster.clerk(Some("root")), &["early/", "late/"]);
-    assert_denied(cluster.clerk(Some("ann")).get("late/count"));
-    let mut ann = resp::Client::connect(cluster.first_address());
-    assert_eq!(ann.call(&["AUTH", "ann", "password of ann"]), "+OK\r\n");
-    ann.ask("SELECT 1");
-    assert_eq!(ann.ask("SET small v"), "+OK\r\n");
-    assert!(ann.ask("SETRANGE large 200000 v").starts_with("-OOM"));
+fn the_log_archive_of_a_release_restores_the_grants_and_quotas_of_databases() {
+    for release in RELEASES {
+        let directory = TempDir::new().unwrap();
+        let cluster = Cluster::of_backup(&replay(release, directory.path(), &[]), directory.path());
+        assert_keys(&cluster.clerk(Some("root")), &["early/", "late/"]);
+        assert_denied(cluster.clerk(Some("ann")).get("late/count"));
+        let mut ann = resp::Client::connect(cluster.first_address());
+        assert_eq!(ann.call(&["AUTH", "ann", "password of ann"]), "+OK\r\n");
+        ann.ask("SELECT 1");
+        assert_eq!(ann.ask("SET small v"), "+OK\r\n");
+        assert!(ann.ask("SETRANGE large 200000 v").starts_with("-OOM"));
+    }
 }

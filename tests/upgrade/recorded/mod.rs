@@ -183,8 +183,18 @@ fn data_directories_of_0_5_0_keep_keys_leases_history_and_members() {
 }
 
 #[test]
+fn data_directories_of_0_6_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.6.0/open", None, assert_no_users);
+}
+
+#[test]
 fn data_directories_of_0_5_0_keep_users_and_their_rights() {
     assert_upgrades("0.5.0/users", Some("root"), assert_rights);
+}
+
+#[test]
+fn data_directories_of_0_6_0_keep_users_and_their_rights() {
+    assert_upgrades("0.6.0/users", Some("root"), assert_rights);
 }
 
 #[test]
@@ -207,6 +217,11 @@ fn backups_of_0_5_0_become_clusters() {
     assert_restores([("0.5.0/open", 8, None), ("0.5.0/users", 8, Some("root"))]);
 }
 
+#[test]
+fn backups_of_0_6_0_become_clusters() {
+    assert_restores([("0.6.0/open", 9, None), ("0.6.0/users", 9, Some("root"))]);
+}
+
 fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {
     for (name, state_version, admin) in backups {
         let directory = TempDir::new().unwrap();
@@ -218,7 +233,9 @@ fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {
             .1
             .read_to_end(&mut state)
             .unwrap();
-        assert_eq!(state[8..12], u32::to_le_bytes(state_version));
+        // From state 9, an extension and its length come first.
+        let at = if state_version < 9 { 8 } else { 12 };
+        assert_eq!(state[at..at + 4], u32::to_le_bytes(state_version));
 
         let cluster = Cluster::of_backup(&file, directory.path());
         let clerk = cluster.clerk(admin);

@@ -7,7 +7,7 @@ use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisRequest;
 use raftkv::testkit::etcd::{self, Keys, Range, Request};
 use raftkv::testkit::store::MAX_OPS;
-use raftkv::users::Principal;
+use raftkv::users::{Change, Principal};
 
 use super::etcd::{put, txn};
 use super::redis::{Job, Mode, TEMPLATES, script};
@@ -73,6 +73,16 @@ pub fn logs(version: u32) -> Vec<Log> {
             log("roles", &short_history, Generator::roles),
             log("imports", &short_history, Generator::imports),
             log("encodings", &short_history, Generator::encodings),
+        ]);
+    }
+    if version >= 8 {
+        logs.extend([
+            log(
+                "eviction-threshold",
+                &short_history,
+                Generator::eviction_threshold,
+            ),
+            log("user-names", &short_history, Generator::user_names),
         ]);
     }
     logs
@@ -337,6 +347,42 @@ impl Generator {
             }
             self.set_quota(1500);
             self.repeat(3, Self::apply_due);
+        }
+    }
+
+    fn eviction_threshold(&mut self) {
+        self.maintain(Maintenance::MemoryLimit {
+            bytes: Some(1 << 30),
+        });
+        self.set_quota(12_000);
+        self.run("SETMEMORY maxmemory-policy allkeys-lru");
+        for round in 0..16 {
+            self.repeat(20, |it| {
+                it.write(it.below(5), &format!("k{}", it.below(200)), 200)
+            });
+            self.maintain(Maintenance::EvictionThreshold {
+                lower: (2..7).contains(&round),
+            });
+            self.record(Input::Snapshot);
+            self.repeat(3, Self::apply_due);
+        }
+    }
+
+    /// Names that earlier cluster versions refuse.
+    fn user_names(&mut self) {
+        let begin = Command::Begin {
+            name: "system:root".into(),
+            password: "a hash".into(),
+        };
+        self.apply(Principal::Node.with_header(&begin.to_bytes()));
+        self.log_in(Principal::User(self.store.revision()));
+        for name in ["system:master", "zoë", &"n".repeat(65)] {
+            self.execute(Op::ChangeUsers(Change::Add {
+                name: name.into(),
+                password: "a hash".into(),
+                grants: Vec::new(),
+            }));
+            self.record(Input::Snapshot);
         }
     }
 
