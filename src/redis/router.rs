@@ -5,7 +5,6 @@
 //! the store authorizes a request for one principal, and one kind of task (see `Task::needs`). The
 //! store limits the work per request; [`delivery`] resends the commands that it did not execute.
 
-pub(super) mod attached;
 mod delivery;
 mod large;
 mod local;
@@ -13,8 +12,8 @@ mod window;
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -99,8 +98,6 @@ pub struct Task {
     /// Whether its session has to keep the reply of a script that only reads. Without this, a
     /// script would run again for as long as each reply arrives after the attempt's timeout.
     must_keep_reply: bool,
-    /// Whether it is an [`attached`] attempt, which is not worth a request of its own.
-    is_attached: bool,
     /// The client whose blocking command it is.
     waiter: Option<Arc<ClientInfo>>,
     /// Set if the next attempt of a read runs on a copy of this node's state.
@@ -141,7 +138,6 @@ pub struct Router {
     pub legacy: legacy::State,
     records: Arc<Records>,
     groups: Mutex<Vec<Group>>,
-    blocked: OnceLock<Box<dyn attached::WaitingClients>>,
     /// Tasks that wait for their clients to read.
     paused: Mutex<Vec<Task>>,
     /// Large tasks with their bytes, until the event loop hands them to the workers.
@@ -170,7 +166,6 @@ impl Task {
             max_units: usize::MAX,
             is_logged: false,
             must_keep_reply: false,
-            is_attached: false,
             waiter: None,
             local: None,
             tail: Tail::default(),
@@ -280,7 +275,6 @@ impl Router {
             legacy,
             records,
             groups: Mutex::default(),
-            blocked: OnceLock::new(),
             paused: Mutex::default(),
             large: Mutex::default(),
             local: Mutex::default(),
@@ -377,7 +371,7 @@ impl Router {
         for (read, task) in local {
             self.start_local(task, read);
         }
-        for group in self.with_attempts(groups) {
+        for group in groups {
             match self.is_upgraded.load(Ordering::Relaxed) {
                 true => self.send(group.principal, group.needs, group.tasks),
                 false => self.probe(group),
@@ -501,12 +495,12 @@ impl Router {
         if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(|it| it.has_left(is_outage)) {
             return tasks;
         }
-        let is_dropped = |task: &Task| task.is_attached || task.has_left(is_outage);
-        let (dropped, present): (Vec<_>, _) = tasks.into_iter().partition(is_dropped);
+        let (departed, present): (Vec<_>, _) =
+            tasks.into_iter().partition(|it| it.has_left(is_outage));
         for task in present {
             self.run_and_wake(task);
         }
-        dropped
+        departed
     }
 
     fn count(&self, (needs, began): Sent, outcome: Outcome) {
@@ -524,8 +518,7 @@ impl Router {
 }
 
 /// Tells the forwarder when to give up a batch of writes. A batch that may have been executed
-/// cannot be split, so the forwarder resends it for as long as any of its clients waits. That
-/// includes the client of an [`attached`] attempt, whose element may be in the lost reply.
+/// cannot be split, so the forwarder resends it for as long as any of its clients waits.
 fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;

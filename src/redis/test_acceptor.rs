@@ -62,11 +62,8 @@ impl ProtocolServer for TestAcceptor {
         let has_jobs = server
             .notifier
             .run_jobs(listeners, replies, Default::default);
-        listeners
-            .blocked
-            .lock()
-            .unblock(|_| true, &Value::NullArray);
-        listeners.blocked.lock().advance(listeners.now, replies);
+        listeners.blocked.unblock(|_| true, &Value::NullArray);
+        listeners.blocked.advance(listeners.now, replies);
         let was_paused = server.pause.end();
         has_asked || has_jobs || was_paused || server.frontend.forwarder.skip_backoff()
     }

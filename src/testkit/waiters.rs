@@ -29,17 +29,3 @@ impl Feed {
         }
     }
 }
-
-/// Starts the attempts that are sent with a push of `count` elements in database 0.
-#[cfg(feature = "unstable")]
-pub fn attach<R>(waiters: &mut Waiters<R>, key: &[u8], count: usize) -> Vec<Id> {
-    let mut batch = std::collections::BTreeSet::new();
-    waiters.attach(0, key, count, &mut batch, |_| true);
-    Vec::from_iter(batch)
-}
-
-/// Records that such an attempt took nothing.
-#[cfg(feature = "unstable")]
-pub fn detach<R>(waiters: &mut Waiters<R>, id: Id) {
-    waiters.detach(id);
-}

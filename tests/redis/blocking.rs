@@ -404,7 +404,7 @@ fn a_wait_ends_when_the_input_behind_it_exceeds_the_limit() {
 }
 
 #[test]
-fn an_attached_attempt_has_the_rights_of_its_own_user() {
+fn a_woken_pop_has_the_rights_of_its_own_user() {
     let nodes = Nodes::steady(1);
     let clerk = add_users(nodes.address(0));
     let [mut admin, mut waiter, mut ann] = ["admin", "admin", "ann"].map(|user| {

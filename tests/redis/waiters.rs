@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftkv::testkit::scaled;
-use raftkv::testkit::waiters::{
-    Change, Demand, Id, Outcome, Output, Wait, Waiters, attach, detach,
-};
+use raftkv::testkit::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -33,10 +31,6 @@ struct Client {
     has_left: bool,
     taken: Option<u64>,
     is_in_doubt: bool,
-    /// Set while its attempt is attached to a write.
-    is_attached: bool,
-    /// The key and the number of elements that are pushed just before that attempt.
-    push: Option<(Bytes, usize)>,
 }
 
 #[derive(Default)]
@@ -151,8 +145,6 @@ impl World {
             has_left: false,
             taken: None,
             is_in_doubt: false,
-            is_attached: false,
-            push: None,
         };
         let is_direct = client.ahead.is_empty() && !self.store.can_serve(&client);
         self.clients.insert(self.last_id, client);
@@ -194,27 +186,6 @@ impl World {
             } else {
                 self.store.push(&key);
             }
-        }
-    }
-
-    /// A client of the node writes. It may push more or less than the node expects, or nothing.
-    fn write_at(&mut self, node: usize) {
-        let key = self.any_key();
-        let expected = 1 + self.below(3);
-        let ids = attach(&mut self.nodes[node].waiters, &key, expected);
-        let mut push = Some((key, self.below(3)));
-        for id in &ids {
-            let client = self.clients.get_mut(id).unwrap();
-            assert!(!client.is_in_flight && !client.has_left && !client.is_in_doubt);
-            client.is_in_flight = true;
-            client.is_attached = true;
-            client.push = push.take();
-        }
-        if !ids.is_empty() {
-            assert!(self.nodes[node].has_leader);
-            self.nodes[node]
-                .requests
-                .push(ids.iter().map(|id| (*id, false)).collect());
         }
     }
 
@@ -268,10 +239,6 @@ impl World {
         let place = self.below(self.nodes[node].requests.len());
         self.store.revision += 1;
         for (id, is_probe) in self.nodes[node].requests.remove(place) {
-            let push = self.clients.get_mut(&id).unwrap().push.take();
-            if let Some((key, count)) = push.filter(|_| fault != 1) {
-                (0..count).for_each(|_| self.store.push(&key));
-            }
             let mut outcome = match fault {
                 1 => Outcome::NotExecuted,
                 _ if is_probe => self.probe(id),
@@ -289,13 +256,8 @@ impl World {
         if !self.nodes[node].results.is_empty() {
             let place = self.below(self.nodes[node].results.len());
             let (id, outcome) = self.nodes[node].results.remove(place);
-            let client = self.clients.get_mut(&id).unwrap();
-            client.is_in_flight = false;
-            if std::mem::take(&mut client.is_attached) && matches!(outcome, Outcome::Empty(_)) {
-                detach(&mut self.nodes[node].waiters, id);
-            } else {
-                self.nodes[node].waiters.result(id, outcome);
-            }
+            self.clients.get_mut(&id).unwrap().is_in_flight = false;
+            self.nodes[node].waiters.result(id, outcome);
         }
     }
 
@@ -375,7 +337,7 @@ impl World {
 
     fn step(&mut self) {
         let node = self.below(2);
-        match self.below(46) {
+        match self.below(40) {
             0..8 => self.arrive_at_random(node),
             8..12 => self.write(),
             12..19 => self.execute(node, 0),
@@ -395,7 +357,6 @@ impl World {
                 self.set_leader(node, has_leader);
             }
             37 => self.interrupt(),
-            38..44 => self.write_at(node),
             _ => self.now += Duration::from_millis(3),
         }
         if self.below(3) > 0 {

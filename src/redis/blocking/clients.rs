@@ -1,18 +1,16 @@
 //! Connects the state machine in [`waiters`](super::waiters) to the feed, the router and the
-//! clients' connections. It runs on the `feed` thread, except that the event loop takes the
-//! attempts that it attaches to pushes.
+//! clients' connections. It runs on the `feed` thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::command;
 use super::groups::{self, Consumer};
-use super::keys::{BlockingKeys, Registration};
+use super::keys::Registration;
 use super::read_ahead::{Input, MAX_READ_AHEAD};
 use super::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
 use crate::kv::Revision;
@@ -27,10 +25,8 @@ use crate::redis::client::responder::Responder;
 use crate::redis::errors::no_memory;
 use crate::redis::pipeline::detached;
 use crate::redis::pubsub::notifier::Notifier;
-use crate::redis::router::attached::{Push, WaitingClients};
 use crate::redis::router::{Router, Task, only_reply};
 use crate::resp::{Failure, Value};
-use crate::users::Principal;
 
 /// The bytes of memory for a client, for each word of its command, and for each of its keys with
 /// their queues, besides their text.
@@ -38,18 +34,12 @@ const CLIENT_BYTES: usize = 1024;
 const WORD_BYTES: usize = 32;
 const KEY_BYTES: usize = 640;
 
-/// The limits on the attempts that are attached to one request. Further clients wait for the feed.
-const MAX_ATTACHED: usize = 256;
-const MAX_ATTACHED_BYTES: usize = 64 << 10;
-
 /// Why a request is sent for a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Probe,
     First,
     Woken,
-    /// An attempt behind a write that may push.
-    Attached,
 }
 
 /// A client whose command may wait.
@@ -75,35 +65,12 @@ pub struct BlockedClients {
     router: Arc<Router>,
 }
 
-/// The router's access to the blocked clients, which own the router.
-struct Handle {
-    keys: BlockingKeys,
-    clients: Weak<Mutex<BlockedClients>>,
-}
-
-impl WaitingClients for Handle {
-    fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
-
-    fn awaits(&self, database: u8, key: &Bytes) -> bool {
-        self.keys.has_any(database, std::slice::from_ref(key))
-    }
-
-    fn attempts(&self, pushes: &[Push], joining: Option<Principal>) -> Vec<Task> {
-        let clients = self.clients.upgrade();
-        // The event loop must not wait for the `feed` thread, which will see the push anyway.
-        let clients = clients.as_ref().and_then(|it| it.try_lock());
-        clients.map_or_else(Vec::new, |mut it| it.attach(pushes, joining))
-    }
-}
-
 /// Returns a function that makes the `feed` thread check whether this client is gone.
 pub(super) fn check_later(notifier: &Arc<Notifier>, id: Id) -> impl Fn() + Send + Sync + use<> {
     let notifier = Arc::downgrade(notifier);
     move || {
         if let Some(notifier) = notifier.upgrade() {
-            notifier.submit(move |it, _| it.blocked.lock().check(id));
+            notifier.submit(move |it, _| it.blocked.check(id));
         }
     }
 }
@@ -112,10 +79,7 @@ impl Client {
     /// Hands the client to the `feed` thread. See [`Waiters::block`] for `unseen`.
     pub fn enqueue(self, notifier: &Notifier, unseen: Option<Revision>) {
         notifier.submit(move |listeners, replies| {
-            listeners
-                .blocked
-                .lock()
-                .add(self, unseen, listeners.now, replies);
+            listeners.blocked.add(self, unseen, listeners.now, replies);
         });
     }
 
@@ -186,19 +150,15 @@ impl Client {
         let job = match purpose {
             Purpose::Probe => command::probe(&self.call, &self.wait),
             Purpose::First => Job::of(Mode::Blocking, [self.call.clone()]),
-            Purpose::Woken | Purpose::Attached => Job::of(Mode::Woken, [self.call.clone()]),
+            Purpose::Woken => Job::of(Mode::Woken, [self.call.clone()]),
         };
         let id = self.id;
         Task::new(self.info.principal(), job, move |result, _| {
             notifier.submit(move |it, replies| {
-                it.blocked.lock().on_result(id, purpose, result, replies);
+                it.blocked.on_result(id, purpose, result, replies);
             });
         })
         .awaited_by(self.info.clone())
-    }
-
-    fn is_gone(&self) -> bool {
-        self.info.conn.has_hung_up() || self.input.is_full.load(Ordering::SeqCst)
     }
 
     /// Ends the wait of a client that has left, or whose leaving could not be noticed. Returns
@@ -246,19 +206,13 @@ pub fn record<R>(notice: &Notice, waiters: &mut Waiters<R>) {
 }
 
 impl BlockedClients {
-    /// Creates the node's blocked clients, and gives the router access to them.
-    pub fn shared(notifier: &Arc<Notifier>, router: &Arc<Router>) -> Arc<Mutex<Self>> {
-        let clients = Arc::new(Mutex::new(Self {
+    pub fn new(notifier: Arc<Notifier>, router: Arc<Router>) -> Self {
+        Self {
             waiters: Waiters::default(),
             clients: BTreeMap::new(),
-            notifier: notifier.clone(),
-            router: router.clone(),
-        }));
-        router.attach_attempts_of(Box::new(Handle {
-            keys: notifier.blocking_keys.clone(),
-            clients: Arc::downgrade(&clients),
-        }));
-        clients
+            notifier,
+            router,
+        }
     }
 
     pub fn waiters(&self) -> &Waiters<Value> {
@@ -322,42 +276,6 @@ impl BlockedClients {
         }
     }
 
-    /// See [`WaitingClients::attempts`].
-    fn attach(&mut self, pushes: &[Push], joining: Option<Principal>) -> Vec<Task> {
-        if !self.notifier.has_leader() {
-            return Vec::new();
-        }
-        let mut batch = BTreeSet::new();
-        let mut sender = None;
-        let mut count = 0;
-        let mut bytes = 0;
-        for push in pushes {
-            let accepts = |id: Id| {
-                let (client, _) = &self.clients[&id];
-                let principal = client.info.principal();
-                let is_accepted = count < MAX_ATTACHED
-                    && bytes + client.call.size() <= MAX_ATTACHED_BYTES
-                    && !client.is_gone()
-                    && (push.is_certain || joining == Some(principal))
-                    && *sender.get_or_insert(principal) == principal;
-                if is_accepted {
-                    count += 1;
-                    bytes += client.call.size();
-                }
-                is_accepted
-            };
-            let elements = push.elements.min(MAX_ATTACHED);
-            self.waiters
-                .attach(push.database, &push.key, elements, &mut batch, accepts);
-        }
-        let task = |id: &Id| {
-            self.clients[id]
-                .0
-                .task(Purpose::Attached, self.notifier.clone())
-        };
-        batch.iter().map(task).collect()
-    }
-
     /// Carries out what follows from the time and from all that was recorded.
     pub fn advance(&mut self, now: Duration, replies: &mut Replies) {
         if self.clients.is_empty() {
@@ -382,7 +300,7 @@ impl BlockedClients {
             let notifier = Arc::downgrade(&self.notifier);
             groups::check(node, consumers, move |consumers| {
                 if let Some(notifier) = notifier.upgrade() {
-                    notifier.submit(move |it, _| it.blocked.lock().on_checked(&consumers));
+                    notifier.submit(move |it, _| it.blocked.on_checked(&consumers));
                 }
             });
         }
@@ -484,13 +402,7 @@ impl BlockedClients {
         if !matches!(outcome, Outcome::Served { .. }) {
             client.responder.resume_invalidations(replies);
         }
-        match outcome {
-            // The error may be that of the write. The client's own comes again if it is woken.
-            Outcome::Empty(_) | Outcome::Failed(_) if purpose == Purpose::Attached => {
-                self.waiters.detach(id)
-            }
-            outcome => self.waiters.result(id, outcome),
-        }
+        self.waiters.result(id, outcome);
     }
 
     /// Sends the reply, or closes the connection if there is none.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,10 +10,7 @@ use super::waiters::{Demand, Wait};
 
 /// Clones share their contents.
 #[derive(Clone, Default)]
-pub struct BlockingKeys {
-    counts: Arc<Mutex<Counts>>,
-    clients: Arc<AtomicUsize>,
-}
+pub struct BlockingKeys(Arc<Mutex<Counts>>);
 
 /// The number of clients by database and key.
 #[derive(Default)]
@@ -40,8 +36,7 @@ impl Counts {
 
 impl BlockingKeys {
     pub fn register(&self, wait: &Wait) -> Registration {
-        self.clients.fetch_add(1, Ordering::SeqCst);
-        for counts in self.counts.lock().of(wait) {
+        for counts in self.0.lock().of(wait) {
             for key in &wait.keys {
                 // A slice would keep the command alive after its client has left.
                 let key = Bytes::copy_from_slice(key);
@@ -54,33 +49,27 @@ impl BlockingKeys {
         }
     }
 
-    /// Whether no client is blocked. Takes no lock.
-    pub fn is_empty(&self) -> bool {
-        self.clients.load(Ordering::SeqCst) == 0
-    }
-
     /// Whether a client is blocked on one of these keys.
     pub fn has_any(&self, database: u8, keys: &[Bytes]) -> bool {
-        let all = &self.counts.lock().all;
+        let all = &self.0.lock().all;
         keys.iter()
             .any(|key| all.contains_key(&(database, key.clone())))
     }
 
     /// `total_blocking_keys` of `INFO`.
     pub fn count(&self) -> usize {
-        self.counts.lock().all.len()
+        self.0.lock().all.len()
     }
 
     /// `total_blocking_keys_on_nokey` of `INFO`: the keys whose deletion ends a wait.
     pub fn count_of_groups(&self) -> usize {
-        self.counts.lock().of_groups.len()
+        self.0.lock().of_groups.len()
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.keys.clients.fetch_sub(1, Ordering::SeqCst);
-        for counts in self.keys.counts.lock().of(&self.wait) {
+        for counts in self.keys.0.lock().of(&self.wait) {
             for key in &self.wait.keys {
                 let key = (self.wait.database, key.clone());
                 match counts.get_mut(&key) {

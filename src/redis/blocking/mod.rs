@@ -9,8 +9,8 @@
 //! are blocked on its [`keys`] or the node has no leader. Everything later happens on the `feed`
 //! thread, where [`clients`] carries out what the state machine in [`waiters`] decides.
 //!
-//! A push at the client's own node does not wait for the feed. The router asks for the attempts
-//! that the push may satisfy, and puts them at the end of its log entry, which saves a commit.
+//! A pop is sent only after the push has committed. It cannot be cancelled and delays its client's
+//! timeout, so one that waited for the push could take an element for a client that has given up.
 //!
 //! A blocked client never gets an error for a missing leader, because queue workers exit on it. It
 //! keeps waiting, or its connection is closed.

@@ -10,7 +10,6 @@
 //!
 //! - **Order.** A queue sends its first waiters together, and no more until they have returned. A
 //!   new client that has others ahead of it sends a *probe*, which takes nothing.
-//! - **Attached attempts.** The first waiters may be sent with a push, before the feed shows it.
 //! - **No duplicates.** A waiter has one request in flight, and its wait does not end meanwhile. An
 //!   attempt with an unknown outcome is not repeated.
 
@@ -387,15 +386,6 @@ impl<R> Waiters<R> {
         self.unsettled.insert(id);
     }
 
-    /// Records that an attached attempt took nothing. The feed says whether another one is due.
-    pub(crate) fn detach(&mut self, id: Id) {
-        if let Some(waiter) = self.all.get_mut(&id) {
-            waiter.state = State::Waiting;
-            self.to_check.extend(waiter.wait.keys.iter().cloned());
-            self.unsettled.insert(id);
-        }
-    }
-
     /// Ends the waits whose deadlines have passed.
     pub fn time_out(&mut self, now: Duration) {
         while self.first_deadline().is_some_and(|at| at <= now)
@@ -473,38 +463,6 @@ impl<R> Waiters<R> {
             self.announce(id, &mut outputs);
         }
         outputs
-    }
-
-    /// Starts attempts for `count` elements that are about to be pushed to a key, and adds their
-    /// waiters to `batch`. The caller sends the batch in order and in one request. Each queue stops
-    /// at the first waiter that is busy or that `accepts` refuses, which the next would overtake.
-    pub(crate) fn attach(
-        &mut self,
-        database: u8,
-        key: &[u8],
-        count: usize,
-        batch: &mut BTreeSet<Id>,
-        mut accepts: impl FnMut(Id) -> bool,
-    ) {
-        let queues = self.queues.get(key).filter(|_| self.has_leader);
-        let queues = queues.into_iter().flatten();
-        // `XREAD` needs no log entry.
-        let queues = queues.filter(|it| it.database == database && it.demand != Demand::Entries);
-        let first_of = |queue: &Queue| {
-            let others = queue.waiters.iter().filter(|id| !batch.contains(*id));
-            Vec::from_iter(others.take(count).copied())
-        };
-        let candidates: Vec<Vec<Id>> = queues.map(first_of).collect();
-        for ids in candidates {
-            for id in ids {
-                let waiter = &self.all[&id];
-                let is_idle = waiter.state == State::Waiting && waiter.ending.is_none();
-                if !is_idle || !accepts(id) || self.start(id, true).is_none() {
-                    break;
-                }
-                batch.insert(id);
-            }
-        }
     }
 
     /// The revision from which a state is at least as recent as all that is known of a waiter.

@@ -64,9 +64,9 @@ impl Operation {
             Value::NullArray
         };
         server.notifier.submit(move |listeners, replies| {
-            let count = listeners.blocked.lock().unblock(|it| it.id == id, &reply);
+            let count = listeners.blocked.unblock(|it| it.id == id, &reply);
             // The client is no longer blocked when the administrator gets the reply.
-            listeners.blocked.lock().advance(listeners.now, replies);
+            listeners.blocked.advance(listeners.now, replies);
             then(Outcome {
                 count: count as u64,
                 ..Outcome::default()

@@ -52,8 +52,7 @@ const LINGER: Duration = Duration::from_millis(200);
 pub struct Listeners {
     pub subscriptions: Subscriptions,
     pub counts: Counts,
-    /// The event loop locks them to attach attempts to a push.
-    pub blocked: Arc<Mutex<BlockedClients>>,
+    pub blocked: BlockedClients,
     /// The thread's clock.
     pub now: Duration,
     pub(super) notifier: Arc<Notifier>,
@@ -210,14 +209,14 @@ impl Notifier {
                 );
                 listeners.check_liveness(&mut replies);
             }
-            listeners.blocked.lock().advance(now, &mut replies);
+            listeners.blocked.advance(now, &mut replies);
             let is_active = listeners.reader.delivered().is_some() || !listeners.is_empty();
             replies.flush();
             listeners.request_feed();
             let due = [
                 listeners.reader.has_undelivered().then_some(now),
                 is_active.then_some(check_at),
-                listeners.blocked.lock().waiters().first_deadline(),
+                listeners.blocked.waiters().first_deadline(),
                 listeners.renewal(),
             ];
             let due = due.into_iter().flatten().min();
@@ -265,7 +264,7 @@ impl Listeners {
                 notifier.keyspace_events.clone(),
             ),
             counts: Counts::default(),
-            blocked: BlockedClients::shared(notifier, router),
+            blocked: BlockedClients::new(notifier.clone(), router.clone()),
             notifier: notifier.clone(),
             router: router.clone(),
             now: Duration::ZERO,
@@ -276,7 +275,7 @@ impl Listeners {
     }
 
     fn is_empty(&self) -> bool {
-        self.subscriptions.is_empty() && self.blocked.lock().waiters().is_empty()
+        self.subscriptions.is_empty() && self.blocked.waiters().is_empty()
     }
 
     /// Starts reading the feed with the first listener and stops after the last.
@@ -288,7 +287,7 @@ impl Listeners {
             return;
         }
         let subscribed = self.subscriptions.after().map(|after| after + 1);
-        let blocked = self.blocked.lock().waiters().first_unseen();
+        let blocked = self.blocked.waiters().first_unseen();
         (self.reader).restart(subscribed.into_iter().chain(blocked).min());
         self.report_skipped();
         if self.is_empty() {
@@ -299,7 +298,7 @@ impl Listeners {
     /// Tells the blocked clients where the feed starts or continues.
     fn report_skipped(&mut self) {
         if let Some(delivered) = self.reader.delivered() {
-            self.blocked.lock().skip_to(delivered.start);
+            self.blocked.skip_to(delivered.start);
         }
     }
 
@@ -358,7 +357,7 @@ impl Listeners {
                 self.subscriptions.close_subscribers(Revision::MAX, why);
                 let is_for_all =
                     self.liveness.has_waited_too_long(self.now) || node.lifecycle.is_removed();
-                self.blocked.lock().disconnect(is_for_all);
+                self.blocked.disconnect(is_for_all);
             }
         }
     }
@@ -369,7 +368,7 @@ impl Listeners {
         let users = &(context.users)();
         self.subscriptions.review(users);
         self.reader.deliver(|notice| {
-            self.blocked.lock().notice(notice);
+            self.blocked.notice(notice);
             deliver(notice, users, &self.subscriptions, replies);
         });
         self.subscriptions.trackers.flush(replies);

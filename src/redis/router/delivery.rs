@@ -38,7 +38,7 @@ impl Task {
 
     /// Removes the steps that the result answers. Returns whether that finishes the job.
     fn advance(&mut self, result: &JobResult) -> bool {
-        if !matches!(result.end, End::Stopped | End::Overdue) || self.is_attached {
+        if !matches!(result.end, End::Stopped | End::Overdue) {
             return true;
         }
         let done = result.replies.len().min(self.job.steps.len());

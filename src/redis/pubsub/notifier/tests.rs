@@ -26,6 +26,15 @@ const HANDOVERS: [(&str, &str); 6] = [
     ("XREADGROUP GROUP g c BLOCK 0 STREAMS K >", "XADD K * f job"),
 ];
 
+/// The ways to send a write.
+const FORMS: &[&str] = &[
+    "WRITE",
+    "MULTI;SADD queues name;WRITE;EXEC",
+    "INCR n;MULTI;INCR n;EXEC;WRITE;GET n",
+    #[cfg(feature = "lua")]
+    "EVAL \"return redis.call(unpack(ARGV))\" 2 other K WRITE",
+];
+
 /// A callback that waits for a log index.
 type Reader = (u64, Box<dyn FnOnce() + Send>);
 
@@ -44,6 +53,15 @@ struct Cluster {
 impl Cluster {
     fn new(size: usize) -> Self {
         Self::at_version(size, cluster_version::ISOLATION)
+    }
+
+    /// A cluster with the consumer group that a write of [`HANDOVERS`] may need.
+    fn for_write(size: usize, write: &str) -> Self {
+        let mut cluster = Self::new(size);
+        if write.starts_with('X') {
+            cluster.run(0, "XGROUP CREATE K g $ MKSTREAM");
+        }
+        cluster
     }
 
     fn at_version(size: usize, level: u32) -> Self {
@@ -104,7 +122,7 @@ impl Cluster {
                 .run_jobs(listeners, replies, Duration::default);
             has_work |= listeners.reader.has_undelivered();
             listeners.deliver(&server.router.context, replies);
-            listeners.blocked.lock().advance(listeners.now, replies);
+            listeners.blocked.advance(listeners.now, replies);
             listeners.request_feed();
             has_work |= server.router.flush() | node.acceptor.flush(&mut self.store);
         }
@@ -147,29 +165,36 @@ fn received(client: &mut TestConnection) -> String {
 }
 
 #[test]
-fn a_push_and_the_pop_of_a_waiter_at_the_same_node_share_one_entry() {
+fn a_push_wakes_only_the_first_waiter_whose_pop_has_its_own_entry() {
     for (wait, write) in HANDOVERS {
-        let mut cluster = Cluster::new(2);
-        if write.starts_with('X') {
-            cluster.run(0, "XGROUP CREATE K g $ MKSTREAM");
-        }
-        let mut queues = [0, 1].map(|place| VecDeque::from([cluster.run(place, wait)]));
-        for form in [
-            "WRITE",
-            "MULTI;SADD queues name;WRITE;EXEC",
-            "INCR n;MULTI;INCR n;EXEC;WRITE;GET n",
-            #[cfg(feature = "lua")]
-            "EVAL \"return redis.call(unpack(ARGV))\" 2 other K WRITE",
-        ] {
+        let mut cluster = Cluster::for_write(2, write);
+        let mut queue = VecDeque::from([cluster.run(0, wait)]);
+        for form in FORMS {
             let commands = form.replace("WRITE", write);
-            for (place, queue) in queues.iter_mut().enumerate() {
-                queue.push_back(cluster.run(place, wait));
-                assert_eq!(cluster.entries_of(place, &commands), 1, "{commands}");
+            for place in 0..2 {
+                queue.push_back(cluster.run(0, wait));
+                assert_eq!(cluster.entries_of(place, &commands), 2, "{commands}");
                 let reply = received(&mut queue.pop_front().unwrap());
                 assert!(reply.contains("job"), "{commands}: {reply}");
                 assert_eq!(received(&mut queue[0]), "", "{commands}");
             }
         }
+    }
+}
+
+#[test]
+fn the_node_of_a_push_does_not_decide_which_waiter_gets_the_element() {
+    for (wait, write) in HANDOVERS {
+        let [first, second] = [0, 1].map(|producer| {
+            let mut cluster = Cluster::for_write(2, write);
+            let waiters = [0, 1].map(|place| cluster.run(place, wait));
+            cluster.run(producer, write);
+            waiters.map(|mut it| received(&mut it).contains("job"))
+        });
+        assert!(
+            first == second && first[0] != first[1],
+            "{wait}: {first:?}, {second:?}"
+        );
     }
 }
 
@@ -192,16 +217,27 @@ fn a_write_that_leaves_nothing_to_pop_adds_no_entry_and_ends_no_wait() {
 }
 
 #[test]
-fn a_push_goes_ahead_while_the_feed_thread_holds_the_waiters() {
-    let mut cluster = Cluster::new(1);
-    let mut waiter = cluster.run(0, "BLPOP jobs 0");
-    let mut producer = cluster.start(0, "RPUSH jobs job");
-    let held = cluster.nodes[0].listeners.blocked.lock();
-    cluster.nodes[0].acceptor.flush(&mut cluster.store);
-    drop(held);
-    assert_eq!(received(&mut producer), ":1\r\n");
-    while cluster.step() {}
-    assert!(received(&mut waiter).contains("job"));
+fn a_push_that_has_not_committed_delays_no_timeout_and_keeps_its_element() {
+    for (wait, write) in HANDOVERS {
+        for form in FORMS {
+            let mut cluster = Cluster::for_write(1, write);
+            let mut waiter = cluster.run(0, &wait.replace(" 0", " 1"));
+            let _producer = cluster.start(0, &form.replace("WRITE", write));
+            let node = &mut cluster.nodes[0];
+            node.acceptor.server.router.flush();
+            node.listeners
+                .blocked
+                .advance(Duration::from_secs(1), &mut Replies::new());
+            assert_eq!(
+                received(&mut waiter),
+                "*-1\r\n",
+                "no timeout of {wait} behind {form}"
+            );
+            while cluster.step() {}
+            let reply = received(&mut cluster.run(0, wait));
+            assert!(reply.contains("job"), "{wait} after {form}: {reply}");
+        }
+    }
 }
 
 #[test]
