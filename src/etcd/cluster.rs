@@ -41,11 +41,14 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
     let ((node, header), context) = (look_publicly(&caller), &caller.server.context);
     let scheme = context.tls.as_ref().map_or("http", |_| "https");
+    let urls = |address: &str| {
+        Vec::from_iter((!address.is_empty()).then(|| format!("{scheme}://{address}")))
+    };
     let members = node.members.iter().map(|(id, address)| pb::Member {
         id: *id,
         name: format!("node{id}"),
-        peer_urls: vec![format!("{scheme}://{address}")],
-        client_urls: vec![format!("{scheme}://{address}")],
+        peer_urls: urls(address),
+        client_urls: urls(address),
         is_learner: node.learners.contains(id),
     });
     let members = members.collect();

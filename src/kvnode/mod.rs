@@ -304,7 +304,10 @@ fn serve(
         Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
             Err((Exit::Folder, fault.to_string()))
         }
-        Err(error @ NodeError::Replaced { .. }) => Err((Exit::Folder, error.to_string())),
+        Err(
+            error @ (NodeError::Replaced { .. }
+            | NodeError::Storage(StorageError::WrongFolder { .. })),
+        ) => Err((Exit::Folder, error.to_string())),
         Err(error) => Err((Exit::Failed, error.to_string())),
     }
 }

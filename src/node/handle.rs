@@ -149,7 +149,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// The membership as this node sees it.
     pub fn members(&self) -> MembersReport {
-        self.shared.replica().members_report()
+        self.shared.members_report()
     }
 
     /// The committed member list, if its index is above `known`.

@@ -120,7 +120,7 @@ impl<S: StateMachine> Shared<S> {
         env: Environment,
     ) -> Self {
         Self {
-            membership: Membership::new(replica.raft(), &config),
+            membership: Membership::new(replica.raft(), &config, files.stored_members()),
             auditor: Auditor::new(replica.raft().last()),
             watches: Inbox::new(replica.memory.pool(Purpose::NativeWatches)),
             memory: replica.memory.clone(),
@@ -394,6 +394,12 @@ impl<S: StateMachine> Shared<S> {
         self.end.lock().take()
     }
 
+    /// Gives a stopped node a more exact reason.
+    pub(super) fn correct_failure(&self, error: NodeError) {
+        log::error!("{error}");
+        *self.end.lock() = Some(error);
+    }
+
     pub(super) fn notify_applied(&self) {
         self.changed.notify_all();
     }
@@ -402,6 +408,11 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn notify_changed(&self) {
         drop(self.replica.lock());
         self.changed.notify_all();
+    }
+
+    /// Where this node sends its requests for a member.
+    pub(super) fn dial_address(&self, id: NodeId) -> Option<String> {
+        Some(self.config.dials(id, &self.membership.address_of(id)?))
     }
 
     pub(super) fn transport(&self) -> &dyn Transport {

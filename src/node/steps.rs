@@ -97,7 +97,8 @@ pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {
 impl<S: StateMachine> Shared<S> {
     /// The membership as this node sees it.
     pub fn members_report(&self) -> MembersReport {
-        self.replica().members_report()
+        let report = self.replica().members_report();
+        self.membership.for_clients(report)
     }
 
     /// Makes an operator's membership change, if this node leads. Never blocks: after a probe, the

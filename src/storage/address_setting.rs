@@ -1,6 +1,9 @@
 //! The file `address`: the node's own address as its settings last gave it, in one line of text.
 //!
 //! A setting that differs from the log may be newer or older than the log. This file tells which.
+//!
+//! The empty file `moving` exists while the addresses in the log may be those of the cluster that
+//! this directory was copied from.
 
 use std::sync::Arc;
 
@@ -8,6 +11,7 @@ use super::disk::{Disk, Folder};
 use super::error::StorageError;
 
 pub(super) const NAME: &str = "address";
+pub(super) const MOVING: &str = "moving";
 
 /// `None` if the file cannot be read, or is missing, as in a directory of 0.5.0.
 pub(crate) fn read(disk: Arc<dyn Disk>) -> Option<String> {
@@ -22,4 +26,25 @@ pub(crate) fn write(disk: Arc<dyn Disk>, address: &str) -> Result<(), StorageErr
     folder
         .create(NAME, |file| file.write(line.as_bytes(), 0))
         .map(drop)
+}
+
+/// Also true if that cannot be read.
+pub(crate) fn is_moving(disk: Arc<dyn Disk>) -> bool {
+    !matches!(Folder::new(disk).read_if_present(MOVING), Ok(None))
+}
+
+pub(crate) fn begin_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
+    Folder::new(disk).create(MOVING, |_| Ok(())).map(drop)
+}
+
+pub(crate) fn finish_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
+    Folder::new(disk).remove(MOVING)
+}
+
+/// Copies both files into a directory that takes over the members of a damaged one.
+pub(super) fn copy(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>) -> Result<(), StorageError> {
+    if is_moving(from.clone()) {
+        begin_move(to.clone())?;
+    }
+    read(from.clone()).map_or(Ok(()), |address| write(to.clone(), &address))
 }

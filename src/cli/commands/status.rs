@@ -214,10 +214,14 @@ impl Report {
         }
         for (id, address) in &members {
             if !nodes.iter().any(|node| node.id == Some(*id)) {
+                let (address, reason) = match address.as_str() {
+                    "" => ("?", cause::NO_ADDRESS),
+                    known => (known, cause::NOT_ASKED),
+                };
                 nodes.push(Node {
                     id: Some(*id),
-                    address: address.clone(),
-                    answer: Err(cause::NOT_ASKED.into()),
+                    address: address.into(),
+                    answer: Err(reason.into()),
                 });
             }
         }

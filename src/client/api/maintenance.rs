@@ -235,7 +235,7 @@ fn unheard_members(heard: &[ServerStatus]) -> BTreeSet<String> {
     let ids: BTreeSet<_> = statuses().map(|status| status.id).collect();
     statuses()
         .flat_map(|status| &status.members)
-        .filter(|(id, _)| !ids.contains(id))
+        .filter(|(id, address)| !ids.contains(id) && !address.is_empty())
         .map(|(_, address)| address.clone())
         .collect()
 }

@@ -76,9 +76,9 @@ fn ask<S: StateMachine>(
         shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
-    let known = shared.membership.address_of(read.leader);
-    let address = known.ok_or("its address is unknown")?;
-    let address = shared.config.dials(read.leader, &address);
+    let address = shared
+        .dial_address(read.leader)
+        .ok_or("its address is unknown")?;
     link.ask(&address, &Ask::Query(query), timeout)
 }
 

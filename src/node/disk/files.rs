@@ -102,6 +102,11 @@ impl Files {
         self.address_book.lock().removed_at()
     }
 
+    /// The committed configuration that is on disk.
+    pub fn stored_members(&self) -> Option<LoggedConfiguration> {
+        self.address_book.lock().members().cloned()
+    }
+
     pub fn next_members(&self) -> Option<LoggedConfiguration> {
         self.advance_members(MembersWrite::Queued, MembersWrite::Taken)
     }

@@ -228,8 +228,8 @@ impl Verifier {
         sync::lower_priority();
         let (nudger, nudged) = sync::nudges();
         *shared.verification.nudger.lock() = Some(nudger);
-        let status_of = |id, address: &str| {
-            let address = shared.config.dials(id, address);
+        let status_of = |id, _: &str| {
+            let address = shared.dial_address(id)?;
             match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
                 Ok(Answer::Status(status)) => Some(*status),
                 _ => None,

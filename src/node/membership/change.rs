@@ -193,6 +193,9 @@ fn probe<S: StateMachine>(
     refusal: Option<String>,
     respond: AnswerCallback,
 ) {
+    if let Some(reason) = unconfirmed_address(shared, &target) {
+        return respond(Answer::Invalid(reason));
+    }
     let Some(permit) = shared.membership.probes.claim(1) else {
         return respond(Answer::Busy);
     };
@@ -217,6 +220,24 @@ fn probe<S: StateMachine>(
     shared.transport().probe(id, &at, Box::new(then));
 }
 
+/// Why no new data directory may join yet: it would use a recorded address that is not on this
+/// node's [allowlist](super::allowlist).
+fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> Option<String> {
+    if matches!(target.kind, Kind::Move) {
+        return None;
+    }
+    let configuration = shared.with_raft(|raft| raft.configuration().configuration.clone());
+    let mut kept = configuration
+        .contacts()
+        .filter(|it| it.id != target.id || target.address.is_none());
+    let Member { id, address, .. } = kept.find(|it| !shared.membership.allows(&it.address))?;
+    Some(format!(
+        "the cluster has moved, and node {id} is still recorded at {address}, which may belong to \
+         another cluster. First move or remove that member, or confirm its address by starting a \
+         node with --reach {id}={address}"
+    ))
+}
+
 fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
     let lineage = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
     Identity {
@@ -234,6 +255,9 @@ fn admit<S: StateMachine>(
     level: u32,
     address: &str,
 ) -> Answer {
+    shared
+        .membership
+        .allow_owner(target.id, address, shared.transport());
     let change = target.change(folder, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.

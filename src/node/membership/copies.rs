@@ -1,9 +1,8 @@
-//! Tells a cluster that has moved from copies of its data directories, as far as probes can.
+//! Keeps a copy of a data directory out of a cluster in which its original still runs.
 //!
-//! Copies have the ids of the originals. If they found each other, they would elect a leader and
-//! send its entries to any original that they reach. So a node at a new address neither looks for
-//! its peers nor requests its move until the members have left the addresses that its settings
-//! replace.
+//! The [allowlist](super::allowlist) does not protect a member that the settings of a copy name. So
+//! a node that knows an unmoved member neither looks for its peers nor requests its move until the
+//! members have left the addresses that its settings replace.
 
 use std::thread;
 

@@ -36,6 +36,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
         if !working.contains_key(&peer.id) {
             candidates.extend(requested.remove(&peer.id));
             candidates.extend(config.members.get(&peer.id).cloned());
+            candidates.extend(membership.address_of(peer.id));
             candidates.extend(config.join.iter().cloned());
             if leader == Some(peer.id) {
                 candidates.extend(recorded_by_peers(shared, tcp, &working, peer.id));
@@ -47,7 +48,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
             continue;
         }
         let probe = |address: &str| {
-            if shared.is_stopping() {
+            if shared.is_stopping() || address == peer.address && !membership.allows(address) {
                 return None;
             }
             tcp.directory_at(peer.id, address)
@@ -61,7 +62,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
         }
         if let Some(found) = found {
             log::warn!(
-                "node {} does not answer at its recorded address, {}: dialling it at {found}",
+                "node {} is not reached at its recorded address, {}: dialling it at {found}",
                 peer.id,
                 peer.address
             );

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::allowlist::{Allowlist, Until};
 use crate::machine::StateMachine;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
 use crate::node::{Config, Transport};
 use crate::raft::Raft;
-use crate::storage::{Disk, address_setting};
+use crate::storage::{Disk, StorageError, address_setting};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
 
@@ -28,6 +29,8 @@ pub(crate) struct AddressSetting {
     is_saved: bool,
     /// Whether the setting is newer than the log, and has yet to take effect.
     is_pending: bool,
+    /// Whether this node is at a new address, and needs an [`Allowlist`].
+    has_moved: bool,
     /// Whether the certificate lacks the recorded host, so that peers would refuse that address.
     is_recorded_refused: bool,
     /// The uptime before which no request is sent.
@@ -35,7 +38,7 @@ pub(crate) struct AddressSetting {
 }
 
 impl AddressSetting {
-    /// `None` if the settings give no address that peers would accept.
+    /// `None` if the settings give no address, or an outdated one that peers would refuse.
     pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
         let is_accepted = |it: &str| config.tls.as_ref().is_none_or(|tls| tls.names(it));
         // Only a joining node advertises its listen address.
@@ -43,13 +46,23 @@ impl AddressSetting {
         let listed = config.members.get(&config.id).or(listen);
         let address = config.address.as_ref().or(listed)?.clone();
         let socket = address.parse::<std::net::SocketAddr>();
-        let is_wildcard = socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0);
-        if is_wildcard || !is_accepted(&address) {
+        if socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0) {
             return None;
         }
         let saved = address_setting::read(disk.clone());
         let is_saved = saved.as_ref() == Some(&address);
         let is_recorded_refused = recorded.is_some_and(|it| !is_accepted(it));
+        // A setting of unknown age is outdated only if the listener or the certificate shows that.
+        let is_outdated = saved.is_none()
+            && config
+                .listen
+                .as_deref()
+                .is_some_and(|it| Some(it) == recorded || !is_accepted(&address));
+        let has_moved = address_setting::is_moving(disk.clone())
+            || recorded.is_some_and(|it| it != address) && !is_saved && !is_outdated;
+        if !has_moved && !is_accepted(&address) {
+            return None;
+        }
         let is_pending = match (recorded, saved) {
             (None, _) => false,
             (Some(_), Some(_)) => !is_saved,
@@ -61,6 +74,7 @@ impl AddressSetting {
             disk,
             is_saved,
             is_pending,
+            has_moved,
             is_recorded_refused,
             paused_until: Duration::ZERO,
         })
@@ -74,9 +88,35 @@ impl AddressSetting {
         self.is_pending
     }
 
+    pub fn has_moved(&self) -> bool {
+        self.has_moved
+    }
+
+    pub fn allowlist(&self, config: &Config) -> Option<Allowlist> {
+        self.has_moved
+            .then(|| Allowlist::of(config, &self.address, Until::Relocated))
+    }
+
+    /// Makes later starts use an allowlist too, if this one does. The log cannot tell them, because
+    /// this node's move may be recorded before those of the others.
+    pub fn begin_move(&self) -> Result<(), StorageError> {
+        if self.has_moved && !address_setting::is_moving(self.disk.clone()) {
+            address_setting::begin_move(self.disk.clone())?;
+        }
+        Ok(())
+    }
+
+    pub fn finish_move(&mut self) {
+        self.has_moved = false;
+        if let Err(error) = address_setting::finish_move(self.disk.clone()) {
+            log::warn!("cannot record that this node's move is complete: {error}");
+        }
+    }
+
     /// The address to give in handshakes, if it is not the recorded one.
     pub fn advertised(&self) -> Option<String> {
-        (self.is_pending || self.is_recorded_refused).then(|| self.address.clone())
+        (self.has_moved || self.is_pending || self.is_recorded_refused)
+            .then(|| self.address.clone())
     }
 
     /// Saves the setting, unless it has yet to take effect.
@@ -130,10 +170,9 @@ impl AddressSetting {
         };
         let mut addresses = vec![self.address.clone()];
         for peer in shared.with_raft(Raft::contacts) {
-            let address = shared.membership.address_of(peer.id);
-            let is_found = shared.membership.fallback_of(peer.id).is_some();
-            let address = address.filter(|_| is_found || tcp.peers.is_connected(peer.id));
-            addresses.extend(address.map(|it| shared.config.dials(peer.id, &it)));
+            if shared.membership.fallback_of(peer.id).is_some() || tcp.peers.is_connected(peer.id) {
+                addresses.extend(shared.dial_address(peer.id));
+            }
         }
         for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
             let mut answer = tcp.ask(address, &ask, TIMEOUT);

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::own_address::AddressSetting;
 use crate::node::config::Config;
 use crate::node::peers::tcp::call;
 use crate::raft::{FolderId, LoggedConfiguration};
@@ -88,7 +89,14 @@ pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) ->
 impl RejoinCheck {
     /// Starts from the settings and the readable part of the directory.
     pub fn of(config: &Config, damaged: &DamagedFolder) -> Self {
-        let known = damaged.members();
+        let known = damaged.members().map(|known| {
+            let own = known.configuration.contact(config.id);
+            let setting = AddressSetting::read(config, own.map(|it| &*it.address), damaged.disk());
+            match setting.and_then(|it| it.allowlist(config)) {
+                Some(allowlist) => allowlist.filter(&known),
+                None => known,
+            }
+        });
         Self {
             config: config.clone(),
             folder: damaged.folder(),

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use super::allowlist::{Allowlist, Until, with_addresses};
 use crate::health::{Health, gauges};
 use crate::memory::Pool;
 use crate::node::runtime::sync::{AtomicBool, Mutex};
 use crate::node::{Config, NodeError, Transport};
 use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, MembershipUpdate, NodeId, Raft};
-use crate::wire::members::MemberList;
+use crate::wire::members::{MemberList, MembersReport};
 
 const MAX_PROBES: usize = 8;
 
@@ -19,6 +20,12 @@ struct Published {
     me: MemberId,
     contacts: Vec<Contact>,
     committed: LoggedConfiguration,
+    /// The committed configuration that an earlier run has stored.
+    stored: Option<LoggedConfiguration>,
+    /// `None` if all recorded addresses may be used.
+    allowlist: Option<Allowlist>,
+    /// Overridden dial addresses.
+    reach: BTreeMap<NodeId, String>,
     /// Where contacts were [found](super::locator) that do not answer at their recorded addresses.
     fallbacks: BTreeMap<NodeId, String>,
     /// The unverified address in the latest request to move each contact.
@@ -27,13 +34,71 @@ struct Published {
 
 impl Published {
     fn send(&self, to: &dyn Transport) {
-        let mut contacts = self.contacts.clone();
-        for contact in &mut contacts {
-            if let Some(address) = self.fallbacks.get(&contact.id) {
-                contact.address.clone_from(address);
-            }
+        let contacts = self.contacts.iter().filter_map(|contact| {
+            let address = self.route(contact)?.clone();
+            Some(Contact {
+                address,
+                ..*contact
+            })
+        });
+        to.members(contacts.collect(), self.list_of(&self.committed));
+    }
+
+    fn allows(&self, address: &str) -> bool {
+        self.allowlist.as_ref().is_none_or(|it| it.allows(address))
+    }
+
+    /// Where a peer gets its Raft messages; `None` if nowhere.
+    fn route<'a>(&'a self, peer: &'a Contact) -> Option<&'a String> {
+        let recorded = Some(&peer.address).filter(|it| self.allows(it));
+        self.fallbacks
+            .get(&peer.id)
+            .or(recorded)
+            .or(self.reach.get(&peer.id))
+    }
+
+    /// A member's recorded address if that is allowed, and otherwise where it is known to be.
+    fn usable(&self, id: NodeId, recorded: &str) -> Option<String> {
+        match &self.allowlist {
+            Some(allowlist) if !allowlist.allows(recorded) => self
+                .fallbacks
+                .get(&id)
+                .or(allowlist.address_of(id))
+                .cloned(),
+            _ => Some(recorded.to_string()),
         }
-        to.members(contacts, list_of(&self.committed));
+    }
+
+    /// The configuration whose addresses count. Until it hears a leader, a restarted node takes that
+    /// of its snapshot as `committed`, which may be from before a move.
+    fn latest<'a>(&'a self, committed: &'a LoggedConfiguration) -> &'a LoggedConfiguration {
+        let stored = self.stored.as_ref().filter(|it| {
+            it.index > committed.index
+                && it.configuration.lineage() == committed.configuration.lineage()
+        });
+        stored.unwrap_or(committed)
+    }
+
+    /// The member list for clients. It includes outgoing voters, because one of them may lead. An
+    /// address that this node may not reveal is empty.
+    fn list_of(&self, committed: &LoggedConfiguration) -> MemberList {
+        let latest = &self.latest(committed).configuration;
+        let address_of = |id| self.usable(id, &latest.contact(id)?.address);
+        let ids = committed.configuration.contacts().map(|it| it.id);
+        MemberList {
+            index: committed.index,
+            lineage: committed.configuration.lineage(),
+            members: ids
+                .map(|id| (id, address_of(id).unwrap_or_default()))
+                .collect(),
+        }
+    }
+
+    /// The recorded addresses of the peers, and of this node.
+    fn recorded(&self) -> impl Iterator<Item = &String> {
+        let committed = self.latest(&self.committed).configuration.contacts();
+        let peers = self.contacts.iter().map(|it| &it.address);
+        peers.chain(committed.map(|it| &it.address))
     }
 }
 
@@ -51,13 +116,16 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub fn new(raft: &Raft, config: &Config) -> Self {
+    pub fn new(raft: &Raft, config: &Config, stored: Option<LoggedConfiguration>) -> Self {
         Self {
             known: Mutex::new(Published {
                 number: 0,
                 me: raft.member(),
                 contacts: raft.contacts(),
                 committed: raft.committed_configuration().clone(),
+                stored,
+                allowlist: None,
+                reach: config.reach.clone(),
                 fallbacks: BTreeMap::new(),
                 requested: BTreeMap::new(),
             }),
@@ -80,9 +148,14 @@ impl Membership {
         if number <= known.number {
             return false;
         }
+        if own_address(&update.committed, known.me).is_some() {
+            known.allowlist.take_if(|it| it.until == Until::Joined);
+        }
         // A configured address takes precedence, as at startup.
-        let own = own_address(&update.committed, known.me).filter(|_| config.address.is_none());
-        if let Some(address) = own {
+        if config.address.is_none()
+            && let Some(address) = own_address(known.latest(&update.committed), known.me)
+            && known.allows(address)
+        {
             to.reached_at(address);
         }
         known.number = number;
@@ -131,8 +204,22 @@ impl Membership {
 
     /// The committed member list, if its index is above `known`.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
-        let committed = &self.known.lock().committed;
-        (committed.index > known).then(|| Box::new(list_of(committed)))
+        let published = self.known.lock();
+        let committed = &published.committed;
+        (committed.index > known).then(|| Box::new(published.list_of(committed)))
+    }
+
+    /// The members of a committed configuration, with their addresses for clients.
+    pub fn addresses(&self, committed: &LoggedConfiguration) -> Vec<(NodeId, String)> {
+        self.known.lock().list_of(committed).members
+    }
+
+    /// Replaces the addresses that this node may not reveal.
+    pub fn for_clients(&self, mut report: MembersReport) -> MembersReport {
+        let known = self.known.lock();
+        report.configuration =
+            with_addresses(&report.configuration, |it| known.usable(it.id, &it.address));
+        report
     }
 
     /// Where a member answers. The newest configuration comes before the committed one, which may
@@ -140,11 +227,13 @@ impl Membership {
     pub fn address_of(&self, id: NodeId) -> Option<String> {
         let known = self.known.lock();
         let contact = known.contacts.iter().find(|contact| contact.id == id);
-        let committed = known.committed.configuration.contact(id);
-        let address = known.fallbacks.get(&id);
-        let address = address.or(contact.map(|contact| &contact.address));
-        let address = address.or(committed.map(|member| &member.address));
-        address.filter(|address| !address.is_empty()).cloned()
+        let committed = known.latest(&known.committed).configuration.contact(id);
+        let recorded = contact
+            .map(|it| &it.address)
+            .or(committed.map(|it| &it.address));
+        let fallback = known.fallbacks.get(&id).cloned();
+        let address = fallback.or_else(|| known.usable(id, recorded?));
+        address.filter(|address| !address.is_empty())
     }
 
     /// Records that another data directory has this node's id. Returns true the first time.
@@ -165,6 +254,61 @@ impl Membership {
     }
 }
 
+/// The [allowlist](super::allowlist).
+impl Membership {
+    /// Call before the first update is published.
+    pub fn set_allowlist(&self, allowlist: Option<Allowlist>) {
+        self.known.lock().allowlist = allowlist;
+    }
+
+    pub fn allows(&self, address: &str) -> bool {
+        self.known.lock().allows(address)
+    }
+
+    /// Allows the address at which a node says that it is, or has answered.
+    pub fn allow_owner(&self, id: NodeId, address: &str, to: &dyn Transport) {
+        let mut known = self.known.lock();
+        if known
+            .allowlist
+            .as_mut()
+            .is_some_and(|it| it.note_owner(id, address))
+        {
+            known.send(to);
+        }
+    }
+
+    /// Allows the recorded addresses among those that another member uses.
+    pub fn allow_recorded(&self, used: &[(NodeId, String)], to: &dyn Transport) {
+        let mut known = self.known.lock();
+        for (_, address) in used {
+            if known.recorded().any(|it| it == address)
+                && known.allowlist.as_mut().is_some_and(|it| it.allow(address))
+            {
+                known.send(to);
+            }
+        }
+    }
+
+    /// The peers that this node does not dial, with their recorded addresses.
+    pub fn withheld(&self) -> Vec<Contact> {
+        let known = self.known.lock();
+        let contacts = known.contacts.iter();
+        contacts
+            .filter(|it| known.route(it).is_none())
+            .cloned()
+            .collect()
+    }
+
+    /// Ends the allowlist if it has all recorded and `stored` addresses. Returns whether it has.
+    pub fn end_allowlist(&self, stored: &LoggedConfiguration) -> bool {
+        let mut known = self.known.lock();
+        let stored = stored.configuration.contacts().map(|it| &it.address);
+        let is_complete = known.recorded().chain(stored).all(|it| known.allows(it));
+        known.allowlist.take_if(|_| is_complete);
+        is_complete
+    }
+}
+
 /// This node's address in a committed, logged configuration. It can change while the node runs: a
 /// node is started at its new address first, and moved afterwards.
 fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
@@ -173,18 +317,6 @@ fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
         .contact(me.id)
         .filter(|own| configuration.seats(own, me))?;
     (committed.index > 0 && !own.address.is_empty()).then_some(&own.address)
-}
-
-/// The member list for clients. It includes outgoing voters, because one of them may lead.
-pub(crate) fn list_of(committed: &LoggedConfiguration) -> MemberList {
-    let contacts = committed.configuration.contacts();
-    MemberList {
-        index: committed.index,
-        lineage: committed.configuration.lineage(),
-        members: contacts
-            .map(|member| (member.id, member.address.clone()))
-            .collect(),
-    }
 }
 
 /// The error to stop with, if the log says that another data directory has replaced this one.

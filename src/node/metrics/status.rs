@@ -4,7 +4,6 @@ use super::survey;
 use crate::machine::StateMachine;
 use crate::net::Overview;
 use crate::node::auth::access;
-use crate::node::membership::state::list_of;
 use crate::node::replica::resources::Space;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
@@ -50,7 +49,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         role: raft.role(),
         term: raft.term(),
         leader: raft.leader(),
-        members: list_of(committed).members,
+        members: shared.membership.addresses(committed),
         learners: learners.map(|member| member.id).collect(),
         active: raft.heard(),
         commit: history.to_client(raft.commit()),
@@ -105,7 +104,7 @@ pub(crate) fn overview<S: StateMachine>(shared: &Shared<S>, clients: usize) -> O
     let mut totals = shared.counters.totals();
     shared.stages.add_totals(&mut totals);
     let status = status(shared);
-    let members = shared.replica().members_report();
+    let members = shared.members_report();
     Overview {
         status,
         members,

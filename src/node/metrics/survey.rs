@@ -8,13 +8,14 @@ use super::status::status;
 use crate::health::{self, Health, Observer, gauges};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
-use crate::node::membership::copies::CopyCheck;
+use crate::node::membership::displaced;
 use crate::node::membership::locator::locate_peers;
-use crate::node::membership::own_address::AddressSetting;
+use crate::node::membership::relocation::Relocation;
 use crate::node::peers::tcp::Tcp;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
+use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -26,23 +27,21 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn run<S: StateMachine>(
     shared: &Shared<S>,
     tcp: &Tcp,
-    mut setting: Option<AddressSetting>,
+    mut relocation: Option<Relocation>,
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
     let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
-    let mut copies = CopyCheck::default();
     while !shared.is_stopping() {
-        let own = setting.as_ref();
-        let may_be_copy = own.is_some_and(|it| copies.may_be_copy(shared, tcp, it));
-        if !may_be_copy {
-            locate_peers(shared, tcp);
-            if let Some(setting) = &mut setting {
-                setting.record(shared, tcp);
-            }
+        match &mut relocation {
+            Some(relocation) => relocation.step(shared, tcp),
+            None => locate_peers(shared, tcp),
         }
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
         let health = (!has_leader && !had_leader).then(|| survey(shared));
+        if health.is_some() && !shared.is_stopping() {
+            displaced::check(shared, tcp)?;
+        }
         let has_loss = health.as_ref().is_some_and(|it| it.state.is_data_loss());
         // Members are asked in turn. If a first leader is elected meanwhile, the earlier ones look
         // empty, so a loss counts only if the next survey confirms it.
@@ -61,6 +60,11 @@ pub(crate) fn run<S: StateMachine>(
         *shared.membership.health.lock() = health;
         stopped.wait_for(PERIOD);
     }
+    if shared.history.quarantined() == Some(QuarantineCause::RolledBack)
+        && let Some(error) = displaced::explain_loss(shared, tcp)
+    {
+        shared.correct_failure(error);
+    }
     Ok(())
 }
 
@@ -70,11 +74,9 @@ fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {
         if shared.is_stopping() {
             break;
         }
-        let fallback = shared.membership.fallback_of(peer.id);
-        let address = shared
-            .config
-            .dials(peer.id, &fallback.unwrap_or(peer.address));
-        if let Ok(Answer::Status(status)) = shared.transport().ask(&address, &Ask::Status, TIMEOUT)
+        if let Some(address) = shared.dial_address(peer.id)
+            && let Ok(Answer::Status(status)) =
+                shared.transport().ask(&address, &Ask::Status, TIMEOUT)
             && status.id == peer.id
         {
             statuses.push(*status);

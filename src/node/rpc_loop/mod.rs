@@ -18,6 +18,7 @@ use super::membership::change;
 use super::metrics::status;
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
+use super::peers::handshake_rules::HelloVerdict;
 use super::peers::tcp::Link;
 use super::runtime::scheduling::Worker;
 use super::runtime::sync;
@@ -33,7 +34,7 @@ use crate::raft::{Envelope, NodeId, Raft};
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
-use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
+use crate::wire::handshake::{Caller, Hello, Login, PeerWelcome, Welcome};
 use crate::wire::routing::Routing;
 use admin::{snapshot, transfer};
 use intake::Intake;
@@ -100,6 +101,12 @@ impl<S: StateMachine> NodeService<S> {
 impl<S: StateMachine> Service for NodeService<S> {
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
         let judged = judge_hello(&self.shared, &self.handshake, hello);
+        if let (HelloVerdict::Peer { .. }, Caller::Peer(peer)) = (&judged, &hello.caller) {
+            let shared = &self.shared;
+            shared
+                .membership
+                .allow_owner(peer.from, &peer.address, shared.transport());
+        }
         self.handshake.answer(judged)
     }
 
@@ -240,10 +247,7 @@ fn serve<S: StateMachine>(
         }
         Ask::Watch(question) => watch::watch(shared, question, timeout, Waiter::Remote(reply)),
         Ask::Status => reply.send(Answer::Status(Box::new(status::status(shared)))),
-        Ask::Members => {
-            let report = shared.replica().members_report();
-            reply.send(Answer::Members(Box::new(report)));
-        }
+        Ask::Members => reply.send(Answer::Members(Box::new(shared.members_report()))),
         Ask::Transfer(to) => respond(reply)(transfer(shared, to)),
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),

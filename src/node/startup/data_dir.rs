@@ -8,6 +8,7 @@ use crate::machine::StateMachine;
 use crate::memory::Plan;
 use crate::node::StartError;
 use crate::node::config::Config;
+use crate::node::membership::allowlist::{Allowlist, Until};
 use crate::node::membership::join::{Joiner, explain_waiting};
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::registry::PeerRegistry;
@@ -32,6 +33,8 @@ pub(crate) struct Opened {
     pub seated: Index,
     /// Whether the node serves other protocols than the native one.
     pub has_front_ends: bool,
+    /// `None` if the node may use all addresses in its log.
+    pub allowlist: Option<Allowlist>,
 }
 
 impl Opened {
@@ -70,15 +73,36 @@ impl Opened {
         AddressSetting::read(config, recorded.as_deref(), self.storage.real_disk()?)
     }
 
+    /// The allowlist of a node at `address` that has yet to receive the log.
+    pub fn allowlist_of_joiner(&self, config: &Config, address: &str) -> Option<Allowlist> {
+        let mut allowlist = Allowlist::of(config, address, Until::Joined);
+        let known = self
+            .rejoin
+            .iter()
+            .flat_map(|it| it.configuration.contacts());
+        for address in known.map(|it| &it.address).chain(config.members.values()) {
+            allowlist.allow(address);
+        }
+        (self.logged.is_none() || self.rejoin.is_some()).then_some(allowlist)
+    }
+
+    fn allowed(&self, logged: &LoggedConfiguration) -> LoggedConfiguration {
+        match &self.allowlist {
+            Some(allowlist) => allowlist.filter(logged),
+            None => logged.clone(),
+        }
+    }
+
     /// The first peers to dial: the logged members, else the founders.
     pub fn contacts(&self, config: &Config) -> Vec<(NodeId, String)> {
         let Some(logged) = &self.logged else {
             return config.dialled_members();
         };
+        let logged = self.allowed(logged);
         let others = logged.configuration.contacts();
         let others = others.filter(|member| member.id != config.id);
         let dialled = others.map(|it| (it.id, config.dials(it.id, &it.address)));
-        dialled.collect()
+        dialled.filter(|(_, address)| !address.is_empty()).collect()
     }
 }
 
@@ -138,6 +162,7 @@ pub(crate) fn open(
         seed: disk.unique_id(),
         admitted: !config.members.is_empty(),
         has_front_ends: !config.hosts.is_empty(),
+        allowlist: None,
     })
 }
 
@@ -189,8 +214,8 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         // Only committed members count: a joining node may be in its own uncommitted log.
         let had_place = members.configuration.contact(config.id).is_some();
         let newer = opened.logged.as_ref().filter(|it| it.index > members.index);
-        let members = newer.unwrap_or(members);
-        let joiner = Joiner::rejoining(config, folder, members, had_place);
+        let members = opened.allowed(newer.unwrap_or(members));
+        let joiner = Joiner::rejoining(config, folder, &members, had_place);
         if let (None, Some(address)) = (
             &joiner,
             config.advertised_address(opened.own_address(config)),

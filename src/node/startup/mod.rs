@@ -17,6 +17,7 @@ use super::apply_loop::marker::Marker;
 use super::evaluator;
 use super::membership::join;
 use super::membership::own_address::AddressSetting;
+use super::membership::relocation::Relocation;
 use super::metrics::{status, survey};
 use super::nudge::channels;
 use super::peers::handshake::HandshakeHandler;
@@ -30,6 +31,7 @@ use super::shared::{Environment, Shared};
 use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
 use crate::net::{self, Net, NodeContext, ProtocolServer};
+use crate::raft::Raft;
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
@@ -206,6 +208,8 @@ impl Node {
         if let Some(address) = setting.as_ref().and_then(AddressSetting::advertised) {
             given.address = address;
         }
+        let of_move = setting.as_ref().and_then(|it| it.allowlist(&config));
+        opened.allowlist = of_move.or_else(|| opened.allowlist_of_joiner(&config, &given.address));
         let mut net = Net::bind(net::Config {
             listen,
             admin,
@@ -225,6 +229,7 @@ impl Node {
             net.listen_for_metrics(resolve(address)?)?;
         }
         if let Some(setting) = &setting {
+            setting.begin_move()?;
             setting.save();
         }
         let (stopper, writer) = (net.stopper(), registry.clone());
@@ -252,8 +257,9 @@ impl Node {
         let (threads, clients) = (&mut handle.threads, net.client_count());
         let service = NodeService::start(&handle.shared, threads, handshake, link, clients)?;
         handle.threads.start("evaluate", |it| evaluator::run(it))?;
+        let relocation = setting.map(|it| Relocation::new(it, handle.with_raft(Raft::contacts)));
         let survey =
-            move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, setting, &stopped);
+            move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, relocation, &stopped);
         handle.threads.start("health", survey)?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;
@@ -409,10 +415,10 @@ pub(super) fn launch<S: StateMachine>(
     };
     let real_disk = opened.storage.real_disk();
     let origin = opened.storage.origin().map_or(0, |it| it.index);
-    let has_front_ends = opened.has_front_ends;
-    let opened = (opened.storage, opened.recovered);
-    let parts = assemble(config, core, machine, opened, env, sync::now())?;
-    (parts.hub.has_front_ends).store(has_front_ends, Ordering::Relaxed);
+    let stored = (opened.storage, opened.recovered);
+    let parts = assemble(config, core, machine, stored, env, sync::now())?;
+    (parts.hub.has_front_ends).store(opened.has_front_ends, Ordering::Relaxed);
+    parts.hub.membership.set_allowlist(opened.allowlist);
     if let Some(disk) = &real_disk {
         parts.hub.resume_after_stop(disk.clone())?;
     }

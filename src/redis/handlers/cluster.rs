@@ -43,6 +43,7 @@ fn with_health(
 fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
     let leader = status.leader?;
     let mut members = status.members.clone();
+    members.retain(|(_, address)| !address.is_empty());
     members.sort_by_key(|(id, _)| (*id != leader, *id));
     let is_known = members.first().is_some_and(|(id, _)| *id == leader);
     is_known.then_some(members)

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::raft::{Configuration, FolderId, HardState, LoggedConfiguration, Write};
+use crate::storage::address_setting;
 use crate::storage::disk::{Disk, Folder, Parent};
 use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
@@ -127,6 +128,10 @@ impl DamagedFolder {
         members::members(&Folder::new(self.disk.clone()), &self.owner).ok()
     }
 
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone()
+    }
+
     /// Sets the directory aside, as `NAME.damaged-N`, and puts a new one in its place; see
     /// [`replacing`](super::replacing) for the steps. A directory that cannot be renamed keeps its
     /// old files in `NAME/damaged-N`.
@@ -152,6 +157,7 @@ impl DamagedFolder {
         let options = self.options.clone();
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, options)?;
         storage.peers()?.found_no_more()?;
+        address_setting::copy(&self.disk, &new)?;
         let owner = SnapshotOwner::from(&self.identity);
         let sound = newest_intact(&old, &owner)?;
         let carried = sound.as_ref().map(|info| info.meta.configuration.clone());

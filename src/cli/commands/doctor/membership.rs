@@ -41,7 +41,7 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
         let mut advice = format!("if it has moved: kvcli member move {id}={address}");
         if report.leader.is_none() {
             advice += ". That needs a leader: first give every node the new addresses in --cluster \
-                       (--reach up to 0.5.0), and with TLS a certificate for its new host";
+                       or --reach, and with TLS a certificate for its new host";
         }
         (has_fallback || is_elsewhere && is_missed).then(|| {
             finding(

@@ -8,12 +8,16 @@ use crate::client::cause::ConnectionFailure;
 /// The reason for a member that the client has not contacted.
 pub(super) const NOT_ASKED: &str = "it was not asked: --cluster does not name it";
 
+/// The reason for a member whose address the nodes do not give.
+pub(super) const NO_ADDRESS: &str = "a node that has moved or is joining withholds its address";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// Nothing accepts connections at the address.
     Down,
     UnknownHost,
     NotAsked,
+    NoAddress,
     /// The connection is accepted, and nothing arrives.
     Silent,
     /// The connection is accepted, and closed without a reason.
@@ -40,6 +44,7 @@ pub(crate) enum Cause {
 const REASONS: &[(&str, Cause)] = &[
     ("denied: ", Cause::LoginDenied),
     (NOT_ASKED, Cause::NotAsked),
+    (NO_ADDRESS, Cause::NoAddress),
     ("takes encrypted connections only", Cause::TlsRequired),
     ("it may not use TLS", Cause::TlsUnsupported),
     ("untrusted certificate authority", Cause::UntrustedAuthority),
@@ -82,7 +87,12 @@ impl Cause {
     pub fn has_responded(self) -> bool {
         !matches!(
             self,
-            Self::Down | Self::UnknownHost | Self::NotAsked | Self::Silent | Self::Closed
+            Self::Down
+                | Self::UnknownHost
+                | Self::NotAsked
+                | Self::NoAddress
+                | Self::Silent
+                | Self::Closed
         )
     }
 
@@ -94,6 +104,10 @@ impl Cause {
                 "check the host name and DNS. The name of a container may exist only while it runs"
             }
             Self::NotAsked => "add its address to --cluster",
+            Self::NoAddress => {
+                "if it belongs with these nodes, start it with their addresses, or restart one of \
+                 them with --reach ID=HOST:PORT. If they are copies without it, remove it"
+            }
             Self::Silent => {
                 "it accepts connections, but is silent: check that the port is a node's, and \
                  whether its process is suspended or its machine overloaded"

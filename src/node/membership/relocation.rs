@@ -1,0 +1,102 @@
+//! Takes a node at a new address from its start until it needs no [`allowlist`] any more.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::allowlist;
+use super::copies::CopyCheck;
+use super::join::is_member;
+use super::locator::locate_peers;
+use super::own_address::AddressSetting;
+use crate::machine::StateMachine;
+use crate::node::Transport;
+use crate::node::peers::tcp::Tcp;
+use crate::node::shared::Shared;
+use crate::raft::{Contact, NodeId};
+use crate::wire::client::{Answer, Ask};
+
+/// How long a peer may take to report its status.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Members that move together need about this long to find each other.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+
+pub(crate) struct Relocation {
+    setting: AddressSetting,
+    /// The peers as they were recorded at the start.
+    former: Vec<Contact>,
+    copies: CopyCheck,
+    /// The members whose absence is logged.
+    reported: BTreeSet<NodeId>,
+}
+
+impl Relocation {
+    pub fn new(setting: AddressSetting, former: Vec<Contact>) -> Self {
+        Self {
+            setting,
+            former,
+            copies: CopyCheck::default(),
+            reported: BTreeSet::new(),
+        }
+    }
+
+    /// Looks for the peers, and gets this node's address recorded. Blocks while it asks them.
+    pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
+        let has_moved = self.setting.has_moved();
+        if has_moved {
+            learn_addresses(shared, tcp);
+        }
+        // Without an unmoved member, even copies can only form a cluster of their own.
+        let has_unmoved_peer = self
+            .former
+            .iter()
+            .any(|it| shared.membership.allows(&it.address));
+        if has_moved && has_unmoved_peer && self.copies.may_be_copy(shared, tcp, &self.setting) {
+            return;
+        }
+        locate_peers(shared, tcp);
+        self.setting.record(shared, tcp);
+        if has_moved {
+            self.report_missing(shared);
+            self.finish(shared);
+        }
+    }
+
+    fn report_missing<S: StateMachine>(&mut self, shared: &Shared<S>) {
+        if shared.uptime() < WARN_AFTER {
+            return;
+        }
+        for Contact { id, address, .. } in shared.membership.withheld() {
+            if self.reported.insert(id) {
+                log::warn!(
+                    "this node has a new address and may run on a copy, so it does not dial node \
+                     {id} at its recorded address, {address}. If that node belongs with this one \
+                     and has not moved, restart this node with --reach {id}={address}"
+                );
+            }
+        }
+    }
+
+    fn finish<S: StateMachine>(&mut self, shared: &Shared<S>) {
+        // The next start relies on the stored members, in place of the older ones in its snapshot.
+        if !self.setting.is_pending()
+            && shared.with_raft(is_member)
+            && let Some(stored) = shared.files.stored_members()
+            && shared.membership.end_allowlist(&stored)
+        {
+            self.setting.finish_move();
+        }
+    }
+}
+
+/// Allows the recorded addresses that the reachable members use.
+fn learn_addresses<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
+    let mut addresses = allowlist::named(&shared.config);
+    let peers = shared.with_raft(|raft| raft.contacts());
+    addresses.extend(peers.iter().filter_map(|it| shared.dial_address(it.id)));
+    for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
+        if let Ok(Answer::Status(status)) = tcp.ask(address, &Ask::Status, TIMEOUT) {
+            shared.membership.allow_recorded(&status.members, tcp);
+        }
+    }
+}
