@@ -152,6 +152,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     let front_ends = FrontEnds {
         start: &|context| front_ends::start(context, &options),
         metrics_listen: options.metrics_listen.as_deref(),
+        is_dev,
     };
     let node = Node::start_serving(
         config.clone(),

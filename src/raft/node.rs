@@ -143,13 +143,14 @@ impl Raft {
         self.common.log.commit_to(index);
     }
 
-    /// Makes the only voter campaign at the next tick. It has no other leader to wait for.
-    pub(crate) fn campaign_if_alone(&mut self) {
+    /// Makes the only voter campaign after `ticks`, whatever its election timeout: it has no other
+    /// leader to wait for.
+    pub(crate) fn campaign_if_alone(&mut self, ticks: u32) {
         if let Role::Follower(follower) = &mut self.role
             && self.common.may_campaign()
             && self.common.other_voters().is_empty()
         {
-            follower.expire_timeout();
+            follower.campaign_after(ticks);
         }
     }
 

@@ -29,6 +29,7 @@ pub fn start_with(
     let front_ends = crate::node::FrontEnds {
         start: &|context| front_ends::start(context, &front_ends::Options::default()),
         metrics_listen: None,
+        is_dev: true,
     };
     let max_clients = Limits::default().max_clients;
     let open_disk = crate::node::opening_once(open_disk);

@@ -192,6 +192,11 @@ impl<W> Replica<W> {
         self.raft.restore_commit(index);
     }
 
+    /// See [`Raft::campaign_if_alone`].
+    pub(crate) fn campaign_if_alone(&mut self, ticks: u32) {
+        self.raft.campaign_if_alone(ticks);
+    }
+
     /// See [`Raft::founder_met`].
     pub(crate) fn founder_met(&mut self, founder: MemberId) {
         self.raft.founder_met(founder);

@@ -35,6 +35,8 @@ pub(crate) struct Opened {
     pub has_front_ends: bool,
     /// `None` if the node may use all addresses in its log.
     pub allowlist: Option<Allowlist>,
+    /// Whether the node waits for a call from former peers before it founds a cluster alone.
+    pub awaits_former_peers: bool,
 }
 
 impl Opened {
@@ -54,6 +56,10 @@ impl Opened {
     fn may_be_outside(&self, config: &Config, logged: &LoggedConfiguration) -> bool {
         let is_named = logged.configuration.contact(config.id).is_some();
         is_named && !self.admitted && self.seated == 0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.recovered.entries.is_empty() && self.recovered.snapshot.is_none()
     }
 
     /// The checksum of the state that the directory was restored with; 0 if it started empty.
@@ -163,6 +169,7 @@ pub(crate) fn open(
         admitted: !config.members.is_empty(),
         has_front_ends: !config.hosts.is_empty(),
         allowlist: None,
+        awaits_former_peers: false,
     })
 }
 

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::apply_loop::marker::Marker;
 use super::evaluator;
@@ -37,12 +38,19 @@ use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
 use parts::assemble;
 
+/// A sole founder with an empty directory may have lost its disk, while the cluster that grew from
+/// it still runs. It learns that only when a member dials it, which each does every two seconds at
+/// most. Front ends hold a request for longer than this.
+const FORMER_PEERS_WAIT: Duration = Duration::from_millis(2500);
+
 /// Starts front ends that share state, which the plain functions of [`Config::hosts`] cannot.
 #[derive(Clone, Copy)]
 pub(crate) struct FrontEnds<'a> {
     pub start: StartFrontEnds<'a>,
     /// A further address, for only probes and metrics.
     pub metrics_listen: Option<&'a str>,
+    /// Whether this is a node for development, which does not wait for former peers.
+    pub is_dev: bool,
 }
 
 type StartFrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
@@ -203,6 +211,9 @@ impl Node {
         let registry = PeerRegistry::new(&known, founders, Box::new(move || nudger.nudge()));
         opened.admitted_by(&registry);
         opened.has_front_ends |= front_ends.is_some();
+        opened.awaits_former_peers = config.members.len() == 1
+            && opened.is_empty()
+            && !front_ends.is_some_and(|it| it.is_dev);
         let setting = opened.address_setting(&config);
         let mut given = given(&config, &opened, machine.identity(), &registry);
         if let Some(address) = setting.as_ref().and_then(AddressSetting::advertised) {
@@ -419,6 +430,14 @@ pub(super) fn launch<S: StateMachine>(
     let parts = assemble(config, core, machine, stored, env, sync::now())?;
     (parts.hub.has_front_ends).store(opened.has_front_ends, Ordering::Relaxed);
     parts.hub.membership.set_allowlist(opened.allowlist);
+    if opened.awaits_former_peers {
+        log::info!(
+            "the data directory is empty: this node founds a cluster in {FORMER_PEERS_WAIT:?}, \
+             unless a member of an earlier one dials it"
+        );
+        let ticks = parts.hub.config.ticks(FORMER_PEERS_WAIT) as u32;
+        parts.hub.update(|replica| replica.campaign_if_alone(ticks));
+    }
     if let Some(disk) = &real_disk {
         parts.hub.resume_after_stop(disk.clone())?;
     }

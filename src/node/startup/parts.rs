@@ -76,7 +76,7 @@ pub fn assemble<S: StateMachine>(
     for (&id, &folder) in storage.peers()?.known() {
         raft.founder_met(MemberId { id, folder });
     }
-    raft.campaign_if_alone();
+    raft.campaign_if_alone(0);
     log::info!(
         "node {} of cluster \"{}\" starts in term {} with a log up to {}",
         config.id,

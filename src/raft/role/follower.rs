@@ -104,6 +104,12 @@ impl Follower {
         self.elapsed = self.timeout;
     }
 
+    /// As [`expire_timeout`](Self::expire_timeout), after `ticks`.
+    pub fn campaign_after(&mut self, ticks: u32) {
+        self.expire_timeout();
+        self.postponed = ticks;
+    }
+
     /// Granting a vote resets the election timer (paper figure 2).
     pub fn voted(&mut self) {
         self.elapsed = 0;
