@@ -1,5 +1,7 @@
 //! systemd notifications (`Type=notify`): readiness, watchdog and shutdown.
 //!
+//! A node is ready once it knows a leader and has replayed the log that it started with.
+//!
 //! The watchdog is fed while the ticker advances, which also shows that its locks are not stuck. A
 //! node without a leader counts as alive, because a restart would not help.
 
@@ -23,11 +25,21 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
+    let logged = node.with_raft(|raft| raft.last().index);
     let mut serves = false;
     let mut ticks = 0;
     let interval = sd_notify::watchdog_enabled().map_or(STATUS, |time| time / 2);
     loop {
-        let (is_served, line) = node.with_raft(|raft| (raft.leader().is_some(), described(raft)));
+        let (is_served, line) = node.with_raft(|raft| {
+            // A leader may have replaced the end of that log by fewer entries.
+            let left = logged
+                .min(raft.last().index)
+                .saturating_sub(raft.applied_index());
+            match raft.leader() {
+                Some(_) if left > 0 => (false, format!("replays its log: {left} entries left")),
+                leader => (leader.is_some(), described(raft)),
+            }
+        });
         let mut states = vec![NotifyState::Status(&line)];
         if is_served && !serves {
             serves = true;

@@ -63,6 +63,8 @@ pub(super) struct Common {
     pub founders: Founders,
     /// Whether this node has let another campaign first, since its term began or it heard a leader.
     pub has_yielded: bool,
+    /// The members that may still be replaying their logs, as the caller has reported.
+    pub replaying: Vec<NodeId>,
     pub snapshots: Snapshots,
     /// The first safety violation detected. Never cleared: the caller stops the node.
     pub fault: Option<Fault>,
@@ -100,6 +102,7 @@ impl Common {
             follower_reads: FollowerReads::default(),
             founders: Founders::default(),
             has_yielded: false,
+            replaying: Vec::new(),
             snapshots: Snapshots::new(snapshot),
             fault: None,
         }

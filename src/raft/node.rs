@@ -154,6 +154,35 @@ impl Raft {
         }
     }
 
+    /// Call before a tick. While committed entries are unapplied, this node could not serve as the
+    /// leader, so it lets other voters campaign first.
+    pub(crate) fn defer_campaign_if_behind(&mut self) {
+        if self.applied_index() < self.commit()
+            && let Role::Follower(follower) = &mut self.role
+            && !self.common.other_voters().is_empty()
+        {
+            follower.defer_campaign(&self.common);
+        }
+    }
+
+    /// Records whether a member may still be replaying its log. Transfers prefer other targets.
+    pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
+        let members = self.common.configuration().contacts().map(|it| it.id);
+        let replaying = members.filter(|id| {
+            if *id == peer {
+                is_replaying
+            } else {
+                self.common.replaying.contains(id)
+            }
+        });
+        self.common.replaying = replaying.collect();
+    }
+
+    /// See [`set_replaying`](Self::set_replaying).
+    pub(crate) fn is_replaying(&self, peer: NodeId) -> bool {
+        self.common.replaying.contains(&peer)
+    }
+
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.role.tick(&mut self.common);

@@ -267,6 +267,6 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        leader.best_successor(voters)
+        leader.best_successor(&self.common, voters)
     }
 }

@@ -1,6 +1,6 @@
 //! The `health` thread. While the node hears no leader, it collects the statuses of the other
-//! members and [assesses](crate::health) the cluster. It also handles changed addresses.
-//! In a healthy cluster it sends nothing.
+//! members and [assesses](crate::health) the cluster. It also handles changed addresses, and on a
+//! leader it follows the replay of restarted members. In a healthy cluster it sends nothing.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::node::membership::relocation::Relocation;
 use crate::node::peers::tcp::Tcp;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
-use crate::raft::Raft;
+use crate::raft::{Index, NodeId, Raft, RoleName};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
 
@@ -31,7 +31,9 @@ pub(crate) fn run<S: StateMachine>(
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
     let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
+    let mut commit = None;
     while !shared.is_stopping() {
+        commit = check_replays(shared, commit);
         match &mut relocation {
             Some(relocation) => relocation.step(shared, tcp),
             None => locate_peers(shared, tcp),
@@ -68,20 +70,34 @@ pub(crate) fn run<S: StateMachine>(
     Ok(())
 }
 
-fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {
-    let mut statuses = Vec::new();
-    for peer in shared.with_raft(Raft::contacts) {
-        if shared.is_stopping() {
-            break;
-        }
-        if let Some(address) = shared.dial_address(peer.id)
-            && let Ok(Answer::Status(status)) =
-                shared.transport().ask(&address, &Ask::Status, TIMEOUT)
-            && status.id == peer.id
-        {
-            statuses.push(*status);
+fn status_of<S: StateMachine>(shared: &Shared<S>, id: NodeId) -> Option<Status> {
+    let address = shared.dial_address(id).filter(|_| !shared.is_stopping())?;
+    match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
+        Ok(Answer::Status(status)) if status.id == id => Some(*status),
+        _ => None,
+    }
+}
+
+/// On a leader, notes which members have finished their replay, and returns the commit index. Raft
+/// messages carry no applied index. A follower under load always trails, so it only has to reach
+/// the `earlier` commit index of the last period.
+fn check_replays<S: StateMachine>(shared: &Shared<S>, earlier: Option<Index>) -> Option<Index> {
+    let (commit, replaying) = shared.with_raft(|raft| {
+        let replaying = raft.heard().into_iter().filter(|id| raft.is_replaying(*id));
+        (raft.role() == RoleName::Leader).then(|| (raft.commit(), Vec::from_iter(replaying)))
+    })?;
+    let needed = shared.history.to_client(earlier.unwrap_or(commit));
+    for id in replaying {
+        if status_of(shared, id).is_some_and(|it| it.applied >= needed) {
+            shared.update(|replica| replica.set_replaying(id, false));
         }
     }
+    Some(commit)
+}
+
+fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {
+    let peers = shared.with_raft(Raft::contacts);
+    let mut statuses = Vec::from_iter(peers.iter().filter_map(|it| status_of(shared, it.id)));
     statuses.push(status(shared));
     let statuses: Vec<&Status> = statuses.iter().collect();
     health::assess(&statuses, Observer::Node)

@@ -197,6 +197,11 @@ impl<W> Replica<W> {
         self.raft.campaign_if_alone(ticks);
     }
 
+    /// See [`Raft::set_replaying`].
+    pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
+        self.raft.set_replaying(peer, is_replaying);
+    }
+
     /// See [`Raft::founder_met`].
     pub(crate) fn founder_met(&mut self, founder: MemberId) {
         self.raft.founder_met(founder);
@@ -235,6 +240,7 @@ impl<W> Replica<W> {
     /// Advances one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
+        self.raft.defer_campaign_if_behind();
         self.raft.tick();
         let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
         let previous = self.raft.last();

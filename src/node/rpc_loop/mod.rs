@@ -144,6 +144,9 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
         self.shared.history.note_welcome(welcome);
+        // The peer may have restarted. The `health` thread finds out when it can serve.
+        self.shared
+            .update(|replica| replica.set_replaying(welcome.id, true));
         let handshake = &self.handshake;
         let learned = |raft: &Raft| handshake.learn(welcome, raft);
         let learned = self.shared.with_raft(learned);

@@ -163,11 +163,11 @@ impl Leader {
             && progress.is_some_and(|p| p.silent_ticks < common.config.election_ticks)
     }
 
-    /// The best live voter of `next` to take over, by [`Progress::successor_rank`].
+    /// The best live voter of `next` to take over, by [`Self::successor_rank`].
     fn successor(&self, common: &Common, next: &Configuration) -> Option<NodeId> {
         let voters = next.voters().filter(|voter| voter.id != common.id());
         let live = voters.filter(|voter| self.is_live(common, voter));
-        let rank = |voter: &&Member| self.progress.get(&voter.id).map(Progress::successor_rank);
+        let rank = |voter: &&Member| self.successor_rank(common, voter.id);
         live.max_by_key(rank).map(|voter| voter.id)
     }
 

@@ -5,7 +5,6 @@
 //! `matched` decides commits and only grows, by durable acknowledgements. `next` is a guess, and a
 //! wrong one only costs a round trip.
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -301,11 +300,6 @@ impl Progress {
                 false
             }
         }
-    }
-
-    /// Ranks transfer targets, highest best: fewest failed transfers, then the longest log.
-    pub(crate) fn successor_rank(&self) -> (Reverse<u32>, Index) {
-        (Reverse(self.failed_transfers), self.matched())
     }
 }
 

@@ -3,6 +3,8 @@
 //! A voter with a full or stalled disk can look healthy and up-to-date, yet never campaign. So the
 //! leader prefers the targets with the fewest failed transfers.
 
+use std::cmp::Reverse;
+
 use super::progress::Progress;
 use super::replication::receiver;
 use super::{Leader, Transfer};
@@ -13,14 +15,14 @@ use crate::raft::types::{Index, NodeId};
 
 impl Leader {
     /// Starts a transfer, replacing any in progress. Without `to`, prefers active voters, then
-    /// [`Progress::successor_rank`]. Returns the target; `None` if there is no such other voter.
+    /// [`Self::successor_rank`]. Returns the target; `None` if there is no such other voter.
     pub fn transfer(&mut self, common: &mut Common, to: Option<NodeId>) -> Option<NodeId> {
         // Outgoing voters are not eligible.
         let voters = common.configuration().voters().map(|member| member.id);
         let voters: Vec<NodeId> = voters.filter(|id| *id != common.id()).collect();
         let to = match to {
             Some(to) => voters.contains(&to).then_some(to)?,
-            None => self.best_successor(voters.into_iter())?,
+            None => self.best_successor(common, voters.into_iter())?,
         };
         self.transfer = Some(Transfer {
             to,
@@ -44,11 +46,33 @@ impl Leader {
         common.send_request(receiver(to, progress), Message::TimeoutNow);
     }
 
-    pub fn best_successor(&self, voters: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    pub fn best_successor(
+        &self,
+        common: &Common,
+        voters: impl Iterator<Item = NodeId>,
+    ) -> Option<NodeId> {
         voters.max_by_key(|id| {
-            let progress = self.progress.get(id)?;
-            Some((progress.active, progress.successor_rank()))
+            Some((
+                self.progress.get(id)?.active,
+                self.successor_rank(common, *id),
+            ))
         })
+    }
+
+    /// Ranks a target, highest best: by the fewest failed transfers, then by whether it can serve at
+    /// once, then by the longest log.
+    pub(super) fn successor_rank(
+        &self,
+        common: &Common,
+        id: NodeId,
+    ) -> Option<(Reverse<u32>, bool, Index)> {
+        let progress = self.progress.get(&id)?;
+        let can_serve = !common.replaying.contains(&id);
+        Some((
+            Reverse(progress.failed_transfers),
+            can_serve,
+            progress.matched(),
+        ))
     }
 
     /// Sends `TimeoutNow` once the target has the whole log, and so can win the election.
@@ -100,13 +124,7 @@ impl Leader {
         let voters = common.configuration().voters();
         let others = voters.filter(|voter| voter.id != common.id());
         let able = others.filter(|voter| matched(voter) >= least);
-        let rank = |voter: &&Member| {
-            let progress = self.progress.get(&voter.id);
-            (
-                Some(voter.id) != but,
-                progress.map(Progress::successor_rank),
-            )
-        };
+        let rank = |voter: &&Member| (Some(voter.id) != but, self.successor_rank(common, voter.id));
         let best = able.max_by_key(rank);
         best.map(|voter| voter.id)
     }
@@ -118,7 +136,7 @@ impl Leader {
         }
         let voters = common.configuration().voters();
         let able = voters.filter(|voter| self.can_write(common, voter));
-        let rank = |id: &NodeId| self.progress.get(id).map(Progress::successor_rank);
+        let rank = |id: &NodeId| self.successor_rank(common, *id);
         able.map(|voter| voter.id).max_by_key(rank)
     }
 

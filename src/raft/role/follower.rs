@@ -33,6 +33,8 @@ pub(crate) struct Follower {
     timeout: u32,
     /// Ticks for which another node may campaign first.
     postponed: u32,
+    /// Ticks by which the campaign was [deferred](Self::defer_campaign) since a leader was heard.
+    deferred: u32,
 }
 
 impl Follower {
@@ -44,6 +46,7 @@ impl Follower {
             elapsed: 0,
             timeout: common.random_timeout(),
             postponed: 0,
+            deferred: 0,
         }
     }
 
@@ -97,6 +100,15 @@ impl Follower {
     /// heard, and this node would refuse its vote.
     pub fn postpone_campaign(&mut self, common: &mut Common) {
         self.postponed = common.random_timeout();
+    }
+
+    /// Keeps the next tick from starting a pre-vote, until all other voters' timers have had time
+    /// to expire. This node may be the only one that can win.
+    pub fn defer_campaign(&mut self, common: &Common) {
+        if self.elapsed + 1 >= self.timeout && self.deferred < 2 * common.config.election_ticks {
+            self.deferred += 1;
+            self.postponed = self.postponed.max(2);
+        }
     }
 
     /// Starts a pre-vote at the next tick, unless it is postponed or a leader is heard first.
@@ -239,6 +251,7 @@ impl Follower {
         });
         self.elapsed = 0;
         self.postponed = 0;
+        self.deferred = 0;
         common.has_yielded = false;
         true
     }
