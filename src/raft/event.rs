@@ -159,8 +159,8 @@ pub enum Fault {
     /// This node's log lacks entries that it has acknowledged.
     #[error(
         "this node acknowledged the log up to {acknowledged} but holds it up to {last} only: its \
-         disk lost writes that it had reported as synced. Check the disk, and do not let this \
-         data directory vote again"
+         data directory is an older copy, or its disk lost writes that it had reported as synced. \
+         Start the node again while a majority of the others runs: it is then rebuilt from them"
     )]
     AcknowledgedEntriesLost {
         /// The heartbeat's commit index, which never exceeds what this node acknowledged.
