@@ -1,4 +1,4 @@
-//! Adapts to the resource limits of the process, and refuses those at which clients could stop the
+//! Adapts to the resource limits of the process, and warns of those at which clients could stop the
 //! node.
 //!
 //! A soft limit is raised where the hard one allows it. The node itself divides the open files,
@@ -104,16 +104,19 @@ pub(super) fn raise() {
     let _ = set_soft(Resource::Fsize, file_size.map(|it| it - it % 4096));
 }
 
-/// Fails if a limit is too low and cannot be raised. Warns of those that the node may reach later.
-pub(super) fn check() -> Result<(), String> {
+/// Warns of the limits that the node may reach. A low one is no reason to refuse the start, because
+/// a small store with small requests stays within it.
+pub(super) fn check() {
     for minimum in &MINIMUMS {
-        if minimum.ensure()? {
-            log::warn!(
+        match minimum.ensure() {
+            Ok(false) => {}
+            Ok(true) => log::warn!(
                 "raised ulimit {} to {} KiB, which a node needs {}",
                 minimum.option,
                 minimum.bytes >> 10,
                 minimum.purpose
-            );
+            ),
+            Err(too_low) => log::warn!("{too_low}"),
         }
     }
     if let Some(bytes) = getrlimit(Resource::Fsize).current {
@@ -129,7 +132,6 @@ pub(super) fn check() -> Result<(), String> {
              time. Remove the limit (LimitCPU of systemd)"
         );
     }
-    Ok(())
 }
 
 /// Returns `--memory-limit` or else the detected memory; `None` is unlimited. The result is capped

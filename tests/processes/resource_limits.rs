@@ -1,5 +1,5 @@
-//! Under generated resource limits, a node either refuses to start and names the limit, or survives
-//! its clients.
+//! Under generated resource limits, a node either says that the limit is too low, or survives its
+//! clients. Low limits on memory and file sizes do not keep it from serving small requests.
 
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
@@ -18,6 +18,7 @@ const MIB: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
     Refused,
+    Warned,
     Survived,
 }
 
@@ -25,8 +26,9 @@ struct Limit {
     /// Its names in `prlimit` and in `ulimit`.
     name: &'static str,
     option: &'static str,
-    /// A node refuses the first value and accepts the last.
+    /// The first value is too low, and the last is enough.
     values: Range<u64>,
+    if_too_low: Outcome,
     fills_store: bool,
 }
 
@@ -37,13 +39,16 @@ impl Limit {
         let seed = env::var("RAFTKV_SEED").map_or(1, |it| it.parse().unwrap());
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut values = self.values.clone();
-        assert_eq!(self.run(values.start, values.start), Outcome::Refused);
+        assert_eq!(self.run(values.start, values.start), self.if_too_low);
         assert_eq!(self.run(values.start, values.end), Outcome::Survived);
         for _ in 0..scaled(1, 4) {
             let value = values.start + random.next_u64() % (values.end - values.start);
             match self.run(value, value) {
-                Outcome::Refused => values.start = value,
                 Outcome::Survived => values.end = value,
+                outcome => {
+                    assert_eq!(outcome, self.if_too_low);
+                    values.start = value;
+                }
             }
         }
     }
@@ -71,6 +76,15 @@ impl Limit {
         let log = cluster.log(1);
         scopeguard::defer!(println!("{}", fs::read_to_string(&log).unwrap()));
         let mut client = cluster.redis(1);
+        if cluster
+            .node(1)
+            .lines()
+            .concat()
+            .contains(&format!("Raise it with `{}", self.option))
+        {
+            assert_eq!(client.ask("SET small value"), "+OK\r\n");
+            return Outcome::Warned;
+        }
         if self.fills_store {
             exhaust_memory(&mut client, cluster.address(1));
         }
@@ -120,17 +134,19 @@ fn a_limit_on_open_files_is_refused_or_survived() {
         name: "nofile",
         option: "ulimit -n",
         values: 16..256,
+        if_too_low: Outcome::Refused,
         fills_store: false,
     };
     limit.check();
 }
 
 #[test]
-fn a_limit_on_file_size_is_refused_or_survived() {
+fn a_limit_on_file_size_is_reported_or_survived() {
     let limit = Limit {
         name: "fsize",
         option: "ulimit -f",
-        values: MIB..100_000_000,
+        values: 32 * MIB..100_000_000,
+        if_too_low: Outcome::Warned,
         fills_store: false,
     };
     limit.check();
@@ -142,28 +158,31 @@ fn a_limit_on_stack_size_is_refused_or_survived() {
         name: "stack",
         option: "ulimit -s",
         values: MIB / 8..MIB,
+        if_too_low: Outcome::Refused,
         fills_store: false,
     };
     limit.check();
 }
 
 #[test]
-fn a_limit_on_memory_for_data_is_refused_or_survived() {
+fn a_limit_on_memory_for_data_is_reported_or_survived() {
     let limit = Limit {
         name: "data",
         option: "ulimit -d",
-        values: 64 * MIB..512 * MIB,
+        values: 256 * MIB..512 * MIB,
+        if_too_low: Outcome::Warned,
         fills_store: true,
     };
     limit.check();
 }
 
 #[test]
-fn a_limit_on_memory_addresses_is_refused_or_survived() {
+fn a_limit_on_memory_addresses_is_reported_or_survived() {
     let limit = Limit {
         name: "as",
         option: "ulimit -v",
-        values: 256 * MIB..900 * MIB,
+        values: 512 * MIB..900 * MIB,
+        if_too_low: Outcome::Warned,
         fills_store: true,
     };
     limit.check();

@@ -150,14 +150,6 @@ fn a_small_node_gives_scripts_less_memory() {
 }
 
 #[test]
-fn too_little_address_space_is_refused_at_the_start() {
-    let end = Process::spawn(&mut under_ulimit(512).command(1)).unwrap();
-    let end = end.end().unwrap();
-    assert_eq!(end.status.code(), Some(2));
-    assert!(end.lines.concat().contains("ulimit -v"), "{:?}", end.lines);
-}
-
-#[test]
 fn endless_scripts_of_one_user_fail_no_command_of_another() {
     const ENDLESS: &str = "while true do end";
     let cluster = Cluster::start_with(3, &["--script-time-limit", "500"]);
