@@ -281,6 +281,18 @@ pub trait StateMachine: Send + 'static {
         Vec::new()
     }
 
+    /// The machine that this one wraps. If that is the store, a node treats both alike.
+    #[cfg(feature = "unstable")]
+    fn wrapped(&self) -> &dyn std::any::Any {
+        self
+    }
+
+    /// The part of a snapshot that belongs to the [wrapped](Self::wrapped) machine.
+    #[cfg(feature = "unstable")]
+    fn wrapped_snapshot(snapshot: &Self::Snapshot) -> &dyn std::any::Any {
+        snapshot
+    }
+
     /// Answers a query from the current state without changing it. The node calls this only when
     /// the state is known to hold every write that was acknowledged before the query came. The
     /// bytes come from a client unchecked.

@@ -9,17 +9,16 @@
 
 mod state;
 
-use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::NodeError;
 use super::replica::apply_batch::Prepared;
 use super::replica::evaluation::{Round, Verdict};
 use super::runtime::sync::{self, Mutex, Nudger};
 use super::shared::Shared;
+use super::{NodeError, store};
 use crate::machine::StateMachine;
 use crate::machine::speculation::{Copied, Evaluation, Factory, Options, Progress, Speculation};
 use state::State;
@@ -32,29 +31,22 @@ const POLL: Duration = Duration::from_millis(10);
 /// fail, and each would otherwise make the next repeat all unapplied entries.
 const BACKUP_TIME: Duration = Duration::from_secs(1);
 
-/// Finds the store in a state machine.
-pub(super) type StoreOf<S> = fn(&S) -> &dyn Any;
-
 /// What the evaluator keeps between rounds.
-pub(super) struct Evaluator<S> {
+pub(super) struct Evaluator {
     /// `None` until the thread runs.
     nudger: Mutex<Option<Nudger>>,
     /// `None` during a round.
     state: Mutex<Option<State>>,
     /// The uptime at which [`BACKUP_TIME`] ends.
     backups_until: Mutex<Duration>,
-    /// Only the simulator, whose machine wraps the store, changes this.
-    pub store_of: Mutex<StoreOf<S>>,
 }
 
-impl<S: StateMachine> Evaluator<S> {
+impl Evaluator {
     pub fn new() -> Self {
-        let store_of: StoreOf<S> = |machine| machine;
         Self {
             nudger: Mutex::new(None),
             state: Mutex::new(None),
             backups_until: Mutex::new(Duration::ZERO),
-            store_of: Mutex::new(store_of),
         }
     }
 
@@ -63,13 +55,12 @@ impl<S: StateMachine> Evaluator<S> {
             nudger.nudge();
         }
     }
+}
 
-    fn copy(&self, machine: &S, factory: Option<Factory>) -> Option<Box<dyn Speculation>> {
-        let store_of = *self.store_of.lock();
-        match factory.and_then(|it| (it.0)(store_of(machine))) {
-            Some(own) => Some(own),
-            None => Some(Box::new(Copied(machine.copy()?))),
-        }
+fn copy<S: StateMachine>(machine: &S, factory: Option<Factory>) -> Option<Box<dyn Speculation>> {
+    match factory.and_then(|it| (it.0)(store::of(machine)?)) {
+        Some(own) => Some(own),
+        None => Some(Box::new(Copied(machine.copy()?))),
     }
 }
 
@@ -110,7 +101,7 @@ fn begin_round<S: StateMachine>(shared: &Shared<S>) -> Option<(State, Round)> {
     // Under the machine's lock, the log cannot lose the entries that the copy lacks.
     shared.execution.with_position(|machine, applied| {
         let resources = machine.resources().unwrap_or_default();
-        let copy = shared.evaluator.copy(machine, resources.speculation)?;
+        let copy = copy(machine, resources.speculation)?;
         let round = shared.replica_now().begin_round(applied)?;
         let state = State::new(copy, round.term, applied, resources.memory_limit);
         Some((state, round))

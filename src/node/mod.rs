@@ -53,6 +53,7 @@ mod snapshot;
 mod startup;
 #[doc(hidden)]
 pub mod steps;
+mod store;
 #[cfg(test)]
 mod tests;
 mod ticker;

@@ -97,7 +97,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) watches: Inbox<S::Reply>,
     pub(super) stall: Mutex<Stall>,
     pub(super) verification: Verification<S>,
-    pub(super) evaluator: evaluator::Evaluator<S>,
+    pub(super) evaluator: evaluator::Evaluator,
     pub(super) stages: Stages,
     pub(super) slow_log: SlowLog,
     pub(super) counters: Counters,

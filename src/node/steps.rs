@@ -242,12 +242,6 @@ impl<S: StateMachine> Shared<S> {
         evaluator::begin(self)
     }
 
-    /// Evaluates scripts as a node of the store does, although the machine only wraps the store.
-    #[cfg(feature = "unstable")]
-    pub fn evaluate_on(&self, store_of: fn(&S) -> &dyn std::any::Any) {
-        *self.evaluator.store_of.lock() = store_of;
-    }
-
     /// Logs the results of an evaluation, unless the log has changed since it began.
     pub fn finish_evaluation(&self, evaluated: Evaluated) {
         evaluator::finish(self, evaluated);

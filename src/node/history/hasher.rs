@@ -1,6 +1,5 @@
 //! Turns what a checkpoint writes into its digest.
 
-use std::any::Any;
 use std::io;
 
 use ring::digest::{Context, SHA256};
@@ -25,8 +24,7 @@ pub(super) enum Hasher {
 impl Hasher {
     /// The checkpoint decides, because the node's cluster version may have risen since. The version
     /// of another state machine does not show whether all members know XXH3.
-    pub fn of(state: &dyn Any) -> Self {
-        let store = state.downcast_ref::<kv::Snapshot>();
+    pub fn of(store: Option<&kv::Snapshot>) -> Self {
         if store.is_some_and(kv::Snapshot::has_xxh3_digest) {
             Self::Xxh3(Box::new(Xxh3Default::new()))
         } else {

@@ -25,6 +25,7 @@ use crate::node::NodeError;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
 use crate::node::snapshot::throttle::{Pace, Throttled};
+use crate::node::store;
 use crate::raft::{Configuration, Index, NodeId};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
@@ -126,7 +127,8 @@ impl Verifier {
                 Pace::under(shared.replica().copy_pressure(resident))
             }
         };
-        let mut out = Throttled::new(Hasher::of(&state), shared.clock(), pace);
+        let hasher = Hasher::of(store::snapshot_of::<S>(&state));
+        let mut out = Throttled::new(hasher, shared.clock(), pace);
         let written = S::write_snapshot(&state, &mut out);
         let (digest, layout) = match written.and_then(|()| out.into_inner().finish()) {
             Ok(hashed) => hashed,
@@ -271,7 +273,7 @@ mod tests {
                 At { index, time_ms: 0 },
                 &kv::Command::Raise { level }.to_bytes(),
             );
-            let mut hasher = Hasher::of(&store.snapshot());
+            let mut hasher = Hasher::of(Some(&store.snapshot()));
             io::Write::write_all(&mut hasher, b"abc").unwrap();
             let expected = match level {
                 8 => xxhash_rust::xxh3::xxh3_64(b"abc"),

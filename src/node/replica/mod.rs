@@ -170,7 +170,7 @@ impl<W> Replica<W> {
         self.unix_clock = UnixClock::of::<S>();
         self.evaluations = Evaluations::of::<S>(&self.memory.pool(Purpose::QueuedScripts));
         self.slow_commands = SlowCommands::of::<S>();
-        self.snapshot_policy.loads_whole_log = !snapshot_policy::replays_from_disk(machine);
+        self.snapshot_policy.loads_whole_log = !super::store::replays_from_disk(machine);
         self.snapshot_policy.restored(machine.resources());
         self.raft
             .limit_log_memory(self.snapshot_policy.log_memory());

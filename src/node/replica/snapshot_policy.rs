@@ -1,9 +1,7 @@
 //! Decides when to take a snapshot.
 
-use std::any::Any;
 use std::time::Duration;
 
-use crate::kv::Kv;
 use crate::machine::Resources;
 use crate::memory::Plan;
 
@@ -20,12 +18,6 @@ const BUSY_REPLAY: (Duration, u32) = (Duration::from_secs(10), 8);
 const IDLE_REPLAY: (Duration, u32) = (Duration::from_secs(1), 1);
 /// Writes pause if applying them takes less than a thousandth of this time.
 const PAUSE_MS: u64 = 30_000;
-
-/// Whether a start may leave a part of this state machine's log on disk. Only the store allows it,
-/// because [`users_after`](crate::machine::StateMachine::users_after) borrows all commands at once.
-pub(crate) fn replays_from_disk(machine: &dyn Any) -> bool {
-    machine.is::<Kv>()
-}
 
 /// Counts the bytes of the entries that were applied since the last snapshot, and their time.
 #[derive(Debug, Default)]

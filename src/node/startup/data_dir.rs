@@ -12,7 +12,7 @@ use crate::node::membership::allowlist::{Allowlist, Until};
 use crate::node::membership::join::{Joiner, explain_waiting};
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::peers::registry::PeerRegistry;
-use crate::node::replica::snapshot_policy::replays_from_disk;
+use crate::node::store::replays_from_disk;
 use crate::raft::{Index, LoggedConfiguration, NodeId, Payload};
 use crate::storage::{self, Abridger, Disk, Identity, Recovered, Storage, StorageError};
 

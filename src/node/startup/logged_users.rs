@@ -1,11 +1,10 @@
 //! Finds the users that the unapplied log leads to, who may log in while there is no quorum.
 
-use std::any::Any;
-
 use bytes::Bytes;
 
-use crate::kv::{self, Kv};
+use crate::kv;
 use crate::machine::StateMachine;
+use crate::node::store;
 use crate::raft::{Entry, Index, Payload};
 use crate::storage::{OldEntries, StorageError};
 use crate::users::Users;
@@ -19,7 +18,7 @@ pub(super) fn after<S: StateMachine>(
     log: &[Entry],
     mut reader: OldEntries,
 ) -> Result<Users, StorageError> {
-    let Some(store) = (machine as &dyn Any).downcast_ref::<Kv>() else {
+    let Some(store) = store::of(machine) else {
         return Ok(machine.users_after(&mut log.iter().filter_map(command)));
     };
     // Users rarely change, so most starts read nothing a second time. The commands before a change
@@ -60,6 +59,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::kv::Kv;
     use crate::kv::etcd::import::{self, Step};
     use crate::node::config::Config;
     use crate::node::startup::data_dir::open;

@@ -1,5 +1,6 @@
 //! The store with test hooks: the only [`StateMachine`] wrapper in this crate.
 
+use std::any::Any;
 use std::io;
 
 use bytes::Bytes;
@@ -63,6 +64,14 @@ impl<H: Hooks> StateMachine for Hooked<H> {
     type Events = <Kv as StateMachine>::Events;
 
     const QUICK: bool = Kv::QUICK;
+
+    fn wrapped(&self) -> &dyn Any {
+        &self.kv
+    }
+
+    fn wrapped_snapshot(snapshot: &Snapshot) -> &dyn Any {
+        &snapshot.store
+    }
 
     fn newest_level(&self) -> u32 {
         self.hooks.newest_level(&self.kv)
@@ -228,8 +237,8 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.users()
     }
 
-    fn users_after(&self, commands: &mut dyn Iterator<Item = (Index, &Bytes)>) -> Users {
-        self.kv.users_after(commands)
+    fn users_after(&self, _: &mut dyn Iterator<Item = (Index, &Bytes)>) -> Users {
+        unreachable!("a node recovers the users of the store itself")
     }
 
     fn revision_query() -> Option<Bytes> {

@@ -192,7 +192,6 @@ impl Running {
             ticker,
             scrubber,
         } = parts;
-        shared.evaluate_on(|machine| &machine.kv);
         Self {
             checked: shared.executed().index,
             configuration: shared.with_raft(|raft| raft.configuration().clone()),
