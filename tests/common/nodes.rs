@@ -1,7 +1,6 @@
 //! A cluster in this process, on real sockets and files.
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
@@ -130,10 +129,6 @@ impl<S: StateMachine> Nodes<S> {
 
     pub fn address(&self, place: usize) -> SocketAddr {
         self.nodes[place].address().unwrap()
-    }
-
-    pub fn data_dir(&self, place: usize) -> &Path {
-        &self.configs[place].data
     }
 
     /// Where a node serves HTTP.

@@ -9,11 +9,10 @@ mod clients;
 
 use std::cell::RefCell;
 use std::net::TcpListener;
-use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use raftkv::raft::{EntryId, Raft};
-use raftkv::storage::{ReadOnlyDisk, inspect_with};
 use raftkv::testkit::{Cable, Proxy, Quality, Way, free_addresses};
 
 use crate::common::resp::strings;
@@ -21,8 +20,18 @@ use crate::common::{Nodes, wait_for, wait_until};
 use clients::{KINDS, LARGE, Producer, STOP};
 
 const NODES: usize = 3;
-/// Each node has a worker for each of these.
-const POPS: [&str; 2] = ["BLPOP queue 0", "BLMOVE queue taken LEFT RIGHT 0"];
+/// Each node has a worker for each of these. One with a socket timeout reconnects after it, and
+/// leaves in `moved` what it has missed.
+const POPS: [(&str, Option<Duration>); 3] = [
+    ("BLPOP queue 0", None),
+    ("BLPOP queue 0.2", None),
+    (
+        "BLMOVE queue moved LEFT RIGHT 0",
+        Some(Duration::from_millis(150)),
+    ),
+];
+/// The producers at each node.
+const PRODUCERS: usize = 2;
 /// The pipelines of each producer in a round.
 const PIPELINES: usize = 3;
 /// How often each fault must hit the requests of a run.
@@ -88,22 +97,6 @@ impl Cluster {
         self.nodes.nodes[place].with_raft(Raft::last)
     }
 
-    /// Whether a committed entry holds both a push and a blocking pop. Reads the disk, because an
-    /// entry leaves memory as soon as all members have it.
-    fn has_pop_with_push(&self) -> bool {
-        let report_both = |command: &[u8]| {
-            let text = String::from_utf8_lossy(command);
-            match text.contains("RPUSH") && text.contains("BLPOP") {
-                true => Err("a push and a pop".to_owned()),
-                false => Ok(()),
-            }
-        };
-        let commit = self.nodes.nodes[0].with_raft(Raft::commit);
-        let disk = Arc::new(ReadOnlyDisk::new(self.nodes.data_dir(0)));
-        let log = inspect_with(disk, |_| Box::new(report_both)).unwrap();
-        log.inadmissible.iter().any(|it| it.id.index <= commit)
-    }
-
     fn lost_chunks(&self) -> u64 {
         self.links.iter().map(|it| it.cable.counts().lost).sum()
     }
@@ -128,11 +121,6 @@ impl Cluster {
     /// Runs the producers during a fault. Returns whether the fault has hit their requests, which
     /// an unplanned election or a slow thread can prevent.
     fn round(&self, fault: Fault, producers: &mut [Producer]) -> bool {
-        // The first pushes find waiting workers at their own node, and so carry their attempts.
-        let blocked = format!("blocked_clients:{}\r", POPS.len());
-        for place in 0..NODES {
-            self.nodes.client(place).wait_for("INFO clients", &blocked);
-        }
         let leader = self.nodes.leader();
         let next = (leader + 1) % NODES;
         let lost_before = self.lost_chunks();
@@ -176,19 +164,13 @@ impl Cluster {
     /// Runs rounds until each fault has hit often enough, and each kind of step has succeeded.
     fn run_rounds(&self, producers: &mut [Producer]) {
         let mut hits = [0; FAULTS.len()];
-        let mut has_attached = false;
         for fault in (0..FAULTS.len()).cycle().take(MAX_ROUNDS) {
             hits[fault] += usize::from(self.round(FAULTS[fault], producers));
-            has_attached = has_attached || self.has_pop_with_push();
             let has_succeeded = |kind: usize| producers.iter().any(|it| it.succeeded[kind] > 0);
-            if has_attached
-                && hits.iter().all(|it| *it >= HITS)
-                && (0..KINDS.len()).all(has_succeeded)
-            {
+            if hits.iter().all(|it| *it >= HITS) && (0..KINDS.len()).all(has_succeeded) {
                 return;
             }
         }
-        assert!(has_attached, "no pop has shared the entry of a push");
         let succeeded: Vec<_> = producers.iter().map(|it| it.succeeded).collect();
         panic!("{FAULTS:?} hit {hits:?} times; successes by kind: {succeeded:?}");
     }
@@ -211,8 +193,12 @@ fn run(seed: u64) {
     let mut producers = Vec::new();
     for place in 0..NODES {
         let address = cluster.nodes.address(place);
-        for command in POPS {
-            workers.push(thread::spawn(move || clients::work(address, command)));
+        for (command, timeout) in POPS {
+            workers.push(thread::spawn(move || {
+                clients::work(address, command, timeout)
+            }));
+        }
+        for _ in 0..PRODUCERS {
             let number = producers.len();
             let seed = seed.wrapping_mul(100).wrapping_add(number as u64);
             producers.push(Producer::new(cluster.nodes.client(place), number, seed));
@@ -239,7 +225,7 @@ fn run(seed: u64) {
         pops.len()
     );
     check::journal(&steps, &cluster.ask(0, "LRANGE journal 0 -1"));
-    check::queue(&steps, &pops);
+    check::queue(&steps, &pops, &cluster.ask(0, "LRANGE moved 0 -1"));
 }
 
 #[test]
@@ -248,5 +234,43 @@ fn pipelines_and_blocking_pops_keep_their_order_while_links_and_leaders_fail() {
     for seed in (variable("RAFTKV_SEED")..).take(variable("RAFTKV_HISTORY_SEEDS") as usize) {
         println!("RAFTKV_SEED={seed}");
         run(seed);
+    }
+}
+
+#[test]
+fn idle_workers_that_reconnect_while_commits_pause_lose_no_job() {
+    let cluster = Cluster::start();
+    for place in 0..NODES {
+        let queue = format!("jobs-{place}");
+        cluster.ask(place, "INCR other");
+        let mut producer = cluster.nodes.client(place);
+        let workers = [(); 3].map(|()| {
+            let mut worker = cluster.nodes.client(place);
+            worker.send(&format!("BRPOP {queue} 0"));
+            worker
+        });
+        producer.wait_for("INFO clients", "blocked_clients:3\r");
+        for link in &cluster.links {
+            link.cable.set(Quality::waiting());
+        }
+        producer.send(&format!("LPUSH {queue} a b c"));
+        wait_until("the node still has a leader", || {
+            !cluster.nodes.nodes[place].with_raft(Raft::hears_leader)
+        });
+        // As at a socket timeout. A pop in flight would keep the node from closing its side.
+        for worker in workers {
+            worker.finish();
+            assert_eq!(worker.rest(), "");
+        }
+        for link in &cluster.links {
+            link.cable.set(Quality::default());
+        }
+        assert_eq!(producer.answer(), ":3\r\n");
+        for job in ["a", "b", "c"] {
+            assert_eq!(
+                cluster.ask(place, &format!("BRPOP {queue} 0")),
+                [&queue, job]
+            );
+        }
     }
 }

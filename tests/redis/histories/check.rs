@@ -89,8 +89,9 @@ pub fn journal(steps: &[Step], journal: &[String]) {
     }
 }
 
-/// Checks that the elements of the drained queue were delivered once, first in, first out.
-pub fn queue(steps: &[Step], pops: &[Pop]) {
+/// Checks that the elements of the drained queue were delivered once, first in, first out. Those
+/// that were `moved` to another list are not lost.
+pub fn queue(steps: &[Step], pops: &[Pop], moved: &[String]) {
     let pushes = steps
         .iter()
         .filter(|it| it.subject == Subject::Queue && it.outcome != Outcome::NoEffect);
@@ -103,7 +104,7 @@ pub fn queue(steps: &[Step], pops: &[Pop]) {
             delivered.push((push, pop));
         }
     }
-    pushes.retain(|_, push| push.outcome != Outcome::Unknown);
+    pushes.retain(|element, push| push.outcome != Outcome::Unknown && !moved.contains(element));
     let in_doubt = pops.len() - delivered.len();
     assert!(
         pushes.len() <= in_doubt,

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raftkv::testkit::resp::Resp;
 use rand_chacha::ChaCha8Rng;
@@ -154,9 +154,17 @@ impl Producer {
     }
 }
 
-/// Repeats a blocking pop until it gets [`STOP`].
-pub fn work(address: SocketAddr, command: &str) -> Vec<Pop> {
-    let mut client = Client::connect(address);
+/// Repeats a blocking pop until it gets [`STOP`]. A pop that exceeds the socket `timeout` is not
+/// recorded as in doubt, so it must not lose its element.
+pub fn work(address: SocketAddr, command: &str, timeout: Option<Duration>) -> Vec<Pop> {
+    let connect = || {
+        let client = Client::connect(address);
+        if timeout.is_some() {
+            client.socket().set_read_timeout(timeout).unwrap();
+        }
+        client
+    };
+    let mut client = connect();
     let mut pops = Vec::new();
     loop {
         let called = Instant::now();
@@ -165,8 +173,13 @@ pub fn work(address: SocketAddr, command: &str) -> Vec<Pop> {
             Ok(Resp::Text(element)) => Some(element),
             Ok(Resp::Array(pair)) => Some(pair[1].text().unwrap()),
             Ok(Resp::Error(text)) if is_refusal(&text) => continue,
+            Ok(Resp::Null) => continue,
+            Err(_) if timeout.is_some() => {
+                client = connect();
+                continue;
+            }
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                client = Client::connect(address);
+                client = connect();
                 None
             }
             other => panic!("{command}: {other:?}"),
