@@ -283,7 +283,10 @@ pub trait StateMachine: Send + 'static {
 
     /// The machine that this one wraps. If that is the store, a node treats both alike.
     #[cfg(feature = "unstable")]
-    fn wrapped(&self) -> &dyn std::any::Any {
+    fn wrapped(&self) -> &dyn std::any::Any
+    where
+        Self: Sized,
+    {
         self
     }
 

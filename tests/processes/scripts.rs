@@ -5,8 +5,6 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use raftkv::testkit::Process;
-
 use crate::common::add_users;
 use crate::common::processes::Cluster;
 use crate::common::resp::{Client, encoded};

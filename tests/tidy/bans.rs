@@ -31,6 +31,11 @@ pub const ASYNCHRONOUS: &[&str] = &["bench/etcd-load", "tests/etcd/suites/rust"]
 
 const BANS: &[Ban] = &[
     Ban {
+        words: &["::<Kv>", "::<kv::Kv>", "::<kv::Snapshot>"],
+        place: Where::ShippedIn(&["src/node"]),
+        instead: "ask `node::store`, which also finds the store in the simulator's wrapper",
+    },
+    Ban {
         words: &["panic!()", "unreachable!()", "assert!(false"],
         place: Where::ShippedBut(&[]),
         instead: "say in a sentence which invariant is broken",

@@ -51,6 +51,8 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
     let (storage, recovered) = Storage::open(disk, &identity, options).expect("a new folder opens");
     let opened = Opened {
         has_front_ends: false,
+        allowlist: None,
+        awaits_former_peers: false,
         rejoin: None,
         seated: 0,
         storage,

@@ -262,6 +262,10 @@ impl World {
             let bytes = [usize::MAX, 0, 2 << 10][self.stats.starts as usize % 3];
             steps::abridge(&machine, &mut recovered.entries, bytes);
         }
+        assert!(
+            steps::treats_as_store(&machine),
+            "the simulator runs other branches than kvnode"
+        );
         let opened = (storage, recovered);
         let parts = steps::assemble(config, core, machine, opened, environment, now);
         let parts = match parts {
