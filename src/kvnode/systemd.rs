@@ -12,7 +12,7 @@ use sd_notify::NotifyState;
 
 use crate::kv::Kv;
 use crate::node::Handle;
-use crate::raft::Raft;
+use crate::raft::{Index, Raft};
 
 /// Polling interval until the node is ready.
 const POLL: Duration = Duration::from_millis(50);
@@ -30,16 +30,7 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     let mut ticks = 0;
     let interval = sd_notify::watchdog_enabled().map_or(STATUS, |time| time / 2);
     loop {
-        let (is_served, line) = node.with_raft(|raft| {
-            // A leader may have replaced the end of that log by fewer entries.
-            let left = logged
-                .min(raft.last().index)
-                .saturating_sub(raft.applied_index());
-            match raft.leader() {
-                Some(_) if left > 0 => (false, format!("replays its log: {left} entries left")),
-                leader => (leader.is_some(), described(raft)),
-            }
-        });
+        let (is_served, line) = node.with_raft(|raft| readiness(raft, logged));
         let mut states = vec![NotifyState::Status(&line)];
         if is_served && !serves {
             serves = true;
@@ -86,6 +77,18 @@ fn notify_abstract(_: &[NotifyState<'_>]) -> Option<std::io::Result<()>> {
     None
 }
 
+/// Whether a node that started with a log up to `logged` is ready, and its status line.
+fn readiness(raft: &Raft, logged: Index) -> (bool, String) {
+    // A leader may have replaced the end of that log by fewer entries.
+    let left = logged
+        .min(raft.last().index)
+        .saturating_sub(raft.applied_index());
+    match raft.leader() {
+        Some(_) if left > 0 => (false, format!("replays its log: {left} entries left")),
+        leader => (leader.is_some(), described(raft)),
+    }
+}
+
 fn described(raft: &Raft) -> String {
     let term = raft.term();
     match raft.leader().filter(|_| raft.hears_leader()) {
@@ -93,5 +96,50 @@ fn described(raft: &Raft) -> String {
         Some(leader) if leader == raft.id() => format!("leads in term {term}"),
         Some(leader) => format!("follows node {leader} in term {term}"),
         None => format!("knows no leader in term {term}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{
+        Config, Configuration, Entry, EntryId, Envelope, HardState, Message, Payload,
+    };
+
+    #[test]
+    fn a_follower_is_not_ready_while_entries_from_before_its_start_are_unapplied() {
+        let config = Config::new(1, Configuration::of_voters(1..=3), 1);
+        let entry = Entry {
+            id: EntryId { term: 1, index: 1 },
+            time_ms: 0,
+            payload: Payload::Empty,
+        };
+        let mut raft = Raft::new(
+            config,
+            HardState {
+                term: 1,
+                vote: None,
+            },
+            vec![entry],
+        );
+        assert!(!readiness(&raft, 0).0);
+        raft.step(Envelope {
+            from: 2,
+            from_folder: 2,
+            to: 1,
+            to_folder: Some(1),
+            term: 1,
+            message: Message::Heartbeat {
+                commit: 0,
+                matched_by_all: 0,
+                round: 0,
+                time_ms: 0,
+            },
+        });
+        assert_eq!(
+            readiness(&raft, 5),
+            (false, "replays its log: 1 entries left".into())
+        );
+        assert!(readiness(&raft, 0).0);
     }
 }

@@ -31,9 +31,9 @@ pub(crate) fn run<S: StateMachine>(
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
     let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
-    let mut commit = None;
+    let mut last = None;
     while !shared.is_stopping() {
-        commit = check_replays(shared, commit);
+        last = check_replays(shared, last);
         match &mut relocation {
             Some(relocation) => relocation.step(shared, tcp),
             None => locate_peers(shared, tcp),
@@ -78,21 +78,21 @@ fn status_of<S: StateMachine>(shared: &Shared<S>, id: NodeId) -> Option<Status> 
     }
 }
 
-/// On a leader, notes which members have finished their replay, and returns the commit index. Raft
+/// On a leader, notes which members have finished their replay, and returns its last index. Raft
 /// messages carry no applied index. A follower under load always trails, so it only has to reach
-/// the `earlier` commit index of the last period.
+/// the `earlier` index of the last period.
 fn check_replays<S: StateMachine>(shared: &Shared<S>, earlier: Option<Index>) -> Option<Index> {
-    let (commit, replaying) = shared.with_raft(|raft| {
+    let (last, replaying) = shared.with_raft(|raft| {
         let replaying = raft.heard().into_iter().filter(|id| raft.is_replaying(*id));
-        (raft.role() == RoleName::Leader).then(|| (raft.commit(), Vec::from_iter(replaying)))
+        (raft.role() == RoleName::Leader).then(|| (raft.last().index, Vec::from_iter(replaying)))
     })?;
-    let needed = shared.history.to_client(earlier.unwrap_or(commit));
+    let needed = shared.history.to_client(earlier.unwrap_or(last));
     for id in replaying {
         if status_of(shared, id).is_some_and(|it| it.applied >= needed) {
             shared.update(|replica| replica.set_replaying(id, false));
         }
     }
-    Some(commit)
+    Some(last)
 }
 
 fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {

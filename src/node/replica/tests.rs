@@ -196,3 +196,29 @@ fn a_snapshot_holds_the_committed_members_as_of_its_last_entry() {
     let (index, named) = (meta.configuration.index, meta.configuration.configuration);
     assert_eq!((index, named), (0, founding), "behind its last entry");
 }
+
+#[test]
+fn a_follower_with_unapplied_entries_campaigns_after_all_others() {
+    let ticks_to_campaign = |seed, is_behind: bool| {
+        let config = Config::new(1, Configuration::of_voters(1..=3), seed);
+        let mut replica = Replica::new(
+            Raft::new(config, HardState::default(), Vec::new()),
+            10,
+            None,
+        );
+        let mut envelope = append(EntryId::ZERO);
+        if let Message::Append { commit, .. } = &mut envelope.message {
+            *commit = is_behind.into();
+        }
+        replica.step(envelope);
+        write(&mut replica);
+        while replica.raft().role() == RoleName::Follower {
+            assert!(replica.ticks() < 1000, "it never campaigns");
+            replica.tick();
+        }
+        replica.ticks()
+    };
+    let latest = (0..50).map(|seed| ticks_to_campaign(seed, false)).max();
+    let earliest_behind = (0..50).map(|seed| ticks_to_campaign(seed, true)).min();
+    assert!(latest < earliest_behind, "it can campaign first");
+}

@@ -155,6 +155,8 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn absent(&mut self, peer: NodeId) {
+        self.shared
+            .update(|replica| replica.set_replaying(peer, true));
         self.intake.absent(peer);
     }
 

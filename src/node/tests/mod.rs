@@ -11,6 +11,7 @@ mod memory_pressure;
 mod peer_handshakes;
 mod shutdown;
 mod snapshots;
+mod successors;
 mod watches;
 
 use std::io;

@@ -14,7 +14,7 @@ use crate::raft::message::Message;
 use crate::raft::types::{Index, NodeId};
 
 impl Leader {
-    /// Starts a transfer, replacing any in progress. Without `to`, prefers active voters, then
+    /// Starts a transfer, replacing any in progress. Without `to`, prefers live voters, then
     /// [`Self::successor_rank`]. Returns the target; `None` if there is no such other voter.
     pub fn transfer(&mut self, common: &mut Common, to: Option<NodeId>) -> Option<NodeId> {
         // Outgoing voters are not eligible.
@@ -52,10 +52,9 @@ impl Leader {
         voters: impl Iterator<Item = NodeId>,
     ) -> Option<NodeId> {
         voters.max_by_key(|id| {
-            Some((
-                self.progress.get(id)?.active,
-                self.successor_rank(common, *id),
-            ))
+            // Not `active`, which every quorum check clears.
+            let is_heard = self.progress.get(id)?.silent_ticks < common.config.election_ticks;
+            Some((is_heard, self.successor_rank(common, *id)))
         })
     }
 

@@ -125,3 +125,23 @@ fn a_failed_transfer_target_is_not_chosen_while_there_is_another_successor() {
     cluster.settle();
     assert_eq!(cluster.leader(), second);
 }
+
+#[test]
+fn a_replaying_voter_gets_the_leadership_only_if_no_other_is_live() {
+    for (place, is_other_down) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.elect();
+        let replaying = (leader + place) % 3 + 1;
+        let other = 6 - leader - replaying;
+        cluster.node(leader).set_replaying(replaying, true);
+        if is_other_down {
+            cluster.crash(other);
+        }
+        let expected = Some(if is_other_down { replaying } else { other });
+        (0..100).for_each(|_| cluster.tick());
+        assert_eq!(cluster.node(leader).successor_by_disk(None), expected);
+        assert_eq!(cluster.node(leader).transfer(None), expected);
+        cluster.settle();
+        assert_eq!(cluster.leader(), expected);
+    }
+}
