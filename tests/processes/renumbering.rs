@@ -1,8 +1,11 @@
 //! Nodes restart at generated addresses, with settings that are corrected or outdated.
 
+mod copies;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
 use std::process::Command;
 
 use raftkv::client::{Clerk, Options};
@@ -36,6 +39,35 @@ fn new_address(is_second_host: bool) -> SocketAddr {
 }
 
 impl Site {
+    /// No node runs yet.
+    fn new(founders: NodeId) -> Self {
+        Self {
+            running: BTreeMap::new(),
+            addresses: (1..=3).map(|id| (id, new_address(false))).collect(),
+            founders,
+            authority: None,
+            folder: TempDir::new().unwrap(),
+        }
+    }
+
+    fn data(&self, id: NodeId) -> PathBuf {
+        self.folder.path().join(id.to_string())
+    }
+
+    fn kill(&mut self, ids: &[NodeId]) {
+        for node in ids.iter().filter_map(|id| self.running.remove(id)) {
+            node.signal("KILL").unwrap();
+            node.end().unwrap();
+        }
+    }
+
+    fn launch(&mut self, ids: &[NodeId]) {
+        for &id in ids {
+            let node = Process::spawn(&mut self.command(id)).unwrap();
+            self.running.insert(id, node);
+        }
+    }
+
     fn command(&self, id: NodeId) -> Command {
         let mut command = kvnode();
         command.current_dir(self.folder.path());
@@ -62,21 +94,20 @@ impl Site {
     }
 
     /// Kills these nodes, starts them with the current addresses, and waits until every node gives
-    /// clients those addresses.
+    /// clients those addresses, and has finished its move.
     fn restart(&mut self, ids: &[NodeId]) {
-        for node in ids.iter().filter_map(|id| self.running.remove(id)) {
-            node.signal("KILL").unwrap();
-            node.end().unwrap();
-        }
-        for &id in ids {
-            let node = Process::spawn(&mut self.command(id)).unwrap();
-            self.running.insert(id, node);
-        }
+        self.kill(ids);
+        self.launch(ids);
         let expected = Vec::from_iter(self.addresses.iter().map(|(id, at)| (*id, at.to_string())));
         for (id, address) in &expected {
             let clerk = self.clerk(*id);
             wait_for(|| match clerk.status_of(address) {
-                Ok(it) if it.members == expected && it.learners.is_empty() && it.level > 1 => {
+                Ok(it)
+                    if it.members == expected
+                        && it.learners.is_empty()
+                        && it.level > 1
+                        && !self.data(*id).join("moving").exists() =>
+                {
                     Ok(())
                 }
                 _ => Err(format!("node {id}: {:#?}", self.running[id].lines())),
@@ -120,13 +151,8 @@ impl Site {
 fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
     for seed in 0..scaled(1, 6) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut site = Site {
-            running: BTreeMap::new(),
-            addresses: (1..=3).map(|id| (id, new_address(false))).collect(),
-            founders: 3 - seed % 3,
-            authority: seed.is_multiple_of(2).then(|| Authority::make().unwrap()),
-            folder: TempDir::new().unwrap(),
-        };
+        let mut site = Site::new(3 - seed % 3);
+        site.authority = seed.is_multiple_of(2).then(|| Authority::make().unwrap());
         if let Some(authority) = &site.authority {
             let pem = authority.pair().unwrap().certificate;
             fs::write(site.folder.path().join("ca.pem"), pem).unwrap();
@@ -157,6 +183,11 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             };
             eprintln!("seed {seed}, round {round}: nodes {ids:?} restart at {addresses:?}");
             site.addresses.extend(ids.iter().copied().zip(addresses));
+            // No setting would link the moved nodes to the others, just as with copies. One of the
+            // others therefore restarts, with its `--join` corrected.
+            if (1..=site.founders).all(|id| ids.contains(&id)) {
+                ids.extend((1..=3).find(|id| !ids.contains(id)));
+            }
             site.restart(&ids);
             for id in 1..=3 {
                 let value = site.clerk(id).get("round").unwrap();
@@ -164,42 +195,6 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             }
             site.await_health();
         }
-    }
-}
-
-#[test]
-fn copies_at_new_addresses_do_not_take_over_a_cluster_that_partly_runs() {
-    let mut cluster = Cluster::start_settled(3);
-    let members = cluster.status(1).members;
-    cluster.kill([1, 2, 3]).unwrap();
-    let drill = Site {
-        running: BTreeMap::new(),
-        addresses: (1..=3).map(|id| (id, new_address(true))).collect(),
-        founders: 3,
-        authority: None,
-        folder: TempDir::new().unwrap(),
-    };
-    cluster.restart([1]).unwrap();
-    let start_copy = |cluster: &Cluster, id: NodeId| {
-        let to = drill.folder.path().join(id.to_string());
-        let mut copy = Command::new("cp");
-        copy.arg("-Rp").arg(cluster.data(id)).arg(to);
-        assert!(copy.status().unwrap().success());
-        Process::spawn(&mut drill.command(id)).unwrap()
-    };
-    // These two are a majority, and their originals are down.
-    let copies = [2, 3].map(|id| start_copy(&cluster, id));
-    for copy in &copies {
-        copy.line("node 1 answers at its recorded address");
-    }
-    cluster.restart([2]).unwrap();
-    for copy in &copies {
-        copy.line("and at the one in the settings");
-    }
-    cluster.clerk().put("k", "v").unwrap();
-    assert_eq!(cluster.status(cluster.leader()).members, members);
-    for line in copies.iter().flat_map(Process::lines) {
-        assert!(!line.contains("dialling it at"), "{line}");
     }
 }
 

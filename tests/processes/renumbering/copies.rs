@@ -1,0 +1,289 @@
+//! Nodes start on copies of data directories, or on an empty one, beside their original cluster.
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
+
+use raftkv::raft::NodeId;
+use raftkv::testkit::{Process, scaled};
+
+use super::{Site, new_address};
+use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::{http, resp, wait_for, wait_until};
+
+const ALL: [NodeId; 3] = [1, 2, 3];
+
+/// A stopped cluster, whose snapshots have its addresses.
+fn original(founders: NodeId) -> Site {
+    let mut site = Site::new(founders);
+    site.restart(&ALL);
+    site.clerk(1).put("owner", "original").unwrap();
+    site.cli(1, &["snapshot"]);
+    site.kill(&ALL);
+    site
+}
+
+impl Site {
+    /// Copies of these nodes, for new addresses.
+    fn copy(&self, ids: &[NodeId]) -> Self {
+        let copy = Self::new(self.founders);
+        for id in ids {
+            let mut command = Command::new("cp");
+            command.arg("-Rp").args([self.data(*id), copy.data(*id)]);
+            assert!(command.status().unwrap().success());
+        }
+        copy
+    }
+
+    fn cli(&self, id: NodeId, words: &[&str]) -> String {
+        let mut command = kvcli();
+        command.arg(format!("--cluster={}", self.addresses[&id]));
+        let output = command.args(words).output().unwrap();
+        [text(&output.stdout), text(&output.stderr)].concat()
+    }
+
+    /// All that a node tells the clients of each protocol about the members.
+    fn revealed_by(&self, id: NodeId) -> String {
+        let address = self.addresses[&id];
+        let clerk = self.clerk(id);
+        let status = wait_for(|| clerk.status_of(&address.to_string()));
+        let mut redis = resp::Client::connect(address);
+        [
+            format!("{status:?} {:?} {:?}", clerk.members(), clerk.servers()),
+            self.cli(id, &["status"]),
+            http::get(address, "/status").text(),
+            http::ask(address, "POST /v3/cluster/member/list", &[], "{}").text(),
+            redis.ask("CLUSTER NODES"),
+            redis.ask("INFO replication"),
+        ]
+        .concat()
+    }
+}
+
+/// Listeners at the addresses of a stopped cluster.
+struct Traps(Vec<(SocketAddr, TcpListener)>);
+
+impl Traps {
+    fn at(site: &Site) -> Self {
+        Self(Vec::from_iter(site.addresses.values().map(|address| {
+            let listener = TcpListener::bind(address).unwrap();
+            listener.set_nonblocking(true).unwrap();
+            (*address, listener)
+        })))
+    }
+
+    #[track_caller]
+    fn assert_unused_by(&self, copies: &Site) {
+        let revealed = String::from_iter(copies.running.keys().map(|id| copies.revealed_by(*id)));
+        for (address, listener) in &self.0 {
+            let is_used = revealed.contains(&address.to_string()) || listener.accept().is_ok();
+            assert!(
+                !is_used,
+                "a copy uses {address} of the original: {revealed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn copies_neither_dial_nor_reveal_the_addresses_of_their_originals() {
+    for seed in 0..scaled(2, 6) {
+        let original = original(3 - seed % 3);
+        let traps = Traps::at(&original);
+        let ids = &ALL[..3 - seed as usize % 2];
+        let mut copies = original.copy(ids);
+        copies.launch(&[1]);
+        traps.assert_unused_by(&copies);
+        copies.launch(&ids[1..]);
+        copies.clerk(2).put("owner", "copy").unwrap();
+        for id in ids {
+            wait_until("a move is not recorded", || {
+                let saved = fs::read_to_string(copies.data(*id).join("address")).unwrap();
+                saved.trim() == copies.addresses[id].to_string()
+            });
+        }
+        if ids == ALL {
+            copies.restart(&[]);
+        }
+        traps.assert_unused_by(&copies);
+        // Without a quorum, a restarted node takes the members of its snapshot as committed.
+        copies.kill(ids);
+        for id in ids {
+            copies.launch(&[*id]);
+            traps.assert_unused_by(&copies);
+        }
+        assert_eq!(copies.clerk(1).get("owner").unwrap().unwrap(), "copy");
+    }
+}
+
+#[test]
+fn a_damaged_copy_is_rebuilt_from_the_other_copies() {
+    let original = original(3);
+    let traps = Traps::at(&original);
+    let mut copies = original.copy(&ALL);
+    fs::write(copies.data(3).join("quarantine"), "rolled-back\nwhy\n").unwrap();
+    copies.launch(&[1, 2]);
+    copies.clerk(1).put("owner", "copy").unwrap();
+    copies.restart(&[3]);
+    traps.assert_unused_by(&copies);
+}
+
+#[test]
+fn a_node_joins_copies_only_when_no_original_is_a_member() {
+    let original = original(2);
+    let traps = Traps::at(&original);
+    let mut copies = original.copy(&[1, 2]);
+    copies.addresses.insert(4, new_address(false));
+    copies.launch(&[1, 2, 4]);
+    copies.running[&4].line("is still recorded at");
+    wait_until("node 3 is not removed", || {
+        copies.cli(1, &["member", "remove", "3", "--force"]);
+        copies
+            .clerk(1)
+            .members()
+            .unwrap()
+            .configuration
+            .configuration
+            .contact(3)
+            .is_none()
+    });
+    copies.addresses.remove(&3);
+    copies.restart(&[]);
+    traps.assert_unused_by(&copies);
+    copies.kill(&[1, 2, 4]);
+    copies.launch(&[1]);
+    traps.assert_unused_by(&copies);
+}
+
+#[test]
+fn a_moved_node_whose_settings_name_no_member_waits_for_reach() {
+    let mut site = original(1);
+    site.launch(&[2, 3]);
+    site.addresses.insert(1, new_address(false));
+    site.launch(&[1]);
+    let route = format!("2={}", site.addresses[&2]);
+    site.running[&1].line(&format!("--reach {route}"));
+    assert!(site.cli(1, &["doctor"]).contains("--reach"));
+    site.kill(&[1]);
+    let node = Process::spawn(site.command(1).args(["--reach", &route])).unwrap();
+    site.running.insert(1, node);
+    site.restart(&[]);
+}
+
+#[test]
+fn copies_that_name_an_original_do_not_take_over_a_cluster_that_partly_runs() {
+    let mut original = original(3);
+    let mut copies = original.copy(&[2, 3]);
+    copies.addresses.insert(1, original.addresses[&1]);
+    original.launch(&[1, 2]);
+    original
+        .clerk(1)
+        .put("owner", "still the original")
+        .unwrap();
+    copies.launch(&[2, 3]);
+    for copy in copies.running.values() {
+        copy.line("node 2 answers at its recorded address");
+    }
+    original.restart(&[3]);
+    for line in copies.running.values().flat_map(Process::lines) {
+        assert!(!line.contains("dialling it at"), "{line}");
+    }
+}
+
+#[test]
+fn an_original_names_the_clone_that_has_taken_its_place() {
+    let mut original = original(3);
+    let mut moved = original.copy(&[3]);
+    moved.addresses.extend(original.addresses.range(..3));
+    original.launch(&[1, 2]);
+    moved.launch(&[3]);
+    wait_until("the clone does not move", || {
+        original
+            .cli(1, &["member", "list"])
+            .contains(&moved.addresses[&3].to_string())
+    });
+    moved.restart(&[]);
+    let end = Process::spawn(&mut original.command(3))
+        .unwrap()
+        .end()
+        .unwrap();
+    assert_eq!(end.status.code(), Some(4));
+    let expected = format!(
+        "a copy of it at {} has taken its place",
+        moved.addresses[&3]
+    );
+    assert!(
+        end.lines.last().unwrap().contains(&expected),
+        "{:?}",
+        end.lines
+    );
+}
+
+/// The leader knows what a member has acknowledged only within its term.
+#[test]
+fn a_node_that_lacks_acknowledged_entries_gives_the_cause_and_the_cure() {
+    for has_moved in [false, true] {
+        let mut cluster = Cluster::steady(3, &[]);
+        cluster.settle();
+        let id = cluster.leader() % 3 + 1;
+        cluster.kill([id]).unwrap();
+        let mut clone = Site::new(3);
+        let unmoved = ALL.into_iter().filter(|it| *it != id || !has_moved);
+        clone
+            .addresses
+            .extend(unmoved.map(|it| (it, cluster.address(it))));
+        let mut copy = Command::new("cp");
+        assert!(
+            copy.arg("-Rp")
+                .args([cluster.data(id), clone.data(id)])
+                .status()
+                .unwrap()
+                .success()
+        );
+        let node = Process::spawn(clone.command(id).arg("--election-ms=30000")).unwrap();
+        clone.running.insert(id, node);
+        let address = clone.addresses[&id].to_string();
+        cluster.await_members(cluster.leader(), |it| {
+            it.contact(id).unwrap().address == address
+        });
+        cluster.clerk().put("k", "v").unwrap();
+        cluster.await_report(cluster.leader(), |report| {
+            report
+                .members
+                .iter()
+                .all(|it| it.matched == report.last_index)
+        });
+        clone.kill(&[id]);
+
+        cluster.launch([id]).unwrap();
+        let end = cluster.end(id).unwrap();
+        let expected = if has_moved {
+            &address
+        } else {
+            "Start the node again"
+        };
+        assert!(
+            end.lines.last().unwrap().contains(expected),
+            "{:?}",
+            end.lines
+        );
+    }
+}
+
+#[test]
+fn a_sole_founder_that_has_lost_its_disk_never_leads_beside_its_cluster() {
+    let mut site = original(1);
+    site.launch(&[2, 3]);
+    site.clerk(2).put("owner", "the others").unwrap();
+    for _ in 0..scaled(2, 8) {
+        fs::remove_dir_all(site.data(1)).unwrap();
+        let said = Process::spawn(&mut site.command(1))
+            .unwrap()
+            .end()
+            .unwrap()
+            .lines
+            .concat();
+        assert!(said.contains("member of a larger cluster"), "{said}");
+        assert!(!said.contains("leader in term"), "it has led: {said}");
+    }
+}
