@@ -44,9 +44,10 @@ pub(super) fn invoke(
 ///
 /// Blank lines and comments are skipped. Every other command gets one line of answer, `(error)` if
 /// the command failed; the error itself goes to `errors` with the number of the line. The script
-/// continues after a failed command, unless `stop_on_error` is set. Two failures always end the
+/// continues after a failed command, unless `stop_on_error` is set. Some failures always end the
 /// script. After a failed `select`, later commands would run in the wrong database. After a
-/// malformed line of a `txn`, the remaining steps would run without the condition.
+/// malformed line of a `txn`, the remaining steps would run without the condition. After a
+/// missing quote, the rest of a value would run.
 pub fn run(
     session: &mut Session,
     input: &mut dyn BufRead,

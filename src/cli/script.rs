@@ -1,8 +1,8 @@
 //! Executes the statements of a pipe or of the shell, and decides when a mistake aborts the rest.
 //!
 //! A script usually continues after a failed command. It is aborted if later lines would then run
-//! in the wrong database, or without their condition: a `txn` has no end marker, and a step such as
-//! `delete b` is also a valid command.
+//! in the wrong database, although they are part of a quoted value, or without their condition: a
+//! `txn` has no end marker, and a step such as `delete b` is also a valid command.
 
 use super::commands::catalog;
 use super::dispatch::Session;
@@ -63,7 +63,8 @@ impl Script {
                 }
             }
             Err(error) => {
-                self.is_aborted |= may_precede_steps(statement, previous.is_some());
+                self.is_aborted |=
+                    statement.has_quoted_lines || may_precede_steps(statement, previous.is_some());
                 if parser::intended_command(&statement.text) == Some("txn") {
                     self.previous = Some(Conditional {
                         is_malformed: true,

@@ -88,7 +88,16 @@ fn take_target(spec: &Spec, arguments: &mut Arguments) -> Result<Target, String>
 }
 
 fn split(line: &[u8]) -> Result<Vec<Word>, UsageError> {
-    lexer::split(line).map_err(|error| UsageError(error.to_string()))
+    let words = lexer::split(line).map_err(|error| UsageError(error.to_string()))?;
+    // Only `delete` takes any number of keys. To other commands, a comment is a surplus argument.
+    if words.contains(&Word::bare("#"))
+        && let Some(spec) = catalog::find(&words[0].bytes).filter(|it| it.name == "delete")
+        && Arguments::collect(spec, &words[1..]).is_ok_and(|it| it.operands.len() > 1)
+    {
+        let why = "nothing was deleted: put a comment on its own line, or the key # in quotes";
+        return Err(UsageError(why.into()));
+    }
+    Ok(words)
 }
 
 /// Whether the command continues on the next line, like a transaction that ends with `and`.

@@ -15,13 +15,39 @@ use crate::wire::frame::MAX_PAYLOAD;
 const MAX_LINE: usize = 4 * MAX_PAYLOAD;
 
 /// A command with its continuation lines, a comment or a blank line.
+#[derive(Default)]
 pub struct Statement {
     /// Includes the line ends. Of a statement that is too long, only the start is kept.
     pub text: Vec<u8>,
+    /// Whether it is a `txn` of several lines.
     pub is_multiline: bool,
+    /// The quote that is open at the end of the text.
+    quote: Option<u8>,
+    /// Whether a line has ended within quotes.
+    pub has_quoted_lines: bool,
 }
 
 impl Statement {
+    /// Pairs quotes as bash does, also after a syntax error, so that data never becomes a command.
+    fn push(&mut self, line: &[u8]) {
+        if self.quote.is_none() && line.trim_ascii_start().starts_with(b"#") {
+            if self.text.is_empty() {
+                self.text.extend(line);
+            }
+            return;
+        }
+        let mut bytes = line.iter().copied();
+        while let Some(byte) = bytes.next() {
+            match (self.quote, byte) {
+                (None, b'\'' | b'"') => self.quote = Some(byte),
+                (Some(b'"'), b'\\') => _ = bytes.next(),
+                (quote, _) => self.quote = quote.filter(|it| *it != byte),
+            }
+        }
+        self.has_quoted_lines |= self.quote.is_some();
+        self.text.extend(line);
+    }
+
     /// `None` for a comment or a blank line.
     pub fn parse(&self) -> Result<Option<Invocation>, UsageError> {
         if self.is_too_long() {
@@ -38,7 +64,13 @@ impl Statement {
 
     /// Whether the next line belongs to this statement.
     pub fn is_incomplete(&self) -> bool {
-        !self.is_too_long() && parser::goes_on(&self.text)
+        match self.quote {
+            _ if self.is_too_long() => false,
+            // No further line can correct the quote in `it's`.
+            Some(_) => (self.text.split(|it| b"'\"".contains(it)).next())
+                .is_some_and(|before| before.last().is_none_or(u8::is_ascii_whitespace)),
+            None => parser::goes_on(&self.text),
+        }
     }
 }
 
@@ -73,34 +105,35 @@ impl<'a> Reader<'a> {
 
     /// Reads the next statement; `None` at the end of the input.
     pub fn read(&mut self) -> io::Result<Option<Statement>> {
-        let Some(text) = self.next_line()? else {
+        let Some(first) = self.next_line(false)? else {
             return Ok(None);
         };
-        let mut statement = Statement {
-            text,
-            is_multiline: false,
-        };
+        let mut statement = Statement::default();
+        statement.push(&first);
         while statement.is_incomplete()
-            && let Some(line) = self.next_line()?
+            && let Some(line) = self.next_line(statement.quote.is_some())?
         {
-            statement.is_multiline = true;
-            if !line.trim_ascii_start().starts_with(b"#") {
-                statement.text.extend(line);
-            }
+            statement.is_multiline |= statement.quote.is_none();
+            statement.push(&line);
         }
         Ok(Some(statement))
     }
 
     /// Splits the input at line feeds, or at carriage returns if it has those alone as line ends.
-    fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
+    /// Within quotes, only a line feed ends a line.
+    fn next_line(&mut self, is_quoted: bool) -> io::Result<Option<Vec<u8>>> {
         self.lines_read += 1;
+        if is_quoted && !self.rest.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.rest).into()));
+        }
         if self.rest.trim_ascii_start().is_empty() {
+            self.rest.clear();
             let mut line = Vec::new();
             let limit = MAX_LINE as u64 + 1;
             if self.input.take(limit).read_until(b'\n', &mut line)? == 0 {
                 return Ok(None);
             }
-            if line.len() > MAX_LINE {
+            if line.len() > MAX_LINE || is_quoted {
                 if !line.ends_with(b"\n") {
                     self.input.skip_until(b'\n')?;
                 }

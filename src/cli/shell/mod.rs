@@ -9,12 +9,13 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustix::termios::{QueueSelector, tcflush};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::{Hint, Hinter};
 use rustyline::history::FileHistory;
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::batch::{latency, report};
@@ -22,7 +23,6 @@ use super::dispatch::Session;
 use super::error::{Failure, exit, write_line};
 use super::output::Style;
 use super::parse::reader::{self, Statement};
-use super::parse::request::Command;
 use super::script::Script;
 use crate::client::{Clerk, Options};
 use crate::kv::Scan;
@@ -38,6 +38,11 @@ const COMPLETED_KEYS: u32 = 50;
 /// The timeout for fetching keys to complete; short, because the user is waiting.
 const COMPLETION_DEADLINE: Duration = Duration::from_millis(500);
 
+/// A paste that exceeds the terminal's buffer arrives in parts, with shorter pauses than this.
+const PASTE_PAUSE: Duration = Duration::from_millis(100);
+
+type LineEditor<'a> = Editor<ShellHelper<'a>, FileHistory>;
+
 /// The options of the second Clerk, which finds keys for completion.
 pub fn for_keys(options: Options) -> Options {
     Options {
@@ -49,18 +54,26 @@ pub fn for_keys(options: Options) -> Options {
 
 /// Reads commands from the terminal until Ctrl-D or `exit`. Returns the exit code.
 pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
-    let (mut editor, mut history) = match editor(keys) {
-        Ok(opened) => opened,
-        Err(error) => {
-            write_line(
-                &mut io::stderr(),
-                &format!(
-                    "kvcli: cannot use the terminal: {error}; write commands into a pipe instead"
-                ),
-            );
-            return exit::USAGE;
-        }
-    };
+    interact(session, &keys, out).unwrap_or_else(|error| {
+        let text =
+            format!("kvcli: cannot use the terminal: {error}; write commands into a pipe instead");
+        write_line(&mut io::stderr(), &text);
+        exit::USAGE
+    })
+}
+
+fn interact(session: &mut Session, keys: &Clerk, out: &mut dyn Write) -> rustyline::Result<u8> {
+    let config = Config::builder()
+        .max_history_size(HISTORY_LINES)?
+        .history_ignore_space(true)
+        .history_ignore_dups(true)?
+        .completion_type(CompletionType::List)
+        .build();
+    let mut history = HistoryFile::open(&config);
+    let mut editor = LineEditor::with_config(config.clone())?;
+    for line in history.lines() {
+        editor.add_history_entry(line.as_str())?;
+    }
     write_line(
         &mut io::stderr(),
         &format!(
@@ -70,71 +83,85 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     );
     let mut script = Script::default();
     loop {
-        let database = session.selected.unwrap_or(0);
-        if let Some(helper) = editor.helper_mut() {
-            helper.keys.select(database);
-        }
-        // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on.
-        let reading = session.interrupt.begin();
-        let read = editor.readline(&prompt(database, &script));
-        let is_interrupted = session.interrupt.is_set();
-        drop(reading);
-        if is_interrupted {
-            script = Script::default();
-        }
-        match read {
-            // It is unknown which of the lines came before Ctrl-C.
-            Ok(text) if is_interrupted && text.contains('\n') => {
-                write_line(&mut io::stderr(), "cancelled; nothing was executed");
+        let statements = match read(&mut editor, session, keys) {
+            Err(ReadlineError::Interrupted) => {
+                script = Script::default();
+                continue;
             }
-            Ok(text) => {
-                // The editor returns pasted lines as one text.
-                let statements = reader::statements(&text);
-                for statement in &statements {
-                    let line = String::from_utf8_lossy(statement.text.trim_ascii_end());
-                    // Even a line that is not saved can be recalled, to correct it.
-                    let _ = editor.add_history_entry(&*line);
-                    history.add(&line);
-                }
-                match execute(session, &mut script, &statements, out) {
-                    Ok(true) => {}
-                    Ok(false) => return exit::DONE,
-                    Err(error) => {
-                        write_line(&mut io::stderr(), &format!("kvcli: {error}"));
-                        return exit::NO;
-                    }
-                }
-            }
-            Err(ReadlineError::Interrupted) => script = Script::default(),
-            Err(ReadlineError::Eof) => return exit::DONE,
+            Err(ReadlineError::Eof) => return Ok(exit::DONE),
+            statements => statements?,
+        };
+        for statement in &statements {
+            let line = String::from_utf8_lossy(statement.text.trim_ascii_end());
+            // Even a line that is not saved can be recalled, to correct it.
+            let _ = editor.add_history_entry(&*line);
+            history.add(&line);
+        }
+        match execute(session, &mut script, &statements, out) {
+            Ok(true) => {}
+            Ok(false) => return Ok(exit::DONE),
             Err(error) => {
-                write_line(
-                    &mut io::stderr(),
-                    &format!("kvcli: cannot read from the terminal: {error}"),
-                );
-                return exit::USAGE;
+                write_line(&mut io::stderr(), &format!("kvcli: {error}"));
+                return Ok(exit::NO);
             }
+        }
+        if script.is_aborted() {
+            script = Script::default();
+            // The editor has no other way to forget the input that it has read ahead.
+            let lines = std::mem::take(editor.history_mut());
+            drop(editor);
+            editor = LineEditor::with_history(config.clone(), lines)?;
         }
     }
 }
 
-fn prompt(database: u8, script: &Script) -> String {
-    let state = if script.is_aborted() {
-        "(aborted) "
-    } else {
-        ""
+/// Reads lines until no quote or transaction is open. The editor returns pasted lines as one text.
+fn read<'a>(
+    editor: &mut LineEditor<'a>,
+    session: &Session,
+    keys: &'a Clerk,
+) -> rustyline::Result<Vec<Statement>> {
+    let database = session.selected.unwrap_or(0);
+    keys.select(database);
+    let mut prompt = match database {
+        0 => "raftkv> ".to_string(),
+        _ => format!("raftkv[{database}]> "),
     };
-    match database {
-        0 => format!("{state}raftkv> "),
-        _ => format!("{state}raftkv[{database}]> "),
+    let mut text = String::new();
+    let _reading = session.interrupt.begin();
+    loop {
+        let earlier = text.clone();
+        editor.set_helper(Some(ShellHelper { keys, earlier }));
+        text += &editor.readline(&prompt)?;
+        let statements = reader::statements(&text);
+        // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on. It
+        // is then unknown which of the lines came before it.
+        if session.interrupt.is_set() && text.contains('\n') {
+            discard_waiting_input();
+            write_line(&mut io::stderr(), "cancelled; nothing was executed");
+            return Err(ReadlineError::Interrupted);
+        }
+        if !statements.last().is_some_and(Statement::is_incomplete) {
+            return Ok(statements);
+        }
+        text.push('\n');
+        prompt = format!("{:>1$}", "...> ", prompt.len());
+    }
+}
+
+/// Not every terminal marks pasted text, so the rest of a paste may still wait there.
+fn discard_waiting_input() {
+    loop {
+        std::thread::sleep(PASTE_PAUSE);
+        let waiting = rustix::io::ioctl_fionread(io::stdin()).unwrap_or(0);
+        if tcflush(io::stdin(), QueueSelector::IFlush).is_err() || waiting == 0 {
+            return;
+        }
     }
 }
 
 /// Executes what was typed or pasted before one Enter. Returns false to exit, and an error if the
 /// terminal is no longer writable.
-///
-/// A script may be pasted in parts, and not every terminal marks pasted text, so any line may be
-/// the rest of an aborted script. Lines are skipped until Ctrl-C, which no script contains.
 fn execute(
     session: &mut Session,
     script: &mut Script,
@@ -142,12 +169,8 @@ fn execute(
     out: &mut dyn Write,
 ) -> Result<bool, Failure> {
     let mut errors = io::stderr();
-    let was_aborted = script.is_aborted();
     let mut rest = statements.iter();
     while let Some(statement) = rest.next() {
-        if was_aborted && !is_exit_or_help(statement) {
-            continue;
-        }
         let mut printer = session.printer(out, Style::Shell);
         let start = Instant::now();
         let result = match script.execute(session, statement, &mut printer) {
@@ -155,6 +178,16 @@ fn execute(
             Some(Err(Failure::Output(error))) => return Err(Failure::Output(error)),
             Some(result) => result,
         };
+        if script.is_aborted() {
+            // Before the error, so that what is typed in response to it stays.
+            discard_waiting_input();
+            report(&result, "error: ", &mut errors);
+            write_line(
+                &mut errors,
+                "any text pasted or typed ahead was not executed",
+            );
+            break;
+        }
         let before = if result.is_ok() { "" } else { "error: " };
         report(&result, before, &mut errors);
         if result.as_ref().is_ok_and(|outcome| outcome.leave) {
@@ -164,48 +197,22 @@ fn execute(
             writeln!(out, "{}", latency(start))?;
             out.flush()?;
         }
-        if result.is_err_and(|failure| failure.is_final() || script.is_aborted())
-            && rest.any(|it| !matches!(it.parse(), Ok(None)))
-        {
+        if result.is_err_and(|it| it.is_final()) && rest.any(|it| !matches!(it.parse(), Ok(None))) {
             write_line(&mut errors, "the rest of the pasted text was not executed");
             break;
         }
     }
-    if script.is_aborted() {
-        let advice = "commands are skipped until you press Ctrl-C, because they may depend on \
-            the line that failed";
-        write_line(&mut errors, advice);
-    }
     Ok(true)
 }
 
-fn is_exit_or_help(statement: &Statement) -> bool {
-    let invocation = statement.parse().ok().flatten();
-    invocation.is_some_and(|it| matches!(it.command(), Some(Command::Exit | Command::Help(_))))
-}
-
-fn editor(keys: Clerk) -> rustyline::Result<(Editor<ShellHelper, FileHistory>, HistoryFile)> {
-    let config = Config::builder()
-        .max_history_size(HISTORY_LINES)?
-        .history_ignore_space(true)
-        .history_ignore_dups(true)?
-        .completion_type(CompletionType::List)
-        .build();
-    let history = HistoryFile::open(&config);
-    let mut editor = Editor::with_config(config)?;
-    editor.set_helper(Some(ShellHelper { keys }));
-    for line in history.lines() {
-        editor.add_history_entry(line.as_str())?;
-    }
-    Ok((editor, history))
-}
-
 /// Offers completions and hints for the line that is being typed.
-struct ShellHelper {
-    keys: Clerk,
+struct ShellHelper<'a> {
+    keys: &'a Clerk,
+    /// The lines that this one continues.
+    earlier: String,
 }
 
-impl ShellHelper {
+impl ShellHelper<'_> {
     /// Some keys with this prefix; none on timeout.
     fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
         let page = self.keys.scan(Scan {
@@ -221,21 +228,11 @@ impl ShellHelper {
     }
 }
 
-impl Helper for ShellHelper {}
+impl Helper for ShellHelper<'_> {}
 
-impl Validator for ShellHelper {
-    /// A transaction may be typed in several lines.
-    fn validate(&self, line: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        let statements = reader::statements(line.input());
-        Ok(if statements.last().is_some_and(Statement::is_incomplete) {
-            ValidationResult::Incomplete
-        } else {
-            ValidationResult::Valid(None)
-        })
-    }
-}
+impl Validator for ShellHelper<'_> {}
 
-impl Completer for ShellHelper {
+impl Completer for ShellHelper<'_> {
     type Candidate = Pair;
 
     fn complete(
@@ -244,8 +241,19 @@ impl Completer for ShellHelper {
         pos: usize,
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
-        let typed = line.get(..pos).unwrap_or(line);
-        let (start, candidates) = completion::complete(typed, |prefix| self.keys(prefix));
+        let typed = self.earlier.clone() + line.get(..pos).unwrap_or(line);
+        let (start, candidates) = completion::complete(&typed, |prefix| self.keys(prefix));
+        let Some(start) = start.checked_sub(self.earlier.len()) else {
+            // The word is in quotes since an earlier line, so a Tab is data.
+            let [display, replacement] = ["\t"; 2].map(String::from);
+            return Ok((
+                pos,
+                vec![Pair {
+                    display,
+                    replacement,
+                }],
+            ));
+        };
         let pair = |candidate: completion::Candidate| Pair {
             display: candidate.shown,
             replacement: candidate.replacement,
@@ -267,17 +275,17 @@ impl Hint for UsageHint {
     }
 }
 
-impl Hinter for ShellHelper {
+impl Hinter for ShellHelper<'_> {
     type Hint = UsageHint;
 
     fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<UsageHint> {
-        completion::hint(line)
+        completion::hint(&(self.earlier.clone() + line))
             .filter(|_| pos == line.len())
             .map(UsageHint)
     }
 }
 
-impl Highlighter for ShellHelper {
+impl Highlighter for ShellHelper<'_> {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         // The escape sequences make the hint grey.
         Cow::Owned(format!("\x1b[90m{hint}\x1b[0m"))

@@ -129,7 +129,7 @@ get KEY: read a value
 
 #[test]
 fn a_pipe_continues_after_a_failure_and_reports_the_line_number() {
-    let input = b"put a 1\ngte a\nput b 'x\nget a\n";
+    let input = b"put a 1\ngte a\nput b 'x'y\nget a\n";
     let (out, errors, code) = pipe(&Arc::default(), input, Format::Raw, false);
     assert_eq!(out, "ok\n(error)\n(error)\n1\n");
     let errors: Vec<_> = errors.lines().collect();
@@ -139,6 +139,66 @@ fn a_pipe_continues_after_a_failure_and_reports_the_line_number() {
     );
     assert!(errors[1].starts_with("line 3: "), "{errors:?}");
     assert_eq!((errors.len(), code), (2, exit::USAGE));
+}
+
+#[test]
+fn no_line_after_an_open_quote_runs_as_a_command() {
+    let lines = [
+        "",
+        "# note",
+        "delete a",
+        "\u{feff}x\rdelete a",
+        "it's",
+        "'x y'",
+        "\"",
+        "\\q",
+        "txn",
+    ];
+    for (quote, one, other) in ["'", "\""]
+        .iter()
+        .flat_map(|quote| lines.map(|one| lines.map(|other| (quote, one, other))))
+        .flatten()
+    {
+        let value = format!("{one}\n{other}\ndelete a\n");
+        // These close the quote and leave a valid command.
+        if value.lines().any(|it| it == *quote) {
+            continue;
+        }
+        for end in [quote, ""] {
+            let cluster = Arc::default();
+            let script = format!("put a 1\nput k {quote}v\n{value}{end}\n");
+            pipe(&cluster, script.as_bytes(), Format::Raw, false);
+            let is_valid = !end.is_empty()
+                && !value.contains(quote)
+                && (*quote == "'" || !value.contains('\\'));
+            let value = format!("v\n{value}");
+            let stored = if is_valid {
+                crate::cli::parse::lexer::line(value.as_bytes())
+            } else {
+                "(missing)".into()
+            };
+            let (out, ..) = pipe(&cluster, b"get a\nget k\n", Format::Raw, false);
+            assert_eq!(out, format!("1\n{stored}\n"), "data has run: {script:?}");
+        }
+    }
+}
+
+#[test]
+fn a_comment_after_a_command_deletes_nothing() {
+    for (line, expected) in [
+        ("delete a # keep b", "(error)"),
+        ("DELETE a --db 0\t# b", "(error)"),
+        ("txn delete a # and delete b", "(error)"),
+        ("delete --prefix a # b", "(error)"),
+        ("delete a \"#\" #fff", "0"),
+        ("delete #", "0"),
+        ("put colour #fff", "ok"),
+        ("put sign #", "ok"),
+    ] {
+        let script = format!("put b 1\n{line}\nget b\n");
+        let (out, ..) = pipe(&Arc::default(), script.as_bytes(), Format::Raw, false);
+        assert_eq!(out, format!("ok\n{expected}\n1\n"), "{line}");
+    }
 }
 
 #[test]

@@ -18,7 +18,8 @@ fn pasted(text: &str) -> String {
     format!("\x1b[200~{text}\x1b[201~\r")
 }
 
-/// Commands, transactions of several lines, and mistakes in both. `@` stands for a key prefix.
+/// Commands, transactions of several lines, and mistakes in both. `@` stands for a key prefix,
+/// and `|` for a line feed within a value.
 fn script() -> impl Strategy<Value = String> {
     let step = (
         select(&["delete @?", "put @? 'x y'", "append @? 7", "incr @?"][..]),
@@ -33,7 +34,15 @@ fn script() -> impl Strategy<Value = String> {
         4 => select(&[" and\n", " and\n\n  ", " and "][..]),
         1 => select(&[" else\n", " adn\n", "\n", "\nelse\n", " and # note\n"][..]),
     ];
-    let other = ["", "# note", "get @a", "gte @a", "put @a 'x", "select 16"];
+    let other = [
+        "",
+        "# note",
+        "get @a",
+        "gte @a",
+        "put @a it's",
+        "put @a 'x|# y|delete @b|'",
+        "select 16",
+    ];
     let statement = prop_oneof![
         3 => step.clone(),
         2 => select(other.to_vec()).prop_map(String::from),
@@ -53,15 +62,18 @@ fn generated_scripts_leave_the_same_keys_when_piped_typed_and_pasted() {
         let stores = ["piped", "typed", "pasted"].map(|way| {
             let script = format!("txn put @a 1 and put @b 2 and delete @c\n{script}");
             let script = script.replace('@', &format!("{way}/")).replace('\n', end);
+            // A pipe that has line feeds does not take carriage returns alone for line ends.
+            let script = script.replace('|', if end == "\r" { " " } else { "\n" });
             if way == "piped" {
                 fed(&cluster, &[], script.as_bytes());
             } else {
                 let keys = if way == "typed" { script + "\r" } else { pasted(&script) };
                 let mut terminal = Terminal::run(&cluster, SHELL);
                 terminal.answer("raftkv> ", &(keys + "exit\r"));
+                terminal.answer_unless_ended("was not executed", "exit\r");
                 assert_eq!(terminal.exit_code(), DONE);
             }
-            ["a", "b", "c"].map(|key| clerk.get(format!("{way}/{key}")).unwrap())
+            ["a", "b", "c"].map(|key| clerk.get(format!("{way}/{key}")).unwrap().map(|it| text(&it).replace(way, "")))
         });
         prop_assert_eq!(BTreeSet::from_iter(&stores).len(), 1, "{:?}", stores);
     });
@@ -84,18 +96,32 @@ fn each_pasted_line_is_a_command_and_an_entry_of_the_history() {
 
 #[test]
 #[ignore = "needs script"]
-fn an_aborted_script_lasts_until_ctrl_c() {
+fn a_mistake_drops_the_waiting_input_and_nothing_later() {
     let cluster = Cluster::start(1);
     let mut terminal = Terminal::run(&cluster, SHELL);
-    terminal.answer("raftkv> ", &pasted("txn if mising a then\rappend k A"));
-    terminal.answer("was not executed", "");
-    terminal.answer("(aborted) raftkv> ", &pasted("append k B\r\r# note"));
-    terminal.answer("Ctrl-C", "");
-    terminal.answer("(aborted) raftkv> ", "append k C\r");
-    terminal.answer("Ctrl-C", "");
-    terminal.answer("(aborted) raftkv> ", "\x03");
+    for mistake in [
+        "txn if mising a then",
+        "txn if missing a then get a\rstauts",
+        "select 16",
+        "put a it's",
+    ] {
+        // More than the line editor reads at once.
+        let script = format!("{mistake}{}", "\rappend k A".repeat(200));
+        for keys in [pasted(&script) + "append k B\rappend k", script + "\r"] {
+            terminal.answer("raftkv> ", &keys);
+            terminal.answer("was not executed", "");
+        }
+    }
+    terminal.answer("raftkv> ", "put text 'one\r");
+    terminal.answer("...> ", "\t# two\r\r'\r");
+    terminal.answer("raftkv> ", "put k 'cancelled\r");
+    terminal.answer("...> ", "\x03");
     terminal.answer("raftkv> ", "append k 12\r");
     terminal.answer("2 bytes", "");
+    assert_eq!(
+        cluster.clerk().get("text").unwrap().unwrap(),
+        "one\n\t# two\n\n"
+    );
     // Ctrl-C cancels the whole paste, not only the running command.
     terminal.answer("raftkv> ", &pasted("delete --prefix ''\rappend k D"));
     terminal.answer("[y/N] ", "\x03");
@@ -106,12 +132,13 @@ fn an_aborted_script_lasts_until_ctrl_c() {
 
 #[test]
 #[ignore = "needs script"]
-fn without_line_editing_ctrl_c_ends_an_aborted_script_and_cancels_a_transaction() {
+fn without_line_editing_a_mistake_drops_the_waiting_input_and_ctrl_c_cancels_a_transaction() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     let mut terminal = Terminal::run(&cluster, &format!("TERM=dumb {SHELL}"));
-    terminal.answer("raftkv> ", "select 16\r");
-    terminal.answer("(aborted) ", "");
+    terminal.answer("raftkv> ", "select 16\rappend k A\r");
+    terminal.answer("was not executed", "append k 12\r");
+    terminal.answer("2 bytes", "");
     terminal.answer("raftkv> ", "");
     // Nothing shows when the shell has handled the signal, so a line may overtake it.
     let mut interrupt_then_type = |lines: &str| {
@@ -119,10 +146,6 @@ fn without_line_editing_ctrl_c_ends_an_aborted_script_and_cancels_a_transaction(
         terminal.answer("^C", lines);
         terminal.answer("raftkv> ", "")
     };
-    wait_until("commands are still skipped", || {
-        interrupt_then_type("put k 1\r");
-        clerk.get("k").unwrap().is_some()
-    });
     let mut key = 0;
     wait_until("transactions are still executed", || {
         key += 1;

@@ -58,6 +58,17 @@ impl Terminal {
         String::from_utf8_lossy(&seen).into()
     }
 
+    /// As [`answer`](Self::answer), but the program may end instead.
+    pub fn answer_unless_ended(&mut self, shown: &str, typed: &str) {
+        let mut seen = Vec::new();
+        while let Ok(byte) = self.output.recv_timeout(PATIENCE) {
+            seen.push(byte);
+            if seen.ends_with(shown.as_bytes()) {
+                return drop(self.answer("", typed));
+            }
+        }
+    }
+
     pub fn exit_code(mut self) -> Option<i32> {
         while self.output.recv_timeout(PATIENCE).is_ok() {}
         self.script.wait().unwrap().code()
