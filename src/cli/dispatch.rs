@@ -14,8 +14,8 @@ use super::commands::migrate::export::{self, Export};
 use super::commands::migrate::import;
 use super::commands::status::Report;
 use super::commands::{
-    backup, database, doctor, help, history, lease, lock, member, quota, show, snapshot, tls, top,
-    txn, user, verify, watch,
+    backup, database, doctor, help, history, lease, lock, member, nodes, quota, show, snapshot,
+    tls, top, txn, user, verify, watch,
 };
 use super::error::{Failure, Outcome, exit, write_line};
 use super::interrupt::Interrupt;
@@ -336,7 +336,7 @@ impl Session {
             Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
             Command::Holder { name } => of(lock::Holder(clerk.lock_holder(name)?)),
             Command::Transfer { to } => {
-                clerk.transfer(*to)?;
+                nodes::transfer(clerk, *to, &self.interrupt)?;
                 Answer::Done
             }
             Command::Snapshot { id } => {

@@ -314,7 +314,7 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     config.cluster = args.cluster_name;
     config.listen = args.listen;
     config.admin_listen = args.admin_listen;
-    config.http_hosts = args.http_host;
+    config.http_hosts = input::addresses(&args.http_host);
     config.address = args.address;
     config.join = args.join;
     config.rejoins = !args.no_rejoin;

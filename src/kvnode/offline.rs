@@ -270,24 +270,31 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         }
     };
     let may_copy = stored.has_snapshot() && stop.is_none();
-    let give_up = |reason: String| {
+    let give_up = |stored: &StoredState, reason: String| {
         if !may_copy {
             return Err((Exit::Folder, reason));
         }
-        eprintln!("kvnode: warning: the writes after the snapshot are left out: {reason}");
-        copy_snapshot(folder, file)
+        let done = copy_snapshot(folder, file)?;
+        if stored.has_commands().map_err(failed)? {
+            let text = format!("the writes after the snapshot are left out: {reason}");
+            return Err((Exit::Failed, text));
+        }
+        Ok(done)
     };
     let Some(empty) = Kv::of_identity(&stored.identity().machine) else {
-        return give_up(format!(
-            "this kvnode cannot execute the log of {:?}. For a complete backup, use kvcli backup, \
+        return give_up(
+            &stored,
+            format!(
+                "this kvnode cannot execute the log of {:?}. For a complete backup, use kvcli backup, \
              or call raftkv::node::offline::back_up in your program (docs/operate/embedded.md)",
-            stored.identity().machine
-        ));
+                stored.identity().machine
+            ),
+        );
     };
     let info = match offline::write_backup(&mut stored, file, empty) {
         Ok(info) => info,
         Err(offline::Error::Storage(error)) => return Err(failed(error)),
-        Err(error) => return give_up(error.to_string()),
+        Err(error) => return give_up(&stored, error.to_string()),
     };
     let last = stored.last().index;
     let committed = committed.min(last);

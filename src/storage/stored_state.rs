@@ -151,6 +151,16 @@ impl StoredState {
         &self.entries
     }
 
+    /// Whether a command follows the snapshot.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_commands(&self) -> Result<bool, StorageError> {
+        let visited = self.visit_entries(|entry| match entry.payload {
+            Payload::Command(_) => Err(()),
+            _ => Ok(()),
+        });
+        Ok(visited?.is_err())
+    }
+
     /// Visits all entries after the snapshot, even if [`entries`](Self::entries) is abridged.
     pub(crate) fn visit_entries<E>(
         &self,

@@ -134,3 +134,25 @@ fn sentinel_clients_are_notified_of_a_new_leader_and_a_dead_node() {
         ["s_down,slave", "slave,fail"].map(|flags| text.matches(flags).count()) == [1, 1]
     });
 }
+
+#[test]
+fn lists_in_options_may_have_spaces_after_their_commas() {
+    let hosts = ["--http-host", "one.invalid, two.invalid"];
+    let cluster = Cluster::start_with(
+        2,
+        &[&hosts[..], &["--reach", "8=127.0.0.1:8, 9=127.0.0.1:9"]].concat(),
+    );
+    let mut client = crate::common::http::Client::connect(cluster.address(1));
+    client.write(b"GET /status HTTP/1.1\r\nHost: two.invalid\r\n\r\n");
+    assert_eq!(client.answer(true).status, 200);
+    let mut command = crate::common::processes::kvcli();
+    command.args([
+        "--timeout=60s",
+        "--cluster",
+        &cluster.addresses().join(", "),
+        "put",
+        "k",
+        "v",
+    ]);
+    assert!(command.output().unwrap().status.success());
+}

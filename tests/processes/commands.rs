@@ -228,16 +228,23 @@ fn a_write_that_nobody_confirmed_is_reported_as_unknown() {
 
 #[test]
 fn leadership_is_transferred_to_the_named_node_unless_it_already_leads() {
-    let cluster = Cluster::start(3);
-    for id in [1, 2, 3] {
-        while cluster.leader() != id {
-            let output = cluster.run(&["transfer", &id.to_string()]);
-            assert_eq!(output.status.code(), DONE, "{output:?}");
-        }
+    let mut cluster = Cluster::steady(3, &[]);
+    cluster.settle();
+    for id in [1, 2, 3, 3] {
+        let output = cluster.run(&["transfer", &id.to_string()]);
+        assert_eq!(output.status.code(), DONE, "{output:?}");
+        assert_eq!(cluster.status(id).leader, Some(id));
     }
-    let output = cluster.run(&["transfer", "3"]);
-    assert_eq!(output.status.code(), DONE, "{output:?}");
-    assert_eq!(cluster.leader(), 3);
+    assert_eq!(cluster.run(&["transfer"]).status.code(), DONE);
+    assert_ne!(cluster.leader(), 3);
+    cluster.kill([3]).unwrap();
+    let mut command = cluster.cli();
+    let output = command
+        .env("RAFTKV_TIMEOUT", "2s")
+        .args(["transfer", "3"])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
 }
 
 /// The doctor's report without its findings about disk latency, which describe the test machine.

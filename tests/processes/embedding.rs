@@ -229,7 +229,7 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
         .args([&data, &folder.join("first")])
         .output()
         .unwrap();
-    assert!(copied.status.success(), "{copied:?}");
+    assert_eq!(copied.status.code(), Some(1), "{copied:?}");
     for part in [
         "the writes after the snapshot are left out",
         "offline::back_up",

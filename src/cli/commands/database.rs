@@ -7,7 +7,7 @@ use crate::cli::parse::request::{BackupCommand, Command, UserCommand};
 use crate::cli::parse::spec::{Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::resp::Value;
-use crate::users::{Change, Right};
+use crate::users::Change;
 
 pub const DB: Opt = Opt::taking("--db", "N", "the database; default: the selected one, or 0");
 
@@ -66,14 +66,14 @@ pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
 /// Scripts pass the global option to all their commands, and releases have accepted that, so it is
 /// never refused here. The `--db` of `user` itself is refused if the change would reach further.
 pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
-    let why = match unlimited_user_change(invocation) {
+    Ok(match unlimited_user_change(invocation) {
         Some(why) if matches!(invocation.target, Target::Named(_)) => {
             return Err(UsageError(format!("{why}: omit --db")));
         }
-        Some(why) => Some(why),
-        None => why_ignored(&invocation.action, number),
-    };
-    Ok(why.map(|why| format!("--db {number} has no effect: {why}")))
+        Some(why) => Some(format!("despite --db {number}, {why}")),
+        None => why_ignored(&invocation.action, number)
+            .map(|why| format!("--db {number} has no effect: {why}")),
+    })
 }
 
 /// Why a change of a user's access cannot be limited to a database, if it is such a change.
@@ -82,8 +82,8 @@ fn unlimited_user_change(invocation: &Invocation) -> Option<&'static str> {
         Command::User(UserCommand::Change(Change::Remove { .. })) => {
             Some("user remove ends the user's access to all databases")
         }
-        Command::User(command) if user::names_cluster_right(command) => {
-            Some("with admin or backup, the command's rights cover all databases")
+        Command::User(command) if !user::grants(command).iter().all(user::can_be_limited) => {
+            Some("admin and backup cover all databases")
         }
         _ => None,
     }
@@ -124,18 +124,20 @@ pub fn check_line(
     let widens = match &invocation.action {
         Action::Quota(args) => args.changes_settings(),
         Action::Command(Command::User(UserCommand::Add { grants, .. })) => {
-            grants.iter().any(|grant| grant.right != Right::Admin)
+            grants.iter().any(user::can_be_limited)
         }
         Action::Command(Command::User(UserCommand::Change(Change::Grant { grant, .. }))) => {
-            grant.right != Right::Admin
+            user::can_be_limited(grant)
         }
         _ => false,
     };
     match (invocation.target, selected) {
         (Target::Named(number), _) => check(number),
         (_, Some(number)) if !is_from_select => check(number),
-        (_, Some(number)) => Ok(unlimited_user_change(invocation)
-            .map(|why| format!("select {number} has no effect: {why}"))),
+        (_, Some(number)) => {
+            Ok(unlimited_user_change(invocation)
+                .map(|why| format!("despite select {number}, {why}")))
+        }
         (_, None) if is_from_select && widens => Ok(Some(
             "after select 0, this holds for all databases; --db 0 limits it to database 0".into(),
         )),

@@ -14,7 +14,7 @@ pub mod lease;
 pub mod lock;
 pub mod member;
 pub(super) mod migrate;
-mod nodes;
+pub(super) mod nodes;
 pub(crate) mod quota;
 pub(crate) mod show;
 pub mod snapshot;

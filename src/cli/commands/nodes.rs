@@ -1,8 +1,14 @@
-//! Syntax and help of `status`, `transfer` and `snapshot`.
+//! Syntax and help of `status`, `transfer` and `snapshot`, and the wait for a transfer.
 
+use std::time::{Duration, Instant};
+
+use crate::cli::error::{Failure, exit};
+use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::number;
+use crate::client::Clerk;
+use crate::raft::NodeId;
 
 pub const STATUS: Spec = Spec {
     name: "status",
@@ -33,7 +39,7 @@ pub const TRANSFER: Spec = Spec {
     usage: "transfer [ID]",
     summary: "transfer leadership to another node",
     details: "Leadership goes to the node with this id, or without an id to the node whose log is \
-              most up to date.",
+              most up to date. Waits until that node leads, and exits with 4 after --timeout.",
     examples: &["transfer", "transfer 2"],
     operands: &[Operand::Value],
     build: |arguments| {
@@ -66,4 +72,50 @@ fn node_id(arguments: &mut Arguments) -> Result<Option<u64>, String> {
         Some(0) => Err("no node has the id 0".into()),
         id => Ok(id),
     }
+}
+
+/// A leader abandons a transfer after an election timeout, which one slow sync can exceed.
+const RETRY_MS: u64 = 2000;
+
+/// Transfers the leadership, and waits for the result.
+pub(crate) fn transfer(
+    clerk: &Clerk,
+    to: Option<NodeId>,
+    interrupt: &Interrupt,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut from = clerk.members().ok().and_then(|it| it.leader);
+    clerk.transfer(to)?;
+    let mut asked = Instant::now();
+    while began.elapsed() < clerk.options().deadline {
+        if let Ok(report) = clerk.members()
+            && report.leader == Some(report.id)
+        {
+            let former = *from.get_or_insert(report.id);
+            let is_target = |id| to.map_or(id != former, |to| id == to);
+            if is_target(report.id) {
+                return Ok(());
+            }
+            // Each attempt pauses writes, so a silent target gets only one.
+            let is_live = report
+                .members
+                .iter()
+                .any(|it| is_target(it.id) && it.silent_ms < RETRY_MS / 2);
+            if is_live && asked.elapsed().as_millis() > RETRY_MS.into() {
+                clerk.transfer(to)?;
+                asked = Instant::now();
+            }
+        }
+        interrupt.wait(Duration::from_millis(20));
+        if interrupt.is_set() {
+            return Err(Failure::Interrupted);
+        }
+    }
+    let who = to.map_or("no other node has".into(), |id| {
+        format!("node {id} has not")
+    });
+    Err(Failure::Unfinished {
+        sentence: format!("{who} become the leader in time: check the nodes with kvcli status"),
+        code: exit::UNKNOWN,
+    })
 }

@@ -222,11 +222,7 @@ fn a_script_that_passes_its_database_to_every_command_can_end_access() {
            name=ann login=certificate write both/ write kept/\n";
     let errors = text(&output.stderr);
     assert_eq!(text(&output.stdout), expected, "{errors}");
-    for warning in [
-        "--db 1 has no effect",
-        "still has this right",
-        "lost it in all",
-    ] {
+    for warning in ["despite --db 1", "still has this right", "lost it in all"] {
         assert!(errors.contains(warning), "{errors}");
     }
 }
@@ -320,4 +316,32 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
     let (code, said) = run(&cluster, &format!("restore {file}"));
     assert!(code == DONE && said.contains("will evict"), "{said}");
     assert_eq!(run(&cluster, "count").1, "70\n");
+}
+
+#[test]
+fn admin_and_backup_do_not_widen_the_other_rights_of_a_command() {
+    let cluster = cluster();
+    run(&cluster, "user add root --admin");
+    for right in ["admin", "backup"] {
+        let line = format!("--db 1 user add {right} --read r --{right} --write w");
+        assert_eq!(run(&cluster, &line).0, DONE);
+        let listed = run(&cluster, "user list").1;
+        assert!(
+            listed.contains(&format!(
+                "login=password {right} read r db=1 write w db=1\n"
+            )),
+            "{listed}"
+        );
+    }
+}
+
+#[test]
+fn a_name_may_have_a_colon_unless_the_password_follows_it() {
+    let cluster = cluster();
+    run(&cluster, "user add root --admin");
+    for name in ["ann:secret", "system:ann:secret"] {
+        assert_eq!(run(&cluster, &format!("user add {name}")).0, Some(2));
+    }
+    assert_eq!(run(&cluster, "user add system:master").0, DONE);
+    assert!(!run(&cluster, "user list").1.contains("secret"));
 }

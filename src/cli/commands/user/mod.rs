@@ -29,9 +29,9 @@ pub(crate) fn grants(command: &UserCommand) -> &[Grant] {
     }
 }
 
-/// Whether a command names `admin` or `backup`, which no database can limit.
-pub(crate) fn names_cluster_right(command: &UserCommand) -> bool {
-    grants(command).iter().any(|it| it.right == Right::Admin)
+/// No database can limit `admin` or `backup`.
+pub(crate) fn can_be_limited(grant: &Grant) -> bool {
+    grant.right != Right::Admin
 }
 
 /// As [`execute_in`], for a database that the global `--db` or `select` has chosen.
@@ -46,7 +46,7 @@ pub(crate) fn execute_in_selected(
 ) -> Result<Answer, Failure> {
     if let Some(number) = selected
         && let UserCommand::Change(Change::Revoke { name, grant }) = command
-        && grant.right != Right::Admin
+        && can_be_limited(grant)
         && let Some(user) = clerk.users()?.iter().find(|user| user.name == *name)
         && user.grants.contains(grant)
     {
@@ -72,15 +72,14 @@ pub(crate) fn execute_in_selected(
     execute_in(clerk, command, selected, is_piped)
 }
 
-/// As [`execute`]. With a `database`, the command's grants hold only there, if they all can.
+/// As [`execute`]. With a `database`, each grant that can be limited holds only there.
 pub(crate) fn execute_in(
     clerk: &Clerk,
     command: &UserCommand,
     database: Option<u8>,
     is_piped: bool,
 ) -> Result<Answer, Failure> {
-    let database =
-        database.filter(|_| !grants(command).is_empty() && !names_cluster_right(command));
+    let mut unlimited = Vec::new();
     let change = match command {
         UserCommand::List => {
             let rights = Rights {
@@ -107,10 +106,17 @@ pub(crate) fn execute_in(
             if users.is_empty() {
                 check_first_user(clerk, name, grants, proof)?;
             }
+            let mut grants = grants.clone();
+            if database.is_some() && users.is_empty() {
+                // No second request would be allowed, and `admin` includes the other rights.
+                grants.retain(|it| !can_be_limited(it));
+            } else if database.is_some() && grants.iter().any(can_be_limited) {
+                unlimited.extend(grants.extract_if(.., |it| !can_be_limited(it)));
+            }
             Change::Add {
                 name: name.clone(),
                 password: hashed(name, proof, is_piped)?,
-                grants: grants.clone(),
+                grants,
             }
         }
         UserCommand::Password { name, proof } => {
@@ -128,9 +134,16 @@ pub(crate) fn execute_in(
         }
         UserCommand::Change(change) => change.clone(),
     };
-    match database {
+    let name = change.name().to_string();
+    match database.filter(|_| change.grants().iter().any(can_be_limited)) {
         Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change))?,
         None => clerk.change_user(change)?,
+    }
+    for grant in unlimited {
+        let done = format!("user \"{name}\" was added, but may lack admin or backup");
+        let name = name.clone();
+        let granted = clerk.change_user(Change::Grant { name, grant });
+        granted.map_err(|error| Failure::Partly { done, error })?;
     }
     Ok(Answer::Done)
 }
@@ -200,6 +213,10 @@ fn hashed(name: &str, proof: &Credential, is_piped: bool) -> Result<String, Fail
         Some(password) => password,
         None => ask_twice(name)?,
     };
+    if name.ends_with(&format!(":{password}")) {
+        let why = "the name contains the password, and names are logged: omit :PASSWORD";
+        return Err(Failure::Input(why.into()));
+    }
     hash(&password).map_err(Failure::Input)
 }
 
