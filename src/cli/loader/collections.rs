@@ -171,7 +171,7 @@ impl Loader<'_> {
         match results.and_then(|mut all| all.pop().unwrap_or(Ok(Vec::new()))) {
             Ok(replies) if is_last => {
                 self.open = None;
-                self.count(&replies);
+                self.count(&key, &replies);
             }
             Ok(_) => {}
             Err(error) if is_about_keys(&error) => {

@@ -81,8 +81,8 @@ pub struct Loader<'a> {
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
-    /// If set, keys that exist are left as they are, and counted here.
-    pub existing: Option<u64>,
+    /// If set, keys that exist are left as they are, and listed here.
+    pub existing: Option<BTreeSet<Key>>,
 }
 
 impl<'a> Loader<'a> {
@@ -113,7 +113,7 @@ impl<'a> Loader<'a> {
         }
         if key.database != 0 || self.existing.is_some() {
             let mut words = vec!["set".into(), key.name.clone(), value];
-            words.extend(self.existing.map(|_| "nx".into()));
+            words.extend(self.existing.as_ref().map(|_| "nx".into()));
             words.extend(ttl_ms(life).into_iter().flat_map(|ms| ["px".into(), ms]));
             return self.queue(key, vec![words]);
         }
@@ -162,10 +162,9 @@ impl<'a> Loader<'a> {
         let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|it| it.0).unzip();
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-        results
-            .iter()
-            .flatten()
-            .for_each(|replies| self.count(replies));
+        for (key, result) in keys.iter().zip(&results) {
+            result.iter().for_each(|replies| self.count(key, replies));
+        }
         for (key, result) in keys.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
@@ -176,33 +175,36 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Returns for each key whether it is to be left as it is, and counts those. Writing one to its
+    /// Returns for each key whether it is to be left as it is, and lists those. Writing one to its
     /// staging key first could evict other keys, or exceed the quota.
     fn skip_existing<'k>(
         &mut self,
-        keys: impl Iterator<Item = &'k Key>,
+        keys: impl Iterator<Item = &'k Key> + Clone,
     ) -> Result<Vec<bool>, Failure> {
-        let Some(existing) = self.existing else {
+        if self.existing.is_none() {
             return Ok(keys.map(|_| false).collect());
-        };
+        }
         let exists =
             |key: &Key| transaction(key.database, [vec!["exists".into(), key.name.clone()]]);
-        let results = self.send(keys.map(exists).collect());
+        let results = self.send(keys.clone().map(exists).collect());
         let results = results.map_err(|error| self.failure(error))?;
         let found = Vec::from_iter(
             results
                 .iter()
                 .map(|it| matches!(it.as_deref(), Ok([Value::Int(1)]))),
         );
-        self.existing = Some(existing + found.iter().filter(|it| **it).count() as u64);
+        let existing = keys.zip(&found).filter(|it| *it.1).map(|it| it.0.clone());
+        self.existing.get_or_insert_default().extend(existing);
         Ok(found)
     }
 
     /// Counts a key by the replies to its transaction.
-    fn count(&mut self, replies: &[Value]) {
+    fn count(&mut self, key: &Key, replies: &[Value]) {
         match (&mut self.existing, replies) {
             // `SET NX` has refused, or `RENAMENX` has left the staging key to be deleted.
-            (Some(existing), [Value::Null] | [.., Value::Int(0), Value::Int(1)]) => *existing += 1,
+            (Some(existing), [Value::Null] | [.., Value::Int(0), Value::Int(1)]) => {
+                _ = existing.insert(key.clone())
+            }
             _ => self.written += 1,
         }
     }

@@ -90,10 +90,13 @@ fn load(clerk: &Clerk, keeps_existing: bool, fill: impl FnOnce(&mut Loader)) -> 
     let interrupt = Interrupt::that_ends();
     let mut on_refusal = |key: Key, error: crate::client::Error, _| panic!("{key}: {error}");
     let mut loader = Loader::new(clerk, &interrupt, "loaded", &mut on_refusal);
-    loader.existing = keeps_existing.then_some(0);
+    loader.existing = keeps_existing.then(Default::default);
     fill(&mut loader);
     loader.flush().unwrap();
-    [loader.written, loader.existing.unwrap_or(0)]
+    [
+        loader.written,
+        loader.existing.as_ref().map_or(0, |it| it.len() as u64),
+    ]
 }
 
 /// Begins a list of two elements of this size.

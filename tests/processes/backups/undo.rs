@@ -1,5 +1,6 @@
 //! Every destructive command is undone by the steps of docs/operate/recovery.md. A seed draws the
-//! keys and the order of the mistakes. What a Redis client reads must be the same afterwards.
+//! keys and the order of the mistakes. What a Redis client reads must be the same afterwards,
+//! and the work of other applications must stay as it is.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,6 +20,7 @@ const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 
 /// The rows of the page's table.
 const DELETED: &str = "keys were deleted";
+const NAMED: &str = "named keys were deleted";
 const CHANGED: &str = "keys were swapped or overwritten";
 const REVOKED: &str = "a lease was revoked";
 const LIBRARIES: &str = "libraries were deleted or replaced";
@@ -41,15 +43,15 @@ const MISTAKES: &[(Mistake, &str)] = &[
     (Redis("FUNCTION FLUSH"), LIBRARIES),
     (Redis("SWAPDB 0 1"), CHANGED),
     (Http("POST /v3/kv/deleterange", r#"{"key":"YS8=","range_end":"YTA="}"#), DELETED),
-    (Http("DELETE /keys/a/0", ""), DELETED),
+    (Http("DELETE /keys/a/0", ""), NAMED),
     (Shell("kvcli delete --prefix ''"), DELETED),
     (Shell("kvcli --db 1 delete --prefix a/"), DELETED),
     (Shell("kvcli txn clear b/ and clear a/"), DELETED),
-    (Shell("kvcli delete a/0 a/1 a/2"), DELETED),
+    (Shell("kvcli delete a/0 a/1 a/2"), NAMED),
     (Shell("kvcli restore first.backup"), CHANGED),
     (Library, DELETED),
     (Redis("SELECT 1;FLUSHDB ASYNC"), DELETED),
-    (Redis("UNLINK a/0 a/1"), DELETED),
+    (Redis("UNLINK a/0 a/1"), NAMED),
     (Redis("MULTI;SET new v;FLUSHALL;SET a/1 v;EXEC"), CHANGED),
     (Redis("EVAL redis.call('FLUSHDB') 0"), DELETED),
     (Redis("FCALL wipe 0"), DELETED),
@@ -179,18 +181,37 @@ fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
     named[0]
 }
 
+/// The databases and the prefix that the page derives from the audit record of an entry.
+fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String, String) {
+    let log = log(cluster);
+    let record = log
+        .lines()
+        .find(|it| indexes(it) == [index])
+        .unwrap_or("db=0");
+    let field = |name| record.split(' ').find_map(|it| it.strip_prefix(name));
+    let database = field("db=").filter(|_| row != CHANGED && !record.contains("flushall"));
+    // The record of a transaction has only one of its ranges.
+    let prefix = field("start=").filter(|_| !format!("{mistake:?}").contains("txn"));
+    (
+        database.unwrap_or("0 1").into(),
+        prefix.unwrap_or("").into(),
+    )
+}
+
 /// The commands of this row of the page, after which `earlier.backup` remains.
-fn undo(cluster: &Cluster, index: u64, row: &str) -> Command {
+fn undo(cluster: &Cluster, index: u64, row: &str, (databases, prefix): (&str, &str)) -> Command {
     let row = PAGE
         .lines()
         .find(|it| it.starts_with(&format!("| {row} |")))
         .unwrap();
     let mut script = format!(
-        "rm -f earlier.backup; kvnode backup \"$DATA\" earlier.backup --before-index {index}"
+        "prefix={prefix}; rm -f earlier.backup; kvnode backup \"$DATA\" earlier.backup --before-index {index}"
     );
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
-        if step.contains("$db") {
-            script += &format!(" && for db in 0 1; do {step} || exit; done");
+        if step.contains("$key") {
+            script += &format!(" && db=0 && for key in a/0 a/1 a/2; do {step} || exit; done");
+        } else if step.contains("$db") {
+            script += &format!(" && for db in {databases}; do {step} || exit; done");
         } else {
             script += &format!(" && {step}");
         }
@@ -225,10 +246,27 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
         clerk.put_with("a/leased", "v", life).unwrap();
         let leased = clerk.lease_keys(lease).unwrap();
         let before = contents(&cluster);
+        redis(&cluster, "SET lock held;SELECT 2;RPUSH jobs finished");
         let index = commit(&cluster, mistake);
+        let (databases, prefix) = scope(&cluster, index, mistake, row);
+        redis(&cluster, "DEL lock;SELECT 2;LPOP jobs");
         assert!(contents(&cluster) != before, "{mistake:?} has no effect");
         redis(&cluster, &format!("SELECT 2;SET later {index}"));
-        said(&mut undo(&cluster, index, row));
+        let mut worker = cluster.redis(1);
+        worker.ask("SELECT 2");
+        std::thread::scope(|scope| {
+            let mut command = undo(&cluster, index, row, (&databases, &prefix));
+            let undoing = scope.spawn(move || said(&mut command));
+            while !undoing.is_finished() {
+                assert_eq!(worker.ask("RPUSH jobs new"), ":1\r\n", "{mistake:?}");
+                assert_eq!(worker.ask("LPOP jobs"), resp::bulk("new"));
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+        });
+        assert_eq!(worker.ask("LLEN jobs"), ":0\r\n", "{mistake:?}");
+        let is_in_scope =
+            [DELETED, CHANGED].contains(&row) && databases.contains('0') && prefix.is_empty();
+        assert_eq!(clerk.delete("lock").unwrap(), is_in_scope, "{mistake:?}");
         let later = said(&mut shell(&cluster, "kvcli --db 2 get later"));
         assert_eq!(
             later.trim(),
@@ -268,9 +306,9 @@ fn the_keys_of_a_revoked_lease_come_back_with_a_ttl() {
     let find = "kvnode inspect \"$DATA\" --command revoke | tail -n 1";
     let listed = said(&mut shell(&cluster, find));
     let index: u64 = listed.split(' ').next().unwrap().parse().unwrap();
-    let output = undo(&cluster, index, DELETED).output().unwrap();
+    let output = undo(&cluster, index, DELETED, ("0", "")).output().unwrap();
     refused(&output, 0, "1 keys are skipped");
-    said(undo(&cluster, index, REVOKED).env("lease", lease.to_string()));
+    said(undo(&cluster, index, REVOKED, ("0", "")).env("lease", lease.to_string()));
     assert_eq!(clerk.get("leased").unwrap().unwrap(), "v");
 }
 
@@ -296,4 +334,39 @@ fn a_new_leader_names_the_first_entry_of_a_deletion_and_not_that_of_an_abandoned
     let all = logs(&cluster);
     let record = all.lines().find(|it| it.contains(done)).unwrap();
     assert_eq!(indexes(record), [first]);
+}
+
+#[test]
+fn a_restore_of_missing_keys_names_exactly_the_skipped_keys_that_differ() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let kinds = [
+        "SET @",
+        "RPUSH @",
+        "SADD @",
+        "HSET @ f",
+        "ZADD @ 1",
+        "XADD @ 1-1 f",
+    ];
+    let write = |name: &str, value: &str| {
+        for (number, kind) in kinds.iter().enumerate() {
+            let command = kind.replace('@', &format!("{name}-{number}"));
+            redis(
+                &cluster,
+                &format!("SELECT {};{command} {value}", number % 2),
+            );
+        }
+    };
+    for name in ["same", "other", "missing"] {
+        write(name, "old");
+    }
+    cluster.back_up("earlier.backup");
+    redis(&cluster, "FLUSHALL");
+    write("same", "old");
+    write("other", "new");
+    for option in ["--dry-run", ""] {
+        let line = format!("kvcli restore earlier.backup --missing {option} 2>&1");
+        let text = said(&mut shell(&cluster, &line));
+        let counts = ["is skipped", "key other-", "differs"].map(|it| text.matches(it).count());
+        assert_eq!(counts, [kinds.len(); 3], "{text}");
+    }
 }

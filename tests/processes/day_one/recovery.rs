@@ -129,7 +129,7 @@ const PROCEDURES: [[&str; 3]; 9] = [
         "listed() { on 3 kvnode inspect /var/lib/raftkv/node --tail 100 | grep \"$1\"; }
          kvcli put mistake yes; kvcli delete config/colour
          eventually listed 'Z .*delete .config/colour'
-         index=$(listed mistake | cut -d ' ' -f 1)",
+         db=0 prefix=config/ index=$(listed mistake | cut -d ' ' -f 1)",
         "healthy green",
     ],
     [

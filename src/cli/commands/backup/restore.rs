@@ -17,12 +17,15 @@ use crate::cli::loader::{FIELD_TTL_VERSION, Key, Loader, is_about_keys, unsuppor
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
-use crate::client::{Clerk, Error, Options};
+use crate::client::{Clerk, Error, Options, transaction};
+use crate::kv::redis::rdb::Fingerprint;
 use crate::kv::{Condition, Content, DATABASES_VERSION, Expiry, LeaseId, Life};
+use crate::resp;
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
 const MAX_REFUSED: usize = 100;
+const COMPARED_TOGETHER: usize = 500;
 
 /// The answer to `restore`.
 #[derive(Debug, Default)]
@@ -245,6 +248,7 @@ impl Restore<'_> {
             if args.is_missing_only {
                 plan.existing = effect.overwritten.replace(0);
                 plan.keys -= plan.existing.unwrap_or(0);
+                self.name_differing(|_| true)?;
             }
             plan.dry_run = Some(effect);
         } else if asks {
@@ -391,7 +395,7 @@ impl Restore<'_> {
             }
         };
         let mut loader = Loader::new(self.clerk, self.interrupt, "restored", &mut on_refusal);
-        loader.existing = self.args.is_missing_only.then_some(0);
+        loader.existing = self.args.is_missing_only.then(BTreeSet::new);
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
             match (self.unsupported(&content), content) {
@@ -404,10 +408,50 @@ impl Restore<'_> {
         })?;
         loader.flush()?;
         bar.finish_and_clear();
-        (restored.keys, restored.existing) = (loader.written, loader.existing);
+        restored.keys = loader.written;
+        if let Some(existing) = &loader.existing {
+            restored.existing = Some(existing.len() as u64);
+            self.name_differing(|key| existing.contains(key))?;
+        }
         drop(loader);
         restored.refused = refusals.refused;
         Ok(restored)
+    }
+
+    /// Warns of each skipped key that has another value in the cluster. An application may have
+    /// created it again after the deletion, so that it lacks its former elements.
+    fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<(), Failure> {
+        let mut skipped = Vec::new();
+        self.select(self.args.database, |key, content, _| {
+            skipped.extend(is_skipped(&key).then(|| (key, Fingerprint::of(&content))));
+            Ok(())
+        })?;
+        for batch in skipped.chunks(COMPARED_TOGETHER) {
+            let jobs = batch.iter().map(|(key, _)| {
+                transaction(key.database, [vec!["fingerprint".into(), key.name.clone()]])
+            });
+            let results = match self.clerk.redis(jobs.collect()) {
+                Ok(results) => results,
+                // The keys are restored, also below the cluster version that has this command.
+                Err(error) => {
+                    let warning =
+                        format!("kvcli: warning: cannot compare the skipped keys: {error}");
+                    write_line(&mut io::stderr(), &warning);
+                    break;
+                }
+            };
+            for ((key, saved), result) in batch.iter().zip(results) {
+                let how = match result.as_deref() {
+                    Ok([resp::Value::Int(it)]) if *it != saved.to_integer() => "differs",
+                    Ok(_) => continue,
+                    Err(_) => "may differ",
+                };
+                let warning =
+                    format!("kvcli: warning: key {key} is skipped, and {how} from the backup");
+                write_line(&mut io::stderr(), &warning);
+            }
+        }
+        Ok(())
     }
 
     /// Writes the key itself, because the loader's Redis commands cannot attach a lease.
@@ -427,7 +471,7 @@ impl Restore<'_> {
         }
         match txn.put_with(&key.name, value, life).commit() {
             Ok(done) if done.held => loader.written += 1,
-            Ok(_) => *loader.existing.get_or_insert(0) += 1,
+            Ok(_) => _ = loader.existing.get_or_insert_default().insert(key),
             Err(error) if is_about_keys(&error) => loader.refuse(key, &error.to_string())?,
             Err(error) => {
                 let done = format!("{} keys were restored before the error", loader.written);

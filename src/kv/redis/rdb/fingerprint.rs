@@ -13,6 +13,20 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
+    #[cfg(feature = "cli")]
+    pub fn of(content: &crate::kv::Content) -> Self {
+        match content {
+            crate::kv::Content::String(value) => Self::of_string([&value[..]].into_iter()),
+            crate::kv::Content::Collection(collection) => {
+                let mut fingerprint = Self::default();
+                for (row_type, row) in collection.rows() {
+                    fingerprint.add_row(row_type, &row);
+                }
+                fingerprint
+            }
+        }
+    }
+
     pub fn of_string<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut hasher = Xxh3Default::new();
         pieces.for_each(|piece| hasher.update(piece));
