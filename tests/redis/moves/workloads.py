@@ -51,7 +51,7 @@ def replaced_contents(move: Move) -> None:
     lines = ["FUNCTION FLUSH", "SELECT 1", "SET moved 1", "COPY moved copied DB 0", "MOVE moved 0"]
     move.source.pipeline([line.split() for line in lines])
     move.finish()
-    assert move.running.log.read_bytes().count(b"warning: the source has lost") == 2
+    assert b"keys that the source no longer has" in move.running.log.read_bytes()
 
 
 def full_cache(move: Move) -> None:

@@ -131,14 +131,16 @@ impl<'a> Copy<'a> {
                 other => break other.map_err(|error| self.failed(error))?,
             }
         };
-        self.revision = saved.revision;
-        if saved.deleted.len() > self.inventory.len() / 2 {
-            self.report.note(&format!(
-                "warning: etcd no longer has {} of its {} keys, so they are deleted in raftkv too",
-                saved.deleted.len(),
-                self.inventory.len()
-            ));
+        // In the same history, a deletion or a new key would have a later revision than the copy.
+        if saved
+            .created
+            .iter()
+            .chain([&saved.revision])
+            .any(|it| *it <= self.revision)
+        {
+            super::follow::check_loss(saved.deleted.len(), self.inventory.len())?;
         }
+        self.revision = saved.revision;
         // Deletions come first, to make room. Their revisions are unknown.
         for key in saved.deleted {
             self.delete(key, 0)?;

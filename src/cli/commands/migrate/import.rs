@@ -138,6 +138,7 @@ impl Import<'_> {
         let follows = args.follow.is_some();
         let report = Report::new();
         redis_checks::note_surroundings(&server, follows, &report);
+        super::redis_role::check_peers(&mut server, &report);
         if follows
             && self
                 .version

@@ -14,7 +14,7 @@ use crate::cli::loader::Key;
 use crate::kv::Expiry;
 use crate::kv::collection::rows::{Parsed, RowType};
 use crate::kv::redis::rdb::file::{File, Record};
-use crate::kv::redis::rdb::{Error, Visitor};
+use crate::kv::redis::rdb::{Error, Payload, Visitor};
 use crate::kv::redis::request::DATABASES;
 
 /// What is read of a file.
@@ -110,6 +110,30 @@ pub fn read(
         value.finish()?;
         decoded.map_err(|error| invalid(name, file.position(), &error))?;
     }
+}
+
+/// Passes a payload of `DUMP` to the sink.
+pub fn read_dump(
+    key: &Key,
+    payload: &[u8],
+    left_ms: Option<u64>,
+    clock_ahead_ms: i64,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    let selection = Selection {
+        database: None,
+        clock_ahead_ms,
+    };
+    let mut value = Value::new(
+        sink,
+        selection,
+        (key.database.into(), key.name.clone()),
+        None,
+    );
+    value.expiry = left_ms.map_or(Expiry::Never, Expiry::In);
+    let decoded = Payload::visit(payload, &mut value);
+    value.finish()?;
+    decoded.map_err(|error| Failure::Input(format!("cannot import key {key}: {error}")))
 }
 
 /// Passes one key's value to the sink.

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::rdb::unix_ms;
-use super::redis_collections::Reader;
-use super::redis_replies::{is_temporary, temporary};
+use super::follow::redis_clocks::{self, ahead_ms};
+use super::rdb::{self, unix_ms};
+use super::redis_collections::{Collection, Reader};
+use super::redis_replies::{Info, is_temporary, temporary};
 use super::redis_server::{Cursor, Server};
-use super::redis_values::{self, Fetched, Small, Value};
+use super::redis_values::{self, Fetched, Value};
 use super::sink::Sink;
 use super::{libraries, redis_role};
 use crate::cli::error::Failure;
@@ -23,6 +24,7 @@ use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
 use crate::dial;
 use crate::kv::Expiry;
+use crate::kv::redis::rdb::Fingerprint;
 use crate::kv::redis::request::DATABASES;
 use crate::tls::Settings;
 
@@ -214,14 +216,16 @@ pub(super) fn copy_keys(
     sink: &mut Sink,
 ) -> Result<Vec<Copied>, Failure> {
     let mut copied = Vec::new();
-    let result = redis_values::read(server, keys, Small::Paged, |server, fetched| {
+    let clock_ahead_ms = server.ask(|redis| ahead_ms(0, || redis_clocks::of_source(redis)));
+    let clock_ahead_ms = clock_ahead_ms.map_err(|error| unreadable(server.url, &error))?;
+    let result = redis_values::read(server, keys, |server, fetched| {
         let name = keys[fetched.index].clone();
         copied.push(Copied {
             name_hash: xxh3_64(&name),
             end_ms: unix_ms().saturating_add_unsigned(fetched.ttl.left_ms().unwrap_or(u64::MAX)),
         });
         let key = Key { database, name };
-        match copy_key(server, &key, fetched, sink) {
+        match copy_key(server, &key, fetched, clock_ahead_ms, sink) {
             Err(Stop::Key(why)) => {
                 sink.abandon();
                 sink.report.skip_key(&key, &why);
@@ -234,28 +238,88 @@ pub(super) fn copy_keys(
     Ok(copied)
 }
 
-fn copy_key(server: &mut Server, key: &Key, fetched: Fetched, sink: &mut Sink) -> Result<(), Stop> {
-    let expiry = fetched.ttl.left_ms().map_or(Expiry::Never, Expiry::In);
-    let collection = match fetched.value {
+fn copy_key(
+    server: &mut Server,
+    key: &Key,
+    fetched: Fetched,
+    clock_ahead_ms: i64,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    let left_ms = fetched.ttl.left_ms();
+    let expiry = left_ms.map_or(Expiry::Never, Expiry::In);
+    let read = match fetched.value {
         Value::String(value) => return sink.put(key.clone(), value, expiry).map_err(Stop::Sink),
-        Value::Collection(collection) => collection,
+        Value::Dump(payload) => {
+            return rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink).map_err(Stop::Sink);
+        }
         Value::Unreadable(why) => return Err(Stop::Key(why)),
-        Value::Dump(_) => unreachable!("a copy reads collections in pages"),
+        Value::Parts(value) => check_unchanged(server, sink, |server| {
+            let again = redis_values::string_in_parts(server, &key.name, value.len() as u64)?;
+            Ok(matches!(again, Some(Value::Parts(it)) if it == value))
+        })
+        .and_then(|()| sink.put(key.clone(), value, expiry).map_err(Stop::Sink)),
+        Value::Collection(collection) => {
+            sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
+            copy_rows(server, &key.name, collection, sink)
+        }
     };
-    sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
-    let read = Reader {
-        server,
-        key: &key.name,
-        ttl_command: b"HPTTL",
-        on_row: &mut |row_type, row| sink.row(row_type, row).map_err(Stop::Sink),
-    }
-    .read(collection);
     match read {
-        // The key has expired meanwhile, so rows may be missing.
+        // The key has expired meanwhile, so parts may be missing.
         Ok(()) | Err(Stop::Key(_)) if fetched.ttl.left_ms() == Some(0) => sink.abandon(),
         read => read?,
     }
     sink.finish().map_err(Stop::Sink)
+}
+
+fn copy_rows(
+    server: &mut Server,
+    key: &[u8],
+    collection: Collection,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    let read = |server: &mut Server, mut sink: Option<&mut Sink>| {
+        let mut fingerprint = Fingerprint::default();
+        let on_row = &mut |row_type, row: Vec<Bytes>| {
+            fingerprint.add_row(row_type, &row);
+            sink.as_mut()
+                .map_or(Ok(()), |it| it.row(row_type, row).map_err(Stop::Sink))
+        };
+        let has_parts = Reader {
+            server,
+            key,
+            ttl_command: b"HPTTL",
+            on_row,
+        }
+        .read(collection)?;
+        Ok::<_, Stop>((has_parts, fingerprint))
+    };
+    match read(server, Some(sink))? {
+        (true, first) => check_unchanged(server, sink, |server| Ok(read(server, None)?.1 == first)),
+        (false, _) => Ok(()),
+    }
+}
+
+/// The parts of a value may come from different versions of it. So if the source has had any write
+/// since its last `INFO`, a second read must give the same. `WATCH` would need further rights.
+fn check_unchanged(
+    server: &mut Server,
+    sink: &Sink,
+    is_same: impl FnOnce(&mut Server) -> Result<bool, Stop>,
+) -> Result<(), Stop> {
+    let state = |info: &Info| {
+        Writes::shown_in(info).map(|it| (it, info.offset(), info.number("evicted_keys")))
+    };
+    let before = state(&server.info);
+    server.refresh()?;
+    // A node of raftkv can lag behind the reads that it has forwarded.
+    let is_idle = before.is_some()
+        && before == state(&server.info)
+        && server.reconnects() == 0
+        && !server.info.is_raftkv();
+    if sink.loader.is_none() || is_idle || is_same(server)? {
+        return Ok(());
+    }
+    Err(Stop::Key(redis_values::CHANGED.into()))
 }
 
 /// What a server tells about its writes so far.
@@ -274,15 +338,17 @@ impl Writes {
             // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
             server.call(&[b"DBSIZE"]).map(drop)?;
         }
-        let info = redis_role::info_on_writes(server)?;
-        if let Some(last) = info.number("raft_last_write") {
-            return Ok(Some(Self::Last(last)));
-        }
-        let since = info.number("rdb_changes_since_last_save");
-        let saved_at = info.number("rdb_last_save_time");
-        Ok(saved_at
-            .zip(since)
-            .map(|(saved_at, since)| Self::Counted { saved_at, since }))
+        Ok(Self::shown_in(&redis_role::info_on_writes(server)?))
+    }
+
+    fn shown_in(info: &Info) -> Option<Self> {
+        Some(match info.number("raft_last_write") {
+            Some(last) => Self::Last(last),
+            None => Self::Counted {
+                saved_at: info.number("rdb_last_save_time")?,
+                since: info.number("rdb_changes_since_last_save")?,
+            },
+        })
     }
 
     /// Whether only a write can explain that `later` differs.
@@ -342,9 +408,15 @@ pub(super) fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
 
 /// Connects to a server that the source names. Another service may have that address by now, so
 /// only a Redis that requires a login for `INFO` gets the password.
-pub(super) fn connect_to_peer(url: &Url, peer: &str, timeout: Duration) -> io::Result<Client> {
+pub(super) fn connect_to_peer(
+    url: &Url,
+    peer: &str,
+    may_log_in: bool,
+    timeout: Duration,
+) -> io::Result<Client> {
     let mut redis = Client::connect_to_source(&url.locate(peer), url.tls.as_ref(), timeout)?;
-    if let Reply::Error(why) = redis.call(&[b"INFO"])?
+    if may_log_in
+        && let Reply::Error(why) = redis.call(&[b"INFO"])?
         && (why.starts_with("NOAUTH") || why.starts_with("NOPERM"))
     {
         log_in(&mut redis, url)?;

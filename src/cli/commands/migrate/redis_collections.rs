@@ -35,7 +35,8 @@ pub struct Reader<'a, 'b> {
 }
 
 impl Reader<'_, '_> {
-    pub fn read(&mut self, collection: Collection) -> Result<(), Stop> {
+    /// Returns whether the rows came in several replies.
+    pub fn read(&mut self, collection: Collection) -> Result<bool, Stop> {
         let pages = self.pages(collection)?;
         let row_type = collection.row_type;
         match row_type {
@@ -43,7 +44,7 @@ impl Reader<'_, '_> {
             RowType::SortedSet => self.by_rank(row_type, b"ZRANGE", &[b"WITHSCORES"], pages),
             RowType::Set => self.by_cursor(row_type, b"SSCAN", 1, pages),
             RowType::Hash => self.by_cursor(row_type, b"HSCAN", 2, pages),
-            _ => self.stream(pages),
+            _ => self.stream(pages).map(|()| true),
         }
     }
 
@@ -82,7 +83,7 @@ impl Reader<'_, '_> {
         name: &[u8],
         options: &[&[u8]],
         mut pages: Pages,
-    ) -> Result<(), Stop> {
+    ) -> Result<bool, Stop> {
         let width = 1 + options.len();
         let mut start = 0;
         loop {
@@ -95,7 +96,7 @@ impl Reader<'_, '_> {
                 self.row(row_type, row.to_vec())?;
             }
             if words.len() < count * width {
-                return Ok(());
+                return Ok(start > 0);
             }
             start += count;
         }
@@ -107,7 +108,7 @@ impl Reader<'_, '_> {
         name: &[u8],
         width: usize,
         mut pages: Pages,
-    ) -> Result<(), Stop> {
+    ) -> Result<bool, Stop> {
         let mut cursor = Bytes::from("0");
         // A scan repeats elements if the table shrinks, or if it starts over.
         let mut seen = HashSet::new();
@@ -134,7 +135,7 @@ impl Reader<'_, '_> {
                 // A cursor is valid only in the process that has issued it.
                 cursor = "0".into();
             } else if next == "0" {
-                return Ok(());
+                return Ok(cursor != "0");
             } else {
                 cursor = next.clone();
             }

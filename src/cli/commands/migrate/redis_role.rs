@@ -1,22 +1,23 @@
 //! Decides whether a Redis source holds the application's current data.
 //!
 //! A replica can be behind, and a primary does not know that one of its replicas was promoted. So
-//! the import also asks the servers that the source names.
+//! the import also asks the servers that the source names. Only their answers can fail it: one that
+//! cannot be asked causes a warning.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::redis::{Url, connect_to_peer};
+use super::redis::connect_to_peer;
 use super::redis_replies::{Info, text};
 use super::redis_server::Server;
 use super::sink::Report;
 
-/// How long a replica may take to catch up. By default, an idle primary pings every 10 seconds.
+/// How long a replica may take to catch up.
 const MAX_LAG: Duration = Duration::from_secs(12);
 const POLL: Duration = Duration::from_millis(20);
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A healthy replica acknowledges every second.
 const SILENT_SECONDS: u64 = 2;
 const MAX_PEERS: usize = 64;
@@ -27,6 +28,8 @@ const MAX_CHAIN: usize = 8;
 #[derive(Default)]
 pub struct Peers {
     addresses: BTreeSet<String>,
+    /// Those that have timed out. The switch does not wait for them again.
+    unreachable: BTreeSet<String>,
 }
 
 impl Peers {
@@ -51,12 +54,21 @@ enum Verdict {
     Doubtful(String),
 }
 
-/// Records the other replicas of the source's primary, any of which may be promoted later.
-pub fn record_peers(server: &mut Server) {
-    if !server.info.is_raftkv() {
-        // The final check reports a primary that cannot be asked.
-        let _ = find_primary(server);
+/// Warns before the copy of what the final check will not know. Also records the other replicas of
+/// the source's primary, any of which may be promoted later.
+pub fn check_peers(server: &mut Server, report: &Report) {
+    if !server.info.is_raftkv()
+        && let (_, Verdict::Unknown(why)) = judge_peers(server)
+    {
+        warn(&why, report);
     }
+}
+
+fn warn(why: &str, report: &Report) {
+    report.note_once(&format!(
+        "warning: it cannot be known whether the source has the latest writes: {why}. Check which \
+         server the application writes to"
+    ));
 }
 
 /// A sign that the source lacks current data, as far as the source itself knows. Does not wait.
@@ -91,10 +103,7 @@ pub fn confirm(server: &mut Server, report: &Report) -> io::Result<bool> {
     }
     match verdict {
         Verdict::Current => {}
-        Verdict::Unknown(why) => report.note_once(&format!(
-            "warning: it cannot be known whether the source has the latest writes: {why}. Check \
-             which server the application writes to"
-        )),
+        Verdict::Unknown(why) => warn(&why, report),
         Verdict::Doubtful(why) => {
             reject(&why, report);
             return Ok(false);
@@ -124,24 +133,15 @@ fn judge(server: &mut Server) -> io::Result<Verdict> {
     if let Some(why) = doubt(server)? {
         return Ok(Verdict::Doubtful(why));
     }
-    let primary = match find_primary(server) {
-        Ok(primary) => primary,
-        Err(error) => {
-            let offset = server.info.offset();
-            let why = format!("the source is a replica whose primary cannot be asked ({error})");
-            return Ok(if wait_until(server, |info| info.offset() > offset)? {
-                Verdict::Unknown(why)
-            } else {
-                Verdict::Doubtful(format!("{why} and sends nothing"))
-            });
-        }
-    };
-    if !catch_up(server, &primary)? {
+    let (primary, verdict) = judge_peers(server);
+    if let Some(primary) = primary
+        && !catch_up(server, &primary)?
+    {
         return Ok(Verdict::Doubtful(
             "the source is a replica that stays behind its primary".into(),
         ));
     }
-    Ok(judge_primary(server, &primary))
+    Ok(verdict)
 }
 
 /// The `INFO` that counts the application's writes. For a replica that is its primary's, once the
@@ -151,7 +151,7 @@ pub fn info_on_writes(server: &mut Server) -> io::Result<Info> {
     if !server.info.is_raftkv()
         && server.info.field("slave_read_only") == "1"
         && !server.info.is_link_down()
-        && let Ok(primary) = find_primary(server)
+        && let Ok((primary, _)) = find_primary(server)
         && catch_up(server, &primary)?
     {
         return Ok(primary);
@@ -184,72 +184,88 @@ fn wait_until(server: &mut Server, is_done: impl Fn(&Info) -> bool) -> io::Resul
 }
 
 /// Not retried: a peer's address may be unreachable from here, and the application is waiting.
-fn ask_peer(source: &Url, address: &str) -> io::Result<Info> {
-    let info = Info::read(&mut connect_to_peer(source, address, PEER_TIMEOUT)?)?;
-    if info.history().is_empty() {
-        return Err(io::Error::other("it refuses INFO"));
+fn ask_peer(server: &mut Server, address: &str, may_log_in: bool) -> io::Result<Info> {
+    if !server.peers.unreachable.contains(address) {
+        let peer = connect_to_peer(server.url, address, may_log_in, PEER_TIMEOUT);
+        match peer.and_then(|mut it| Info::read(&mut it)) {
+            Ok(info) if info.history().is_empty() => {
+                return Err(io::Error::other("it refuses INFO"));
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) => {}
+            answer => return answer,
+        }
+        server.peers.unreachable.insert(address.into());
     }
-    Ok(info)
+    Err(ErrorKind::TimedOut.into())
 }
 
-/// The primary from which the source's data comes, which may be the source itself.
-fn find_primary(server: &mut Server) -> Result<Info, String> {
+/// The primary from which the source's data comes, which may be the source itself, and the peers
+/// that are still linked to that chain of servers.
+fn find_primary(server: &mut Server) -> Result<(Info, BTreeSet<String>), String> {
     let mut info = server.info.clone();
+    let mut linked = BTreeSet::new();
     for _ in 0..MAX_CHAIN {
+        let heard = info.replicas().filter(|it| it.lag_seconds < SILENT_SECONDS);
+        linked.extend(heard.filter_map(|it| it.address));
         let Some(address) = info.primary() else {
-            return Ok(info);
+            return Ok((info, linked));
         };
-        let next = ask_peer(server.url, &address).map_err(|error| format!("{address}: {error}"))?;
+        let next = ask_peer(server, &address, !info.is_link_down());
+        let next = next.map_err(|error| format!("{address}: {error}"))?;
         // Behind NAT, the address can belong to an unrelated server.
-        if ![next.history(), next.field("master_replid2")].contains(&info.history()) {
+        if !continues(&next, &info) {
             return Err(format!("{address} has other data"));
         }
         server.peers.record(&next);
-        server.peers.add(address);
+        server.peers.add(address.clone());
+        linked.insert(address);
         info = next;
     }
     Err("the chain of replicas does not end".into())
 }
 
-/// Looks for a successor among the peers that the primary no longer hears.
-fn judge_primary(server: &Server, primary: &Info) -> Verdict {
+/// Whether a server has the history of `other`, or had it before a failover.
+fn continues(server: &Info, other: &Info) -> bool {
+    [server.history(), server.field("master_replid2")].contains(&other.history())
+}
+
+/// Finds the primary, and looks for a successor among the peers that it has lost. Their addresses
+/// may have new owners, so they get no password.
+fn judge_peers(server: &mut Server) -> (Option<Info>, Verdict) {
+    let (primary, linked) = match find_primary(server) {
+        Ok(found) => found,
+        Err(error) => {
+            let why = format!("the source is a replica whose primary cannot be asked ({error})");
+            return (None, Verdict::Unknown(why));
+        }
+    };
     let first = &server.first_info;
     let had_replicas = first.field("repl_backlog_active") == "1" && first.replicas().count() == 0;
     // A shard learns of its successor from the cluster.
     if had_replicas && server.peers.addresses.is_empty() && !server.is_shard() {
-        return Verdict::Unknown(
-            "it has lost a replica, which was an earlier import or may have been promoted".into(),
-        );
+        let why = "it has lost a replica, which was an earlier import or may have been promoted";
+        return (Some(primary), Verdict::Unknown(why.into()));
     }
-    let heard = primary
-        .replicas()
-        .filter(|it| it.lag_seconds < SILENT_SECONDS);
-    let heard: BTreeSet<String> = heard.filter_map(|it| it.address).collect();
-    let silent = server.peers.addresses.difference(&heard);
-    let verdicts =
-        silent.map(|address| judge_peer(primary, address, ask_peer(server.url, address)));
-    verdicts.max().unwrap_or(Verdict::Current)
+    let lost = &server.peers.addresses - &linked;
+    let verdicts = lost
+        .iter()
+        .map(|it| judge_peer(&primary, it, ask_peer(server, it, false)));
+    let verdict = verdicts.max().unwrap_or(Verdict::Current);
+    (Some(primary), verdict)
 }
 
 fn judge_peer(primary: &Info, address: &str, peer: io::Result<Info>) -> Verdict {
     let subject = format!("{address}, which shared the source's data,");
     match peer {
         Ok(peer) if peer.history() == primary.history() || peer.is_link_down() => Verdict::Current,
+        Ok(peer) if !continues(&peer, primary) && !continues(primary, &peer) => {
+            Verdict::Unknown(format!("{subject} now has other data"))
+        }
         Ok(peer) => Verdict::Doubtful(match peer.primary() {
             Some(other) => format!("{subject} now replicates {other}"),
             None => format!("{subject} is now a separate primary"),
         }),
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::ConnectionRefused | ErrorKind::ResourceBusy
-            ) =>
-        {
-            Verdict::Unknown(format!("{subject} is down"))
-        }
-        Err(error) => Verdict::Doubtful(format!(
-            "{subject} may have been promoted, and cannot be asked ({error})"
-        )),
+        Err(error) => Verdict::Unknown(format!("{subject} cannot be asked ({error})")),
     }
 }
 
@@ -267,12 +283,16 @@ mod tests {
                 "Current",
             ),
             (
-                Ok("role:slave master_replid:b master_link_status:up"),
+                Ok("role:slave master_replid:b master_replid2:a master_link_status:up"),
                 "Doubtful",
             ),
-            (Ok("role:master master_replid:b"), "Doubtful"),
+            (
+                Ok("role:master master_replid:b master_replid2:a"),
+                "Doubtful",
+            ),
+            (Ok("role:master master_replid:b"), "Unknown"),
             (Err(ErrorKind::ConnectionRefused), "Unknown"),
-            (Err(ErrorKind::TimedOut), "Doubtful"),
+            (Err(ErrorKind::TimedOut), "Unknown"),
         ] {
             let info = peer
                 .map(|it| Info(it.replace(' ', "\n")))

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::redis::{Url, connect, unexpected};
 use super::redis_pages::{Pages, reply_bytes};
 use super::redis_replies::{Answer, Info, Tree, text};
-use super::redis_role::{Peers, record_peers};
+use super::redis_role::Peers;
 use super::retry;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::resp::{Client, Reply};
@@ -64,7 +64,6 @@ impl<'a> Server<'a> {
         }
         server.first_info = server.info.clone();
         server.slots = server.read_slots()?;
-        record_peers(&mut server);
         Ok(server)
     }
 

@@ -25,15 +25,14 @@ const MEASURED_TOGETHER: usize = 64;
 /// The most keys in one request, since the server serves nobody else meanwhile.
 const MAX_KEYS: u64 = 1000;
 
-/// How small collections are read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Small {
-    Dumped,
-    Paged,
-}
+pub const CHANGED: &str =
+    "it changed while it was read in parts: stop its writers, and import it again";
 
 pub enum Value {
     String(Bytes),
+    /// A string that came in several replies.
+    Parts(Bytes),
+    /// A payload that can be decoded.
     Dump(Bytes),
     /// Still to be read, with a [`Reader`].
     Collection(Collection),
@@ -79,12 +78,12 @@ impl Measured<'_> {
     }
 
     /// The command that reads the whole value; `None` if it is read in parts.
-    fn command(&self, small: Small, limit: u64) -> Option<&'static [u8]> {
+    fn command(&self, limit: u64) -> Option<&'static [u8]> {
         let fits = self.bytes.map(|bytes| bytes <= limit);
-        match (&self.type_name[..], fits, small) {
-            ("string", Some(false), _) => None,
-            ("string", ..) | ("", _, Small::Paged) => Some(b"GET"),
-            ("", ..) | (_, Some(true), Small::Dumped) => Some(b"DUMP"),
+        match (&self.type_name[..], fits) {
+            ("string", Some(false)) => None,
+            ("string", _) => Some(b"GET"),
+            ("", _) | (_, Some(true)) => Some(b"DUMP"),
             _ => None,
         }
     }
@@ -110,7 +109,6 @@ fn batches<T>(mut items: &[T], limit: u64, weight: impl Fn(&T) -> u64) -> Vec<&[
 pub fn read(
     server: &mut Server,
     keys: &[Bytes],
-    small: Small,
     mut each: impl FnMut(&mut Server, Fetched) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut first = 0;
@@ -121,21 +119,21 @@ pub fn read(
         let limit = reply_bytes(&server.info);
         let measured = measure(server, keys, first)?;
         first += keys.len();
-        let weight = |it: &Measured| match it.command(small, limit) {
+        let weight = |it: &Measured| match it.command(limit) {
             Some(_) => it.bytes.unwrap_or(limit) + 2 * WORD_BYTES,
             None => WORD_BYTES,
         };
         for batch in batches(&measured, limit, weight) {
             let mut commands: Vec<[&[u8]; 2]> = Vec::new();
             for it in batch {
-                commands.extend(it.command(small, limit).map(|name| [name, it.key]));
+                commands.extend(it.command(limit).map(|name| [name, it.key]));
                 commands.push([b"PTTL", it.key]);
             }
             let mut answers = server.pipeline(&commands)?.into_iter();
             let read_at = Instant::now();
             for it in batch {
                 let whole = it
-                    .command(small, limit)
+                    .command(limit)
                     .and_then(|name| Some((name, answers.next()?)));
                 let (ms, value) = match answers.next() {
                     Some(Ok(Tree::Number(ms @ -1..))) => (ms, value_of(server, it, whole)?),
@@ -204,13 +202,25 @@ fn value_of(
     whole: Option<(&[u8], Answer)>,
 ) -> io::Result<Option<Value>> {
     Ok(match (whole, it.row_type(), it.bytes) {
-        (Some((b"DUMP", Ok(Tree::Word(payload)))), ..) => Some(Value::Dump(payload)),
-        // Pages also serve a user who may not run `DUMP`.
-        (None | Some((_, Err(_))), Some(row_type), bytes) => {
-            Some(Value::Collection(Collection { row_type, bytes }))
+        (Some((b"DUMP", Ok(Tree::Word(payload)))), ..) if Payload::is_decodable(&payload) => {
+            Some(Value::Dump(payload))
         }
+        // Pages also serve a user who may not run `DUMP`, and encodings of newer servers.
+        (_, Some(row_type), bytes) => Some(Value::Collection(Collection { row_type, bytes })),
+        (Some((b"DUMP", _)), ..) => string(server.call(&[b"GET", it.key])?),
         (Some((_, answer)), ..) => string(answer),
-        (None, None, Some(len)) => string(long_string(server, it.key, len)?),
+        (None, None, Some(len)) if len > MAX_STRING as u64 => string(Err(too_long(len))),
+        (None, None, Some(len)) => {
+            // The allocator rounds the reply up, and the application needs memory too.
+            let fits = server
+                .info
+                .spare_bytes()
+                .is_none_or(|spare| len <= spare / 2);
+            match fits.then(|| server.call(&[b"GET", it.key])).transpose()? {
+                Some(Ok(whole)) => string(Ok(whole)),
+                _ => string_in_parts(server, it.key, len)?,
+            }
+        }
         (None, None, None) => {
             let why = format!("the type {} is not supported", it.type_name.escape_debug());
             Some(Value::Unreadable(why))
@@ -227,10 +237,7 @@ fn string(answer: Answer) -> Option<Value> {
 }
 
 /// The equivalent of `GET`, in parts.
-fn long_string(server: &mut Server, key: &[u8], len: u64) -> io::Result<Answer> {
-    if len > MAX_STRING as u64 {
-        return Ok(Err(too_long(len)));
-    }
+pub fn string_in_parts(server: &mut Server, key: &[u8], len: u64) -> io::Result<Option<Value>> {
     let mut bytes = Vec::with_capacity(len as usize);
     while bytes.len() <= MAX_STRING {
         let end = bytes.len() + reply_bytes(&server.info) as usize;
@@ -238,18 +245,18 @@ fn long_string(server: &mut Server, key: &[u8], len: u64) -> io::Result<Answer> 
         match server.call(&[b"GETRANGE", key, first.as_bytes(), last.as_bytes()])? {
             Ok(Tree::Word(part)) => bytes.extend_from_slice(&part),
             // The user may not read a part.
-            _ => return server.call(&[b"GET", key]),
+            _ => return server.call(&[b"GET", key]).map(string),
         }
         if bytes.len() < end {
             break;
         }
     }
     if bytes.len() as u64 >= len {
-        return Ok(Ok(Tree::Word(bytes.into())));
+        return Ok(Some(Value::Parts(bytes.into())));
     }
     Ok(match server.call(&[b"PTTL", key])? {
-        Ok(Tree::Number(-2)) => Ok(Tree::Null),
-        _ => Err("it was replaced while it was being read: import it again".into()),
+        Ok(Tree::Number(-2)) => None,
+        _ => Some(Value::Unreadable(CHANGED.into())),
     })
 }
 
@@ -265,7 +272,7 @@ pub fn visit<V: Visitor + Default>(
     keys: &[Bytes],
 ) -> io::Result<Vec<Option<Found<V>>>> {
     let mut found: Vec<Option<Found<V>>> = keys.iter().map(|_| None).collect();
-    let visited = read(server, keys, Small::Dumped, |server, fetched| {
+    let visited = read(server, keys, |server, fetched| {
         let key = &keys[fetched.index];
         if server.owns(key) {
             let left_ms = fetched.ttl.left_ms();
@@ -297,11 +304,8 @@ fn visit_one(
 ) -> Result<(), Stop> {
     let refused = |error: crate::kv::redis::rdb::Error| Stop::Key(error.to_string());
     match value {
-        Value::String(bytes) => visitor.string(bytes.into()).map_err(refused),
-        Value::Dump(bytes) => match Payload::open(&bytes) {
-            Some(payload) => payload.decode(MAX_STRING, visitor).map_err(refused),
-            None => Err(Stop::Key("its format is not supported".into())),
-        },
+        Value::String(bytes) | Value::Parts(bytes) => visitor.string(bytes.into()).map_err(refused),
+        Value::Dump(bytes) => Payload::visit(&bytes, visitor).map_err(refused),
         Value::Collection(collection) => Reader {
             server,
             key,
@@ -311,7 +315,8 @@ fn visit_one(
                 visitor.row(row_type, &words).map_err(refused)
             },
         }
-        .read(collection),
+        .read(collection)
+        .map(drop),
         Value::Unreadable(why) => Err(Stop::Key(why)),
     }
 }

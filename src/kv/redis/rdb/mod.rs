@@ -149,6 +149,18 @@ impl<'a> Payload<'a> {
         Some(codes)
     }
 
+    /// Opens and decodes a payload of another server.
+    #[cfg(feature = "cli")]
+    pub fn visit(bytes: &'a [u8], visitor: &mut dyn Visitor) -> Result<(), Error> {
+        let payload = Self::open(bytes).ok_or(Error::Malformed("its checksum is wrong"))?;
+        payload.decode(crate::kv::MAX_STRING, visitor)
+    }
+
+    #[cfg(feature = "cli")]
+    pub fn is_decodable(bytes: &'a [u8]) -> bool {
+        Self::visit(bytes, &mut file::Ignore).is_ok()
+    }
+
     /// A string may have `max_string` bytes.
     pub fn decode(&self, max_string: usize, visitor: &mut dyn Visitor) -> Result<(), Error> {
         let mut input = Input::new(self.value, max_string);

@@ -12,7 +12,7 @@ mod etcd_target;
 mod etcd_watch;
 pub(super) mod redis;
 mod redis_changes;
-mod redis_clocks;
+pub(super) mod redis_clocks;
 mod redis_commands;
 mod redis_comparison;
 mod redis_forms;
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use super::retry::MAX_OUTAGE;
 use super::sink::Report;
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
 
@@ -77,7 +77,7 @@ impl Followed {
 struct Progress {
     position: u64,
     changes: u64,
-    /// The changes that are no expiry.
+    /// The changes that are no expiry or eviction.
     writes: u64,
     /// How often the connection to the source was lost.
     outages: u64,
@@ -163,6 +163,21 @@ trait Source {
 
 const READY: &str = "ready to switch. Stop the source's writers, then press Ctrl-C to finish";
 const STALLED: &str = "the source does not send its latest changes";
+
+/// Fails if a source that has returned with another history lacks most of the `imported` keys. An
+/// empty source would be too narrow a test, because the application writes again at once.
+pub(super) fn check_loss(gone: usize, imported: usize) -> Result<(), Failure> {
+    if gone <= imported / 2 {
+        return Ok(());
+    }
+    Err(Failure::Unfinished {
+        sentence: format!(
+            "the source has come back without {gone} of its {imported} keys. The copy is kept as \
+             it was, because it may be the only one: save it before you import again"
+        ),
+        code: exit::NO,
+    })
+}
 
 /// Counts the compared keys, and names the first that differ.
 struct Comparison<'a> {

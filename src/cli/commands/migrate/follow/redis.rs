@@ -59,8 +59,8 @@ pub(super) struct Replica<'a> {
     pub progress: Progress,
     pub report: &'a Report,
     remarks: Cell<u64>,
-    /// The warning about the last new copy that lacked most keys.
-    loss: Option<String>,
+    /// The source's `evicted_keys`, as far as their deletions have arrived.
+    pub evictions: u64,
 }
 
 /// Copies the source, and follows it until the switch.
@@ -86,6 +86,7 @@ pub fn follow<'a>(
     let mut replica = Replica {
         load,
         run_id: server.run_id(),
+        evictions: server.info.number("evicted_keys").unwrap_or(0),
         server,
         stream,
         translator: Translator {
@@ -101,15 +102,9 @@ pub fn follow<'a>(
         progress: Progress::default(),
         report,
         remarks: Cell::new(0),
-        loss: None,
     };
-    replica.copy(file, interrupt)?;
-    let followed = super::run(&mut replica, until, interrupt, report);
-    // The warning may have scrolled away long before the switch.
-    if let Some(warning) = &replica.loss {
-        report.note(warning);
-    }
-    followed
+    replica.copy(file, false, interrupt)?;
+    super::run(&mut replica, until, interrupt, report)
 }
 
 fn download(url: &Url, interrupt: &Interrupt, report: &Report) -> Result<(File, Stream), Failure> {
@@ -195,7 +190,12 @@ impl Names {
 
 impl Replica<'_> {
     /// Replaces all that the import has written with the RDB file that precedes the stream.
-    fn copy(&mut self, file: File, interrupt: &Interrupt) -> Result<(), Failure> {
+    fn copy(
+        &mut self,
+        file: File,
+        is_new_history: bool,
+        interrupt: &Interrupt,
+    ) -> Result<(), Failure> {
         let url = self.server.url;
         self.measure_clocks()?;
         // An outage during the copy prolongs TTLs too.
@@ -212,12 +212,10 @@ impl Replica<'_> {
         // Deleting comes first, because it makes room for the copy.
         let gone = self.keys.replace(names.key_hashes);
         let count = gone.len();
-        if count > imported / 2 {
-            self.report.note(self.loss.insert(format!(
-                "warning: the source has lost {count} of its {imported} keys, so they are deleted \
-                 in raftkv too. Check its data before you start the application"
-            )));
-        } else if count > 0 {
+        if is_new_history {
+            super::check_loss(count, imported)?;
+        }
+        if count > 0 {
             self.report.note(&format!(
                 "deleting {count} keys that the source no longer has"
             ));
@@ -284,6 +282,12 @@ impl Replica<'_> {
         }
     }
 
+    pub fn refresh(&mut self) -> Result<(), Stop> {
+        self.server
+            .refresh()
+            .map_err(|error| self.source_failed(&error))
+    }
+
     pub fn source_failed(&self, error: &io::Error) -> Stop {
         if replication::is_position_lost(error) {
             return Stop::Lost(
@@ -306,6 +310,7 @@ impl Source for Replica<'_> {
 
     /// Offsets of two histories cannot be compared, so this waits until the stream has reconnected.
     fn head(&mut self) -> Result<u64, Stop> {
+        self.settle_evictions();
         let began = Instant::now();
         loop {
             let head = self.server.head();
@@ -331,13 +336,16 @@ impl Source for Replica<'_> {
     }
 
     fn copy_again(&mut self) -> Result<(), Stop> {
-        let refreshed = self.server.refresh();
-        refreshed.map_err(|error| self.source_failed(&error))?;
-        self.run_id = self.server.run_id();
+        self.refresh()?;
+        let former = std::mem::replace(&mut self.run_id, self.server.run_id());
         let never = Interrupt::that_ends();
         let (file, stream) = download(self.server.url, &never, self.report)?;
+        // The source may also have restarted during the download.
+        self.refresh()?;
+        let is_new_history =
+            self.server.run_id() != former || !self.stream.is_current(self.server.history());
         self.stream = stream;
-        Ok(self.copy(file, &never)?)
+        Ok(self.copy(file, is_new_history, &never)?)
     }
 
     fn compare_some(&mut self) -> Result<Compared, Stop> {

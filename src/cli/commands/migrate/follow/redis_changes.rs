@@ -80,6 +80,7 @@ impl Reset {
 
 impl Replica<'_> {
     pub(super) fn apply_batch(&mut self, wait: Duration) -> Result<(), Stop> {
+        self.settle_evictions();
         let units = self.read_batch(wait);
         let mut jobs = Vec::new();
         for unit in units.map_err(|error| self.source_failed(&error))? {
@@ -266,6 +267,7 @@ impl Replica<'_> {
     }
 
     fn apply(&mut self, jobs: &[Job]) -> Result<(), Stop> {
+        let mut deletions = 0;
         let is_small = |job: &Job| job.size() <= BATCH_BYTES;
         for batch in jobs.chunk_by(|one, next| is_small(one) && is_small(next)) {
             let results = match self.target.clerk.redis(batch.to_vec()) {
@@ -277,7 +279,7 @@ impl Replica<'_> {
             self.notice_target_changes()?;
             for (job, result) in batch.iter().zip(results) {
                 match result {
-                    Ok(replies) => self.count_deletions(job, &replies),
+                    Ok(replies) => deletions += self.lasting_deletions(job, &replies),
                     Err(error) if is_about_keys(&error) || error.kind() == Kind::Usage => {
                         self.refused(job, &error);
                     }
@@ -285,18 +287,34 @@ impl Replica<'_> {
                 }
             }
         }
+        // Redis replicates an eviction as a deletion too, and the import's own reads can cause one.
+        if deletions > 0 && self.server.info.number("maxmemory") > Some(0) {
+            self.refresh()?;
+        }
+        let counted = self.server.info.number("evicted_keys").unwrap_or(0);
+        let evictions = deletions.min(counted.saturating_sub(self.evictions));
+        self.evictions += evictions;
+        self.progress.writes += deletions - evictions;
         Ok(())
     }
 
-    /// Counts the deletions of what was not about to expire as writes.
-    fn count_deletions(&mut self, job: &Job, replies: &[Value]) {
+    /// Once the stream has reached the last `INFO`, its evictions explain no later deletion.
+    pub(super) fn settle_evictions(&mut self) {
+        if self.server.info.offset() <= Some(self.progress.position) {
+            self.evictions = self.server.info.number("evicted_keys").unwrap_or(0);
+        }
+    }
+
+    /// Counts the deletions of what was not about to expire.
+    fn lasting_deletions(&self, job: &Job, replies: &[Value]) -> u64 {
         let margin_ms = self.comparison.expiry_margin_ms();
         let is_lasting = |ttl_ms: i64| ttl_ms == NO_TTL || ttl_ms > margin_ms;
-        for (call, reply) in job.calls().zip(replies) {
-            if is_any(&call.words[0], &["pttl", "hpttl"]) {
-                self.progress.writes += u64::from(integers(reply).into_iter().any(is_lasting));
-            }
-        }
+        let ttls = job
+            .calls()
+            .zip(replies)
+            .filter(|(call, _)| is_any(&call.words[0], &["pttl", "hpttl"]));
+        ttls.filter(|(_, reply)| integers(reply).into_iter().any(is_lasting))
+            .count() as u64
     }
 
     fn refused(&mut self, job: &Job, error: &Error) {

@@ -298,6 +298,16 @@ fn an_etcd_with_another_history_at_the_same_revision_is_copied_again() {
 }
 
 #[test]
+fn an_etcd_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
+    let mut etcd = Etcd::with(&[(20, "a"), (21, "b"), (22, "c"), (101, "d")]);
+    etcd.restored = Some(Box::new(Etcd::with(&[(2, "new"), (101, "d")])));
+    let target = store("");
+    let error = etcd.copy_into(&target, "", follow).unwrap_err();
+    assert!(error.to_string().contains("The copy is kept"), "{error}");
+    assert_eq!(run(&target, "MGET a b c"), "20 21 22");
+}
+
+#[test]
 fn another_cluster_at_the_same_address_fails_the_import_and_deletes_nothing() {
     let mut etcd = Etcd::with(&[(20, "a"), (101, "b")]);
     let mut other = Etcd::with(&[(101, "b")]);

@@ -1,5 +1,7 @@
 //! Copies, follows and compares a Redis that writes at chosen moments.
 
+mod doubts;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{BufRead, Seek, Write};
@@ -203,6 +205,17 @@ impl Redis {
         until: Until,
         interrupt: &Interrupt,
     ) -> (Followed, u64) {
+        self.try_follow(clerk, after_copy, until, interrupt)
+            .unwrap()
+    }
+
+    fn try_follow(
+        self,
+        clerk: &Clerk,
+        after_copy: &str,
+        until: Until,
+        interrupt: &Interrupt,
+    ) -> Result<(Followed, u64), Failure> {
         let url = self.start();
         let report = Report::quiet();
         let copy = |mut file: &File, selection: Selection, _: &Interrupt| {
@@ -214,7 +227,7 @@ impl Redis {
         let target = follow::redis::Target { clerk, database: 0 };
         let server = Server::open(&url, LONG).unwrap();
         let followed = follow::redis::follow(server, target, &copy, until, interrupt, &report);
-        (followed.unwrap(), report.skipped.get())
+        Ok((followed?, report.skipped.get()))
     }
 }
 
@@ -580,7 +593,7 @@ fn only_a_peer_that_asks_for_a_login_gets_the_password() {
             write!(socket, "{answer}\r\n").ok()
         });
         let url = Url::parse(&format!("redis://:secret@{peer}"), None).unwrap();
-        drop(connect_to_peer(&url, &peer.to_string(), LONG));
+        drop(connect_to_peer(&url, &peer.to_string(), true, LONG));
         assert_eq!(
             commands.try_iter().any(|it| it == "AUTH secret"),
             gets_password,
