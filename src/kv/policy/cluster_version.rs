@@ -28,8 +28,11 @@ pub(crate) const DATABASES: u32 = 7;
 /// Also keeps applications apart: in their quotas, their channels and their use of the history.
 pub(crate) const ISOLATION: u32 = 8;
 
+/// Also corrects results of Redis commands: `RESTORE` takes payloads of newer servers.
+pub(crate) const CORRECTIONS: u32 = 9;
+
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = ISOLATION;
+pub(in crate::kv) const NEWEST: u32 = CORRECTIONS;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

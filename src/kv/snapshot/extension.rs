@@ -1,4 +1,4 @@
-//! State version 9: an [extension], followed by a complete state of version 8.
+//! State versions 9 and 10: an [extension], followed by a complete state of version 8.
 //!
 //! `kvcli` reads snapshots itself, and may be older than the nodes. So whatever follows the
 //! extension must stay valid for 0.5.0, and later versions add their fields here too.
@@ -14,9 +14,10 @@
 
 use std::io;
 
-use super::{Reader, Snapshot, WITH_ISOLATION, Writer, invalid, unknown_version};
+use super::{Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, Writer, invalid, unknown_version};
 use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
+use crate::kv::policy::cluster_version::{CORRECTIONS, ISOLATION};
 use crate::machine::At;
 use crate::wire::codec::extension;
 
@@ -28,6 +29,7 @@ const MAX_EARNED: u64 = 1 << 56;
 
 /// What cluster version 8 adds to the state.
 pub(super) struct Extension {
+    pub cluster_version: u32,
     pub eviction_threshold: Option<u64>,
     pub division: Division,
     earned: Earned,
@@ -50,7 +52,12 @@ impl Writer<'_> {
     pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
         let threshold = state.maintenance.and_then(|it| it.eviction_threshold);
         let earned = (state.keyspace.first.details()).and_then(|it| it.history.earned.as_ref());
-        let numbers = [WITH_ISOLATION as u64, threshold.unwrap_or(0)]
+        let version = if state.version < CORRECTIONS {
+            WITH_ISOLATION
+        } else {
+            WITH_CORRECTIONS
+        };
+        let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
             .chain(earned.into_iter().flat_map(Earned::numbers));
@@ -71,10 +78,12 @@ impl Reader<'_> {
         let mut numbers = numbers.iter().copied().map(u64::from_le_bytes);
         let mut next = || numbers.next().ok_or_else(|| invalid(BAD_LENGTH));
         let version = next()?;
-        if version != WITH_ISOLATION as u64 {
-            return Err(unknown_version(version));
-        }
         let extension = Extension {
+            cluster_version: match usize::try_from(version) {
+                Ok(WITH_ISOLATION) => ISOLATION,
+                Ok(WITH_CORRECTIONS) => CORRECTIONS,
+                _ => return Err(unknown_version(version)),
+            },
             eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),
             division: Division::from_numbers(&mut next)?,
             earned: earned(&mut next)?,
@@ -114,7 +123,7 @@ pub(crate) fn without_newer_extension(mut state: impl io::Read) -> io::Result<im
     if start == extension::MAGIC {
         let body = extension::read_body(&mut state)?;
         start = match body.first_chunk().copied().map(u64::from_le_bytes) {
-            Some(version) if version > WITH_ISOLATION as u64 => Vec::new(),
+            Some(version) if version > WITH_CORRECTIONS as u64 => Vec::new(),
             _ => extension::frame(&body),
         };
     }

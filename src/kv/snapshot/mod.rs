@@ -5,7 +5,7 @@
 //!
 //! | bytes | what |
 //! | --- | --- |
-//! | | *in version 9, at cluster version 8:* the [extension]; a state of version 8 follows |
+//! | | *in versions 9 and 10, at cluster versions 8 and 9:* the [extension]; a state of version 8 follows |
 //! | 8 | `rkvstate` |
 //! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 from cluster version 7 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
@@ -121,6 +121,8 @@ const WITH_BUDGET: usize = 7;
 const WITH_DATABASES: usize = 8;
 /// The version of the format at cluster version 8.
 const WITH_ISOLATION: usize = 9;
+/// As [`WITH_ISOLATION`], at cluster version 9.
+const WITH_CORRECTIONS: usize = 10;
 
 /// Added to the length of a [paged](Value::is_paged) value.
 const PAGED: usize = 1 << 31;
@@ -413,7 +415,7 @@ impl<'a> Reader<'a> {
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
         self.cluster_version = match version {
-            WITH_DATABASES if self.extension.is_some() => cluster_version::ISOLATION,
+            WITH_DATABASES if let Some(extension) = &self.extension => extension.cluster_version,
             _ if self.extension.is_some() => {
                 return Err(invalid(format!("version {version} has no extension")));
             }
@@ -679,7 +681,7 @@ impl<'a> Reader<'a> {
 fn unknown_version(version: u64) -> io::Error {
     invalid(format!(
         "it has the format version {version}; this program reads versions {PLAIN} to \
-         {WITH_ISOLATION}"
+         {WITH_CORRECTIONS}"
     ))
 }
 

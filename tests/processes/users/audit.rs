@@ -70,8 +70,8 @@ fn metric(cluster: &Cluster, name: &str) -> u64 {
 }
 
 fn await_newest_version(cluster: &Cluster) {
-    let is_raised = || log(cluster, 1).contains("the cluster version is now 8");
-    cluster.await_that("cluster version 8", is_raised);
+    let is_raised = || log(cluster, 1).contains("the cluster version is now 9");
+    cluster.await_that("cluster version 9", is_raised);
 }
 
 #[test]

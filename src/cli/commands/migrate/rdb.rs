@@ -80,6 +80,11 @@ pub fn read(
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     let mut file = open(name, input)?;
+    if let Some(version) = file.unknown_version() {
+        sink.report.note_once(&format!(
+            "warning: RDB version {version} is newer than this kvcli, but all its types are known"
+        ));
+    }
     loop {
         sink.check_interrupt()?;
         let record = file.next_record();

@@ -250,7 +250,8 @@ fn copy_key(
     let read = match fetched.value {
         Value::String(value) => return sink.put(key.clone(), value, expiry).map_err(Stop::Sink),
         Value::Dump(payload) => {
-            return rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink).map_err(Stop::Sink);
+            return rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink)
+                .map_err(Stop::Sink);
         }
         Value::Unreadable(why) => return Err(Stop::Key(why)),
         Value::Parts(value) => check_unchanged(server, sink, |server| {

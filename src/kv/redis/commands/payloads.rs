@@ -114,8 +114,8 @@ impl Visitor for Builder<'_, '_> {
 
 /// `None` for a hash whose fields have all expired.
 fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
-    let payload = Payload::open(payload).ok_or("ERR DUMP payload version or checksum are wrong")?;
-    let payload = payload.at_cluster_version(cx.version);
+    let payload = Payload::open(payload).and_then(|it| it.at_cluster_version(cx.version));
+    let payload = payload.ok_or("ERR DUMP payload version or checksum are wrong")?;
     let mut builder = Builder {
         cx,
         string: None,

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use crc::{Digest, Table};
 
 use super::input::Input;
-use super::{CHECKSUM, Error, KEY_METADATA, REDIS_VERSION, VALKEY_VERSION, Visitor, values};
+use super::{CHECKSUM, Error, KEY_METADATA, VALKEY_VERSION, Visitor, kind, values};
 use crate::kv::collection::rows::RowType;
 use crate::kv::policy::limits::MAX_STRING;
 
@@ -99,7 +99,7 @@ impl<R: Read> File<R> {
         let digits = (header.strip_prefix(b"REDIS")).or(header.strip_prefix(b"VALKEY"));
         let version = digits.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
         let version = version.ok_or(Error::Malformed("its header is invalid"))?;
-        if !(OLDEST_VERSION..=REDIS_VERSION).contains(&version) && version != VALKEY_VERSION {
+        if version < OLDEST_VERSION {
             return Err(Error::Unsupported(format!("RDB version {version}")));
         }
         Ok(Self {
@@ -108,6 +108,12 @@ impl<R: Read> File<R> {
             database: 0,
             kind: 0,
         })
+    }
+
+    /// The file's version, if that is newer than this reader.
+    #[cfg(feature = "cli")]
+    pub fn unknown_version(&self) -> Option<u16> {
+        Some(self.version).filter(|it| !super::is_known(*it))
     }
 
     /// How many bytes were read.
@@ -137,11 +143,17 @@ impl<R: Read> File<R> {
                 LIBRARY => return Ok(Some(Record::Library(input.string()?))),
                 SLOT_SIZES => _ = (input.number()?, input.number()?, input.number()?),
                 // The file would hold incomplete copies of another shard's keys.
-                VALKEY_SLOT_IMPORT if self.version == VALKEY_VERSION => {
+                VALKEY_SLOT_IMPORT if self.version >= VALKEY_VERSION => {
                     let what = "a file that was saved during a migration of slots";
                     return Err(Error::Unsupported(what.into()));
                 }
                 KEY_METADATA => input.skip_key_metadata()?,
+                // No name may follow, so reading one could report the file as corrupt.
+                other if other > kind::ARRAY => {
+                    return Err(Error::Unsupported(format!(
+                        "the encoding or record {other}"
+                    )));
+                }
                 kind => {
                     self.kind = kind;
                     return Ok(Some(Record::Key {

@@ -27,7 +27,7 @@ use std::io;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 use crate::kv::collection::rows::RowType;
-use crate::kv::policy::cluster_version::{ISOLATION, NEWEST};
+use crate::kv::policy::cluster_version::{CORRECTIONS, ISOLATION, NEWEST};
 
 pub(crate) use dialect::Dialect;
 pub(in crate::kv) use encode::{dump_collection, dump_string};
@@ -36,9 +36,14 @@ use input::Input;
 
 pub(crate) static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The newest versions that are read: that of Redis 8.8, and the first of Valkey's own.
+/// The newest versions that are known: that of Redis 8.8, and the first of Valkey's own. Later ones
+/// are read too, because each new encoding has had a new type byte.
 const REDIS_VERSION: u16 = 14;
 const VALKEY_VERSION: u16 = 80;
+
+fn is_known(version: u16) -> bool {
+    version <= REDIS_VERSION || version == VALKEY_VERSION
+}
 
 /// Precedes the type byte of a key to which a module of Redis has attached data.
 const KEY_METADATA: u8 = 243;
@@ -114,13 +119,12 @@ pub(crate) struct Payload<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// `None` if the version is too new or the checksum is wrong.
+    /// `None` if the checksum is wrong.
     pub fn open(bytes: &'a [u8]) -> Option<Self> {
         let (covered, checksum) = bytes.split_last_chunk()?;
         let (value, version) = covered.split_last_chunk()?;
         let (version, checksum) = (u16::from_le_bytes(*version), u64::from_le_bytes(*checksum));
-        let is_known = version <= REDIS_VERSION || version == VALKEY_VERSION;
-        (is_known && checksum == CHECKSUM.checksum(covered)).then_some(Self {
+        (checksum == CHECKSUM.checksum(covered)).then_some(Self {
             value,
             version,
             cluster_version: NEWEST,
@@ -128,11 +132,11 @@ impl<'a> Payload<'a> {
     }
 
     /// Accepts only what `RESTORE` does at this cluster version.
-    pub fn at_cluster_version(self, cluster_version: u32) -> Self {
-        Self {
+    pub fn at_cluster_version(self, cluster_version: u32) -> Option<Self> {
+        (is_known(self.version) || cluster_version >= CORRECTIONS).then_some(Self {
             cluster_version,
             ..self
-        }
+        })
     }
 
     /// The code of each library, if this is a payload of Redis's `FUNCTION DUMP`.

@@ -64,7 +64,7 @@ fn every_truncation_and_every_flipped_bit_of_a_file_is_detected() {
 }
 
 #[test]
-fn a_payload_needs_its_checksum_and_a_known_version() {
+fn a_payload_needs_its_checksum_and_before_cluster_version_9_a_known_version() {
     let payload = dump_string(1, [&b"v"[..]].into_iter());
     assert_eq!(Payload::open(&payload).unwrap().value, b"\0\x01v");
     for place in 0..payload.len() {
@@ -72,9 +72,17 @@ fn a_payload_needs_its_checksum_and_a_known_version() {
         damaged[place] ^= 1;
         assert!(Payload::open(&damaged).is_none(), "byte {place}");
     }
-    let newer = [b"\0\x01v", &(REDIS_VERSION + 1).to_le_bytes()[..]].concat();
-    let checksum = CHECKSUM.checksum(&newer).to_le_bytes();
-    assert!(Payload::open(&[&newer, &checksum[..]].concat()).is_none());
+    for version in [REDIS_VERSION + 1, VALKEY_VERSION + 1] {
+        let mut newer = [b"\0\x01v", &version.to_le_bytes()[..]].concat();
+        newer.extend(CHECKSUM.checksum(&newer).to_le_bytes());
+        let opens_at = |it| {
+            Payload::open(&newer)
+                .unwrap()
+                .at_cluster_version(it)
+                .is_some()
+        };
+        assert_eq!([8, 9].map(opens_at), [false, true]);
+    }
 }
 
 #[test]
@@ -120,7 +128,10 @@ fn the_new_form_of_a_disputed_string_needs_cluster_version_8_and_redis_8_8() {
             let bytes = dump_collection(&stream, written_at, |end| end);
             let is_new = written_at == 8 && matches!(len, 16_378 | 2_097_146);
             for read_at in [7, 8] {
-                let payload = Payload::open(&bytes).unwrap().at_cluster_version(read_at);
+                let payload = Payload::open(&bytes)
+                    .unwrap()
+                    .at_cluster_version(read_at)
+                    .unwrap();
                 assert_eq!(payload.version, if is_new { 14 } else { 10 });
                 let decoded = payload.decode(usize::MAX, &mut file::Ignore);
                 assert_eq!(decoded.is_err(), is_new && read_at == 7, "{len}");

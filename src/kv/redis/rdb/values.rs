@@ -30,7 +30,7 @@ pub(super) fn decode(
         kind::LIST..=kind::SORTED_SET | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
             return (0..input.number()?).try_for_each(|_| item(input, kind, visitor));
         }
-        kind::VALKEY_HASH_WITH_TTLS if version == VALKEY_VERSION => {
+        kind::VALKEY_HASH_WITH_TTLS if version >= VALKEY_VERSION => {
             return (0..input.number()?).try_for_each(|_| {
                 let (name, value, end) = (input.string()?, input.string()?, input.time()?);
                 field(visitor, [&name, &value], u64::try_from(end).ok())
@@ -41,7 +41,7 @@ pub(super) fn decode(
         }
         kind::MODULE => return module(input, visitor),
         // From here on, the two projects give the numbers different meanings.
-        _ if version == VALKEY_VERSION => return Err(unknown(kind)),
+        _ if version >= VALKEY_VERSION => return Err(unknown(kind)),
         kind::HASH_WITH_TTLS => return hash_with_ttls(input, visitor),
         kind::HASH_LISTPACK_WITH_TTLS => return packed_hash_with_ttls(input, visitor),
         kind::STREAM_4 | kind::STREAM_5 => return streams::decode(input, kind, visitor),

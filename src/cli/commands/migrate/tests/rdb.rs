@@ -96,3 +96,25 @@ fn verifying_reads_the_whole_file_and_finds_the_database_of_the_stream() {
     *file.last_mut().unwrap() = 1;
     assert_eq!(verified(&file), None);
 }
+
+#[test]
+fn a_newer_file_is_refused_only_for_an_unknown_type_or_record() {
+    let valkey_hash = b"\x16\x01k\x01\x01f\x01v\xff\xff\xff\xff\xff\xff\xff\xff";
+    for (header, record, is_read) in [
+        (b"REDIS0015", &b"\0\x01k\x01v"[..], true),
+        (b"REDIS0015", b"\x1d\x01k\x01v", false),
+        (b"REDIS0015", b"\xf2", false),
+        (b"REDIS0079", valkey_hash, false),
+        (b"VALKEY081", valkey_hash, true),
+        (b"VALKEY081", b"\x18\x01k", false),
+    ] {
+        let bytes = [header, record, b"\xff", &[0; 8]].concat();
+        match super::super::rdb::verify("", &bytes[..], &Interrupt::that_ends()) {
+            Ok(_) => assert!(is_read, "{record:?}"),
+            Err(error) => assert!(
+                !is_read && error.to_string().contains("not supported"),
+                "{error}"
+            ),
+        }
+    }
+}
