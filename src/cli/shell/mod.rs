@@ -5,6 +5,7 @@ mod history;
 mod secrets;
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,7 @@ pub fn for_keys(options: Options) -> Options {
 
 /// Reads commands from the terminal until Ctrl-D or `exit`. Returns the exit code.
 pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
-    interact(session, &keys, out).unwrap_or_else(|error| {
+    interact(session, &RefCell::new(keys), out).unwrap_or_else(|error| {
         let text =
             format!("kvcli: cannot use the terminal: {error}; write commands into a pipe instead");
         write_line(&mut io::stderr(), &text);
@@ -62,7 +63,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     })
 }
 
-fn interact(session: &mut Session, keys: &Clerk, out: &mut dyn Write) -> rustyline::Result<u8> {
+fn interact(session: &mut Session, keys: &RefCell<Clerk>, out: &mut dyn Write) -> rustyline::Result<u8> {
     let config = Config::builder()
         .max_history_size(HISTORY_LINES)?
         .history_ignore_space(true)
@@ -119,10 +120,10 @@ fn interact(session: &mut Session, keys: &Clerk, out: &mut dyn Write) -> rustyli
 fn read<'a>(
     editor: &mut LineEditor<'a>,
     session: &Session,
-    keys: &'a Clerk,
+    keys: &'a RefCell<Clerk>,
 ) -> rustyline::Result<Vec<Statement>> {
     let database = session.selected.unwrap_or(0);
-    keys.select(database);
+    keys.borrow_mut().select(database);
     let mut prompt = match database {
         0 => "raftkv> ".to_string(),
         _ => format!("raftkv[{database}]> "),
@@ -207,7 +208,7 @@ fn execute(
 
 /// Offers completions and hints for the line that is being typed.
 struct ShellHelper<'a> {
-    keys: &'a Clerk,
+    keys: &'a RefCell<Clerk>,
     /// The lines that this one continues.
     earlier: String,
 }
@@ -215,7 +216,7 @@ struct ShellHelper<'a> {
 impl ShellHelper<'_> {
     /// Some keys with this prefix; none on timeout.
     fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
-        let page = self.keys.scan(Scan {
+        let page = self.keys.borrow().scan(Scan {
             start: Bytes::copy_from_slice(prefix),
             end: prefix_end(prefix),
             limit: COMPLETED_KEYS,
