@@ -1,6 +1,7 @@
 //! The file `address`: the node's own address as its settings last gave it, in one line of text.
 //!
 //! A setting that differs from the log may be newer or older than the log. This file tells which.
+//! The file `listen` does the same for a node whose settings give only a listen address.
 //!
 //! The empty file `moving` exists while the addresses in the log may be those of the cluster that
 //! this directory was copied from.
@@ -10,21 +11,22 @@ use std::sync::Arc;
 use super::disk::{Disk, Folder};
 use super::error::StorageError;
 
-pub(super) const NAME: &str = "address";
+pub(crate) const NAME: &str = "address";
+pub(crate) const LISTEN: &str = "listen";
 pub(super) const MOVING: &str = "moving";
 
 /// `None` if the file cannot be read, or is missing, as in a directory of 0.5.0.
-pub(crate) fn read(disk: Arc<dyn Disk>) -> Option<String> {
-    let bytes = Folder::new(disk).read_if_present(NAME).ok()??;
+pub(crate) fn read(disk: Arc<dyn Disk>, name: &str) -> Option<String> {
+    let bytes = Folder::new(disk).read_if_present(name).ok()??;
     let line = String::from_utf8(bytes).ok()?;
     line.strip_suffix('\n').map(String::from)
 }
 
-pub(crate) fn write(disk: Arc<dyn Disk>, address: &str) -> Result<(), StorageError> {
+pub(crate) fn write(disk: Arc<dyn Disk>, name: &str, address: &str) -> Result<(), StorageError> {
     let line = format!("{address}\n");
     let folder = Folder::new(disk);
     folder
-        .create(NAME, |file| file.write(line.as_bytes(), 0))
+        .create(name, |file| file.write(line.as_bytes(), 0))
         .map(drop)
 }
 
@@ -41,10 +43,12 @@ pub(crate) fn finish_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
     Folder::new(disk).remove(MOVING)
 }
 
-/// Copies both files into a directory that takes over the members of a damaged one.
+/// Copies these files into a directory that takes over the members of a damaged one.
 pub(super) fn copy(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>) -> Result<(), StorageError> {
     if is_moving(from.clone()) {
         begin_move(to.clone())?;
     }
-    read(from.clone()).map_or(Ok(()), |address| write(to.clone(), &address))
+    [NAME, LISTEN].into_iter().try_for_each(|name| {
+        read(from.clone(), name).map_or(Ok(()), |address| write(to.clone(), name, &address))
+    })
 }

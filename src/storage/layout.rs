@@ -29,6 +29,7 @@ pub(super) const BEFORE_RECOVER: &str = "before-recover";
 pub(super) fn is_node_file(name: &str) -> bool {
     let small = [
         address_setting::NAME,
+        address_setting::LISTEN,
         address_setting::MOVING,
         ARCHIVE,
         apply_marker::NAME,

@@ -63,7 +63,11 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     })
 }
 
-fn interact(session: &mut Session, keys: &RefCell<Clerk>, out: &mut dyn Write) -> rustyline::Result<u8> {
+fn interact(
+    session: &mut Session,
+    keys: &RefCell<Clerk>,
+    out: &mut dyn Write,
+) -> rustyline::Result<u8> {
     let config = Config::builder()
         .max_history_size(HISTORY_LINES)?
         .history_ignore_space(true)

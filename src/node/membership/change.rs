@@ -233,8 +233,8 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
     let Member { id, address, .. } = kept.find(|it| !shared.membership.allows(&it.address))?;
     Some(format!(
         "the cluster has moved, and node {id} is still recorded at {address}, which may belong to \
-         another cluster. First move or remove that member, or confirm its address by starting a \
-         node with --reach {id}={address}"
+         another cluster. If that member has stayed there, restart the leader with \
+         --reach {id}={address}. Otherwise move or remove it first"
     ))
 }
 

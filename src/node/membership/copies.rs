@@ -38,7 +38,7 @@ impl CopyCheck {
         let address = setting.address();
         let id = shared.config.id;
         let recorded = shared.with_raft(|raft| raft.configuration().configuration.clone());
-        if recorded.contact(id).is_none_or(|it| it.address == address) {
+        if setting.is_listen_only() || recorded.contact(id).is_none_or(|it| it.address == address) {
             self.0 = Presence::Left;
             return false;
         }

@@ -3,6 +3,7 @@
 //! A setting takes effect once, when it changes. Otherwise a settings file from before a `kvcli
 //! member move` would undo the move whenever the recorded address is briefly unreachable.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct AddressSetting {
     address: String,
     disk: Arc<dyn Disk>,
+    /// Whether `address` is only where the node listens. A proxy may be in front of it, so it is
+    /// never recorded.
+    is_listen_only: bool,
     is_saved: bool,
     /// Whether the setting is newer than the log, and has yet to take effect.
     is_pending: bool,
@@ -38,18 +42,17 @@ pub(crate) struct AddressSetting {
 }
 
 impl AddressSetting {
-    /// `None` if the settings give no address, or an outdated one that peers would refuse.
+    /// `None` if the node has not moved, and the settings give no address that peers would accept.
     pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
-        let is_accepted = |it: &str| config.tls.as_ref().is_none_or(|tls| tls.names(it));
+        let is_accepted = |it: &str| is_accepted(config, it);
         // Only a joining node advertises its listen address.
         let listen = config.listen.as_ref().filter(|_| !config.join.is_empty());
         let listed = config.members.get(&config.id).or(listen);
-        let address = config.address.as_ref().or(listed)?.clone();
-        let socket = address.parse::<std::net::SocketAddr>();
-        if socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0) {
-            return None;
-        }
-        let saved = address_setting::read(disk.clone());
+        let address = config.address.as_ref().or(listed);
+        let Some(address) = address.filter(|it| is_specific(it)).cloned() else {
+            return Self::of_listener(config, recorded?, disk);
+        };
+        let saved = address_setting::read(disk.clone(), address_setting::NAME);
         let is_saved = saved.as_ref() == Some(&address);
         let is_recorded_refused = recorded.is_some_and(|it| !is_accepted(it));
         // A setting of unknown age is outdated only if the listener or the certificate shows that.
@@ -72,12 +75,36 @@ impl AddressSetting {
         Some(Self {
             address,
             disk,
+            is_listen_only: false,
             is_saved,
             is_pending,
             has_moved,
             is_recorded_refused,
             paused_until: Duration::ZERO,
         })
+    }
+
+    fn of_listener(config: &Config, recorded: &str, disk: Arc<dyn Disk>) -> Option<Self> {
+        let address = config.listens_at(Some(recorded.to_string()))?;
+        let saved = address_setting::read(disk.clone(), address_setting::LISTEN);
+        let is_new = saved.as_ref() != Some(&address)
+            && is_specific(&address)
+            && is_accepted(config, &address)
+            && are_distinct(&address, recorded);
+        (is_new || address_setting::is_moving(disk.clone())).then_some(Self {
+            address,
+            disk,
+            is_listen_only: true,
+            is_saved: !is_new,
+            is_pending: false,
+            has_moved: true,
+            is_recorded_refused: false,
+            paused_until: Duration::ZERO,
+        })
+    }
+
+    pub fn is_listen_only(&self) -> bool {
+        self.is_listen_only
     }
 
     pub fn address(&self) -> &str {
@@ -124,7 +151,11 @@ impl AddressSetting {
         if self.is_saved || self.is_pending {
             return;
         }
-        if let Err(error) = address_setting::write(self.disk.clone(), &self.address) {
+        let name = match self.is_listen_only {
+            true => address_setting::LISTEN,
+            false => address_setting::NAME,
+        };
+        if let Err(error) = address_setting::write(self.disk.clone(), name, &self.address) {
             log::warn!("cannot save this node's address setting: {error}");
         }
     }
@@ -190,6 +221,25 @@ impl AddressSetting {
     }
 }
 
+/// Whether this node's certificate, if it has one, names the host.
+fn is_accepted(config: &Config, address: &str) -> bool {
+    config.tls.as_ref().is_none_or(|tls| tls.names(address))
+}
+
+/// Whether an address names one host and port.
+fn is_specific(address: &str) -> bool {
+    let socket = address.parse::<SocketAddr>();
+    !socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0)
+}
+
+/// Whether both addresses resolve, and to different sockets.
+fn are_distinct(one: &str, other: &str) -> bool {
+    let resolve = |it: &str| it.to_socket_addrs().ok().map(Vec::from_iter);
+    one != other
+        && Option::zip(resolve(one), resolve(other))
+            .is_some_and(|(one, other)| !one.iter().any(|it| other.contains(it)))
+}
+
 /// Whether this node listens where `--cluster` says, which gives `recorded` to another node.
 fn is_reassigned(config: &Config, recorded: &str) -> bool {
     let mut others = config.members.iter().filter(|(id, _)| **id != config.id);
@@ -200,6 +250,27 @@ fn is_reassigned(config: &Config, recorded: &str) -> bool {
 mod tests {
     use super::*;
     use crate::storage::SimDisk;
+
+    #[test]
+    fn a_listen_address_is_a_move_once_and_until_that_is_finished() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let start = |listen: &str| {
+            let mut config = Config::new(1, [], "in memory");
+            config.listen = Some(listen.to_string());
+            let setting = AddressSetting::read(&config, Some("127.0.0.1:1"), disk.clone())?;
+            setting.begin_move().unwrap();
+            setting.save();
+            assert!(setting.has_moved && !setting.is_pending);
+            Some(setting)
+        };
+        for same in ["127.0.0.1:1", "localhost:1", "0.0.0.0:1"] {
+            assert!(start(same).is_none(), "{same}");
+        }
+        assert!(start("127.0.0.1:2").is_some());
+        assert!(start("0.0.0.0:2").is_some());
+        start("127.0.0.1:2").unwrap().finish_move();
+        assert!(start("127.0.0.1:2").is_none(), "behind a proxy");
+    }
 
     #[test]
     fn only_a_setting_that_has_changed_can_replace_the_recorded_address() {

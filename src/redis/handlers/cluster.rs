@@ -39,9 +39,18 @@ fn with_health(
     Plan::status(to_reply)
 }
 
+/// The leader. A sole founder counts before its first election, because it holds commands until
+/// then, and clients that discover no primary fail to connect.
+fn primary(status: &Status) -> Option<NodeId> {
+    let is_alone = matches!(status.members[..], [(id, _)] if id == status.id);
+    status
+        .leader
+        .or((status.term == 0 && is_alone).then_some(status.id))
+}
+
 /// The members, the leader first; `None` without a leader.
 fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
-    let leader = status.leader?;
+    let leader = primary(status)?;
     let mut members = status.members.clone();
     members.retain(|(_, address)| !address.is_empty());
     members.sort_by_key(|(id, _)| (*id != leader, *id));
@@ -167,7 +176,7 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let is_always_primary = client.server.is_always_primary;
     Plan::status(move |status| {
         let commit = status.commit as i64;
-        if is_always_primary || status.role == RoleName::Leader {
+        if is_always_primary || primary(status) == Some(status.id) {
             let others = status.members.iter();
             let others = others.filter(|(id, _)| !is_always_primary && *id != status.id);
             let others = others.map(|(_, address)| {

@@ -8,7 +8,7 @@ use raftkv::raft::NodeId;
 use raftkv::testkit::{Process, scaled};
 
 use super::{Site, new_address};
-use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 use crate::common::{http, resp, wait_for, wait_until};
 
 const ALL: [NodeId; 3] = [1, 2, 3];
@@ -114,6 +114,42 @@ fn copies_neither_dial_nor_reveal_the_addresses_of_their_originals() {
         }
         assert_eq!(copies.clerk(1).get("owner").unwrap().unwrap(), "copy");
     }
+}
+
+#[test]
+fn copies_stay_apart_with_only_a_listen_address() {
+    let original = original(3);
+    let traps = Traps::at(&original);
+    let mut copies = original.copy(&ALL);
+    copies.launch(&[1, 2]);
+    copies.clerk(1).put("owner", "copy").unwrap();
+    copies.kill(&[1, 2]);
+    for id in [1, 3, 3] {
+        let mut command = kvnode();
+        command.args([
+            format!("--id={id}"),
+            format!("--listen={}", copies.addresses[&id]),
+        ]);
+        let node = Process::spawn(command.arg("--data").arg(copies.data(id))).unwrap();
+        copies.running.insert(id, node);
+        traps.assert_unused_by(&copies);
+        copies.kill(&[id]);
+    }
+}
+
+#[test]
+fn redis_clients_discover_a_sole_founder_from_its_start() {
+    let mut site = Site::new(1);
+    site.launch(&[1]);
+    let address = site.addresses[&1];
+    wait_for(|| site.clerk(1).status_of(&address.to_string()));
+    let mut redis = resp::Client::connect(address);
+    for command in ["CLUSTER SLOTS", "SENTINEL GET-MASTER-ADDR-BY-NAME raftkv"] {
+        let reply = redis.ask(command);
+        assert!(reply.contains(&address.port().to_string()), "{reply}");
+    }
+    assert!(redis.ask("ROLE").contains("master"));
+    assert!(redis.ask("SET k v").contains("OK"));
 }
 
 #[test]

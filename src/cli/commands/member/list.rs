@@ -232,7 +232,10 @@ impl Listing {
             id, address, role, ..
         }) = members().chain(configuration.outgoing()).find(silent)
         {
-            let start = format!("start node {id} at {address}");
+            let start = match &**address {
+                "" => format!("start node {id}, or restart the leader with --reach {id}=HOST:PORT"),
+                _ => format!("start node {id} at {address}"),
+            };
             return Some(match role {
                 _ if !is_stable => start,
                 MemberRole::Joining => format!("{start} with --join, or kvcli member remove {id}"),

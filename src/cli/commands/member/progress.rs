@@ -89,7 +89,10 @@ impl Goal {
             (Goal::Learns(_), role) => Some(role == Some(MemberRole::Learner)),
             (Goal::IsGone(_), role) => Some(role.is_none()),
             (Goal::HasPlace(_), role) => Some(role.is_some()),
-            (Goal::IsAt(_, to), _) => Some(member.is_some_and(|member| member.address == *to)),
+            // A node that has moved itself may withhold the address.
+            (Goal::IsAt(_, to), _) => {
+                Some(member.is_some_and(|it| it.address == *to || it.address.is_empty()))
+            }
         }
     }
 }
@@ -139,7 +142,10 @@ fn describe(id: NodeId, member: Option<&Member>) -> String {
                 MemberRole::Learner => "is a learner",
                 MemberRole::Joining => "is catching up",
             };
-            format!("node {id} {does}, at {}", member.address)
+            match &*member.address {
+                "" => format!("node {id} {does}"),
+                address => format!("node {id} {does}, at {address}"),
+            }
         }
     }
 }
