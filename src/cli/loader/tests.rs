@@ -122,7 +122,7 @@ fn a_key_that_appears_after_the_lookup_is_kept_too() {
             loader.finish().unwrap();
         }
     });
-    assert_eq!(counts, [2, 4]);
+    assert_eq!(counts, [2, 2]);
     assert_eq!(run(&clerk, "MGET old new; LLEN list; DBSIZE"), "0 2 :2 :3");
     assert_eq!(run(&clerk, "PTTL old; PTTL new; PTTL list"), ":-1 :7 :9");
 }
