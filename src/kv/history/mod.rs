@@ -74,6 +74,8 @@ pub(super) struct History {
     pub is_earning: bool,
     /// The cluster time of the current command, from cluster version 7.
     now_ms: u64,
+    /// The cluster version of the current batch.
+    version: u32,
     batch: Batch,
     undo: Undo,
 }
@@ -90,7 +92,7 @@ enum Batch {
         weight: usize,
     },
     /// Its changes weigh more than [`HEAVY`], and are not in the blocks yet.
-    Heavy(Coalesced),
+    Heavy(Box<Coalesced>),
 }
 
 impl History {
@@ -109,6 +111,7 @@ impl History {
             len: 0,
             bytes: 0,
             forgotten: revision,
+            version: 0,
             batch: Batch::None,
             undo: Undo::Off,
             compacted: Arc::new(Compacted::after(revision)),
@@ -228,13 +231,14 @@ impl History {
             }
             _ => return,
         };
-        self.batch = Batch::Heavy(self.take_last(heavy));
+        self.batch = Batch::Heavy(Box::new(self.take_last(heavy)));
     }
 
     /// Begins a command with many changes. If they turn out heavy, the history keeps one for each
     /// key. Otherwise thousands of appends to a large value could outgrow the store, because
     /// snapshots hold each change with its whole value.
-    pub fn begin(&mut self) {
+    pub fn begin(&mut self, version: u32) {
+        self.version = version;
         self.batch = match self.retention {
             Some(_) => Batch::Write {
                 count: 0,
@@ -249,7 +253,12 @@ impl History {
         if let Batch::Heavy(changes) = mem::replace(&mut self.batch, Batch::None) {
             let mut is_first = true;
             changes.drain(revision, |it| {
-                _ = self.push_new(it, None, mem::take(&mut is_first))
+                let blocks = self.blocks.len();
+                self.push_new(it, None, mem::take(&mut is_first));
+                // The budget does not cover the spare capacity of a full block, which a clone lacks.
+                if blocks > 0 && self.blocks.len() > blocks {
+                    self.blocks[blocks - 1] = Arc::new(Block::clone(&self.blocks[blocks - 1]));
+                }
             });
         }
     }
@@ -268,7 +277,7 @@ impl History {
             first.truncate(kept);
             self.blocks.push_back(Arc::new(first));
         }
-        let mut changes = Coalesced::default();
+        let mut changes = Coalesced::new(self.version);
         for event in tail.iter().flat_map(|it| it.events(mem::take(&mut kept))) {
             self.len -= 1;
             self.bytes -= event.weight();

@@ -409,7 +409,8 @@ impl Store {
 
     /// Begins a command with many changes.
     pub fn begin(&mut self) {
-        self.details_mut().history.begin();
+        let version = self.version;
+        self.details_mut().history.begin(version);
     }
 
     /// Ends a command with many changes.
