@@ -28,6 +28,8 @@ mod outage;
 mod pipelines;
 mod protocol;
 mod publish;
+#[cfg(feature = "lua")]
+mod recipes;
 mod redirected;
 mod scans;
 mod scripts;

@@ -2,13 +2,16 @@
 //!
 //! Absolute times convert to deadlines and back without loss while the offset stays the same.
 
+use std::ops::Range;
+
+use crate::kv::policy::cluster_version::CORRECTIONS;
 use crate::machine::At;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::kv) struct Clock {
     /// Unix time minus cluster time; `None` until a leader has logged it.
     pub offset_ms: Option<i64>,
-    /// The Unix time of the last logged request, in microseconds.
+    /// The Unix time of the last logged request or script, in microseconds.
     last_us: u64,
 }
 
@@ -25,19 +28,42 @@ impl Clock {
         }
     }
 
-    /// Unix time in microseconds; `None` without an offset. Cluster time counts milliseconds, so
-    /// the last three digits count requests instead: scripts use the time as a unique name.
-    pub fn unix_us(&self, at: At) -> Option<u64> {
+    /// Unix time in milliseconds; `None` without an offset.
+    pub fn unix_ms(&self, at: At) -> Option<u64> {
         let ms = at.time_ms.saturating_add_signed(self.offset_ms?);
-        let ms = ms.min(Self::MAX_UNIX_MS);
-        let is_same = self.last_us / 1000 == ms;
-        Some(if is_same { self.last_us } else { ms * 1000 })
+        Some(ms.min(Self::MAX_UNIX_MS))
     }
 
-    /// Call before each logged request.
-    pub fn advance(&mut self, at: At) {
-        if let Some(now) = self.unix_us(at) {
-            self.last_us = now + u64::from(now % 1000 < 999);
+    /// The time that `TIME` returns. Cluster time counts milliseconds, so the microseconds count
+    /// writes instead: scripts use the time as a unique name.
+    pub fn unix_us(&self, at: At, version: u32) -> Option<u64> {
+        let range = self.range(at, version)?;
+        Some(if range.contains(&self.last_us) {
+            self.last_us
+        } else {
+            range.start
+        })
+    }
+
+    /// The times that the count may reach. One entry can hold far more than a thousand scripts. Each
+    /// takes over a microsecond, so cluster time has caught up when they have run.
+    fn range(&self, at: At, version: u32) -> Option<Range<u64>> {
+        let start = self.unix_ms(at)? * 1000;
+        Some(
+            start
+                ..start
+                    + if version < CORRECTIONS {
+                        1000
+                    } else {
+                        1_000_000
+                    },
+        )
+    }
+
+    /// Call for each logged request, and from cluster version 9 after each script that writes.
+    pub fn advance(&mut self, at: At, version: u32) {
+        if let Some((now, range)) = self.unix_us(at, version).zip(self.range(at, version)) {
+            self.last_us = (now + 1).min(range.end - 1);
         }
     }
 

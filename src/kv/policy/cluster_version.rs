@@ -28,7 +28,8 @@ pub(crate) const DATABASES: u32 = 7;
 /// Also keeps applications apart: in their quotas, their channels and their use of the history.
 pub(crate) const ISOLATION: u32 = 8;
 
-/// Also corrects results of Redis commands: `RESTORE` takes payloads of newer servers.
+/// Also corrects results of Redis commands: `RESTORE` takes payloads of newer servers, scripts that
+/// write get distinct times, and mass deletions need less memory.
 pub(crate) const CORRECTIONS: u32 = 9;
 
 /// The highest cluster version that this release supports.

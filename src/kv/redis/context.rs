@@ -242,7 +242,7 @@ pub(super) struct Context<'a> {
     pub source: &'a Bytes,
     /// The revision and the cluster time.
     pub at: At,
-    /// See [`unix_us_or`](Self::unix_us_or). It is constant during a request.
+    /// The Unix time for expiry and stream ids. It is constant during a request.
     pub unix_ms: i64,
     /// The cluster's quota.
     pub quota: Option<u64>,
@@ -269,7 +269,10 @@ impl Context<'_> {
     /// The cluster's Unix time. Below cluster version 6 there is none, and the wall clock of the
     /// client's node counts.
     pub fn unix_us_or(&self, sent_us: u64) -> u64 {
-        self.keyspace.clock.unix_us(self.at).unwrap_or(sent_us)
+        self.keyspace
+            .clock
+            .unix_us(self.at, self.version)
+            .unwrap_or(sent_us)
     }
 
     /// Requires a permission in the selected database.

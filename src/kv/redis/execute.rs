@@ -242,7 +242,7 @@ impl<'a> Executor<'a> {
         // The caller then advances the clock and trims the history after the request.
         let is_deferred = is_evaluated && self.cx.version >= cluster_version::ISOLATION;
         if !is_deferred {
-            self.cx.keyspace.clock.advance(self.cx.at);
+            self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
         self.cx.keyspace.first.begin();
         self.run(body);
@@ -273,10 +273,9 @@ impl<'a> Executor<'a> {
         let replaced: usize = scripts.flat_map(|it| &it.words).map(|it| it.len()).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
         if self.cx.version < cluster_version::ISOLATION {
-            self.cx.keyspace.clock.advance(self.cx.at);
+            self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
-        let unix_us = self.cx.unix_us_or(request.unix_us);
-        self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
+        self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
         self.cx.script_cursor = Some(Cell::new(None));
         let pace = self.expire(true);
         self.cx.keyspace.first.begin();
@@ -314,7 +313,8 @@ impl<'a> Executor<'a> {
     }
 
     fn begin(&mut self, unix_us: u64) {
-        self.cx.unix_ms = (self.cx.unix_us_or(unix_us) / 1000) as i64;
+        let unix_ms = self.cx.keyspace.clock.unix_ms(self.cx.at);
+        self.cx.unix_ms = unix_ms.unwrap_or(unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
         self.history_before = (self.cx.keyspace.first.details()).map_or(0, |it| it.history.bytes());
     }
@@ -607,6 +607,7 @@ impl<'a> Executor<'a> {
         match &*step {
             Step::Call(call) if self.is_script(step) => {
                 let (reply, calls) = scripts::run(self, call, seed)?;
+                self.end_script(&calls);
                 let start = self.out.len();
                 put_value(&mut self.out, &reply);
                 *step = Step::Effects(Effects::encode(&self.out[start..], &calls));
@@ -625,10 +626,19 @@ impl<'a> Executor<'a> {
                     budget::check().ok()
                 });
                 budget::check()?;
+                self.end_script(effects.calls);
                 self.out.extend_from_slice(effects.reply);
             }
         }
         Ok(())
+    }
+
+    /// Gives the next script a later `TIME`, if this one may have stored its own.
+    fn end_script(&mut self, writes: &[u8]) {
+        if self.cx.version >= cluster_version::CORRECTIONS && !writes.is_empty() {
+            self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
+            self.are_changes_noticed = false;
+        }
     }
 
     /// Runs one command.

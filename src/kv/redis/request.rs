@@ -67,7 +67,7 @@ pub struct Effects<'a> {
     /// The encoded reply. Only the node that asked decodes it.
     pub reply: &'a [u8],
     /// Its encoded writes.
-    calls: &'a [u8],
+    pub calls: &'a [u8],
 }
 
 /// A key that must not have changed after a revision.

@@ -34,17 +34,18 @@ pub(super) struct Engine {
     /// The log entry's capacity for effects and replies in bytes, and how much of it is used.
     room: usize,
     logged: usize,
-    unix_us: u64,
+    /// The wall clock of the client's node.
+    sent_us: u64,
 }
 
 impl Engine {
-    pub fn new(time_limit: Option<Duration>, room: usize, unix_us: u64) -> Self {
+    pub fn new(time_limit: Option<Duration>, room: usize, sent_us: u64) -> Self {
         Self {
             time: time_limit.map(TimeBudget::new),
             overtime: Overtime::new(time_limit),
             room,
             logged: 0,
-            unix_us,
+            sent_us,
         }
     }
 
@@ -337,7 +338,8 @@ impl Recorder<'_, '_> {
         if refuses_growth && flags.is_some() && !is_read_only {
             return Err(OVER_MAXMEMORY.into());
         }
-        let (mut database, unix_us) = (call.database, engine.unix_us);
+        let mut database = call.database;
+        let unix_us = self.executor.cx.unix_us_or(engine.sent_us);
         let unwritten = self.writes.len();
         let mut host = |words: &[&[u8]]| {
             if words[0] == CHECK_ACCESS.as_bytes() {

@@ -159,7 +159,7 @@ impl Kv {
     /// but before a script has run, the leader knows neither whether it has an entry nor how long
     /// that is.
     pub(super) fn end_evaluated(&mut self, command_bytes: usize) {
-        self.keyspace.clock.advance(self.last);
+        self.keyspace.clock.advance(self.last, self.version);
         self.size_history(command_bytes);
     }
 
