@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use rustix::time::{ClockId, clock_gettime};
+
 use super::{Host, Input, Program, Registered, Script, engine};
 use crate::resp::Value;
 use crate::time_slice;
@@ -14,9 +16,53 @@ const FULL_TIME: Duration = Duration::from_millis(20);
 /// Likewise, once compiling has taken this long.
 const FULL_COMPILE_TIME: Duration = Duration::from_millis(100);
 
+/// Waiting for a CPU extends the time limit up to this. Other writes time out soon after.
+const MAX_WALL_TIME: Duration = Duration::from_secs(3);
+
 thread_local! {
     /// The time that the current script may run beyond its deadline.
-    pub(super) static EXTENSION: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static EXTENSION: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static WAITING: Cell<Option<Waiting>> = const { Cell::new(None) };
+}
+
+/// Measures how long this thread has been without a CPU.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "lua"), allow(dead_code))]
+struct Waiting {
+    since: Instant,
+    cpu_time: Duration,
+    /// How much more of such time the scripts may make up for.
+    allowed: Duration,
+}
+
+impl Waiting {
+    fn begin(allowed: Duration) -> Self {
+        let cpu_time = clock_gettime(ClockId::ThreadCPUTime).try_into();
+        Self {
+            since: Instant::now(),
+            cpu_time: cpu_time.unwrap_or_default(),
+            allowed,
+        }
+    }
+}
+
+/// Whether a script must stop that is this far beyond its deadline. Reading the CPU time is a system
+/// call, so it happens only when the script has no other time left.
+#[cfg(feature = "lua")]
+pub(super) fn is_late(overdue: Duration) -> bool {
+    if overdue >= EXTENSION.get()
+        && let Some(before) = WAITING.get()
+    {
+        let mut now = Waiting::begin(before.allowed);
+        let used = now.cpu_time.saturating_sub(before.cpu_time);
+        let waited = (now.since - before.since)
+            .saturating_sub(used)
+            .min(now.allowed);
+        now.allowed -= waited;
+        WAITING.set(Some(now));
+        extend_time(waited);
+    }
+    overdue >= EXTENSION.get()
 }
 
 /// Gives more time to the script that runs on this thread, or that is about to.
@@ -35,6 +81,9 @@ pub struct TimeBudget {
 impl TimeBudget {
     pub fn new(time_limit: Duration) -> Self {
         EXTENSION.take();
+        WAITING.set(Some(Waiting::begin(
+            MAX_WALL_TIME.saturating_sub(time_limit),
+        )));
         Self {
             time_limit,
             compile_limit: COMPILE_TIME,
@@ -76,7 +125,13 @@ impl TimeBudget {
     fn prepare(&mut self, program: Program<'_>) -> Result<engine::Prepared, Value> {
         let began = Instant::now();
         let result = engine::prepare(program, self.compile_limit.saturating_sub(self.compiling));
-        self.compiling += began.elapsed();
+        let elapsed = began.elapsed();
+        self.compiling += elapsed;
+        // Waiting for the compiler has its own limit.
+        WAITING.set(WAITING.get().map(|it| Waiting {
+            since: it.since + elapsed,
+            ..it
+        }));
         result
     }
 

@@ -79,11 +79,11 @@ impl Run {
         self.check_extended()
     }
 
-    /// As [`check`](Self::check), with the extra time that the script has earned.
+    /// As [`check`](Self::check), with the extra time that the script has earned or waited.
     #[cold]
     fn check_extended(&self) -> mlua::Result<VmState> {
         let overdue = self.deadline.get().and_then(|end| now().checked_sub(end));
-        let is_late = overdue.is_some_and(|it| it >= super::budget::EXTENSION.get());
+        let is_late = overdue.is_some_and(super::budget::is_late);
         if is_late || self.exceeded.borrow().is_some() {
             return Err(self.stop(TOO_SLOW.into()));
         }

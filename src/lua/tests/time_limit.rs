@@ -219,3 +219,22 @@ fn sets_in_patterns_are_measured_as_luau_reads_them() {
         assert_eq!(longest_set(pattern.as_bytes()), len, "{pattern}");
     }
 }
+
+#[test]
+fn time_without_a_cpu_counts_only_towards_the_limit_on_wall_time() {
+    let script = crate::lua::Script {
+        name: "waits",
+        body: b"while true do redis.call('PING') end",
+    };
+    let mut calls = 0;
+    let mut wait = |_: &[&[u8]]| {
+        calls += 1;
+        std::thread::sleep(3 * TIME_LIMIT);
+        Ok(Value::OK)
+    };
+    let error = super::budget(TIME_LIMIT)
+        .run(script, (&[], &[]), &mut wait)
+        .unwrap_err();
+    assert!(error.contains("time limit"), "{error}");
+    assert!((2..=11).contains(&calls), "stopped after {calls} calls");
+}
