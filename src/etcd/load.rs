@@ -8,6 +8,12 @@ const SMALL_LOGIN: usize = 2 << 10;
 /// The most large reads on a node.
 pub(super) const MAX_READS: usize = 16_384;
 
+/// The memory of a watch or keep-alive stream, without its messages.
+const STREAM_BYTES: usize = 2 << 10;
+/// How many such streams a connection may have, and how many of them whatever the node's memory.
+const MAX_STREAMS: usize = 16_384;
+const GUARANTEED_STREAMS: usize = 4096;
+
 /// The limits of a connection or of the node. [`Purpose`] says why each kind has a pool.
 pub(super) struct Loads {
     pub requests: Pool,
@@ -16,6 +22,7 @@ pub(super) struct Loads {
     pub tokens: Pool,
     pub logins: Pool,
     pub waits: Pool,
+    streams: Pool,
 }
 
 impl Loads {
@@ -26,6 +33,7 @@ impl Loads {
             tokens: pool(Purpose::EtcdTokens).with_max_claims(32_768),
             logins: pool(Purpose::EtcdLogins).with_max_claims(4096),
             waits: pool(Purpose::EtcdWaits).with_max_claims(65_536),
+            streams: pool(Purpose::EtcdStreams),
         }
     }
 
@@ -36,7 +44,21 @@ impl Loads {
             tokens: Pool::fixed(4 << 20).with_max_claims(4096),
             logins: Pool::fixed(128 << 10).with_max_claims(64),
             waits: Pool::fixed(32 << 20).with_max_claims(4096),
+            streams: Pool::fixed(MAX_STREAMS),
         }
+    }
+
+    /// Admits a watch or keep-alive stream to this node. A shortage of memory must not keep ordinary
+    /// clients from renewing their leases.
+    pub fn admit_stream(&self, connection: Option<&Self>) -> Option<Vec<Claim>> {
+        let Some(Self { streams, .. }) = connection else {
+            return Some(Vec::new());
+        };
+        let mut permits = vec![streams.claim(1)?];
+        if streams.claims() > GUARANTEED_STREAMS {
+            permits.push(self.streams.claim(STREAM_BYTES)?);
+        }
+        Some(permits)
     }
 
     /// Admits a login to this node. A connection's only login needs no room on the node, so that
@@ -56,6 +78,18 @@ impl Loads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn streams_are_limited_by_their_connection_and_by_the_memory_of_the_node() {
+        let admitted = |bytes| {
+            let (node, connection) = (
+                Loads::of_node(|_| Pool::fixed(bytes)),
+                Loads::of_connection(),
+            );
+            Vec::from_iter(std::iter::from_fn(|| node.admit_stream(Some(&connection)))).len()
+        };
+        assert_eq!([0, 12 << 20, 1 << 30].map(admitted), [4096, 10_240, 16_384]);
+    }
 
     #[test]
     fn a_flood_of_logins_leaves_each_connection_one() {

@@ -14,10 +14,14 @@ use super::methods::{self, Handler, Method};
 use super::server::Server;
 use super::{starting, status, watch};
 use crate::grpc::{Code, Status};
+use crate::memory::Claim;
 use crate::users::Principal;
 
 /// The largest message of the Watch service, which holds at most two keys.
 const MAX_WATCH_REQUEST: usize = 256 << 10;
+
+const TOO_MANY_STREAMS: &str = "raftkv: too many watch and keep-alive streams for this connection \
+    or for the node's memory: close some, or let watches share a stream";
 
 /// Takes a call's input, on any thread and without blocking. Dropping it cancels the call.
 pub(crate) struct OpenCall {
@@ -28,8 +32,15 @@ pub(crate) struct OpenCall {
 enum State {
     Unary(Caller, Handler),
     Authenticate(Caller, Option<SocketAddr>),
-    Watch(watch::Stream),
-    KeepAlive(Arc<KeepAlive>),
+    Watch {
+        stream: watch::Stream,
+        _permits: Vec<Claim>,
+    },
+    KeepAlive {
+        stream: Arc<KeepAlive>,
+        _leader_check: Option<watch::Stream>,
+        _permits: Vec<Claim>,
+    },
     Waiting(Caller, Arc<Mutex<Backlog>>),
     /// Takes no more input.
     Started {
@@ -75,15 +86,32 @@ impl Server {
 
 impl State {
     fn new(method: Method, caller: Caller, credentials: &Credentials) -> Self {
+        let requires_leader = credentials.requires_leader;
         match method {
             Method::Private(handler) | Method::Diagnostic(handler) | Method::Public(handler) => {
                 Self::Unary(caller, handler)
             }
             Method::Authenticate => Self::Authenticate(caller, credentials.address),
-            Method::KeepAlive => Self::KeepAlive(KeepAlive::new(caller)),
-            Method::Watch => {
-                let hub = &caller.server.hub;
-                Self::Watch(hub.open(caller.principal, credentials.requires_leader, caller.sink))
+            Method::KeepAlive | Method::Watch => {
+                let own = caller.sink.connection().map(|it| &it.loads);
+                let Some(_permits) = caller.server.loads.admit_stream(own) else {
+                    caller
+                        .sink
+                        .finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));
+                    return DONE;
+                };
+                let (hub, sink) = (&caller.server.hub, caller.sink.clone());
+                match method {
+                    Method::Watch => Self::Watch {
+                        stream: hub.open(caller.principal, requires_leader, sink),
+                        _permits,
+                    },
+                    _ => Self::KeepAlive {
+                        _leader_check: requires_leader.then(|| hub.end_without_leader(sink)),
+                        stream: KeepAlive::new(caller),
+                        _permits,
+                    },
+                }
             }
         }
     }
@@ -208,9 +236,11 @@ impl OpenCall {
                 };
                 self.state = State::Started { _cancel };
             }
-            State::Watch(_) if message.len() > MAX_WATCH_REQUEST => return Err(status::TOO_LARGE),
-            State::Watch(stream) => stream.request(decode(message)?),
-            State::KeepAlive(stream) => stream.message(message)?,
+            State::Watch { .. } if message.len() > MAX_WATCH_REQUEST => {
+                return Err(status::TOO_LARGE);
+            }
+            State::Watch { stream, .. } => stream.request(decode(message)?),
+            State::KeepAlive { stream, .. } => stream.message(message)?,
             State::Waiting(caller, backlog) => {
                 let backlog = &mut *backlog.lock();
                 match &mut backlog.call {
@@ -235,7 +265,7 @@ impl OpenCall {
                     "raftkv: the call has no request",
                 ));
             }
-            State::KeepAlive(stream) => stream.half_close(),
+            State::KeepAlive { stream, .. } => stream.half_close(),
             State::Waiting(_, backlog) => {
                 let backlog = &mut *backlog.lock();
                 match &mut backlog.call {
@@ -243,7 +273,7 @@ impl OpenCall {
                     None => backlog.is_half_closed = true,
                 }
             }
-            State::Watch(_) | State::Started { .. } => {}
+            State::Watch { .. } | State::Started { .. } => {}
         }
     }
 

@@ -11,27 +11,30 @@ pub const FRAMES_PER_SECOND: usize = 10_000;
 const FRAMES_PER_PROGRESS: usize = 8;
 
 pub struct FloodGuard {
-    limit: usize,
     count: usize,
     since: Instant,
 }
 
 impl FloodGuard {
-    pub fn new(max_streams: u32, now: Instant) -> Self {
+    pub fn new(now: Instant) -> Self {
         Self {
-            limit: FRAMES_PER_SECOND + 2 * max_streams as usize,
             count: 0,
             since: now,
         }
     }
 
     /// Counts the work of this many frames.
-    pub fn charge(&mut self, frames: usize, now: Instant) -> Result<(), Violation> {
+    pub fn charge(
+        &mut self,
+        frames: usize,
+        max_streams: usize,
+        now: Instant,
+    ) -> Result<(), Violation> {
         if now >= self.since + Duration::from_secs(1) {
             (self.count, self.since) = (0, now);
         }
         self.count += frames;
-        if self.count > self.limit {
+        if self.count > FRAMES_PER_SECOND + 2 * max_streams {
             let why = "too many frames carry no messages";
             return Err(Violation(Reason::EnhanceYourCalm, why));
         }

@@ -9,7 +9,8 @@ pub(crate) struct Limits {
     pub max_message: usize,
     /// The answer to a larger one.
     pub too_large: Status,
-    /// Concurrent calls. A canceled call counts until the service has ended or dropped it.
+    /// Concurrent calls, besides most of those that stream their responses. A canceled call counts
+    /// until the service has ended or dropped it.
     pub max_streams: u32,
     /// The size of a request's headers, as HTTP/2 counts it.
     pub max_header_list: usize,

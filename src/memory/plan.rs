@@ -51,11 +51,13 @@ pub(crate) enum Purpose {
     /// Contenders and observers, which can wait for ever.
     EtcdWaits,
     EtcdWatchRequests,
+    /// The watch and keep-alive streams of connections that have thousands.
+    EtcdStreams,
 }
 
 impl Purpose {
     /// Each purpose with its label in the metrics.
-    pub const ALL: [(Self, &str); 17] = [
+    pub const ALL: [(Self, &str); 18] = [
         (Self::ConnectionBuffers, "connection_buffers"),
         (Self::HeldWrites, "held_writes"),
         (Self::QueuedScripts, "queued_scripts"),
@@ -73,6 +75,7 @@ impl Purpose {
         (Self::EtcdLogins, "etcd_logins"),
         (Self::EtcdWaits, "etcd_waits"),
         (Self::EtcdWatchRequests, "etcd_watch_requests"),
+        (Self::EtcdStreams, "etcd_streams"),
     ];
 }
 
@@ -135,7 +138,7 @@ impl Plan {
             RedisLargeRequests => 4 * self.redis_request(),
             RedisSubscriptions | RedisBlockedCommands => self.share(8, 32, 1024),
             RedisTrackedKeys => self.maximum(RedisSubscriptions) / 2,
-            EtcdRequests => 256 << 20,
+            EtcdRequests | EtcdStreams => 256 << 20,
             EtcdWaits => 128 << 20,
             EtcdTokens => 16 << 20,
             EtcdLogins => 8 << 20,

@@ -58,6 +58,8 @@ pub(super) enum Input {
 pub(super) struct Client {
     pub principal: Principal,
     requires_leader: bool,
+    /// Such a stream has no watches, and is here only to end without a leader.
+    is_keep_alive: bool,
     pub sink: Arc<dyn Sink>,
 }
 
@@ -128,7 +130,15 @@ impl Client {
         Self {
             principal,
             requires_leader,
+            is_keep_alive: false,
             sink,
+        }
+    }
+
+    pub fn of_keep_alive(sink: Arc<dyn Sink>) -> Self {
+        Self {
+            is_keep_alive: true,
+            ..Self::new(Principal::Nobody, true, sink)
         }
     }
 }
@@ -271,7 +281,10 @@ impl Engine {
     /// Ends the streams, so that their clients resume at another node. Also ends the waits of locks
     /// and elections, whose calls then ask the leader.
     pub fn give_up_on_node(&mut self, why: &Status) {
-        for id in Vec::from_iter(self.streams.keys().copied().filter(|id| *id != WAITS)) {
+        // Renewals are forwarded, so they do not need this node's state.
+        let is_watch = |it: &Stream| it.client.as_ref().is_some_and(|it| !it.is_keep_alive);
+        let ended = self.streams.iter().filter(|(_, it)| is_watch(it));
+        for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
             self.close(id, Some(why.clone()));
         }
         for id in Vec::from_iter(self.watches.keys().copied()) {
@@ -299,9 +312,10 @@ impl Engine {
             let Some(client) = &stream.client else {
                 continue;
             };
-            // Running watches outlast an election.
-            let is_cut_off = self.leaderless_since.is_some()
-                && (now >= since + LEADERLESS || stream.watches.is_empty());
+            // Running streams outlast an election.
+            let is_running = client.is_keep_alive || !stream.watches.is_empty();
+            let is_cut_off =
+                self.leaderless_since.is_some() && (now >= since + LEADERLESS || !is_running);
             if client.sink.is_closed() {
                 ended.push((*id, None));
             } else if client.requires_leader && is_cut_off {

@@ -106,9 +106,17 @@ impl Hub {
     }
 
     pub fn open(&self, principal: Principal, requires_leader: bool, sink: Arc<dyn Sink>) -> Stream {
-        let id = next_id(&self.shared.last_id);
-        let stream = engine::Client::new(principal, requires_leader, sink.clone());
-        if !self.shared.inbox.put(Input::Open(id, stream)) {
+        self.add(engine::Client::new(principal, requires_leader, sink))
+    }
+
+    /// Ends a keep-alive stream when a running watch that requires a leader would end.
+    pub fn end_without_leader(&self, sink: Arc<dyn Sink>) -> Stream {
+        self.add(engine::Client::of_keep_alive(sink))
+    }
+
+    fn add(&self, client: engine::Client) -> Stream {
+        let (id, sink) = (next_id(&self.shared.last_id), client.sink.clone());
+        if !self.shared.inbox.put(Input::Open(id, client)) {
             sink.finish(status::STOPPED);
         }
         Stream {

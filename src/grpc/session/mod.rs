@@ -3,6 +3,7 @@
 //! [`receive`] handles the connection's frames, [`requests`] those that carry calls, and [`send`]
 //! schedules the output. This file has the state, and the ways in which a stream ends.
 
+mod concurrency;
 mod receive;
 mod requests;
 mod send;
@@ -70,6 +71,8 @@ struct Stream {
     /// The send window, which a change of settings can make negative.
     window: i64,
     has_sent_headers: bool,
+    /// Whether it is open, and has queued a message.
+    is_streaming: bool,
     /// Whether it is in [`Session::ready`].
     is_ready: bool,
 }
@@ -92,6 +95,7 @@ pub struct Session {
     /// About the earliest deadline, possibly of a stream that has ended since.
     next_deadline: Option<Instant>,
     flood: FloodGuard,
+    concurrency: concurrency::Concurrency,
     /// The work of the current [`receive`](Self::receive), in frames.
     step_cost: usize,
     decoder: Decoder,
@@ -123,7 +127,8 @@ impl Session {
         frame::put_settings(&mut urgent, &settings);
         frame::put_window_update(&mut urgent, 0, CONNECTION_WINDOW - DEFAULT_WINDOW);
         Self {
-            flood: FloodGuard::new(limits.max_streams, now),
+            flood: FloodGuard::new(now),
+            concurrency: concurrency::Concurrency::new(limits.max_streams),
             limits,
             phase: Phase::Preface,
             streams: HashMap::new(),
@@ -255,6 +260,9 @@ impl Session {
         if std::mem::take(&mut stream.is_ready) {
             self.ready.retain(|ready| *ready != id);
         }
+        if std::mem::take(&mut stream.is_streaming) {
+            self.concurrency.end_streaming(&mut self.urgent);
+        }
         stream.deadline = None;
         match std::mem::replace(&mut stream.state, State::Abandoned) {
             State::Open => self.events.push(Event::Close(id)),
@@ -282,6 +290,7 @@ impl Stream {
             },
             window,
             has_sent_headers: false,
+            is_streaming: false,
             is_ready: false,
         }
     }

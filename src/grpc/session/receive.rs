@@ -70,7 +70,7 @@ impl Session {
     /// Counts the work of this many frames.
     pub(super) fn charge(&mut self, frames: usize, now: Instant) -> Result<(), Violation> {
         self.step_cost += frames;
-        self.flood.charge(frames, now)
+        self.flood.charge(frames, self.concurrency.limit(), now)
     }
 
     fn on_frame(&mut self, frame: &Frame<'_>, now: Instant) -> Result<(), Violation> {

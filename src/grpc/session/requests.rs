@@ -74,7 +74,7 @@ impl Session {
             false => builder.finish(self.limits.max_http_body.is_some()),
         };
         match head {
-            Ok(_) if self.streams.len() >= self.limits.max_streams as usize => {
+            Ok(_) if self.streams.len() >= self.concurrency.limit() => {
                 self.reset(id, Reason::RefusedStream);
             }
             Ok(head) => self.open(id, head, ends_stream, now),

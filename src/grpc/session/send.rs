@@ -36,6 +36,9 @@ impl Session {
             let why = "a response was dropped, because too many on this connection are unread";
             return self.fail(id, &Status::new(Code::Unknown, why));
         }
+        if !std::mem::replace(&mut stream.is_streaming, true) {
+            self.concurrency.begin_streaming(&mut self.urgent);
+        }
         let outbox = &mut stream.outbox;
         let (memory, unsent) = (outbox.memory(), outbox.unsent());
         outbox.push(message);
@@ -49,6 +52,9 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        if std::mem::take(&mut stream.is_streaming) {
+            self.concurrency.end_streaming(&mut self.urgent);
+        }
         match stream.state {
             State::Open => {
                 self.events.push(Event::Close(id));

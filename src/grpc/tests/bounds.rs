@@ -158,3 +158,37 @@ fn headers_count_by_their_decoded_size() {
     assert!(used <= 10 * late.len(), "{used}");
     assert_eq!(peer.violation(&flood[used..]), Reason::EnhanceYourCalm);
 }
+
+#[test]
+fn streaming_calls_leave_room_for_others_and_a_burst_of_those_stays_paced() {
+    let (mut peer, mut announced) = (Peer::new(), 4096);
+    peer.feed(&window(0, 1 << 20));
+    let mut check = |peer: &mut Peer, streaming: u32| {
+        peer.take_events();
+        for frame in frames(&peer.written(1 << 20))
+            .iter()
+            .filter(|it| it.kind == SETTINGS)
+        {
+            announced = u32::from_be_bytes(frame.payload[2..].try_into().unwrap());
+        }
+        let room = announced - streaming;
+        assert!(
+            (2048..=4096).contains(&room),
+            "room for {room} calls beside {streaming}"
+        );
+    };
+    for count in 1..=17_000 {
+        let id = 2 * count - 1;
+        peer.feed(&open(id));
+        assert!(peer.session.is_open(id));
+        peer.send(id, 1);
+        check(&mut peer, count);
+    }
+    for left in (0..17_000).rev() {
+        if left % 2 == 0 {
+            peer.feed(&cancel(2 * left + 1));
+        }
+        peer.session.finish(2 * left + 1, Status::OK);
+        check(&mut peer, left);
+    }
+}

@@ -111,6 +111,21 @@ fn without_a_leader_only_streams_that_require_one_end() {
 }
 
 #[test]
+fn a_keep_alive_stream_outlasts_a_stall_and_an_election_but_no_lost_quorum() {
+    let (mut node, peer) = (Node::new(), Arc::new(Peer::default()));
+    let client = engine::Client::of_keep_alive(peer.clone());
+    let id = next_id(&node.engine.last_id);
+    node.engine.take(Input::Open(id, client), node.now);
+    node.engine.give_up_on_node(&status::STALLED);
+    node.pass_seconds(10);
+    node.has_leader.store(false, Ordering::SeqCst);
+    node.pass_seconds(1);
+    assert!(!peer.is_closed() && peer.read().is_empty());
+    node.pass_seconds(3);
+    assert_eq!(*peer.status.lock(), Some(status::NO_LEADER));
+}
+
+#[test]
 fn permissions_hold_at_creation_and_when_users_change() {
     const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     let mut node = Node::new();
