@@ -123,6 +123,17 @@ pub struct Listed {
 }
 
 impl Info {
+    /// Whether the server certainly got no data from a file or a primary. Redis says so from 7.0.
+    pub fn has_started_empty(&self) -> bool {
+        let fields = [
+            "role",
+            "rdb_last_load_keys_loaded",
+            "aof_enabled",
+            "second_repl_offset",
+        ];
+        fields.map(|it| self.field(it)) == ["master", "0", "0", "-1"]
+    }
+
     pub fn read(redis: &mut Client) -> io::Result<Self> {
         redis.queue(&[b"INFO"]);
         let info = Self(text(Tree::read(redis)?));

@@ -342,8 +342,12 @@ impl Source for Replica<'_> {
         let (file, stream) = download(self.server.url, &never, self.report)?;
         // The source may also have restarted during the download.
         self.refresh()?;
-        let is_new_history =
-            self.server.run_id() != former || !self.stream.is_current(self.server.history());
+        let has_restarted = self.server.run_id() != former;
+        // The application may have created keys of the same names since.
+        if has_restarted && self.server.info.has_started_empty() {
+            super::check_loss(self.keys.count(), self.keys.count())?;
+        }
+        let is_new_history = has_restarted || !self.stream.is_current(self.server.history());
         self.stream = stream;
         Ok(self.copy(file, is_new_history, &never)?)
     }

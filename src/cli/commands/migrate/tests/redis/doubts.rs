@@ -27,8 +27,15 @@ impl Redis {
 
 #[test]
 fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
-    for info in ["run_id:restarted", "master_replid:another"] {
-        for since in ["", "; SET new 2", "; SET a 2"] {
+    let empty = "run_id:restarted\nrole:master\nrdb_last_load_keys_loaded:0\naof_enabled:0\n\
+                 second_repl_offset:-1";
+    for info in ["run_id:restarted", "master_replid:another", empty] {
+        let rewrite = if info == empty {
+            "; MSET a 2 b 2 c 2"
+        } else {
+            "; SET a 2"
+        };
+        for since in ["", "; SET new 2", rewrite] {
             let mut redis = Redis::with("MSET a 1 b 1 c 1");
             redis.on_scan.push_back(Box::new(move |redis| {
                 redis
