@@ -96,5 +96,5 @@ fn only_tools_skip_the_extension_of_a_later_release() {
     assert_eq!(read_by_tool(older), older);
     assert_eq!(read_by_tool(&later), older);
     let error = restored(Limits::default(), &later).err().unwrap();
-    assert!(error.to_string().contains("format version 10"), "{error}");
+    assert!(error.to_string().contains("format version 11"), "{error}");
 }

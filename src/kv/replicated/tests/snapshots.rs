@@ -248,8 +248,8 @@ fn each_invalid_snapshot_field_is_refused_with_its_reason() {
         (0, b'x', "does not begin with"),
         (
             8,
-            10,
-            "format version 10; this program reads versions 1 to 9",
+            11,
+            "format version 11; this program reads versions 1 to 10",
         ),
         (35, 1, "key 2 of 72057594037927937: the key is empty"),
         (36, 0, "key 1 of 1: the key is empty"),
