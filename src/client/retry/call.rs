@@ -253,6 +253,10 @@ impl Call {
         self.overloaded
     }
 
+    pub(crate) fn attempt_timeout(&self) -> Duration {
+        self.attempt_timeout
+    }
+
     pub(crate) fn started(&self) -> Duration {
         self.started
     }

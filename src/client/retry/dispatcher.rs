@@ -102,6 +102,9 @@ struct ClientState {
     unnumbered: VecDeque<usize>,
     /// The id of the latest request to open a session; 0 before the first.
     opener: usize,
+    /// The attempt timeout that the last such request had reached, if a busy leader outlasted it.
+    /// Starting again from the shortest could use up each of the few attempts that get through.
+    open_timeout: Duration,
 }
 
 impl ClientState {
@@ -110,6 +113,7 @@ impl ClientState {
             sessions: SessionPool::new(max_sessions),
             unnumbered: VecDeque::new(),
             opener: 0,
+            open_timeout: Duration::ZERO,
         }
     }
 }
@@ -643,7 +647,7 @@ impl<T> Dispatcher<T> {
             Idempotency::Harmless,
             now,
             self.timeout,
-            self.attempt_timeout,
+            self.attempt_timeout.max(self.clients[client].open_timeout),
         );
         let id = self.add(client, call, Work::Open(ask), context);
         self.clients[client].opener = id;
@@ -663,7 +667,13 @@ impl<T> Dispatcher<T> {
         self.large_bytes -= request.large_bytes;
         let client = request.client;
         match &request.work {
-            Work::Open(_) => self.opened(now, client, &result),
+            Work::Open(_) => {
+                self.clients[client].open_timeout = match request.call.is_backing_off() {
+                    true => request.call.attempt_timeout().min(self.timeout / 2),
+                    false => Duration::ZERO,
+                };
+                self.opened(now, client, &result);
+            }
             Work::Write(.., Some((issued, _))) => self.clients[client].sessions.settle(issued),
             Work::Write(.., None) | Work::Other(_) => {}
         }

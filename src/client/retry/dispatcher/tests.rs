@@ -130,6 +130,32 @@ fn a_forwarder_keeps_its_timeout_on_a_fast_network_until_all_replies_are_slow() 
 }
 
 #[test]
+fn a_session_opens_at_a_slow_leader_that_admits_one_attempt_of_each_call() {
+    const LATENCY: Duration = Duration::from_millis(1500);
+    let mut dispatcher = dispatcher();
+    let mut now = Duration::ZERO;
+    for _ in 0..3 {
+        dispatcher.open_session(now, 0, None);
+        let first = asked(&mut dispatcher);
+        now += first.timeout.min(LATENCY);
+        let result = match first.timeout < LATENCY {
+            true => Err(CallError::Lost("timed out".into())),
+            false => Ok(reply(Reply::Opened(40))),
+        };
+        dispatcher.heard(now, (first.errand, first.server), result);
+        while !dispatcher.is_idle() {
+            if let Some(Step::Ask(it)) = dispatcher.step() {
+                dispatcher.heard(now, (it.errand, it.server), Ok(Answer::Busy));
+            } else {
+                now = dispatcher.due().unwrap();
+                dispatcher.wake(now);
+            }
+        }
+    }
+    assert_eq!(Vec::from_iter(dispatcher.sessions()), [40]);
+}
+
+#[test]
 fn writes_beyond_the_session_window_open_another_session() {
     let mut dispatcher = dispatcher();
     let count = crate::client::retry::session::WINDOW as usize + 1;
