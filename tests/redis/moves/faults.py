@@ -51,7 +51,7 @@ def source_crash(move: Move) -> None:
         move.address.disconnect()
     saved.write_bytes(older)
     move.source.start()
-    move.finish()
+    move.finish(Outcome.AFTER_LOSS)
 
 
 def source_flush(move: Move) -> None:
@@ -95,7 +95,7 @@ def address_failover(move: Move) -> None:
         move.address.target = replica.port
         move.address.disconnect()
         move.application.primary = replica
-    move.finish()
+    move.finish(Outcome.AFTER_LOSS)
 
 
 def deposed_primary(move: Move) -> None:

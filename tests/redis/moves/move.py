@@ -23,6 +23,8 @@ class Outcome(Enum):
     SUCCESS = auto()
     FAILURE = auto()
     EITHER = auto()
+    # Success, unless the source has lost most keys. The import must then keep them, and fail.
+    AFTER_LOSS = auto()
 
 
 class Move:
@@ -125,10 +127,19 @@ class Move:
         self.application.primary("CONFIG", "SET", "maxmemory", 0)
         # An import that has just failed no longer catches the request to finish.
         assert 0 <= code < 100 or code == -signal.SIGTERM, f"the import crashed with {code}"
-        if code == 0 or outcome == Outcome.SUCCESS:
+        if outcome == Outcome.AFTER_LOSS and b"The copy is kept" in self.running.log.read_bytes():
+            assert code != 0, "the import exited with 0"
+            self.check_kept()
+        elif code == 0 or outcome in (Outcome.SUCCESS, Outcome.AFTER_LOSS):
             self.compare(contents.read(self.application.primary), code)
             assert outcome != Outcome.FAILURE, "the import exited with 0"
         self.check_expiry()
+
+    def check_kept(self) -> None:
+        """The source lacks over half of the copy's keys, but for those written again since."""
+        kept = set(self.cluster.leader()("KEYS", "*"))
+        lost = kept - set(self.application.primary("KEYS", "*"))
+        assert len(lost) > len(kept) / 3, f"the source lacks only {len(lost)} of {len(kept)} keys"
 
     def slack(self) -> float:
         """A TTL can be late by the time that it was in transit, or that raftkv was down."""
