@@ -68,6 +68,14 @@ def tool(name: str) -> str | None:
 
 
 @cache
+def c_program(name: str) -> Path:
+    """Compiles bench/NAME.c."""
+    TARGET.mkdir(parents=True, exist_ok=True)
+    call("cc", "-O2", "-Wall", "-Wextra", "-o", TARGET / name, ROOT / f"bench/{name}.c")
+    return TARGET / name
+
+
+@cache
 def node_modules(*packages: str) -> Path:
     """Installs npm packages in the versions of scripts/versions.txt."""
     prefix = TARGET / "tools/bench-node"

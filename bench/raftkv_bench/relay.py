@@ -4,28 +4,19 @@ import os
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import cache
-from pathlib import Path
 from statistics import median
 
-from testbed.processes import HOST, Process, RunError, call, spawn
+from testbed.processes import HOST, Process, RunError, spawn
 
-from .builds import TARGET
-from .host import ROOT, elapsed_ms, say
-
-
-@cache
-def program() -> Path:
-    TARGET.mkdir(parents=True, exist_ok=True)
-    call("cc", "-O2", "-Wall", "-Wextra", "-o", TARGET / "relay", ROOT / "bench/relay.c")
-    return TARGET / "relay"
+from .builds import c_program
+from .host import elapsed_ms, say
 
 
 @contextmanager
 def running(delay_us: int, routes: Mapping[int, int]) -> Iterator[Process]:
     """Forwards each port of `routes` to its target, with the delay in each direction."""
     pairs = [f"{port}:{target}" for port, target in routes.items()]
-    with spawn([program(), delay_us, *pairs]) as child:
+    with spawn([c_program("relay"), delay_us, *pairs]) as child:
         if not child.stdout or not child.stdout.readline():
             raise RunError(child.communicate()[1])
         try:

@@ -30,6 +30,8 @@ COLUMNS = {
     "cpu_ms": "CPU per node, ms",
     "cpu_percent": "CPU, %",
     "cpu_us": "CPU of all nodes, µs",
+    "instructions": "instructions",
+    "leader_instructions": "at the leader",
     "device_bytes": "device bytes",
     "disk_mib": "disk, MiB",
     "duration_ms": "duration, ms",

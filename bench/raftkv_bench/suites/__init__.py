@@ -13,6 +13,7 @@ from . import (
     compare,
     failover,
     faults,
+    instructions,
     neighbours,
     overhead,
     quota,
@@ -109,6 +110,13 @@ SUITES = {
     ),
     "compare": Suite(
         "Two builds compared", compare.compare, compare.ROWS, default=False, paired=True
+    ),
+    "instructions": Suite(
+        "Instructions per request",
+        instructions.instructions,
+        instructions.ROWS,
+        default=False,
+        paired=True,
     ),
     "tuning": Suite("Automatic optimisations", speed.tuning, OPTIMISATIONS, default=False),
 }

@@ -1,0 +1,77 @@
+"""Instructions per request, which show differences that are too small for timings."""
+
+import re
+import shutil
+from functools import partial
+from pathlib import Path
+
+from testbed.processes import Command, call
+
+from .. import builds
+from ..load import VALUE_BYTES
+from ..report import Figures
+from ..run import Run
+from ..systems.raftkv import Raftkv
+
+REQUESTS = 10_240
+KEYS = 2000
+ROWS = {"put": "Put", "append": "Append", "get": "Get", "SETx16": "SET, pipelines of 16"}
+
+
+class Counted(Raftkv):
+    """Nodes under Callgrind."""
+
+    def profile(self, node: int) -> Path:
+        return self.data / f"callgrind.{node}"
+
+    def server_command(self, node: int) -> Command:
+        callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={self.profile(node)}"]
+        callgrind.append(f"--vgdb-prefix={self.data}/vgdb")
+        return [builds.c_program("without_auxv"), *callgrind, *super().server_command(node)]
+
+    def control(self, command: str) -> None:
+        for pid in self.pids():
+            call("vgdb", f"--vgdb-prefix={self.data}/vgdb", f"--pid={pid}", command)
+
+    def send(self, row: str) -> None:
+        if row == "SETx16":
+            shape = ["-t", "set", "-P", 16, "-c", 64, "-r", KEYS, "-d", VALUE_BYTES, "-n", REQUESTS]
+            server = ["-h", "127.0.0.1", "-p", self.leader_port()]
+            call(builds.tool("redis-benchmark"), *server, *shape)
+        else:
+            self.ask("bench", "-m", row, "-c", 64, "-w", 0, "-k", KEYS, "-n", REQUESTS)
+        self.settle()
+
+    def count(self, row: str) -> Figures:
+        self.send(row if row == "SETx16" else "put")
+        self.control("zero")
+        self.send(row)
+        self.control("dump")
+        dumps = {node: Path(f"{self.profile(node)}.1") for node in self.nodes}
+        counts = {node: total(dump.read_text()) / REQUESTS for node, dump in dumps.items()}
+        kept = builds.TARGET / "profiles"
+        kept.mkdir(parents=True, exist_ok=True)
+        shutil.copy(dumps[self.leader()], kept / f"{self.name}.{row}")
+        return {"instructions": sum(counts.values()), "leader_instructions": counts[self.leader()]}
+
+
+def total(dump: str) -> int:
+    (count,) = re.findall(r"^totals: (\d+)$", dump, re.MULTILINE)
+    return int(count)
+
+
+def instructions(run: Run) -> None:
+    """Instructions per request in three nodes, counted by Callgrind: 10,240 requests of 64 clients
+    on 2,000 keys, after as many writes. The kernel's work and snapshots are not counted. Batches
+    are larger than at full speed, and periodic work weighs more.
+    """
+    table = run.table("instructions", "leader_instructions")
+    if not all(map(run.has, ("valgrind", "redis-benchmark"))):
+        return
+    # Callgrind slows a node enough to cause elections, and snapshots for a slow replay.
+    flags = ("--election-ms=3000", "--snapshot-log-bytes=-1", "--memory-limit=2GiB")
+    clusters = run.builds(partial(Counted, *flags))
+    for row, label in run.select(ROWS).items():
+        for cluster in run.turns(clusters):
+            with run.started(cluster):
+                table.add(label, cluster.name, cluster.count(row))
