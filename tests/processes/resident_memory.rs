@@ -97,7 +97,7 @@ fn the_pools_of_all_protocols_share_the_memory_that_the_store_leaves() {
     let limits = || samples("raftkv_memory_pool_limit_bytes");
     assert_eq!(client.ask("SET k v"), "+OK\r\n");
     let before = limits();
-    assert_eq!(before.len(), 17, "{before:?}");
+    assert_eq!(before.len(), 18, "{before:?}");
     assert!(before.values().all(|it| *it < 130 << 20), "{before:?}");
 
     let name = "c".repeat(600_000);

@@ -405,11 +405,13 @@ fn an_endless_script_is_stopped_only_after_the_time_that_it_has_earned() {
 #[test]
 fn reads_errors_and_repeated_samples_earn_a_script_no_time() {
     let mut node = Alone::at(6);
+    // The highest limit counts wall time, as `os.clock` does.
+    node.0.allow_long_scripts();
     node.ask("SADD s", ["a".to_string()]);
     // Ends by itself soon after the time limit, unless that limit has stopped it.
     let script = "redis.call('SRANDMEMBER', 's', -45000) \
                   local start = os.clock() \
-                  while os.clock() - start < 1.3 do \
+                  while os.clock() - start < 3.3 do \
                   redis.call('GET', 'a') redis.pcall('INCR', 's') end";
     let reply = node.eval(script, (0..45_000).map(|it| it.to_string()));
     assert!(reply.contains("time limit"), "{reply}");
@@ -417,7 +419,8 @@ fn reads_errors_and_repeated_samples_earn_a_script_no_time() {
 
 #[test]
 fn many_scripts_earn_a_user_without_grants_no_time() {
-    let nodes = Nodes::start(1);
+    let limit = Some(Kv::MAX_SCRIPT_TIME_LIMIT);
+    let nodes = Nodes::of_store(|| Kv::new(Limits::default()).with_script_time_limit(limit));
     let guest = Op::ChangeUsers(Change::Add {
         name: "guest".into(),
         password: hash("guest's").unwrap(),
@@ -428,7 +431,7 @@ fn many_scripts_earn_a_user_without_grants_no_time() {
     assert_eq!(client.ask("AUTH guest guest's"), "+OK\r\n");
     let mut commands = vec!["EVAL return 0".to_string(); 9000];
     // Ends by itself soon after the time limit, unless that limit has stopped it.
-    let script = "local start = os.clock() while os.clock() - start < 1.2 do end";
+    let script = "local start = os.clock() while os.clock() - start < 3.2 do end";
     commands.push(format!("EVAL \"{script}\" 0"));
     let reply = transact(&mut client, &commands);
     assert!(reply.starts_with("-ERR"), "{reply:.80}");
