@@ -306,16 +306,16 @@ impl History {
         if self.compacted.is_too_large(last, size) {
             Arc::make_mut(&mut self.compacted).trim(last, size);
         }
-        self.drop_while(size, |history, first| {
+        self.drop_while(size, last, |history, first| {
             history.bytes > limit
                 && (first.revision < last || history.has_waited_for_watchers(first.meta.time_ms))
         });
         self.retained.fit(self.bytes, self.forgotten);
     }
 
-    /// Compacts the first revision as long as `is_due` holds for its first change.
-    fn drop_while(&mut self, size: usize, is_due: impl Fn(&Self, Head) -> bool) {
-        let last = self.last();
+    /// Compacts the first revision as long as `is_due` holds for its first change. `last` is the
+    /// [last revision](Self::last).
+    fn drop_while(&mut self, size: usize, last: Revision, is_due: impl Fn(&Self, Head) -> bool) {
         // All changes of a revision are compacted together: a client that watches must not get one
         // half of a transaction.
         while let Some(block) = self.blocks.front() {

@@ -106,7 +106,7 @@ impl History {
         let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
         self.retained.tick(now_ms, room, self.forgotten);
         let floor = size.max(self.bytes.saturating_sub(STEP));
-        self.drop_while(size, |history, first| {
+        self.drop_while(size, self.last(), |history, first| {
             let is_old = now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS;
             let is_excess = history.len > MAX_CHANGES && first.revision < history.last();
             history.bytes > floor && (is_old || is_excess)

@@ -15,8 +15,8 @@ pub(in crate::kv) struct Guard {
     quota: Option<u64>,
     usage_before: u64,
     contents_before: u64,
-    /// `None` if the write need not be undone.
-    saved: Option<Savepoint>,
+    /// `None` if the write need not be undone. Boxed, because every write moves the guard.
+    saved: Option<Box<Savepoint>>,
 }
 
 impl Guard {
@@ -36,14 +36,14 @@ impl Guard {
             quota,
             usage_before,
             contents_before: keyspace.first.contents(),
-            saved: quota.map(|_| keyspace.save()),
+            saved: quota.map(|_| Box::new(keyspace.save())),
         }
     }
 
     /// Starts a savepoint for a write that may exceed its budget of work or memory. `new` starts
     /// one only near the quota, and without a savepoint a refused write would keep its changes.
     pub fn save(&mut self, keyspace: &mut Keyspace) {
-        self.saved.get_or_insert_with(|| keyspace.save());
+        self.saved.get_or_insert_with(|| Box::new(keyspace.save()));
     }
 
     pub fn is_saved(&self) -> bool {
@@ -75,8 +75,8 @@ impl Guard {
 
     pub fn finish(self, keyspace: &mut Keyspace, is_undone: bool) {
         match self.saved {
-            Some(saved) if is_undone => keyspace.roll_back(saved),
-            Some(saved) => keyspace.commit(saved),
+            Some(saved) if is_undone => keyspace.roll_back(*saved),
+            Some(saved) => keyspace.commit(*saved),
             None => {}
         }
     }

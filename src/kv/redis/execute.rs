@@ -429,7 +429,7 @@ impl<'a> Executor<'a> {
             // A blocked command may have removed expired keys. Cluster version 6 keeps that change.
             let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_) | Stop::Overdue));
             if let Some(saved) = saved {
-                self.finish(saved, has_failed);
+                self.finish(*saved, has_failed);
             }
             self.settle_history();
             let error = match result {
@@ -453,7 +453,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Begins the unit of a pipeline's step. Saves the state if the step may have to be undone.
-    fn begin_step(&mut self, step: &Step<&[u8]>, is_script: bool) -> (Option<Saved>, Running) {
+    fn begin_step(&mut self, step: &Step<&[u8]>, is_script: bool) -> (Option<Box<Saved>>, Running) {
         if is_script {
             self.contents_before = self.contents();
             self.checks_ceiling = true;
@@ -467,7 +467,8 @@ impl<'a> Executor<'a> {
         };
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
         self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
-        let saved = (self.checks_ceiling || may_exceed_budget).then(|| self.save());
+        // Without the box, each step would copy the room for it.
+        let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
         (
             saved,
             self.begin_unit(may_exceed_budget || !estimate.is_write),

@@ -14,7 +14,7 @@ mod slots;
 pub(crate) mod socket_options;
 mod tunnel;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
+use rustc_hash::FxHashMap;
 
 use super::client::handler::ProtocolServer;
 use super::config::Config;
@@ -74,7 +75,8 @@ pub(super) struct EventLoop {
     address: SocketAddr,
     /// The listener of each [`Port`] that is configured.
     listeners: [Option<(SocketAddr, Acceptor)>; 3],
-    connections: HashMap<Token, Connection>,
+    /// No client chooses a token, so the hash need not resist collisions.
+    connections: FxHashMap<Token, Connection>,
     dialers: BTreeMap<DialerId, Dialer>,
     next_dialer: DialerId,
     /// Whether the contacts changed since the connected peers were last checked.
@@ -134,7 +136,7 @@ impl EventLoop {
                 tls: config.tls,
             },
             listeners: Default::default(),
-            connections: HashMap::new(),
+            connections: FxHashMap::default(),
             dialers: BTreeMap::new(),
             next_dialer: 0,
             contacts_changed: false,
