@@ -9,7 +9,7 @@ const SMALL_LOGIN: usize = 2 << 10;
 pub(super) const MAX_READS: usize = 16_384;
 
 /// The memory of a watch or keep-alive stream, without its messages.
-const STREAM_BYTES: usize = 2 << 10;
+const STREAM_BYTES: usize = 3 << 10;
 /// How many such streams a connection may have, and how many of them whatever the node's memory.
 const MAX_STREAMS: usize = 16_384;
 const GUARANTEED_STREAMS: usize = 4096;
@@ -88,7 +88,7 @@ mod tests {
             );
             Vec::from_iter(std::iter::from_fn(|| node.admit_stream(Some(&connection)))).len()
         };
-        assert_eq!([0, 12 << 20, 1 << 30].map(admitted), [4096, 10_240, 16_384]);
+        assert_eq!([0, 18 << 20, 1 << 30].map(admitted), [4096, 10_240, 16_384]);
     }
 
     #[test]

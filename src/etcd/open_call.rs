@@ -1,7 +1,7 @@
 //! A call from its start until its transport drops it.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -95,6 +95,10 @@ impl State {
             Method::KeepAlive | Method::Watch => {
                 let own = caller.sink.connection().map(|it| &it.loads);
                 let Some(_permits) = caller.server.loads.admit_stream(own) else {
+                    static WARNING: Once = Once::new();
+                    WARNING.call_once(|| {
+                        log::warn!("an etcd client is refused with \"{TOO_MANY_STREAMS}\"")
+                    });
                     caller
                         .sink
                         .finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));

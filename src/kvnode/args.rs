@@ -184,7 +184,7 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
           value_name = "SECONDS", value_parser = seconds)]
     pub verify_interval: u64,
-    /// Milliseconds after which a Redis script is stopped, at most 3000; the leader's setting
+    /// Milliseconds of CPU time a Redis script may take, at most 3000; the leader's setting
     /// applies. Other writes wait while a script runs. 0: refuse all scripts.
     #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT", value_name = "MS", value_parser = script_millis,
           default_value_t = Kv::SCRIPT_TIME_LIMIT.as_millis() as u64)]
