@@ -207,14 +207,20 @@ fn a_native_transaction_that_exceeds_the_budget_changes_nothing() {
     let delete = |number| Step::Delete {
         key: name(number, 50_000),
     };
+    // From cluster version 9, the deletions alone would fit into the budget.
+    let create = |number| Step::Add {
+        key: name(number, 50_000),
+        amount: 1,
+    };
     let before = store.used_bytes();
-    let reply = store.apply(&native::command(&store, (0..300).map(delete).collect()));
+    let steps = (0..10).map(delete).chain((300..600).map(create));
+    let reply = store.apply(&native::command(&store, steps.collect()));
     assert!(
         matches!(&reply, Reply::Refused(why) if why.contains("budget")),
         "{reply:?}"
     );
     assert_eq!(store.used_bytes(), before, "it is rolled back");
-    let reply = store.apply(&native::command(&store, (0..150).map(delete).collect()));
+    let reply = store.apply(&native::command(&store, (0..300).map(delete).collect()));
     assert!(matches!(reply, Reply::Transacted(_)), "{reply:?}");
 }
 
