@@ -93,7 +93,6 @@ pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {
     now.supersedes(told)
 }
 
-/// The subsystems' entry points, for callers outside this crate.
 /// Whether a node gives this machine the store's snapshot threshold, user recovery and digest.
 #[cfg(feature = "unstable")]
 pub fn treats_as_store<S: StateMachine>(machine: &S) -> bool {
@@ -101,6 +100,7 @@ pub fn treats_as_store<S: StateMachine>(machine: &S) -> bool {
     store::replays_from_disk(machine) && store::snapshot_of::<S>(&machine.snapshot()).is_some()
 }
 
+/// The subsystems' entry points, for callers outside this crate.
 impl<S: StateMachine> Shared<S> {
     /// The membership as this node sees it.
     pub fn members_report(&self) -> MembersReport {

@@ -120,7 +120,8 @@ fn interact(
     }
 }
 
-/// Reads lines until no quote or transaction is open. The editor returns pasted lines as one text.
+/// Reads lines until the last command is complete. Otherwise the rest of a quoted value or of a
+/// `txn` would run as separate commands. A paste can contain several commands.
 fn read<'a>(
     editor: &mut LineEditor<'a>,
     session: &Session,

@@ -102,8 +102,9 @@ struct ClientState {
     unnumbered: VecDeque<usize>,
     /// The id of the latest request to open a session; 0 before the first.
     opener: usize,
-    /// The attempt timeout that the last such request had reached, if a busy leader outlasted it.
-    /// Starting again from the shortest could use up each of the few attempts that get through.
+    /// The attempt timeout with which the next request to open a session starts. A busy, slow
+    /// leader admits few attempts. If each request started with the shortest timeout, all of those
+    /// attempts could time out, and the client would never get a session.
     open_timeout: Duration,
 }
 

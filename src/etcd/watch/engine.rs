@@ -58,7 +58,7 @@ pub(super) enum Input {
 pub(super) struct Client {
     pub principal: Principal,
     requires_leader: bool,
-    /// Such a stream has no watches, and is here only to end without a leader.
+    /// A keep-alive stream has no watches. The engine only ends the stream if the leader is lost.
     is_keep_alive: bool,
     pub sink: Arc<dyn Sink>,
 }

@@ -6,7 +6,7 @@
 
 use crate::grpc::frame::{self, setting};
 
-/// The number changes by this much.
+/// The announced limit changes in steps, so that not every new watch costs a `SETTINGS` frame.
 const STEP: u32 = 1024;
 /// A service must refuse streaming calls before this many are open, so that its client is told.
 const MAX_STREAMING: u32 = 32 * STEP;
@@ -16,7 +16,8 @@ pub(super) struct Concurrency {
     streaming: u32,
     /// What is announced besides `base`. It is at most `streaming`.
     extra: u32,
-    /// The client may not have received a lower number yet.
+    /// The session enforces the highest limit that it has announced, because the client may open
+    /// streams before a lower limit arrives.
     highest_extra: u32,
 }
 

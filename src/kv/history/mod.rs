@@ -255,7 +255,8 @@ impl History {
             changes.drain(revision, |it| {
                 let blocks = self.blocks.len();
                 self.push_new(it, None, mem::take(&mut is_first));
-                // The budget does not cover the spare capacity of a full block, which a clone lacks.
+                // Cloning frees the spare capacity of the full block, which the budget does not
+                // cover.
                 if blocks > 0 && self.blocks.len() > blocks {
                     self.blocks[blocks - 1] = Arc::new(Block::clone(&self.blocks[blocks - 1]));
                 }

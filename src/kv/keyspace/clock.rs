@@ -11,7 +11,8 @@ use crate::machine::At;
 pub(in crate::kv) struct Clock {
     /// Unix time minus cluster time; `None` until a leader has logged it.
     pub offset_ms: Option<i64>,
-    /// The Unix time of the last logged request or script, in microseconds.
+    /// A Unix time in microseconds, which each logged request and each writing script raises by
+    /// one. Without this counter, all scripts in one millisecond would get the same `TIME`.
     last_us: u64,
 }
 

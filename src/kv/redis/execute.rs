@@ -370,7 +370,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Leaves the rest of the request for later once its scripts have used their time or room.
-    /// A blocked client's pop still runs, so that it shares the commit of a slow script's push.
+    /// The pop of a woken client still runs, and so does not wait for a further commit.
     fn end_if_scripts_are_spent(&mut self, job: &Job<&[u8]>) {
         let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
         self.is_full |= is_spent && !matches!(job.mode, Mode::Woken);
@@ -467,7 +467,7 @@ impl<'a> Executor<'a> {
         };
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
         self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
-        // Without the box, each step would copy the room for it.
+        // Most steps save nothing, and would otherwise copy a large `None`.
         let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
         (
             saved,
@@ -634,7 +634,8 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Gives the next script a later `TIME`, if this one may have stored its own.
+    /// Advances the clock after a script that has written, so that the next script gets a later
+    /// `TIME`. The clock is replicated state, so the leader must then log the request.
     fn end_script(&mut self, writes: &[u8]) {
         if self.cx.version >= cluster_version::CORRECTIONS && !writes.is_empty() {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);

@@ -68,7 +68,8 @@ impl Allowlist {
         self.owners.get(&id)
     }
 
-    /// `logged` with an empty address in place of each that is not allowed.
+    /// Copies a configuration, and clears the addresses that are not allowed. Callers skip empty
+    /// addresses, so a starting node does not dial the cluster that it was copied from.
     pub fn filter(&self, logged: &LoggedConfiguration) -> LoggedConfiguration {
         with_addresses(logged, |it| {
             Some(it.address.clone()).filter(|it| self.allows(it))
@@ -87,7 +88,7 @@ pub(super) fn named(config: &Config) -> BTreeSet<String> {
         .collect()
 }
 
-/// `logged` with other addresses. An unknown one is empty.
+/// Copies a configuration, and gives each member the result of `address_of` or an empty address.
 pub(super) fn with_addresses(
     logged: &LoggedConfiguration,
     address_of: impl Fn(&Member) -> Option<String>,

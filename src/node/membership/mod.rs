@@ -4,9 +4,11 @@
 //! node may replace a damaged data directory. [`state`] publishes the members to the transport and
 //! to clients, and [`parse`] reads member lists.
 //!
-//! A node at a new address is limited to an [`allowlist`] during its [`relocation`]: [`locator`]
-//! finds the other members, and [`own_address`] gets the address recorded, unless [`copies`] finds
-//! that the originals still run. [`displaced`] stops an original that returns later.
+//! A node at a new address may run on a copy of a data directory, and must not write to the
+//! original cluster. Until its [`relocation`] ends, the node therefore uses only the addresses on
+//! an [`allowlist`]. [`locator`] finds the other members, and [`own_address`] asks the leader to
+//! log the new address. [`copies`] delays both while the original node answers. [`displaced`] stops
+//! an original that restarts after its copy has replaced it.
 
 pub(crate) mod allowlist;
 pub(crate) mod change;

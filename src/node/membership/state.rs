@@ -289,7 +289,8 @@ impl Membership {
         }
     }
 
-    /// The peers that this node does not dial, with their recorded addresses.
+    /// The peers that the allowlist keeps this node from dialling. The caller logs their recorded
+    /// addresses, so that the operator can confirm them with `--reach`.
     pub fn withheld(&self) -> Vec<Contact> {
         let known = self.known.lock();
         let contacts = known.contacts.iter();

@@ -298,7 +298,8 @@ impl Replica<'_> {
         Ok(())
     }
 
-    /// Once the stream has reached the last `INFO`, its evictions explain no later deletion.
+    /// Discards the unmatched evictions once the stream has reached the offset of the last `INFO`.
+    /// Otherwise an eviction in another database would hide a later deletion by a client.
     pub(super) fn settle_evictions(&mut self) {
         if self.server.info.offset() <= Some(self.progress.position) {
             self.evictions = self.server.info.number("evicted_keys").unwrap_or(0);

@@ -1,4 +1,5 @@
-//! Sources that lose their keys, evict them, change during a read, or have silent peers.
+//! An import must keep its copy if the source loses its keys, and must skip a value that changes
+//! during its read. Evictions and unreachable peers must not fail the import.
 
 use super::*;
 use crate::cli::commands::migrate::redis_role;
