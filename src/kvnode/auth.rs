@@ -130,8 +130,19 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
         node.expect_users(first);
     }
     let users = || node.with_machine(StateMachine::users);
-    while users().is_empty() && !node.is_stopping() {
-        if !node.wait_until(TIMEOUT, |raft| raft.role() == RoleName::Leader) {
+    let leads = |raft: &Raft| raft.role() == RoleName::Leader;
+    while !node.is_stopping() {
+        // Read the index first, or the wait could miss the entry that adds a user.
+        let applied = node.with_raft(Raft::applied_index);
+        if !users().is_empty() {
+            break;
+        }
+        if !node.with_raft(leads) {
+            // A follower must return as soon as it has users: `reset_admin` runs next, and would
+            // not notice a password that was changed during this wait.
+            node.wait_until(Duration::MAX, |it| {
+                leads(it) || it.applied_index() > applied
+            });
             continue;
         }
         match node.start(begin.to_bytes(), TIMEOUT) {

@@ -401,6 +401,9 @@ fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
         )
     });
     cluster.restart(1..=3).unwrap();
+    cluster.await_that("every node watches the user", || {
+        (1..=3).all(|id| log(&cluster, id).contains("will be reset"))
+    });
     let have_ended = |cluster: &Cluster| {
         let logs = (1..=3).map(|id| log(cluster, id));
         logs.filter(|it| it.contains("is reset") || it.contains("will not reset"))
@@ -408,9 +411,16 @@ fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
             == 3
     };
     // A follower may have caught up only after the reset, so the user must change once more.
-    let mut prefixes = 0..;
+    let mut prefix = 0;
     cluster.await_that("no node waits to reset it", || {
-        let words = format!("user grant admin read p{}", prefixes.next().unwrap());
+        // Each grant replaces the last one, because a user can have only 64.
+        run(
+            &cluster,
+            "admin",
+            &format!("user revoke admin read p{prefix}"),
+        );
+        prefix += 1;
+        let words = format!("user grant admin read p{prefix}");
         run(&cluster, "admin", &words).status.success() && have_ended(&cluster)
     });
 }
