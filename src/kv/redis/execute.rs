@@ -344,7 +344,7 @@ impl<'a> Executor<'a> {
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
         self.seed = mix(seed ^ mix(number));
-        self.end_if_scripts_are_spent(job);
+        self.end_if_scripts_are_spent();
         let end = match &job.mode {
             // The leader logs no more of these than fit.
             Mode::Aborted(reply) if self.budget.is_none() || self.has_room_for(reply.len()) => {
@@ -370,10 +370,8 @@ impl<'a> Executor<'a> {
     }
 
     /// Leaves the rest of the request for later once its scripts have used their time or room.
-    /// The pop of a woken client still runs, and so does not wait for a further commit.
-    fn end_if_scripts_are_spent(&mut self, job: &Job<&[u8]>) {
-        let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
-        self.is_full |= is_spent && !matches!(job.mode, Mode::Woken);
+    fn end_if_scripts_are_spent(&mut self) {
+        self.is_full |= self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
     }
 
     fn has_room_for(&self, reply_len: usize) -> bool {
@@ -409,7 +407,7 @@ impl<'a> Executor<'a> {
             _ => Caller::Client,
         };
         for place in 0..job.steps.len() {
-            self.end_if_scripts_are_spent(job);
+            self.end_if_scripts_are_spent();
             if self.is_full {
                 job.steps.truncate(place);
                 break;
