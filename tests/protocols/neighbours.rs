@@ -5,16 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use raftkv::client::{Clerk, Options};
-use raftkv::kv::{Kv, Limits, Op, Reply};
+use raftkv::kv::{Command, Kv, Limits, Op, Reply, Step, Transaction};
 use raftkv::raft::{Payload, Raft};
 use raftkv::testkit::store::with_redis_hook;
 use raftkv::users::Change;
+use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::handshake::Login;
 use serde_json::json;
 
-use crate::common::native::clerk_at;
+use crate::common::native::{Raw, clerk_at};
 use crate::common::resp::{Client, strings};
-use crate::common::{Nodes, PATIENCE, add_users, gateway, grpc, wait_until};
+use crate::common::{Nodes, PATIENCE, add_users, gateway, grpc, wait_for, wait_until};
 
 /// Keeps a Redis request that contains the word `paused` running until the test resumes it.
 struct Pause {
@@ -148,6 +149,59 @@ fn a_node_that_is_elected_during_a_transaction_renews_leases() {
             nodes.nodes[former].resign(PATIENCE) && nodes.leader() != former
         });
         renew();
+    });
+    assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
+}
+
+#[test]
+fn a_renewal_whose_early_reply_was_lost_is_answered_again_by_any_leader() {
+    static PAUSE: Pause = Pause::new();
+    let store = || with_redis_hook(Kv::new(Limits::default()), |request| PAUSE.hook(request));
+    let nodes = Nodes::steady_of_store(3, store);
+    let submit = |command: &Command| {
+        wait_for(|| {
+            let mut raw = Raw::open(nodes.address(nodes.leader()));
+            raw.send(Ask::Submit(command.to_bytes()));
+            match raw.receive::<Response>().answer {
+                Answer::Reply(reply) => Ok(Reply::decode(&reply).unwrap()),
+                other => Err(format!("no reply: {other:?}")),
+            }
+        })
+    };
+    let clerk = clerk_at(vec![nodes.address(0).to_string()], PATIENCE);
+    let lease = clerk.grant(Duration::from_secs(600)).unwrap();
+    let Reply::Opened(session) = submit(&Command::OpenSession) else {
+        panic!("no session");
+    };
+    let renewal = Command::Execute {
+        session,
+        seq: 1,
+        lowest_unanswered: 1,
+        op: Op::Transact(Transaction {
+            then: vec![Step::Renew { lease }],
+            ..Transaction::default()
+        }),
+    };
+    let mut slow = nodes.client(0);
+    slow.write(b"MULTI\r\nINCR paused\r\nZINTERCARD 2 a b\r\n");
+    (0..3).for_each(|_| drop(slow.answer()));
+    slow.send("EXEC");
+    PAUSE.during_all(3, || {
+        let first = submit(&renewal);
+        assert!(matches!(first, Reply::Transacted(_)), "{first:?}");
+        // A retry finds an entry only after the leader has had the entry for a few ticks.
+        let retry_later = || {
+            let leader = &nodes.nodes[nodes.leader()];
+            let until = leader.ticks() + 20;
+            wait_until("no ticks", || leader.ticks() > until);
+            assert_eq!(submit(&renewal), first);
+        };
+        retry_later();
+        let former = nodes.leader();
+        wait_until("no other node leads", || {
+            nodes.nodes[former].resign(PATIENCE) && nodes.leader() != former
+        });
+        retry_later();
     });
     assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
 }

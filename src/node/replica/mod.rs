@@ -482,8 +482,10 @@ impl<W> Replica<W> {
         self.propose_timed();
     }
 
-    /// Takes the waiter of a committed entry that is not applied yet.
+    /// Takes the waiter of a committed, unapplied entry for its early reply. Later retries of the
+    /// request get their own entries.
     pub(crate) fn take_waiter(&mut self, id: EntryId) -> Option<W> {
+        self.retries.note_early_reply(id.index);
         self.writes.take_if_of(id)
     }
 

@@ -3,7 +3,7 @@
 //! Appending the retry would add load exactly when the cluster is slow. Entries are indexed only
 //! once they are a tick old, so a cluster that keeps up pays nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -20,6 +20,9 @@ pub(crate) struct Retries {
     indexed: Index,
     /// The last index at the previous tick.
     last_at_tick: Index,
+    /// The unapplied entries that have had their early reply. An entry has only one, so a retry
+    /// that joined the entry would wait for the slow command, and its lease could expire.
+    answered_early: BTreeSet<Index>,
 }
 
 impl Default for Retries {
@@ -40,14 +43,24 @@ impl Retries {
             in_order: VecDeque::new(),
             indexed: 0,
             last_at_tick: 0,
+            answered_early: BTreeSet::new(),
         }
+    }
+
+    pub fn note_early_reply(&mut self, index: Index) {
+        self.answered_early.insert(index);
     }
 
     /// Entries up to `applying` have been handed to the state machine.
     pub fn tick(&mut self, raft: &Raft, applying: Index) {
+        self.answered_early = self.answered_early.split_off(&(applying + 1));
         // During a replay, millions of unapplied entries may be on disk only.
         if raft.role() != RoleName::Leader || raft.replay_position().is_some() {
-            *self = Self::with(self.request_id);
+            *self = Self {
+                // A follower computes early replies too, and may get the retries as the next leader.
+                answered_early: std::mem::take(&mut self.answered_early),
+                ..Self::with(self.request_id)
+            };
             return;
         }
         while let Some((index, id)) = self.in_order.pop_front_if(|(index, _)| *index <= applying) {
@@ -73,6 +86,9 @@ impl Retries {
             return None;
         }
         let index = *self.by_id.get(&(self.request_id)(command)?)?;
+        if self.answered_early.contains(&index) {
+            return None;
+        }
         let (entry, logged) = command_at(raft, index)?;
         // Ids can be guessed. Equal bytes also mean the same principal.
         (index > applying && logged == command).then_some(entry)
