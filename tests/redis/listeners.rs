@@ -229,9 +229,13 @@ fn kvcli_keeps_its_place_while_its_program_runs() {
     let await_poll = || wait_until("kvcli does not poll", is_polling);
     await_poll();
     clerk.put("flag", "new").unwrap();
+    let mut cache = clerk.watch(Watch::key("cache", 0));
     for _ in 0..10 {
         await_poll();
         clerk.put("cache", vec![0; 2000]).unwrap();
+        // The gauge also counts a poll that the `watch` thread has not read yet. Wait for that
+        // thread, or the puts could compact the change before the thread delivers it.
+        cache.next_within(PATIENCE).unwrap();
     }
     child.stdin.take().unwrap().write_all(b"\n\n").unwrap();
     assert_eq!(lines.next().unwrap().unwrap(), "new");
