@@ -10,7 +10,8 @@ pub(super) const MAX_READS: usize = 16_384;
 
 /// The memory of a watch or keep-alive stream, without its messages.
 const STREAM_BYTES: usize = 3 << 10;
-/// How many such streams a connection may have, and how many of them whatever the node's memory.
+/// A connection may open this many such streams. The first [`GUARANTEED_STREAMS`] need no room in
+/// the node's memory pool.
 const MAX_STREAMS: usize = 16_384;
 const GUARANTEED_STREAMS: usize = 4096;
 

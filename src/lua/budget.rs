@@ -31,7 +31,7 @@ thread_local! {
 struct Waiting {
     since: Instant,
     cpu_time: Duration,
-    /// How much more of such time the scripts may make up for.
+    /// How much further waiting may extend the deadline. This enforces [`MAX_WALL_TIME`].
     allowed: Duration,
 }
 

@@ -30,7 +30,8 @@ pub(crate) fn write(disk: Arc<dyn Disk>, name: &str, address: &str) -> Result<()
         .map(drop)
 }
 
-/// Also true if that cannot be read.
+/// Whether the file `moving` exists. A read error counts as true, so that a disk fault cannot let a
+/// copy dial its original cluster.
 pub(crate) fn is_moving(disk: Arc<dyn Disk>) -> bool {
     !matches!(Folder::new(disk).read_if_present(MOVING), Ok(None))
 }

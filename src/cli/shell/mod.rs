@@ -39,7 +39,8 @@ const COMPLETED_KEYS: u32 = 50;
 /// The timeout for fetching keys to complete; short, because the user is waiting.
 const COMPLETION_DEADLINE: Duration = Duration::from_millis(500);
 
-/// A paste that exceeds the terminal's buffer arrives in parts, with shorter pauses than this.
+/// After a mistake, the shell discards input until the terminal has been silent for this long. A
+/// large paste arrives in parts, and the later parts would otherwise run as commands.
 const PASTE_PAUSE: Duration = Duration::from_millis(100);
 
 type LineEditor<'a> = Editor<ShellHelper<'a>, FileHistory>;
@@ -185,7 +186,7 @@ fn execute(
             Some(result) => result,
         };
         if script.is_aborted() {
-            // Before the error, so that what is typed in response to it stays.
+            // Discard before printing the error, or the user's next command could be lost too.
             discard_waiting_input();
             report(&result, "error: ", &mut errors);
             write_line(

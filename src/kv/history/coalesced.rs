@@ -18,7 +18,8 @@ use crate::kv::policy::cluster_version::CORRECTIONS;
 /// The bytes charged for a [`Change`], besides its key and its copied value. Its record in the
 /// history is no larger, and replaces it.
 const CHANGE_OVERHEAD: usize = 80;
-/// The bytes charged for an entry of the index, which shares the key.
+/// Each entry of `Coalesced::index` costs the command this much of its memory budget, so that many
+/// small keys cannot exhaust the memory. The key's bytes are charged with its [`Change`].
 const INDEX_OVERHEAD: usize = 96;
 /// Below cluster version 9, each key is charged this and twice its length instead.
 const V8_OVERHEAD: usize = 256;
@@ -132,7 +133,9 @@ impl Coalesced {
         }
     }
 
-    /// Moves the last state of each key that was deleted and created again to its first change.
+    /// Merges the two changes of a key that the command deleted and created again. Watchers would
+    /// otherwise get two events for the key. The first change takes the final state, and `drain`
+    /// skips the second.
     fn merged(mut self) -> Vector<Change> {
         for first in 0..self.changes.len() {
             let Change { key, now, .. } = &self.changes[first];

@@ -46,19 +46,17 @@ impl Clock {
         })
     }
 
-    /// The times that the count may reach. One entry can hold far more than a thousand scripts. Each
-    /// takes over a microsecond, so cluster time has caught up when they have run.
+    /// The values that `TIME` may return during an entry. From cluster version 9 the range spans a
+    /// second, because a millisecond has distinct values for only a thousand scripts. A script
+    /// takes over a microsecond, so cluster time catches up while the scripts run.
     fn range(&self, at: At, version: u32) -> Option<Range<u64>> {
         let start = self.unix_ms(at)? * 1000;
-        Some(
-            start
-                ..start
-                    + if version < CORRECTIONS {
-                        1000
-                    } else {
-                        1_000_000
-                    },
-        )
+        let span_us = if version < CORRECTIONS {
+            1000
+        } else {
+            1_000_000
+        };
+        Some(start..start + span_us)
     }
 
     /// Call for each logged request, and from cluster version 9 after each script that writes.

@@ -1,8 +1,9 @@
 //! Keeps a copy of a data directory out of a cluster in which its original still runs.
 //!
-//! The [allowlist](super::allowlist) does not protect a member that the settings of a copy name. So
-//! a node that knows an unmoved member neither looks for its peers nor requests its move until the
-//! members have left the addresses that its settings replace.
+//! If a copy's settings name a member of the original cluster, the [allowlist](super::allowlist)
+//! lets the copy dial that member. The copy could then ask the leader for its original's place. So
+//! the node first probes the old address of each member that the settings have moved, and waits
+//! while such a member still answers there.
 
 use std::thread;
 

@@ -40,7 +40,9 @@ impl Relocation {
         }
     }
 
-    /// Looks for the peers, and gets this node's address recorded. Blocks while it asks them.
+    /// Probes the peers' possible addresses, and asks the leader to log this node's new address.
+    /// Until then, the configuration points to the old address. The requests block, so the event
+    /// loop must not call this.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
         let has_moved = self.setting.has_moved();
         if has_moved {

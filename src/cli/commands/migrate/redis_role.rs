@@ -28,7 +28,7 @@ const MAX_CHAIN: usize = 8;
 #[derive(Default)]
 pub struct Peers {
     addresses: BTreeSet<String>,
-    /// Those that have timed out. The switch does not wait for them again.
+    /// The peers that have timed out. Asking them again would prolong the application's downtime.
     unreachable: BTreeSet<String>,
 }
 

@@ -55,7 +55,8 @@ impl Cluster {
         Self::at_version(size, cluster_version::ISOLATION)
     }
 
-    /// A cluster with the consumer group that a write of [`HANDOVERS`] may need.
+    /// Starts a cluster, and creates the consumer group if `write` is a stream command. Without the
+    /// group, `XREADGROUP` would fail instead of blocking.
     fn for_write(size: usize, write: &str) -> Self {
         let mut cluster = Self::new(size);
         if write.starts_with('X') {
