@@ -10,8 +10,6 @@ use bytes::Bytes;
 
 use super::commands::backup::contents::Contents;
 use super::commands::member::list::Listing;
-use super::commands::migrate::export::{self, Export};
-use super::commands::migrate::import;
 use super::commands::status::Report;
 use super::commands::{
     backup, database, doctor, help, history, lease, lock, member, nodes, quota, show, snapshot,
@@ -19,6 +17,8 @@ use super::commands::{
 };
 use super::error::{Failure, Outcome, exit, write_line};
 use super::interrupt::Interrupt;
+use super::migrate::export::{self, Export};
+use super::migrate::import;
 use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
 use super::parse::invocation::{Action, Invocation, Target};

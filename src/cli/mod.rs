@@ -12,6 +12,7 @@
 //! addresses, and `subprocess` runs the programs of `lock` and `watch`. `manual` feeds the man
 //! pages. `loader` writes keys in bulk, and `resp` is a Redis client over a `socket`.
 //! `bench` is the load generator, with its own options. `globs` explains a pattern given as a key.
+//! `migrate` has the commands `import` and `export`.
 
 pub mod args;
 pub mod batch;
@@ -28,6 +29,7 @@ pub mod interrupt;
 mod loader;
 pub mod login;
 pub mod manual;
+mod migrate;
 pub mod output;
 mod parse;
 mod resp;

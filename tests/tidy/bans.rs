@@ -63,7 +63,7 @@ const BANS: &[Ban] = &[
         place: Where::ShippedBut(&[
             "src/storage/disk",
             "src/redis/time",
-            "src/cli/commands/migrate/rdb",
+            "src/cli/migrate/files/rdb",
             "src/http/date",
             "src/etcd/auth",
         ]),

@@ -1,9 +1,10 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, database, doctor, history, keys, lease, lock, member, migrate, nodes, quota, show, tls,
-    top, ttl, txn, user, verify, watch,
+    backup, database, doctor, history, keys, lease, lock, member, nodes, quota, show, tls, top,
+    ttl, txn, user, verify, watch,
 };
+use crate::cli::migrate;
 use crate::cli::parse::invocation::Action;
 use crate::cli::parse::request::{Command, Format};
 use crate::cli::parse::spec::{Arguments, Operand, Spec, nearest};

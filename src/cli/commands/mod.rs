@@ -13,7 +13,6 @@ mod keys;
 pub mod lease;
 pub mod lock;
 pub mod member;
-pub(super) mod migrate;
 pub(super) mod nodes;
 pub(crate) mod quota;
 pub(crate) mod show;

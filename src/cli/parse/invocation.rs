@@ -2,8 +2,8 @@
 
 use super::request::{BackupCommand, Command, Format, Request};
 use crate::cli::commands::backup::args::RestoreArgs;
-use crate::cli::commands::migrate::{export, import};
 use crate::cli::commands::{history, quota, show, tls};
+use crate::cli::migrate::{export, import};
 use crate::kv::LeaseId;
 
 /// Any command of kvcli. [`Command`] is a released exhaustive enum and cannot grow, so later

@@ -100,7 +100,7 @@ impl Forms for BackupFile {
 
 /// Downloads a snapshot to a new file or a pipe, from `node` or preferably from a follower. It
 /// includes every write acknowledged before this call. A failure leaves no file.
-pub(super) fn download(
+pub(in crate::cli) fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use super::args::RestoreArgs;
 use super::contents::Contents;
-use crate::cli::commands::migrate::libraries;
 use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
 use crate::cli::loader::{FIELD_TTL_VERSION, Key, Loader, is_about_keys, unsupported_row};
+use crate::cli::migrate::libraries;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;

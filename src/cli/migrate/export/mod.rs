@@ -1,0 +1,390 @@
+//! `kvcli export`: writes the keys of one revision as JSON Lines or as an RDB file.
+//!
+//! The store keeps no old revisions, so all but one page of strings is read from a node's snapshot.
+
+mod rdb;
+
+use std::fs::{self, DirBuilder, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+
+use super::files::lines;
+use super::files::rdb::unix_ms;
+use super::{libraries, path, pattern};
+use crate::cli::commands::backup::contents::Contents;
+use crate::cli::commands::backup::download;
+use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
+use crate::cli::output::format::progress_bar;
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::client::{Clerk, Error, transaction};
+use crate::kv::redis::rdb::Dialect;
+use crate::kv::redis::request::DATABASES;
+use crate::kv::{
+    Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan, without_newer_extension,
+};
+use crate::resp;
+use crate::storage::{SnapshotReader, check_absent, open_backup};
+
+pub const SPEC: Spec = Spec {
+    name: "export",
+    usage: "export [FILE] [--prefix P] [--format rdb]",
+    summary: "write keys as JSON Lines or RDB",
+    details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
+              a new FILE or to standard output. kvcli import reads them. Without --prefix, the \
+              function libraries follow. Collections, databases other than 0, and more than \
+              10,000 keys or 8 MiB are read from a snapshot, which needs an administrator, and \
+              room for it in TMPDIR. With --format rdb, the file is one that Redis or Valkey \
+              loads, in the oldest version that holds the data, or in that of the server named \
+              with --for. What it cannot hold is named on standard error, and the exit code is \
+              then 1.",
+    examples: &[
+        "export keys.jsonl",
+        "export --prefix config/",
+        "export dump.rdb --format rdb --for valkey-9.1",
+    ],
+    options: &[
+        Opt::taking("--prefix", "P", "only keys with this prefix"),
+        Opt::taking(
+            "--format",
+            "jsonl|rdb",
+            "the file's format; jsonl by default",
+        ),
+        Opt::taking("--for", "SERVER", "RDB for this server, such as redis-7.2"),
+        Opt::taking(
+            "--leased-ttl",
+            "TIME",
+            "write leased keys to RDB, with this TTL",
+        ),
+        Opt::flag("--no-libraries", "leave out the function libraries"),
+    ],
+    operands: &[Operand::Value],
+    ..Spec::BASE
+};
+
+const FROM_SNAPSHOT: &str = "collections, databases other than 0, and more than 10,000 keys or \
+                             8 MiB are exported from a snapshot";
+
+pub struct Args {
+    /// `None`: standard output.
+    pub file: Option<PathBuf>,
+    pub prefix: Bytes,
+    has_libraries: bool,
+    /// `None`: JSON Lines.
+    rdb: Option<rdb::Options>,
+}
+
+impl Args {
+    pub(crate) fn is_binary(&self) -> bool {
+        self.rdb.is_some()
+    }
+
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let options = rdb::Options::parse(arguments)?;
+        let rdb = match arguments.take("--format").as_deref() {
+            Some(b"rdb") => Some(options),
+            None | Some(b"jsonl") if options == rdb::Options::default() => None,
+            None | Some(b"jsonl") => return Err("--for and --leased-ttl need --format rdb".into()),
+            Some(_) => return Err("--format must be jsonl or rdb".into()),
+        };
+        let prefix = arguments.take("--prefix").unwrap_or_default();
+        Ok(Self {
+            file: arguments.operand().and_then(|word| path(&word)),
+            has_libraries: !arguments.flag("--no-libraries") && prefix.is_empty(),
+            prefix,
+            rdb,
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Exported {
+    pub keys: u64,
+    pub(super) revision: Revision,
+    /// `None` for JSON Lines, which hold everything.
+    pub(super) dialect: Option<Dialect>,
+    pub(super) skipped: u64,
+}
+
+impl Forms for Exported {
+    fn code(&self) -> u8 {
+        if self.skipped == 0 {
+            exit::DONE
+        } else {
+            exit::NO
+        }
+    }
+
+    fn raw(&self) -> Vec<String> {
+        let mut line = format!("exported={} revision={}", self.keys, self.revision);
+        if let Some(dialect) = self.dialect {
+            line += &format!(
+                " skipped={} rdb_version={}",
+                self.skipped,
+                dialect.version()
+            );
+        }
+        vec![line]
+    }
+
+    fn json(&self) -> Value {
+        let mut fields = json!({"keys": self.keys, "revision": self.revision});
+        if let Some(dialect) = self.dialect {
+            fields["skipped"] = json!(self.skipped);
+            fields["rdb_version"] = json!(dialect.version());
+        }
+        fields
+    }
+
+    fn table(&self) -> String {
+        let mut line = format!("{} keys exported at revision {}", self.keys, self.revision);
+        if let Some(dialect) = self.dialect {
+            line += &format!(
+                ", {} skipped. The file is for {}",
+                self.skipped,
+                dialect.readers()
+            );
+        }
+        line
+    }
+}
+
+enum Source<'a> {
+    Backup(&'a Contents),
+    Page(Vec<Record>, Revision),
+    /// For each pass, the name of the snapshot's state machine and a reader of its state.
+    Snapshot(Vec<(String, SnapshotReader)>),
+}
+
+/// The keys to export, which can be read twice.
+pub(super) struct Keys<'a> {
+    source: Source<'a>,
+    prefix: &'a [u8],
+    interrupt: &'a Interrupt,
+    /// The Unix time from which TTLs count, unless a live snapshot has its own.
+    began_ms: i64,
+}
+
+impl Keys<'_> {
+    /// Calls `each` with every key, and with the Unix time from which its TTLs count.
+    pub fn visit(
+        &mut self,
+        mut each: impl FnMut(&Record, i64) -> io::Result<()>,
+    ) -> Result<Revision, Failure> {
+        let mut pass_on = |record: &Record, now_ms: i64| {
+            if self.interrupt.is_set() {
+                return Err(Failure::Interrupted);
+            }
+            // A key without time left is about to be removed.
+            if record.key.starts_with(self.prefix) && record.expiry != Expiry::In(0) {
+                each(record, now_ms)?;
+            }
+            Ok(())
+        };
+        let began_ms = self.began_ms;
+        let (machine, state) = match &mut self.source {
+            Source::Backup(backup) => {
+                backup.try_for_each(|record| pass_on(&record, began_ms))?;
+                return Ok(backup.revision());
+            }
+            Source::Page(records, revision) => {
+                records.iter().try_for_each(|it| pass_on(it, began_ms))?;
+                return Ok(*revision);
+            }
+            Source::Snapshot(passes) => passes.pop().expect("there are at most two passes"),
+        };
+        let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
+        let store = Kv::of_identity(&machine);
+        let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
+        let mut state = without_newer_extension(state).map_err(invalid)?;
+        let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
+        let revision = records.revision();
+        let now_ms = records.unix_ms().unwrap_or(began_ms);
+        for record in records {
+            pass_on(&record.map_err(invalid)?, now_ms)?;
+        }
+        Ok(revision)
+    }
+}
+
+fn random_name() -> String {
+    format!("kvcli-export-{:x}", RandomState::new().hash_one(0))
+}
+
+pub struct Export<'a> {
+    pub clerk: &'a Clerk,
+    /// The backup that `clerk` reads, if it does.
+    pub backup: Option<&'a Contents>,
+    pub args: &'a Args,
+    pub interrupt: &'a Interrupt,
+}
+
+impl Export<'_> {
+    /// Writes a temporary file and renames it, so that a failed export never looks complete.
+    pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
+        check_absent(path)?;
+        if self.args.rdb.is_none() && path.extension().is_some_and(|it| it == "rdb") {
+            let warning = "warning: writing JSON Lines. For an RDB file, add --format rdb";
+            write_line(&mut io::stderr(), warning);
+        }
+        let unfinished = path.with_added_extension(random_name());
+        let write = || {
+            let mut options = File::options();
+            let file = options.write(true).create_new(true).mode(0o600);
+            let mut out = BufWriter::new(file.open(&unfinished)?);
+            let exported = self.to(&mut out)?;
+            out.get_ref().sync_all()?;
+            fs::rename(&unfinished, path)?;
+            Ok(exported)
+        };
+        write().map_err(|failure| {
+            let _ = fs::remove_file(&unfinished);
+            match failure {
+                Failure::Output(error) => {
+                    Failure::Input(format!("cannot write {}: {error}", path.display()))
+                }
+                other => other,
+            }
+        })
+    }
+
+    pub fn to(&self, out: &mut dyn Write) -> Result<Exported, Failure> {
+        let bar = progress_bar("exporting {spinner} {pos} keys, {elapsed}");
+        let exported = self.write(out, &bar);
+        bar.finish_and_clear();
+        let exported = exported?;
+        out.flush()?;
+        Ok(exported)
+    }
+
+    fn write(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Exported, Failure> {
+        let mut keys = Keys {
+            source: self.source()?,
+            prefix: &self.args.prefix,
+            interrupt: self.interrupt,
+            began_ms: unix_ms(),
+        };
+        let read = self.args.has_libraries.then(|| libraries::read(self.clerk));
+        let functions = read.transpose()?.unwrap_or_default();
+        if let Some(options) = self.args.rdb {
+            return rdb::write(&mut keys, &functions, options, out, bar);
+        }
+        let revision = keys.visit(|record, _| {
+            bar.inc(1);
+            lines::write(out, record)
+        })?;
+        libraries::export(&functions, out)?;
+        Ok(Exported {
+            keys: bar.position(),
+            revision,
+            ..Exported::default()
+        })
+    }
+
+    fn source(&self) -> Result<Source<'_>, Failure> {
+        if let Some(backup) = self.backup {
+            return Ok(Source::Backup(backup));
+        }
+        match self.one_page()? {
+            Some((records, revision)) => Ok(Source::Page(records, revision)),
+            None => self.snapshot(),
+        }
+    }
+
+    /// The keys, if they are one page of strings in database 0.
+    fn one_page(&self) -> Result<Option<(Vec<Record>, Revision)>, Error> {
+        // Asked before and after the scan, because a key may move between databases.
+        if self.is_in_other_databases()? == Some(true) {
+            return Ok(None);
+        }
+        let scan = Scan::prefix(self.args.prefix.clone());
+        let read = self.clerk.txn().scan(scan).commit()?;
+        let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
+            return Err(Error::BadAnswer(
+                "a range was answered without records".into(),
+            ));
+        };
+        let elsewhere = self.is_in_other_databases()?;
+        if next.is_some() || elsewhere == Some(true) {
+            return Ok(None);
+        }
+        if elsewhere.is_some() {
+            // A scan returns a collection or a long string as an empty string.
+            let empty = records.iter().filter(|(_, record)| record.value.is_empty());
+            let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
+            let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
+            if !previews.all(|it| {
+                it.is_some_and(|it| {
+                    it.is_string() && it.length == 0 && it.modified <= read.revision
+                })
+            }) {
+                return Ok(None);
+            }
+        }
+        let records = records.into_iter().map(|(key, record)| Record {
+            database: 0,
+            key,
+            content: Content::String(record.value),
+            expiry: record.expiry,
+        });
+        Ok(Some((records.collect(), read.revision)))
+    }
+
+    /// Whether another database may have a key with the prefix. `None` below cluster version 5.
+    fn is_in_other_databases(&self) -> Result<Option<bool>, Error> {
+        let pattern = Bytes::from(pattern(&self.args.prefix));
+        let mut scan = Vec::from(["scan", "0", "count", "1", "match"].map(Bytes::from));
+        scan.push(pattern);
+        let jobs = (1..DATABASES).map(|database| transaction(database, [scan.clone()]));
+        let results = match self.clerk.redis(jobs.collect()) {
+            Err(Error::No { .. }) => return Ok(None),
+            results => results?,
+        };
+        let end = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
+        let nothing = [resp::Value::Array(end)];
+        for replies in results {
+            match replies {
+                Ok(replies) if replies == nothing => {}
+                Err(error @ Error::Denied { .. }) => return Err(error),
+                _ => return Ok(Some(true)),
+            }
+        }
+        Ok(Some(false))
+    }
+
+    fn snapshot(&self) -> Result<Source<'_>, Failure> {
+        let folder = std::env::temp_dir().join(random_name());
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(|error| {
+                let folder = folder.display();
+                Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
+            })?;
+        let file = folder.join("snapshot");
+        let downloaded = download(self.clerk, &file, None, self.interrupt);
+        let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
+        // The open file stays readable, and cannot be left behind.
+        let _ = fs::remove_dir_all(&folder);
+        opened
+            .map(Source::Snapshot)
+            .map_err(|failure| match failure {
+                Failure::Unfinished { sentence, code } => Failure::Unfinished {
+                    sentence: format!("{FROM_SNAPSHOT}: {sentence}"),
+                    code,
+                },
+                Failure::Client(error) => Failure::Partly {
+                    done: FROM_SNAPSHOT.into(),
+                    error,
+                },
+                other => other,
+            })
+    }
+}

@@ -1,0 +1,337 @@
+//! The JSON Lines format: `{"key":"k","value":{"base64":"AP8="},"ttl_ms":5000}` on each line.
+//!
+//! The line of a collection also has a `type`, and its value is an array of [rows](RowType). If it
+//! takes several lines, each but the first has a `part` number and each but the last has `more`, so
+//! that a lost line is noticed.
+
+use std::io::{self, BufRead, Read, Write};
+
+use base64::Engine;
+use base64::display::Base64Display;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cli::error::Failure;
+use crate::cli::loader::Key;
+use crate::cli::migrate::libraries;
+use crate::cli::migrate::sink::Sink;
+use crate::cli::output::format::text;
+use crate::kv::MAX_STRING;
+use crate::kv::collection::rows::RowType;
+use crate::kv::collection::{Collection, Kind};
+use crate::kv::redis::request::DATABASES;
+use crate::kv::{Content, Expiry, LeaseId, Record};
+use crate::wire::frame::MAX_PAYLOAD;
+
+/// The longest string in base64, and room for the other fields.
+const MAX_LINE: usize = MAX_STRING / 3 * 4 + MAX_PAYLOAD;
+
+/// A line gets no further row once its rows have this many bytes.
+const FULL_LINE: usize = 64 << 10;
+
+/// If this many lines at the start are bad, the file has another format.
+const MAX_BAD_START: u64 = 10;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
+struct Line {
+    key: Value,
+    db: Option<u64>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    part: Option<u64>,
+    value: Value,
+    more: Option<bool>,
+    ttl_ms: Option<u64>,
+    lease: Option<LeaseId>,
+}
+
+/// A valid line.
+struct Parsed {
+    key: Key,
+    expiry: Expiry,
+    body: Body,
+}
+
+enum Body {
+    String(Bytes),
+    Rows(Part),
+}
+
+struct Part {
+    row_type: RowType,
+    rows: Vec<Vec<Bytes>>,
+    /// Counts from 1.
+    number: u64,
+    has_more: bool,
+}
+
+pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
+    let mut head = format!("{{\"key\":{}", text(&record.key));
+    if record.database != 0 {
+        head += &format!(",\"db\":{}", record.database);
+    }
+    let expiry = match record.expiry {
+        Expiry::Never => String::new(),
+        Expiry::In(ms) => format!(",\"ttl_ms\":{ms}"),
+        Expiry::Lease(id) => format!(",\"lease\":{id}"),
+    };
+    match &record.content {
+        // As text, each zero of a bitmap would take six bytes.
+        Content::String(value) if value.len() > MAX_PAYLOAD / 2 => {
+            let encoded = Base64Display::new(value, &BASE64_STANDARD);
+            writeln!(
+                out,
+                "{head},\"value\":{{\"base64\":\"{encoded}\"}}{expiry}}}"
+            )
+        }
+        Content::String(value) => {
+            out.write_all(format!("{head},\"value\":{}{expiry}}}\n", text(value)).as_bytes())
+        }
+        Content::Collection(collection) => write_collection(out, &head, collection, &expiry),
+    }
+}
+
+fn write_collection(
+    out: &mut dyn Write,
+    head: &str,
+    collection: &Collection,
+    expiry: &str,
+) -> io::Result<()> {
+    let (mut rows, mut number) = (collection.rows().peekable(), 1);
+    while let Some(&(row_type, _)) = rows.peek() {
+        let mut value = String::new();
+        while let Some((_, row)) = rows.next_if(|it| it.0 == row_type && value.len() < FULL_LINE) {
+            let row = match &row[..] {
+                [word] => text(word),
+                words => words.iter().map(|word| text(word)).collect(),
+            };
+            value += if value.is_empty() { "" } else { "," };
+            value += &row.to_string();
+        }
+        let (part, expiry) = match number {
+            1 => (String::new(), expiry),
+            _ => (format!(",\"part\":{number}"), ""),
+        };
+        let (name, more) = (
+            row_type.name(),
+            rows.peek().map_or("", |_| ",\"more\":true"),
+        );
+        let line =
+            format!("{head},\"type\":\"{name}\"{part},\"value\":[{value}]{more}{expiry}}}\n");
+        out.write_all(line.as_bytes())?;
+        number += 1;
+    }
+    Ok(())
+}
+
+pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), Failure> {
+    let unreadable = |error| Failure::Input(format!("cannot read {name}: {error}"));
+    let (mut line, mut bad_start) = (Vec::new(), Some(0));
+    let mut assembler = Assembler::default();
+    for number in 1_u64.. {
+        line.clear();
+        let read = (&mut *input)
+            .take(MAX_LINE as u64)
+            .read_until(b'\n', &mut line);
+        let parsed = match read.map_err(unreadable)? {
+            0 => break,
+            MAX_LINE if !line.ends_with(b"\n") => {
+                input.skip_until(b'\n').map_err(unreadable)?;
+                Err(format!("it is longer than {MAX_LINE} bytes"))
+            }
+            _ if line.trim_ascii().is_empty() => continue,
+            _ if let Some(code) = library(&line) => {
+                bad_start = None;
+                libraries::import(code, sink)?;
+                continue;
+            }
+            _ => parse(line.trim_ascii_end()),
+        };
+        match parsed {
+            Ok(parsed) => {
+                bad_start = None;
+                assembler.take(number, parsed, sink)?;
+            }
+            Err(why) => {
+                sink.report.skip(&format!("line {number}"), &why);
+                bad_start = bad_start.map(|count| count + 1);
+            }
+        }
+        if bad_start == Some(MAX_BAD_START) {
+            return Err(Failure::Input(format!(
+                "cannot import {name}: expected the output of kvcli export (one JSON object per \
+                 line) or of etcdctl get -w json"
+            )));
+        }
+    }
+    assembler.give_up("the end of the input", sink);
+    Ok(())
+}
+
+/// Joins the lines of a collection, and skips the whole key if one is missing.
+#[derive(Default)]
+struct Assembler {
+    /// The key, its type and the number of the part that must come next.
+    expected: Option<(Key, Kind, u64)>,
+    /// The last key that was reported as incomplete. Its other lines are dropped silently.
+    broken: Option<Key>,
+}
+
+impl Assembler {
+    fn take(&mut self, line: u64, parsed: Parsed, sink: &mut Sink) -> Result<(), Failure> {
+        let Parsed { key, expiry, body } = parsed;
+        let part = match body {
+            Body::Rows(part) => part,
+            Body::String(value) => {
+                self.give_up(format_args!("line {line}"), sink);
+                return sink.put(key, value, expiry);
+            }
+        };
+        let kind = part.row_type.kind();
+        if self.expected != Some((key.clone(), kind, part.number)) {
+            self.give_up(format_args!("line {line}"), sink);
+            if part.number > 1 {
+                if self.broken.as_ref() != Some(&key) {
+                    self.report(key, 1, format_args!("line {line}"), sink);
+                }
+                return Ok(());
+            }
+            self.broken = None;
+            sink.begin(key.clone(), expiry)?;
+        }
+        for row in part.rows {
+            sink.row(part.row_type, row)?;
+        }
+        self.expected = part.has_more.then(|| (key, kind, part.number + 1));
+        if part.has_more { Ok(()) } else { sink.finish() }
+    }
+
+    /// Discards the collection that still lacks a part, if there is one.
+    fn give_up(&mut self, place: impl std::fmt::Display, sink: &mut Sink) {
+        if let Some((key, _, part)) = self.expected.take() {
+            sink.abandon();
+            self.report(key, part, place, sink);
+        }
+    }
+
+    fn report(&mut self, key: Key, part: u64, place: impl std::fmt::Display, sink: &Sink) {
+        if key.name.starts_with(sink.prefix) {
+            let why = format!(
+                "part {part} is missing before {place}, so the key is unchanged. Keep its lines \
+                 complete and in order, or export it again"
+            );
+            sink.report.skip_key(&key, &why);
+        }
+        self.broken = Some(key);
+    }
+}
+
+/// The code in the line of a function library. Other lines fail at their first field.
+fn library(line: &[u8]) -> Option<Bytes> {
+    let line: libraries::Line = serde_json::from_slice(line).ok()?;
+    bytes("library", line.library).ok()
+}
+
+fn parse(line: &[u8]) -> Result<Parsed, String> {
+    let line: Line = serde_json::from_slice(line).map_err(|error| {
+        let why = error.to_string();
+        if why.starts_with("unknown field `library`") {
+            return r#"the line of a library must be {"library":"CODE"}"#.to_owned();
+        }
+        why.replace(" at line 1 column ", " at column ")
+    })?;
+    let expiry = match (line.ttl_ms, line.lease) {
+        (None, None) => Expiry::Never,
+        (Some(0), _) => return Err("ttl_ms is 0: leave it out for no expiry".into()),
+        (Some(ms), _) => Expiry::In(ms),
+        (None, Some(id)) => Expiry::Lease(id),
+    };
+    let database = u8::try_from(line.db.unwrap_or(0)).ok();
+    let database = database.filter(|it| *it < DATABASES);
+    let key = Key {
+        name: bytes("key", line.key)?,
+        database: database.ok_or("db must be a number from 0 to 15")?,
+    };
+    let (number, has_more) = (line.part.unwrap_or(1), line.more.unwrap_or(false));
+    let body = match line.kind.as_deref() {
+        _ if number == 0 => return Err("part counts from 1".into()),
+        _ if number > 1 && expiry != Expiry::Never => {
+            return Err("ttl_ms and lease belong in the first part".into());
+        }
+        None | Some("string") if number > 1 || has_more => {
+            return Err("part and more need the type of a collection".into());
+        }
+        None if line.value.is_array() => {
+            return Err(format!("value must be a string, or add a type: {TYPES}"));
+        }
+        None | Some("string") => Body::String(bytes("value", line.value)?),
+        Some(name) => {
+            let row_type = RowType::named(name.as_bytes());
+            let row_type = row_type.ok_or_else(|| format!("type {name:?} is not {TYPES}"))?;
+            Body::Rows(Part {
+                row_type,
+                rows: rows(row_type, line.value)?,
+                number,
+                has_more,
+            })
+        }
+    };
+    Ok(Parsed { key, expiry, body })
+}
+
+const TYPES: &str = "list, set, hash, zset or stream";
+
+fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
+    let name = row_type.name();
+    let rows = match value {
+        Value::Array(rows) if !rows.is_empty() => rows,
+        _ => return Err(format!("the value of a {name} must be a non-empty array")),
+    };
+    let row = |row| {
+        let words = match row {
+            Value::Array(words) => words,
+            word => vec![word],
+        };
+        let words = words.into_iter().map(|word| bytes("each item", word));
+        let words = words.collect::<Result<Vec<_>, _>>()?;
+        row_type.parse(&words.iter().map(|it| &it[..]).collect::<Vec<_>>())?;
+        Ok(words)
+    };
+    let rows = (1..).zip(rows).map(|(place, it): (u64, _)| {
+        row(it).map_err(|why: String| format!("element {place} of the {name}: {why}"))
+    });
+    rows.collect()
+}
+
+fn bytes(field: &str, value: Value) -> Result<Bytes, String> {
+    match value {
+        Value::String(text) => Ok(text.into()),
+        Value::Number(number) => Err(format!("{field} must be a string: write \"{number}\"")),
+        other => match other.get("base64").and_then(Value::as_str) {
+            Some(text) => decode(field, text),
+            None => Err(format!("{field} must be a string or {{\"base64\": ...}}")),
+        },
+    }
+}
+
+pub fn decode(field: &str, base64: &str) -> Result<Bytes, String> {
+    let bytes = BASE64_STANDARD.decode(base64).map(Bytes::from);
+    bytes.map_err(|_| format!("{field} is not valid base64"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_library_is_not_reported_as_an_unknown_field() {
+        for line in [r#"{"library":null}"#, r#"{"library":"x","db":1}"#] {
+            assert!(library(line.as_bytes()).is_none());
+            let why = parse(line.as_bytes()).err().unwrap();
+            assert!(why.starts_with("the line of a library"), "{why}");
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Reads an RDB file of Redis or Valkey.
+
+use std::io::{BufReader, Read};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+
+use super::formats::AOF_ADVICE;
+use crate::cli::error::Failure;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::Key;
+use crate::cli::migrate::libraries;
+use crate::cli::migrate::sink::Sink;
+use crate::kv::Expiry;
+use crate::kv::collection::rows::{Parsed, RowType};
+use crate::kv::redis::rdb::file::{File, Record};
+use crate::kv::redis::rdb::{Error, Payload, Visitor};
+use crate::kv::redis::request::DATABASES;
+
+/// What is read of a file.
+#[derive(Clone, Copy, Default)]
+pub struct Selection {
+    /// `None`: all databases.
+    pub database: Option<u64>,
+    /// How far the clock of the file's server is ahead of this host's.
+    pub clock_ahead_ms: i64,
+}
+
+pub fn unix_ms() -> i64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |it| it.as_millis() as i64)
+}
+
+fn open<R: Read>(name: &str, input: R) -> Result<File<BufReader<R>>, Failure> {
+    File::open(BufReader::with_capacity(256 << 10, input)).map_err(|it| invalid(name, 0, &it))
+}
+
+fn invalid(name: &str, position: u64, error: &Error) -> Failure {
+    Failure::Input(match error {
+        Error::Io(error) => format!("cannot read {name}: {error}"),
+        Error::Truncated => {
+            format!("cannot import {name}: it is truncated after {position} bytes. Copy it again")
+        }
+        Error::Unsupported(_) => format!(
+            "cannot import {name}: {error} (before byte {position}). Unless the file is corrupt, \
+             start a server on it, and run: kvcli import redis://HOST:PORT"
+        ),
+        _ => format!("cannot import {name}: it is corrupt before byte {position}: {error}"),
+    })
+}
+
+/// Verifies the whole file. Its checksum is at its end, so keys must not be written before this.
+/// Returns the database that is selected at the start of the replication stream after the file.
+pub fn verify(name: &str, input: impl Read, interrupt: &Interrupt) -> Result<i64, Failure> {
+    let mut file = open(name, input)?;
+    let mut selected = 0;
+    while !interrupt.is_set() {
+        let read = match file.next_record() {
+            Ok(None) => return Ok(selected),
+            Ok(Some(Record::Key { .. })) => file.skip_value(),
+            Ok(Some(Record::Property(name, value))) => {
+                if name == b"repl-stream-db" {
+                    selected = crate::resp::number::integer(&value).unwrap_or(0);
+                }
+                Ok(())
+            }
+            other => other.map(drop),
+        };
+        read.map_err(|error| invalid(name, file.position(), &error))?;
+    }
+    Err(Failure::Interrupted)
+}
+
+/// Passes the keys and libraries of a [verified](verify) file to the sink.
+pub fn read(
+    name: &str,
+    input: impl Read,
+    selection: Selection,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    let mut file = open(name, input)?;
+    if let Some(version) = file.unknown_version() {
+        sink.report.note_once(&format!(
+            "warning: RDB version {version} is newer than this kvcli, but all its types are known"
+        ));
+    }
+    loop {
+        sink.check_interrupt()?;
+        let record = file.next_record();
+        let (database, key, end_ms) = match record
+            .map_err(|it| invalid(name, file.position(), &it))?
+        {
+            None => return Ok(()),
+            Some(Record::Key {
+                database,
+                name,
+                end_ms,
+            }) => (database, Bytes::from(name), end_ms),
+            Some(Record::Library(code)) => {
+                libraries::import(code.into(), sink)?;
+                continue;
+            }
+            Some(Record::Property(property, value)) => {
+                if matches!(&property[..], b"aof-base" | b"aof-preamble") && value == b"1" {
+                    let why =
+                        format!("{name} is only the start of an append-only file. {AOF_ADVICE}");
+                    sink.report.skip("the later writes", &why);
+                }
+                continue;
+            }
+        };
+        let mut value = Value::new(sink, selection, (database, key), end_ms);
+        let decoded = file.value(&mut value);
+        value.finish()?;
+        decoded.map_err(|error| invalid(name, file.position(), &error))?;
+    }
+}
+
+/// Passes a payload of `DUMP` to the sink.
+pub fn read_dump(
+    key: &Key,
+    payload: &[u8],
+    left_ms: Option<u64>,
+    clock_ahead_ms: i64,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    let selection = Selection {
+        database: None,
+        clock_ahead_ms,
+    };
+    let mut value = Value::new(
+        sink,
+        selection,
+        (key.database.into(), key.name.clone()),
+        None,
+    );
+    value.expiry = left_ms.map_or(Expiry::Never, Expiry::In);
+    let decoded = Payload::visit(payload, &mut value);
+    value.finish()?;
+    decoded.map_err(|error| Failure::Input(format!("cannot import key {key}: {error}")))
+}
+
+/// Passes one key's value to the sink.
+struct Value<'a, 'b> {
+    sink: &'a mut Sink<'b>,
+    /// `None` if the key is not imported.
+    key: Option<Key>,
+    expiry: Expiry,
+    /// The Unix time from which TTLs count.
+    now_ms: i64,
+    has_begun: bool,
+    failure: Option<Failure>,
+}
+
+impl<'a, 'b> Value<'a, 'b> {
+    fn new(
+        sink: &'a mut Sink<'b>,
+        selection: Selection,
+        (database, name): (u64, Bytes),
+        end_ms: Option<i64>,
+    ) -> Self {
+        let now_ms = unix_ms() + selection.clock_ahead_ms;
+        let is_selected = selection.database.is_none_or(|it| it == database)
+            && end_ms.is_none_or(|end| end > now_ms)
+            && name.starts_with(sink.prefix);
+        let is_lost = database >= DATABASES.into() && sink.database.is_none();
+        if is_selected && is_lost {
+            let what = format!("key {} in database {database}", name.escape_ascii());
+            let why = "the cluster has databases 0 to 15: choose one with --db";
+            sink.report.skip(&what, why);
+        }
+        let database = u8::try_from(database).unwrap_or(u8::MAX);
+        Self {
+            sink,
+            key: (is_selected && !is_lost).then_some(Key { database, name }),
+            expiry: end_ms.map_or(Expiry::Never, |end| Expiry::In(end.abs_diff(now_ms))),
+            now_ms,
+            has_begun: false,
+            failure: None,
+        }
+    }
+
+    /// Keeps the sink's error for [`finish`](Self::finish).
+    fn keep(&mut self, result: Result<(), Failure>) -> Result<(), Error> {
+        self.failure = result.err();
+        self.failure
+            .as_ref()
+            .map_or(Ok(()), |_| Err(Error::Stopped))
+    }
+
+    fn finish(self) -> Result<(), Failure> {
+        match self.failure {
+            Some(failure) => Err(failure),
+            None if self.has_begun => self.sink.finish(),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Visitor for Value<'_, '_> {
+    fn string(&mut self, bytes: Vec<u8>) -> Result<(), Error> {
+        let put = (self.key.take()).map(|key| self.sink.put(key, bytes.into(), self.expiry));
+        self.keep(put.unwrap_or(Ok(())))
+    }
+
+    fn row(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), Error> {
+        let Some(key) = &self.key else {
+            return Ok(());
+        };
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let begun = self.sink.begin(key.clone(), self.expiry);
+            self.keep(begun)?;
+        }
+        let mut words = Vec::from_iter(row.iter().copied().map(Bytes::copy_from_slice));
+        match row_type.parse(row) {
+            Ok(Parsed::ExpiringField(.., end)) => match end.saturating_add_signed(-self.now_ms) {
+                0 => return Ok(()),
+                left_ms => words[2] = left_ms.to_string().into(),
+            },
+            Ok(_) => {}
+            Err(why) => self.refuse(why),
+        }
+        let added = self.sink.row(row_type, words);
+        self.keep(added)
+    }
+
+    fn omit(&mut self, what: &str) {
+        if let Some(key) = &self.key {
+            (self.sink.report).note(&format!("warning: key {key} is imported without {what}"));
+        }
+    }
+
+    fn refuse(&mut self, why: String) {
+        if let Some(key) = self.key.take() {
+            self.sink.abandon();
+            self.sink.report.skip_key(&key, &why);
+        }
+    }
+}

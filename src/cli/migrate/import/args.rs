@@ -1,0 +1,153 @@
+//! The arguments of `kvcli import`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::cli::migrate::etcd;
+use crate::cli::migrate::follow::Until;
+use crate::cli::migrate::{path, redis};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::database;
+use crate::input;
+use crate::tls::Settings;
+
+pub const SPEC: Spec = Spec {
+    name: "import",
+    usage: "import FILE | import - | import URL",
+    summary: "load keys from a file, Redis or etcd",
+    details: "FILE, or standard input, is an RDB file of Redis or Valkey, or the output of kvcli \
+              export or of etcdctl get -w json. A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] \
+              copies one database of a running Redis, with all types and TTLs; REDISCLI_AUTH may \
+              hold the password. A URL etcd://[USER:PASSWORD@]HOST[:PORT] copies one revision of a \
+              running etcd with its leases, and continues above its revision; ETCDCTL_PASSWORD may \
+              hold the password. With --follow, the import then applies the source's changes until \
+              Ctrl-C, and compares both sides. Keys keep their database number unless --db is \
+              given. Existing keys are overwritten, so an interrupted import is safe to repeat. \
+              Each key or line that is skipped is named on standard error, and the exit code is \
+              then 1, as it is if the copy differs from its source. If the keys do not fit the \
+              memory quota, nothing is written.",
+    examples: &[
+        "import keys.jsonl",
+        "import keys.jsonl --dry-run",
+        "import redis://db1 --follow",
+    ],
+    options: &[
+        Opt::taking("--prefix", "P", "only keys with this prefix"),
+        Opt::taking("--db", "N", "write all keys to this database"),
+        Opt::flag("--dry-run", "check keys and rights, but write nothing"),
+        Opt::flag("--follow", "keep up with a URL until Ctrl-C"),
+        Opt::taking(
+            "--until-idle",
+            "TIME",
+            "stop following after this long without a change",
+        ),
+        Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
+        Opt::flag(
+            "--empty-values",
+            "let etcd output without values empty keys",
+        ),
+        Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
+        Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
+        Opt::taking("--redis-key", "FILE", "its private key"),
+        Opt::taking("--etcd-ca", "FILE", "the CA certificate for etcds://"),
+        Opt::taking("--etcd-cert", "FILE", "a client certificate for etcds://"),
+        Opt::taking("--etcd-key", "FILE", "its private key"),
+    ],
+    operands: &[Operand::Value],
+    required: 1,
+    ..Spec::BASE
+};
+
+pub struct Args {
+    pub(super) source: Source,
+    pub prefix: Bytes,
+    pub(super) database: Option<u8>,
+    pub(super) is_dry_run: bool,
+    pub(super) leased_ttl: Option<Duration>,
+    pub(super) allows_empty_values: bool,
+    pub(super) follow: Option<Until>,
+}
+
+pub(super) enum Source {
+    /// `None`: standard input.
+    File(Option<PathBuf>),
+    Redis(redis::Url),
+    Etcd(etcd::client::Url),
+}
+
+impl Source {
+    fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let word = arguments.required("FILE")?;
+        let (redis_tls, etcd_tls) = (tls(arguments, "redis")?, tls(arguments, "etcd")?);
+        let url = str::from_utf8(&word).ok().filter(|it| it.contains("://"));
+        let is_etcd = url.is_some_and(|it| it.starts_with("etcd://") || it.starts_with("etcds://"));
+        if redis_tls.is_some() && (is_etcd || url.is_none()) {
+            return Err("--redis-ca is for rediss:// only".into());
+        }
+        Ok(match url {
+            Some(url) if is_etcd => Self::Etcd(etcd::client::Url::parse(url, etcd_tls)?),
+            _ if etcd_tls.is_some() => return Err("--etcd-ca is for etcds:// only".into()),
+            Some(url) => Self::Redis(redis::Url::parse(url, redis_tls)?),
+            None => Self::File(path(&word)),
+        })
+    }
+}
+
+/// The options `--SERVER-ca`, `--SERVER-cert` and `--SERVER-key`.
+fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, String> {
+    let files = ["ca", "cert", "key"].map(|file| arguments.take(&format!("--{server}-{file}")));
+    let (authority, own) = match files.map(|file| file.and_then(|it| path(&it))) {
+        [None, None, None] => return Ok(None),
+        [Some(ca), None, None] => (ca, None),
+        [Some(ca), Some(certificate), Some(key)] => (ca, Some((certificate, key))),
+        _ => {
+            return Err(format!(
+                "give --{server}-ca alone, or with --{server}-cert and --{server}-key"
+            ));
+        }
+    };
+    Ok(Some(Settings {
+        authority,
+        own,
+        ..Settings::default()
+    }))
+}
+
+impl Args {
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let source = Source::parse(arguments)?;
+        let mut time = |option: &str| {
+            let parse = |text: Bytes| {
+                let time = input::duration(&String::from_utf8_lossy(&text), Duration::from_secs(1));
+                let time = time.filter(|time| !time.is_zero());
+                time.ok_or(format!("{option} must be a time such as 30s or 1h"))
+            };
+            arguments.take(option).map(parse).transpose()
+        };
+        let (leased_ttl, idle) = (time("--leased-ttl")?, time("--until-idle")?);
+        let args = Self {
+            source,
+            prefix: arguments.take("--prefix").unwrap_or_default(),
+            database: arguments.take("--db").map(|it| database(&it)).transpose()?,
+            is_dry_run: arguments.flag("--dry-run"),
+            leased_ttl,
+            allows_empty_values: arguments.flag("--empty-values"),
+            follow: arguments.flag("--follow").then_some(Until { idle }),
+        };
+        match (&args.source, args.follow) {
+            (_, None) if idle.is_some() => Err("--until-idle needs --follow".into()),
+            (_, None) => Ok(args),
+            (Source::File(_), _) => Err("--follow needs the URL of a running server".into()),
+            (Source::Redis(_), _) if !args.prefix.is_empty() => Err(
+                "--follow takes no --prefix for Redis, whose commands can name keys of any prefix"
+                    .into(),
+            ),
+            (Source::Etcd(_), _) if args.database.is_some_and(|it| it != 0) => {
+                Err("--follow copies etcd only to database 0, where etcd's clients look".into())
+            }
+            _ => Ok(args),
+        }
+    }
+}

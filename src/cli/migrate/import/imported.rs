@@ -1,0 +1,82 @@
+//! The result of `kvcli import`.
+
+use serde_json::{Value, json};
+
+use crate::cli::error::exit;
+use crate::cli::migrate::follow::Followed;
+use crate::cli::output::Forms;
+
+#[derive(Debug)]
+pub struct Imported {
+    pub keys: u64,
+    pub(in crate::cli::migrate) skipped: u64,
+    pub(in crate::cli::migrate) is_dry_run: bool,
+    /// The existing keys that a dry run would overwrite, if that is known.
+    pub(in crate::cli::migrate) overwritten: Option<u64>,
+    /// Whether the source has changed during a copy that is no snapshot, or may be out of date.
+    pub(in crate::cli::migrate) is_inconsistent: bool,
+    pub(in crate::cli::migrate) followed: Option<Followed>,
+}
+
+impl Imported {
+    fn is_equal(&self) -> bool {
+        !self.is_inconsistent && self.followed.as_ref().is_none_or(Followed::is_equal)
+    }
+}
+
+impl Forms for Imported {
+    fn code(&self) -> u8 {
+        match self.skipped {
+            0 if self.is_equal() => exit::DONE,
+            _ => exit::NO,
+        }
+    }
+
+    fn raw(&self) -> Vec<String> {
+        let name = if self.is_dry_run { "valid" } else { "imported" };
+        let mut line = format!("{name}={} skipped={}", self.keys, self.skipped);
+        if let Some(it) = &self.followed {
+            let (changes, differing, is_equal) = (it.changes, it.differing, self.is_equal());
+            line += &format!(" changes={changes} differing={differing} equal={is_equal}");
+        }
+        vec![line]
+    }
+
+    fn json(&self) -> Value {
+        let mut fields =
+            json!({"keys": self.keys, "skipped": self.skipped, "dry_run": self.is_dry_run});
+        if self.is_dry_run {
+            fields["overwritten"] = json!(self.overwritten);
+        }
+        if self.is_inconsistent {
+            fields["inconsistent"] = json!(true);
+        }
+        if let Some(it) = &self.followed {
+            fields["follow"] = json!({
+                "changes": it.changes, "catch_up_ms": it.catch_up.as_millis() as u64,
+                "switch_ms": it.switch.as_millis() as u64, "copies": it.copies,
+                "compared": it.compared, "differing": it.differing, "equal": self.is_equal(),
+            });
+        }
+        fields
+    }
+
+    fn table(&self) -> String {
+        let would = if self.is_dry_run { " would be" } else { "" };
+        let (keys, skipped) = (self.keys, self.skipped);
+        let mut text = format!("{keys} keys{would} imported, {skipped} skipped");
+        if let Some(count @ 1..) = self.overwritten {
+            text += &format!("; {count} existing keys would be overwritten");
+        }
+        if let Some(it) = &self.followed {
+            let (changes, compared, differing) = (it.changes, it.compared, it.differing);
+            text += &format!("; {changes} later changes applied\n");
+            text += &match differing {
+                0 if self.is_equal() => format!("both sides are equal: {compared} keys compared"),
+                0 if self.is_inconsistent => "the source may NOT have the latest writes".into(),
+                _ => format!("the sides are NOT equal: {differing} of {compared} keys differ"),
+            };
+        }
+        text
+    }
+}

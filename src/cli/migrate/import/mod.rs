@@ -1,0 +1,525 @@
+//! `kvcli import`: recognises the source, and loads its keys.
+
+mod args;
+pub(super) mod imported;
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use super::etcd;
+use super::etcd::copy::Copy;
+use super::files::formats;
+use super::files::rdb::{self, Selection};
+use super::files::{etcdctl, lines};
+use super::follow::{self, Until};
+use super::redis::server::Server;
+use super::sink::{Report, Sink};
+use super::spool::Spool;
+use super::{redis, retry};
+use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
+use crate::cli::loader::{Key, Loader};
+use crate::cli::output::format::size;
+use crate::client::{Canceller, Clerk, Error};
+use crate::input;
+use crate::kv::policy::cluster_version;
+use crate::kv::redis::rdb::file::is_rdb;
+use crate::storage::foreign_snapshot;
+use args::Source;
+pub use args::{Args, SPEC};
+use imported::Imported;
+
+/// The output of etcdctl starts with one of these, depending on what has reformatted it.
+const ETCD_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
+
+/// At most how many times larger keys are in the store than in a file, in a compressed RDB file, in
+/// Redis and in etcd's database. A source that fits the quota even so is read only once.
+const FILE_EXPANSION: u64 = 8;
+const RDB_EXPANSION: u64 = 64;
+const REDIS_EXPANSION: u64 = 4;
+const ETCD_EXPANSION: u64 = 4;
+
+const NEEDS_V7: &str = "needs cluster version 7: upgrade all nodes";
+
+/// The largest collection that a dry run builds in memory if there is no quota.
+const MAX_COLLECTION_BYTES: u64 = 256 << 20;
+
+/// Standard input can be the source only if it does not carry commands.
+pub fn run(
+    clerk: &Clerk,
+    args: &Args,
+    stdin_is_free: bool,
+    interrupt: &Interrupt,
+) -> Result<Imported, Failure> {
+    if matches!(args.source, Source::File(_)) {
+        return run_with(clerk, clerk, args, stdin_is_free, interrupt);
+    }
+    let patient = retry::patient(clerk)?;
+    thread::scope(|scope| {
+        let canceller = Arc::new(patient.canceller());
+        // With `--follow`, a signal asks for the switch instead.
+        if args.follow.is_none() {
+            let canceller = Arc::downgrade(&canceller);
+            scope.spawn(move || pass_on(interrupt, &canceller));
+        }
+        run_with(clerk, &patient, args, stdin_is_free, interrupt)
+    })
+}
+
+/// Cancels the calls of a Clerk that the signal handler does not know, while `canceller` exists.
+fn pass_on(interrupt: &Interrupt, canceller: &Weak<Canceller>) {
+    while let Some(canceller) = canceller.upgrade() {
+        if interrupt.wait(Duration::from_millis(20)) {
+            return canceller.cancel();
+        }
+    }
+}
+
+fn run_with(
+    first_contact: &Clerk,
+    clerk: &Clerk,
+    args: &Args,
+    stdin_is_free: bool,
+    interrupt: &Interrupt,
+) -> Result<Imported, Failure> {
+    let mut import = Import {
+        first_contact,
+        clerk,
+        args,
+        interrupt,
+        capacity: None,
+        version: None,
+        is_online: false,
+    };
+    match &args.source {
+        Source::Redis(url) => import.redis(url),
+        Source::Etcd(url) => import.etcd(url),
+        Source::File(None) if stdin_is_free => import.pipe("standard input", &mut io::stdin()),
+        Source::File(None) => Err(Failure::Input(
+            "import - works for a single command only: here, commands come from standard input"
+                .into(),
+        )),
+        Source::File(Some(path)) => {
+            let name = path.display().to_string();
+            let mut file = File::open(path).map_err(|error| unreadable(&name, &error))?;
+            match file.metadata() {
+                Ok(it) if it.is_dir() => Err(formats::refuse_directory(path)),
+                Ok(it) if it.is_file() && !formats::is_gzip(&file) => {
+                    import.file(&name, &file, it.len())
+                }
+                _ => import.pipe(&name, &mut file),
+            }
+        }
+    }
+}
+
+/// Reads a source twice if it may not fit the quota: first to check it, then to load it.
+struct Import<'a> {
+    /// Has the timeout of the command line, while `clerk` outlasts an outage if a server is read.
+    first_contact: &'a Clerk,
+    clerk: &'a Clerk,
+    args: &'a Args,
+    interrupt: &'a Interrupt,
+    capacity: Option<Capacity>,
+    version: Option<u32>,
+    /// False in a dry run without a cluster.
+    is_online: bool,
+}
+
+impl Import<'_> {
+    fn redis(&mut self, url: &redis::Url) -> Result<Imported, Failure> {
+        let args = self.args;
+        let failed = |error: io::Error| redis::unreadable(url, &error);
+        redis::target(url, args.database)?;
+        let capacity = self.connect()?;
+        let mut server = Server::open(url, self.timeout()).map_err(failed)?;
+        server.interrupt = Some(self.interrupt);
+        let follows = args.follow.is_some();
+        let report = Report::new();
+        redis::checks::note_surroundings(&server, follows, &report);
+        redis::role::check_peers(&mut server, &report);
+        if follows
+            && self
+                .version
+                .is_some_and(|it| it < cluster_version::DATABASES)
+        {
+            return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
+        }
+        if follows || args.is_dry_run && !server.info.is_raftkv() {
+            match redis::checks::obstacle_to_following(&mut server, &report).map_err(failed)? {
+                Some(why) if follows => return Err(failed(io::Error::other(why))),
+                Some(why) => report.note(&format!("warning: {why}")),
+                None => {}
+            }
+        }
+        report.bar.finish_and_clear();
+        if let Some(until) = args.follow.filter(|_| !args.is_dry_run) {
+            return self.follow_redis(server, until);
+        }
+        let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
+        if capacity.is_some_and(|it| !it.has_room_for(bytes.saturating_mul(REDIS_EXPANSION))) {
+            self.check_quota(|sink| redis::read(&mut server, sink))?;
+        }
+        self.load(|sink| redis::read(&mut server, sink))
+    }
+
+    fn follow_redis(&self, server: Server, until: Until) -> Result<Imported, Failure> {
+        const NAME: &str = "the RDB file of the source";
+        let target = follow::redis::Target {
+            clerk: self.clerk,
+            database: redis::target(server.url, self.args.database)?,
+        };
+        let keys = Cell::new(0);
+        let report = Report::new();
+        let load = |file: &File, selection: Selection, interrupt: &Interrupt| {
+            let mut import = Import { interrupt, ..*self };
+            let (imported, selected) = import.rdb(NAME, file, selection)?;
+            // A new copy replaces all that was imported or skipped before.
+            keys.set(imported.keys);
+            report.skipped.set(imported.skipped);
+            Ok::<_, Failure>(selected)
+        };
+        let followed = follow::redis::follow(server, target, &load, until, self.interrupt, &report);
+        report.bar.finish_and_clear();
+        Ok(Imported {
+            keys: keys.get(),
+            skipped: report.skipped.get(),
+            is_dry_run: false,
+            overwritten: None,
+            is_inconsistent: report.is_inconsistent.get(),
+            followed: Some(followed?),
+        })
+    }
+
+    /// Also returns the result of [`rdb::verify`].
+    fn rdb(
+        &mut self,
+        name: &str,
+        file: &File,
+        selection: Selection,
+    ) -> Result<(Imported, i64), Failure> {
+        let failed = |error| unreadable(name, &error);
+        let rewound = || { file }.rewind().map(|()| file).map_err(failed);
+        let selected = rdb::verify(name, rewound()?, self.interrupt)?;
+        let read = |sink: &mut Sink| rdb::read(name, rewound()?, selection, sink);
+        let bytes = file.metadata().map_err(failed)?.len();
+        if let Some(capacity) = self.connect()?
+            && !capacity.has_room_for(bytes.saturating_mul(RDB_EXPANSION))
+        {
+            self.check_quota(read)?;
+        }
+        Ok((self.load(read)?, selected))
+    }
+
+    fn timeout(&self) -> Duration {
+        self.first_contact.options().deadline
+    }
+
+    fn etcd(&mut self, url: &etcd::client::Url) -> Result<Imported, Failure> {
+        let failed = |error| etcd::server::unreadable(url, &error);
+        let capacity = self.connect()?;
+        let mut etcd = etcd::client::Client::open(url, self.timeout()).map_err(failed)?;
+        if self.args.follow.is_some() || self.args.is_dry_run {
+            let why = "--follow must watch all keys, and this etcd user may not read them all";
+            match etcd.count(b"", 0) {
+                Err(error) if !error.says("permission denied") => return Err(failed(error)),
+                Err(_) if self.args.follow.is_some() => return Err(Failure::Input(why.into())),
+                Err(_) => warn(&format!("warning: {why}")),
+                Ok(_) => {}
+            }
+        }
+        let first_revision = self.first_revision()?;
+        if let Some(capacity) = capacity {
+            let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
+            if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
+                self.check_quota(|sink| etcd::server::read(&etcd, sink))?;
+            }
+        }
+        match first_revision {
+            Some(revision) if !self.args.is_dry_run => self.copy_etcd(etcd, revision),
+            _ => self.load(|sink| etcd::server::read(&etcd, sink)),
+        }
+    }
+
+    /// The lowest revision that a key can get; `None` if etcd's revisions cannot be kept.
+    fn first_revision(&self) -> Result<Option<u64>, Failure> {
+        if !self.is_online || self.args.database.is_some_and(|it| it != 0) {
+            return Ok(None);
+        }
+        let why = match self.clerk.first_revision() {
+            _ if self
+                .version
+                .is_some_and(|it| it < cluster_version::DATABASES) =>
+            {
+                NEEDS_V7
+            }
+            Ok(revision) => return Ok(Some(revision)),
+            Err(Error::Denied { .. }) => "needs an administrator",
+            Err(Error::No { .. }) => NEEDS_V7,
+            Err(error) => return Err(error.into()),
+        };
+        if self.args.follow.is_some() {
+            return Err(Failure::Input(format!("--follow {why}")));
+        }
+        warn(&format!(
+            "warning: revisions start anew, and leases become TTLs. Restart every client that \
+             watches. Keeping them {why}"
+        ));
+        Ok(None)
+    }
+
+    fn copy_etcd(
+        &self,
+        etcd: etcd::client::Client,
+        first_revision: u64,
+    ) -> Result<Imported, Failure> {
+        let settings = etcd::copy::Settings {
+            prefix: &self.args.prefix,
+            leased_ttl: self.args.leased_ttl,
+            first_revision,
+            is_followed: self.args.follow.is_some(),
+        };
+        let report = Report::new();
+        let mut copy = Copy::new(etcd, settings, self.clerk, &report);
+        let mut run = || -> Result<_, Failure> {
+            copy.copy_keys(self.interrupt)?;
+            let keys = copy.written;
+            let Some(until) = self.args.follow else {
+                etcd::server::warn_of_changes(copy.revision, copy.finish()?, &report);
+                return Ok((keys, None));
+            };
+            let followed = follow::etcd::follow(&mut copy, until, self.interrupt, &report)?;
+            Ok((keys, Some(followed)))
+        };
+        let result = run();
+        report.bar.finish_and_clear();
+        result.map(|(keys, followed)| Imported {
+            keys,
+            skipped: report.skipped.get(),
+            is_dry_run: false,
+            overwritten: None,
+            is_inconsistent: false,
+            followed,
+        })
+    }
+
+    fn file(&mut self, name: &str, file: &File, bytes: u64) -> Result<Imported, Failure> {
+        let args = self.args;
+        if is_rdb(&head_of(name, file)?) {
+            return Ok(self.rdb(name, file, Selection::default())?.0);
+        }
+        let read = |sink: &mut Sink| {
+            let mut file = file;
+            file.rewind().map_err(|error| unreadable(name, &error))?;
+            read_file(name, file, args, sink)
+        };
+        if let Some(capacity) = self.connect()?
+            && !capacity.has_room_for(bytes.saturating_mul(FILE_EXPANSION))
+        {
+            self.check_quota(read)?;
+        }
+        self.load(read)
+    }
+
+    fn pipe(&mut self, name: &str, input: &mut dyn Read) -> Result<Imported, Failure> {
+        let args = self.args;
+        let failed = |error: io::Error| unreadable(name, &error);
+        let mut input = formats::unpacked(input).map_err(failed)?;
+        let head = head_of(name, &mut input)?;
+        let input = &mut (&head[..]).chain(input);
+        if is_rdb(&head) {
+            let saved = formats::saved(input, self.interrupt).map_err(failed)?;
+            let saved = saved.ok_or(Failure::Interrupted)?;
+            return Ok(self.rdb(name, &saved, Selection::default())?.0);
+        }
+        let Some(capacity) = self.connect()? else {
+            return self.load(|sink| read_file(name, input, args, sink));
+        };
+        let limit = (capacity.quota.unwrap_or(MAX_COLLECTION_BYTES)).saturating_mul(2);
+        let spool = Spool::fill(input, limit, self.interrupt).map_err(failed)?;
+        if spool.incomplete.is_some() || !capacity.has_room_for(spool.len() * FILE_EXPANSION) {
+            let saved = spool.reader().map_err(failed)?;
+            self.check_quota(|sink| read_file(name, saved, args, sink))?;
+        }
+        let saved = spool.reader().map_err(failed)?;
+        let Some(why) = &spool.incomplete else {
+            return self.load(|sink| read_file(name, saved, args, sink));
+        };
+        let checked = size(spool.len());
+        warn(&format!(
+            "only the first {checked} of {name} were checked against the quota: {why}"
+        ));
+        self.load(|sink| read_file(name, saved.chain(input), args, sink))
+    }
+
+    /// Reads the quota. Returns it if it needs a pass of its own, which a dry run does not.
+    fn connect(&mut self) -> Result<Option<Capacity>, Failure> {
+        let clerk = if self.is_online {
+            self.clerk
+        } else {
+            self.first_contact
+        };
+        match leader_status(clerk) {
+            Ok(status) => {
+                self.is_online = true;
+                self.capacity = status.as_ref().and_then(Capacity::of);
+                self.version = status.map(|status| status.level);
+            }
+            Err(error) if self.args.is_dry_run => {
+                warn(&format!("the quota is not checked: {error}"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(self.capacity.filter(|_| !self.args.is_dry_run))
+    }
+
+    /// Without a loader, the sink makes a dry run.
+    fn sink<'a>(&'a self, report: &'a Report, loader: Option<Loader<'a>>) -> Sink<'a> {
+        let args = self.args;
+        let may_merge = args.database.is_some() && matches!(args.source, Source::File(_));
+        Sink {
+            clerk: self.clerk,
+            report,
+            interrupt: self.interrupt,
+            prefix: &args.prefix,
+            leased_ttl: args.leased_ttl,
+            database: args.database,
+            version: self.version,
+            origins: may_merge.then(HashMap::new),
+            forecast: (loader.is_none() && self.is_online).then(|| self.forecast()),
+            loader,
+            max_collection_bytes: (self.capacity.and_then(|it| it.quota))
+                .unwrap_or(MAX_COLLECTION_BYTES),
+            accepted: 0,
+            open: None,
+        }
+    }
+
+    fn forecast(&self) -> Forecast<'_> {
+        let mut forecast = Forecast::new(self.clerk, self.version);
+        // Only an administrator may ask for the first revision, and may write all keys.
+        forecast.checks_rights = self.args.is_dry_run && self.clerk.first_revision().is_err();
+        forecast
+    }
+
+    fn check_quota(
+        &self,
+        read: impl FnOnce(&mut Sink) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let report = Report::quiet();
+        let mut sink = self.sink(&report, None);
+        let read = read(&mut sink);
+        report.bar.finish_and_clear();
+        match read {
+            _ if self.interrupt.is_set() => Err(Failure::Interrupted),
+            // The import reports bad input, and a spool may end anywhere.
+            Ok(()) | Err(Failure::Input(_)) => self.check_forecast(&mut sink).map(drop),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn check_forecast(&self, sink: &mut Sink) -> Result<Effect, Failure> {
+        let effect = sink.forecast.take().map(Forecast::finish).transpose()?;
+        let effect = effect.unwrap_or_default();
+        if let Some(capacity) = self.capacity
+            && let Some(warning) = capacity.check(&effect)?
+        {
+            warn(&warning);
+        }
+        Ok(effect)
+    }
+
+    fn load(
+        &self,
+        read: impl FnOnce(&mut Sink) -> Result<(), Failure>,
+    ) -> Result<Imported, Failure> {
+        let (is_dry_run, interrupt) = (self.args.is_dry_run, self.interrupt);
+        let report = Report::new();
+        let mut on_refusal = |key: Key, error: Error, _| {
+            match error {
+                Error::No { reason, .. } => report.skip_key(&key, &reason),
+                other => report.skip_key(&key, &other.to_string()),
+            }
+            Ok(())
+        };
+        let loader = Loader::new(self.clerk, interrupt, "imported", &mut on_refusal);
+        let mut sink = self.sink(&report, (!is_dry_run).then_some(loader));
+        // Ctrl-C also ends the program that feeds a pipe, which looks like the end of the input.
+        let read = match read(&mut sink) {
+            Ok(()) | Err(Failure::Input(_)) if interrupt.is_set() => Err(Failure::Interrupted),
+            read => read,
+        };
+        let read = read.and_then(|()| sink.loader.as_mut().map_or(Ok(()), Loader::flush));
+        report.bar.finish_and_clear();
+        let written = sink.loader.as_ref().map(|loader| loader.written);
+        if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
+            return Err(Failure::Unfinished {
+                sentence: format!("{keys} keys were imported before the error: {why}"),
+                code: exit::NO,
+            });
+        }
+        read?;
+        let effect = self.check_forecast(&mut sink)?;
+        Ok(Imported {
+            keys: written.unwrap_or(sink.accepted),
+            skipped: report.skipped.get(),
+            is_dry_run,
+            overwritten: effect.overwritten,
+            is_inconsistent: report.is_inconsistent.get() && !is_dry_run,
+            followed: None,
+        })
+    }
+}
+
+fn warn(text: &str) {
+    write_line(&mut io::stderr(), text);
+}
+
+fn unreadable(name: &str, error: &io::Error) -> Failure {
+    Failure::Input(format!("cannot read {name}: {error}"))
+}
+
+/// The first bytes, which tell the formats apart.
+fn head_of(name: &str, input: impl Read) -> Result<Vec<u8>, Failure> {
+    let mut head = Vec::new();
+    let read = input.take(64).read_to_end(&mut head);
+    read.map(|_| head).map_err(|error| unreadable(name, &error))
+}
+
+/// Reads one of the JSON formats.
+fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> Result<(), Failure> {
+    let head = head_of(name, &mut file)?;
+    let refuse = |why: &str| Err(Failure::Input(format!("cannot import {name}: {why}")));
+    if head.is_empty() {
+        return refuse("it is empty. Did the command that wrote it fail?");
+    }
+    if let Some((problem, advice)) = foreign_snapshot(&head) {
+        return refuse(&format!("{problem}. {advice}"));
+    }
+    if let Some(advice) = formats::advice(&head) {
+        return refuse(&advice);
+    }
+    if let Err(why) = input::refuse_utf16(&head) {
+        return refuse(&why.to_string());
+    }
+    let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
+    if head.contains(&0) {
+        return refuse("it is not JSON. For a backup, use kvcli restore");
+    }
+    let object = head.trim_ascii_start().strip_prefix(b"{");
+    let fields = object.unwrap_or_default().trim_ascii_start();
+    let is_etcd = ETCD_FIELDS
+        .iter()
+        .any(|it| fields.starts_with(it.as_bytes()));
+    let input: &mut dyn BufRead = &mut BufReader::with_capacity(64 << 10, head.chain(file));
+    match is_etcd {
+        true => etcdctl::read(name, input, args.allows_empty_values, sink),
+        false => lines::read(name, input, sink),
+    }
+}

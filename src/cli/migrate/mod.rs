@@ -1,0 +1,38 @@
+//! `kvcli export` and `import`: moves keys out as JSON Lines or RDB, and in from those or a server.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `import`, `export` | the two commands |
+//! | `files`, `redis`, `etcd` | read a source once |
+//! | `follow` | applies a server's later changes, and compares both sides |
+//!
+//! Each source passes its keys to the `sink`. Only `etcd::copy` writes by itself, because it keeps
+//! revisions and leases.
+
+mod etcd;
+pub mod export;
+mod files;
+mod follow;
+pub mod import;
+pub(super) mod libraries;
+mod redis;
+mod retry;
+mod sink;
+mod spool;
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+/// A file operand; `None` for `-`, which is a standard stream.
+fn path(word: &[u8]) -> Option<PathBuf> {
+    (word != b"-").then(|| OsStr::from_bytes(word).into())
+}
+
+/// The glob pattern of the keys with this prefix.
+fn pattern(prefix: &[u8]) -> Vec<u8> {
+    let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
+    escaped.chain([b'*']).collect()
+}

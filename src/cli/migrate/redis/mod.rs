@@ -1,0 +1,459 @@
+//! Copies a database of a running Redis with `SCAN`. That is no snapshot, so the import reports if
+//! the source has changed meanwhile.
+
+pub(super) mod checks;
+pub(super) mod clocks;
+mod collections;
+mod pages;
+pub(super) mod replies;
+pub(super) mod role;
+pub(super) mod server;
+pub(super) mod values;
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::files::rdb::{self, unix_ms};
+use super::libraries;
+use super::sink::Sink;
+use crate::cli::error::Failure;
+use crate::cli::loader::Key;
+use crate::cli::resp::{Client, Reply};
+use crate::dial;
+use crate::kv::Expiry;
+use crate::kv::redis::rdb::Fingerprint;
+use crate::kv::redis::request::DATABASES;
+use crate::tls::Settings;
+use clocks::ahead_ms;
+use collections::{Collection, Reader};
+use replies::{Info, is_temporary, temporary};
+use server::{Cursor, Server};
+use values::{Fetched, Value};
+
+/// How often a copy starts over.
+const MAX_RESTARTS: u32 = 10;
+/// How much earlier a key may expire than its TTL said on arrival.
+const TTL_TOLERANCE_MS: i64 = 1000;
+
+/// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
+#[derive(Clone)]
+pub struct Url {
+    address: String,
+    /// The arguments of `AUTH`: none, a password, or a user and a password.
+    login: Vec<Vec<u8>>,
+    pub database: u32,
+    tls: Option<Settings>,
+}
+
+impl Url {
+    /// Errors do not quote the URL, which may hold a password.
+    pub fn parse(text: &str, tls: Option<Settings>) -> Result<Self, String> {
+        let rest = match (text.split_once("://"), &tls) {
+            (Some(("redis", rest)), None) | (Some(("rediss", rest)), Some(_)) => rest,
+            (Some(("redis" | "rediss", _)), _) => {
+                return Err("rediss:// and --redis-ca FILE must be used together".into());
+            }
+            _ => return Err("only redis://, rediss://, etcd:// and etcds:// can be read".into()),
+        };
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let addresses = [host.to_string(), format!("{host}:6379")];
+        let address = addresses.into_iter().find(|it| dial::is_valid(it));
+        let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();
+        let from_env = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
+        let (user, password) = match (login.split_once(':'), from_env) {
+            (Some((user, password)), _) => (decoded(user), decoded(password)),
+            (None, Some(password)) => (decoded(login), password),
+            // As in redis-cli, a single word is the password.
+            (None, None) => (Vec::new(), decoded(login)),
+        };
+        let login = [user, password].into_iter().filter(|it| !it.is_empty());
+        Ok(Self {
+            address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
+            login: login.collect(),
+            database: match database {
+                "" => 0,
+                text => text
+                    .parse()
+                    .or(Err("the URL must end in a database number"))?,
+            },
+            tls,
+        })
+    }
+
+    /// Where to reach a server that the source names. A loopback address means the source's host.
+    pub(super) fn locate(&self, peer: &str) -> String {
+        match (self.address.rsplit_once(':'), peer.rsplit_once(':')) {
+            (Some((own, _)), Some((host, port))) if is_local(host) && !is_local(own) => {
+                format!("{own}:{port}")
+            }
+            _ => peer.into(),
+        }
+    }
+}
+
+fn is_local(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback() || ip.is_unspecified())
+}
+
+/// Why reading ended early.
+pub(super) enum Stop {
+    Source(io::Error),
+    Sink(Failure),
+    /// Only the current key cannot be read, for this reason.
+    Key(String),
+}
+
+impl Stop {
+    pub fn into_failure(self, url: &Url) -> Failure {
+        match self {
+            Self::Sink(failure) => failure,
+            Self::Key(why) => Failure::Input(why),
+            Self::Source(error) => unreadable(url, &error),
+        }
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Self::Source(error)
+    }
+}
+
+/// The database that the keys go to. `chosen` is that of `--db`.
+pub fn target(url: &Url, chosen: Option<u8>) -> Result<u8, Failure> {
+    let own = u8::try_from(url.database).ok().filter(|it| *it < DATABASES);
+    chosen.or(own).ok_or_else(|| {
+        let number = url.database;
+        Failure::Input(format!(
+            "the cluster has databases 0 to 15, and not {number}: choose one with --db"
+        ))
+    })
+}
+
+pub fn read(server: &mut Server, sink: &mut Sink) -> Result<(), Failure> {
+    let database = target(server.url, sink.database)?;
+    copy(server, database, sink).map_err(|stop| stop.into_failure(server.url))
+}
+
+fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> {
+    // A replica that recovers during the copy replaces keys that were read already.
+    let mut doubt = role::doubt(server)?;
+    let own = server.url.database;
+    let is_whole = sink.prefix.is_empty() && server.info.databases().all(|it| it.0 == own);
+    let mut before = Writes::of(server)?;
+    let mut restarts = 0;
+    let mut copied: Vec<Copied> = Vec::new();
+    let mut earlier: HashMap<u64, i64> = HashMap::new();
+    while !copy_until_restart(server, database, sink, &mut copied)? {
+        earlier.extend(copied.drain(..).map(|it| (it.name_hash, it.end_ms)));
+        restarts += 1;
+        if restarts > MAX_RESTARTS {
+            return Err(io::Error::other("it keeps restarting").into());
+        }
+        sink.report.note("the source has restarted; copying again");
+        sink.start_over().map_err(Stop::Sink)?;
+        // Until it has a link, a restarted replica serves its last RDB file.
+        if !role::wait_for_link(server)? {
+            doubt = Some("the source is a replica that has restarted with older data".into());
+        }
+        before = Writes::of(server)?;
+    }
+    if let Some(why) = doubt {
+        role::reject(&why, sink.report);
+    } else {
+        role::confirm(server, sink.report)?;
+    }
+    report_writes(before.zip(Writes::of(server)?), is_whole, sink);
+    for key in &copied {
+        earlier.remove(&key.name_hash);
+    }
+    earlier.retain(|_, end_ms| *end_ms > unix_ms() + TTL_TOLERANCE_MS);
+    if !earlier.is_empty() {
+        sink.report.is_inconsistent.set(true);
+        sink.report.note(&format!(
+            "{} keys that were copied before the restart are gone from the source. Check the \
+             source, empty the database, and import again",
+            earlier.len()
+        ));
+    }
+    Ok(())
+}
+
+/// Returns false if the source restarts, after which it may have other data.
+fn copy_until_restart(
+    server: &mut Server,
+    database: u8,
+    sink: &mut Sink,
+    copied: &mut Vec<Copied>,
+) -> Result<bool, Stop> {
+    let run_id = server.run_id();
+    for code in server.ask(|redis| libraries::of_redis(redis, sink))? {
+        libraries::import(code, sink).map_err(Stop::Sink)?;
+    }
+    let pattern = super::pattern(sink.prefix);
+    let mut cursor = Cursor::default();
+    while server.run_id() == run_id
+        && let Some(keys) = server.scan(&mut cursor, &pattern)?
+    {
+        sink.check_interrupt().map_err(Stop::Sink)?;
+        copied.extend(copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?);
+    }
+    server.refresh()?;
+    Ok(server.run_id() == run_id)
+}
+
+pub(super) struct Copied {
+    name_hash: u64,
+    /// The local Unix time at which the key expires; `i64::MAX` without a TTL.
+    end_ms: i64,
+}
+
+/// Leaves out the keys that are gone.
+pub(super) fn copy_keys(
+    server: &mut Server,
+    database: u8,
+    keys: &[Bytes],
+    sink: &mut Sink,
+) -> Result<Vec<Copied>, Failure> {
+    let mut copied = Vec::new();
+    let clock_ahead_ms = server.ask(|redis| ahead_ms(0, || clocks::of_source(redis)));
+    let clock_ahead_ms = clock_ahead_ms.map_err(|error| unreadable(server.url, &error))?;
+    let result = values::read(server, keys, |server, fetched| {
+        let name = keys[fetched.index].clone();
+        copied.push(Copied {
+            name_hash: xxh3_64(&name),
+            end_ms: unix_ms().saturating_add_unsigned(fetched.ttl.left_ms().unwrap_or(u64::MAX)),
+        });
+        let key = Key { database, name };
+        match copy_key(server, &key, fetched, clock_ahead_ms, sink) {
+            Err(Stop::Key(why)) => {
+                sink.abandon();
+                sink.report.skip_key(&key, &why);
+                Ok(())
+            }
+            other => other,
+        }
+    });
+    result.map_err(|stop| stop.into_failure(server.url))?;
+    Ok(copied)
+}
+
+fn copy_key(
+    server: &mut Server,
+    key: &Key,
+    fetched: Fetched,
+    clock_ahead_ms: i64,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    let left_ms = fetched.ttl.left_ms();
+    let expiry = left_ms.map_or(Expiry::Never, Expiry::In);
+    let read = match fetched.value {
+        Value::String(value) => return sink.put(key.clone(), value, expiry).map_err(Stop::Sink),
+        Value::Dump(payload) => {
+            return rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink)
+                .map_err(Stop::Sink);
+        }
+        Value::Unreadable(why) => return Err(Stop::Key(why)),
+        Value::Parts(value) => check_unchanged(server, sink, |server| {
+            let again = values::string_in_parts(server, &key.name, value.len() as u64)?;
+            Ok(matches!(again, Some(Value::Parts(it)) if it == value))
+        })
+        .and_then(|()| sink.put(key.clone(), value, expiry).map_err(Stop::Sink)),
+        Value::Collection(collection) => {
+            sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
+            copy_rows(server, &key.name, collection, sink)
+        }
+    };
+    match read {
+        // The key has expired meanwhile, so parts may be missing.
+        Ok(()) | Err(Stop::Key(_)) if fetched.ttl.left_ms() == Some(0) => sink.abandon(),
+        read => read?,
+    }
+    sink.finish().map_err(Stop::Sink)
+}
+
+fn copy_rows(
+    server: &mut Server,
+    key: &[u8],
+    collection: Collection,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    let read = |server: &mut Server, mut sink: Option<&mut Sink>| {
+        let mut fingerprint = Fingerprint::default();
+        let on_row = &mut |row_type, row: Vec<Bytes>| {
+            fingerprint.add_row(row_type, &row);
+            sink.as_mut()
+                .map_or(Ok(()), |it| it.row(row_type, row).map_err(Stop::Sink))
+        };
+        let has_parts = Reader {
+            server,
+            key,
+            ttl_command: b"HPTTL",
+            on_row,
+        }
+        .read(collection)?;
+        Ok::<_, Stop>((has_parts, fingerprint))
+    };
+    match read(server, Some(sink))? {
+        (true, first) => check_unchanged(server, sink, |server| Ok(read(server, None)?.1 == first)),
+        (false, _) => Ok(()),
+    }
+}
+
+/// The parts of a value may come from different versions of it. So if the source has had any write
+/// since its last `INFO`, a second read must give the same. `WATCH` would need further rights.
+fn check_unchanged(
+    server: &mut Server,
+    sink: &Sink,
+    is_same: impl FnOnce(&mut Server) -> Result<bool, Stop>,
+) -> Result<(), Stop> {
+    let state = |info: &Info| {
+        Writes::shown_in(info).map(|it| (it, info.offset(), info.number("evicted_keys")))
+    };
+    let before = state(&server.info);
+    server.refresh()?;
+    // A node of raftkv can lag behind the reads that it has forwarded.
+    let is_idle = before.is_some()
+        && before == state(&server.info)
+        && server.reconnects() == 0
+        && !server.info.is_raftkv();
+    if sink.loader.is_none() || is_idle || is_same(server)? {
+        return Ok(());
+    }
+    Err(Stop::Key(values::CHANGED.into()))
+}
+
+/// What a server tells about its writes so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    /// Redis's count of changes, which starts anew with each save. Before 0.6.0, raftkv counts
+    /// every log entry, which errs on the safe side.
+    Counted { saved_at: u64, since: u64 },
+    /// The revision of raftkv's last write.
+    Last(u64),
+}
+
+impl Writes {
+    fn of(server: &mut Server) -> io::Result<Option<Self>> {
+        if server.info.is_raftkv() {
+            // Unlike `INFO`, a read waits until a follower has applied the acknowledged writes.
+            server.call(&[b"DBSIZE"]).map(drop)?;
+        }
+        Ok(Self::shown_in(&role::info_on_writes(server)?))
+    }
+
+    fn shown_in(info: &Info) -> Option<Self> {
+        Some(match info.number("raft_last_write") {
+            Some(last) => Self::Last(last),
+            None => Self::Counted {
+                saved_at: info.number("rdb_last_save_time")?,
+                since: info.number("rdb_changes_since_last_save")?,
+            },
+        })
+    }
+
+    /// Whether only a write can explain that `later` differs.
+    fn proves_write(self, later: Self) -> bool {
+        match (self, later) {
+            (
+                Self::Counted {
+                    saved_at: before, ..
+                },
+                Self::Counted { saved_at, since },
+            ) => before == saved_at || since > 0,
+            (Self::Last(_), Self::Last(_)) => true,
+            _ => false,
+        }
+    }
+}
+
+/// `is_whole`: whether every change at the server concerns the import.
+fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, sink: &Sink) {
+    const ADVICE: &str = "Stop its writers and import again, or use --follow";
+    let report = sink.report;
+    match counts {
+        Some((before, after)) if before == after => {}
+        _ if sink.loader.is_none() => {
+            report.note("the source may be in use: without --follow, stop its writers first");
+        }
+        Some((before, after)) if is_whole && before.proves_write(after) => {
+            report.is_inconsistent.set(true);
+            report.note(&format!(
+                "the source changed while it was read, so the copy is inconsistent, and can lack \
+                 elements that nobody touched. {ADVICE}"
+            ));
+        }
+        _ => report.note(&format!(
+            "warning: the source may have changed while it was read. If the imported keys did, the \
+             copy is inconsistent. {ADVICE}"
+        )),
+    }
+}
+
+pub(super) fn unreadable(url: &Url, error: &io::Error) -> Failure {
+    let why = match error.kind() {
+        ErrorKind::WouldBlock => "timed out".into(),
+        _ => error.to_string(),
+    };
+    Failure::Input(format!("cannot read Redis at {}: {why}", url.address))
+}
+
+pub(super) fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
+    let mut redis = Client::connect_to_source(&url.address, url.tls.as_ref(), timeout)?;
+    log_in(&mut redis, url)?;
+    if url.database != 0 {
+        text(redis.call(&[b"SELECT", url.database.to_string().as_bytes()])?)?;
+    }
+    Ok(redis)
+}
+
+/// Connects to a server that the source names. Another service may have that address by now, so
+/// only a Redis that requires a login for `INFO` gets the password.
+pub(super) fn connect_to_peer(
+    url: &Url,
+    peer: &str,
+    may_log_in: bool,
+    timeout: Duration,
+) -> io::Result<Client> {
+    let mut redis = Client::connect_to_source(&url.locate(peer), url.tls.as_ref(), timeout)?;
+    if may_log_in
+        && let Reply::Error(why) = redis.call(&[b"INFO"])?
+        && (why.starts_with("NOAUTH") || why.starts_with("NOPERM"))
+    {
+        log_in(&mut redis, url)?;
+    }
+    Ok(redis)
+}
+
+fn log_in(redis: &mut Client, url: &Url) -> io::Result<()> {
+    if !url.login.is_empty() {
+        let login = url.login.iter().map(Vec::as_slice);
+        let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
+        text(redis.call(&words)?)?;
+    }
+    Ok(())
+}
+
+fn text(reply: Reply) -> io::Result<Vec<u8>> {
+    match reply {
+        Reply::Text(text) => Ok(text),
+        other => Err(unexpected(other)),
+    }
+}
+
+pub(super) fn unexpected(reply: Reply) -> io::Error {
+    match reply {
+        Reply::Error(why) if is_temporary(&why) => temporary(why),
+        Reply::Error(why) => io::Error::other(why),
+        _ => io::Error::other("unexpected reply"),
+    }
+}

@@ -1,0 +1,111 @@
+//! Imports from scripted sources into a store whose time stands still.
+
+mod etcd;
+mod libraries;
+mod rdb;
+mod redis;
+
+use std::io::BufReader;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::follow::{Followed, Until};
+use super::import::imported::Imported;
+use super::sink::{Report, Sink};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::Loader;
+use crate::cli::output::Forms;
+use crate::cli::parse::invocation::Invocation;
+use crate::client::Clerk;
+
+/// A timeout that only a failing test reaches.
+const LONG: Duration = Duration::from_secs(60);
+
+/// Goes straight to catching up and comparing.
+const AT_ONCE: Until = Until {
+    idle: Some(Duration::ZERO),
+};
+
+/// Starts a server that calls `answer` for each request of a connection, until that returns `None`.
+fn serve(
+    answer: impl Fn(&mut BufReader<TcpStream>) -> Option<()> + Send + Sync + 'static,
+) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let answer = Arc::new(answer);
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            socket.set_nodelay(true).unwrap();
+            let answer = answer.clone();
+            let mut socket = BufReader::new(socket);
+            thread::spawn(move || while answer(&mut socket).is_some() {});
+        }
+    });
+    address
+}
+
+/// Loads the keys that `read` passes to the sink.
+fn load(clerk: &Clerk, read: impl FnOnce(&mut Sink)) -> Report {
+    let report = Report::quiet();
+    let interrupt = Interrupt::that_ends();
+    let mut on_refusal = |_, error: crate::client::Error, _| Err(error.into());
+    let mut sink = Sink {
+        clerk,
+        report: &report,
+        interrupt: &interrupt,
+        prefix: b"",
+        leased_ttl: None,
+        database: None,
+        origins: None,
+        version: None,
+        loader: Some(Loader::new(clerk, &interrupt, "imported", &mut on_refusal)),
+        forecast: None,
+        max_collection_bytes: 0,
+        accepted: 0,
+        open: None,
+    };
+    read(&mut sink);
+    sink.loader.as_mut().unwrap().flush().unwrap();
+    drop(sink);
+    report
+}
+
+#[test]
+fn any_doubt_about_the_copy_makes_the_exit_code_1() {
+    for doubt in ["none", "skipped", "inconsistent", "differing", "busy"] {
+        let imported = Imported {
+            keys: 1,
+            skipped: (doubt == "skipped").into(),
+            is_dry_run: false,
+            overwritten: None,
+            is_inconsistent: doubt == "inconsistent",
+            followed: Some(Followed {
+                differing: (doubt == "differing").into(),
+                is_source_busy: doubt == "busy",
+                ..Followed::default()
+            }),
+        };
+        assert_eq!(imported.code(), u8::from(doubt != "none"), "{doubt}");
+    }
+}
+
+#[test]
+fn following_is_refused_with_an_option_that_it_would_not_obey() {
+    for (arguments, is_valid) in [
+        ("redis://127.0.0.1 --db 1", true),
+        ("redis://127.0.0.1 --dry-run", true),
+        ("redis://127.0.0.1 --prefix a", false),
+        ("etcd://127.0.0.1 --prefix a --db 0", true),
+        ("etcd://127.0.0.1 --db 1", false),
+        ("dump.rdb", false),
+    ] {
+        let line = format!("import {arguments} --follow");
+        assert_eq!(
+            Invocation::parse_line(line.as_bytes()).is_ok(),
+            is_valid,
+            "{line}"
+        );
+    }
+}

@@ -1,0 +1,177 @@
+//! An import must keep its copy if the source loses its keys, and must skip a value that changes
+//! during its read. Evictions and unreachable peers must not fail the import.
+
+use super::*;
+use crate::cli::migrate::redis::role;
+
+impl Redis {
+    /// Copies into `target`. `before` sees each command, and may give the reply.
+    fn copy_observed(
+        self,
+        target: &Clerk,
+        before: impl FnMut(&mut Self, &str) -> Option<&'static str> + Send + 'static,
+    ) -> Report {
+        let state = Mutex::new((self, before));
+        let address = serve_commands(move |command, mut socket| {
+            let (redis, before) = &mut *state.lock();
+            match before(redis, command) {
+                Some(reply) => write!(socket, "{reply}\r\n").ok(),
+                None => redis.answer(command, socket),
+            }
+        });
+        let url = Url::parse(&format!("redis://:@{address}"), None).unwrap();
+        load(target, |sink| {
+            read(&mut Server::open(&url, LONG).unwrap(), sink).unwrap()
+        })
+    }
+}
+
+#[test]
+fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
+    let empty = "run_id:restarted\nrole:master\nrdb_last_load_keys_loaded:0\naof_enabled:0\n\
+                 second_repl_offset:-1";
+    for info in ["run_id:restarted", "master_replid:another", empty] {
+        let rewrite = if info == empty {
+            "; MSET a 2 b 2 c 2"
+        } else {
+            "; SET a 2"
+        };
+        for since in ["", "; SET new 2", rewrite] {
+            let mut redis = Redis::with("MSET a 1 b 1 c 1");
+            redis.on_scan.push_back(Box::new(move |redis| {
+                redis
+                    .replica
+                    .take()
+                    .unwrap()
+                    .shutdown(Shutdown::Both)
+                    .unwrap();
+                (redis.has_backlog, redis.info) = (false, info.into());
+                redis.write(&format!("DEL a b c{since}"));
+            }));
+            let target = store("");
+            let followed = redis.try_follow(&target, "", AT_ONCE, &Interrupt::that_ends());
+            assert_eq!(run(&target, "MGET a b c"), "1 1 1", "the only copy is gone");
+            assert!(
+                followed
+                    .unwrap_err()
+                    .to_string()
+                    .contains("The copy is kept")
+            );
+        }
+    }
+}
+
+#[test]
+fn only_deletions_beyond_the_evictions_count_as_writes() {
+    for (evicted, is_busy) in [(5, true), (6, true), (7, false)] {
+        let mut redis = Redis::with("MSET a 1 b 1 c 1");
+        redis.info = "maxmemory:1\nevicted_keys:5".into();
+        redis.on_scan.push_back(Box::new(move |redis| {
+            redis.info = format!("maxmemory:1\nevicted_keys:{evicted}");
+            redis.write("DEL a; UNLINK b");
+        }));
+        let (followed, _) = redis.follow_into(&store(""), "");
+        assert_eq!((followed.differing, followed.is_source_busy), (0, is_busy));
+    }
+}
+
+#[test]
+fn a_peer_that_cannot_be_asked_fails_nothing_and_a_lost_one_gets_no_password() {
+    for (info, gets_password) in [
+        ("role:slave\nmaster_host:127.0.0.1\nmaster_port:PORT", true),
+        (
+            "role:master\nslave0:ip=127.0.0.1,port=PORT,state=online,offset=1,lag=9",
+            false,
+        ),
+    ] {
+        let (sender, commands) = crossbeam::channel::bounded::<String>(8);
+        let peer = serve_commands(move |command, mut socket| {
+            sender.send(command.into()).ok()?;
+            write!(socket, "-NOAUTH\r\n").ok()
+        });
+        let info = info.replace("PORT", &peer.port().to_string());
+        let source = serve_commands(move |_, mut socket| {
+            write!(socket, "${}\r\n{info}\r\n", info.len()).ok()
+        });
+        let url = Url::parse(&format!("redis://:secret@{source}"), None).unwrap();
+        let mut server = Server::open(&url, LONG).unwrap();
+        assert!(role::confirm(&mut server, &Report::quiet()).unwrap());
+        assert_eq!(commands.recv_timeout(LONG).unwrap(), "INFO");
+        assert_eq!(
+            commands.try_iter().any(|it| it == "AUTH secret"),
+            gets_password,
+            "the password"
+        );
+    }
+}
+
+#[test]
+fn a_small_collection_is_paged_only_if_its_dump_is_refused_or_undecodable() {
+    for write in [
+        "RPUSH k a b",
+        "SADD k a b",
+        "ZADD k 1 a",
+        "HSET k f v",
+        "XADD k 1-1 f v",
+    ] {
+        for dump in [None, Some("-NOPERM"), Some("+unknown")] {
+            let was_paged = Arc::new(Mutex::new(false));
+            let seen = was_paged.clone();
+            let target = store("");
+            Redis::with(write).copy_observed(&target, move |_, command| {
+                *seen.lock() |= command.contains("RANGE k") || command.contains("SCAN k");
+                match command.split(' ').next()? {
+                    "MEMORY" => Some(":100"),
+                    name => dump.filter(|_| name == "DUMP"),
+                }
+            });
+            assert_eq!(reply(&target, "DUMP k"), reply(&store(write), "DUMP k"));
+            assert_eq!(*was_paged.lock(), dump.is_some(), "{write}");
+        }
+    }
+}
+
+#[test]
+fn a_value_that_changes_between_its_parts_is_skipped() {
+    let versions = [
+        ("SETRANGE k 20000 x", "SETRANGE k 0 y; SETRANGE k 20000 y"),
+        ("RPUSH k a b c d e f", "LMOVE k k LEFT RIGHT"),
+        ("ZADD k 1 a 2 b 3 c 4 d", "ZADD k 0 d"),
+        (
+            "XADD k 1-1 f v; XADD k 2-1 f v; XADD k 3-1 f v",
+            "XDEL k 1-1",
+        ),
+    ];
+    for (first, change) in versions {
+        for change in [change, "INCR other"] {
+            let mut redis = Redis::with(first);
+            redis.info =
+                "maxmemory:1\nused_memory:1\nrdb_last_save_time:1\nrdb_changes_since_last_save:0"
+                    .into();
+            let target = store("");
+            let mut parts = 0;
+            let report = redis.copy_observed(&target, move |redis, command| {
+                if command.contains("RANGE k") {
+                    parts += 1;
+                    redis.write(if parts == 2 { change } else { "" });
+                }
+                command.starts_with("MEMORY").then_some(":1000000")
+            });
+            let is_changed = change.contains(" k ");
+            let expected = store(if is_changed { "" } else { first });
+            assert!(
+                reply(&target, "DUMP k") == reply(&expected, "DUMP k"),
+                "a mixture after {change}"
+            );
+            assert_eq!(report.skipped.get(), u64::from(is_changed));
+        }
+    }
+}
+
+#[test]
+fn a_large_string_comes_whole_if_the_source_has_memory_to_spare() {
+    let target = store("");
+    Redis::with("SETRANGE k 600000 x")
+        .copy_observed(&target, |_, it| it.starts_with("GETRANGE").then_some("+"));
+    assert_eq!(reply(&target, "STRLEN k"), b":600001\r\n");
+}
