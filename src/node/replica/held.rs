@@ -23,12 +23,12 @@ pub(super) struct Held<W> {
 }
 
 #[derive(Debug)]
-struct Waiting<W> {
+pub(super) struct Waiting<W> {
     command: Bytes,
     /// In ticks.
-    deadline: u64,
+    pub deadline: u64,
     /// `None` between two attempts of the client.
-    waiter: Option<W>,
+    pub waiter: Option<W>,
     claim: Claim,
 }
 
@@ -39,58 +39,34 @@ impl<W> Held<W> {
             memory: memory.clone(),
         }
     }
+
+    /// Finds the place that an earlier attempt at `command` has kept for its retry.
+    pub fn earlier_copy(&mut self, command: &Bytes) -> Option<&mut Waiting<W>> {
+        (self.commands.iter_mut()).find(|it| it.waiter.is_none() && it.command == command)
+    }
+
+    /// Holds a command. Returns the waiter if the command has no `claim` and the pool is full.
+    pub fn push(
+        &mut self,
+        command: Bytes,
+        deadline: u64,
+        waiter: W,
+        claim: Option<Claim>,
+    ) -> Result<(), W> {
+        let Some(claim) = claim.or_else(|| self.memory.claim(command.len() + HELD_OVERHEAD)) else {
+            return Err(waiter);
+        };
+        self.commands.push(Waiting {
+            command,
+            deadline,
+            waiter: Some(waiter),
+            claim,
+        });
+        Ok(())
+    }
 }
 
 impl<W> Replica<W> {
-    /// As [`submit`](Self::submit), for a client that retries.
-    pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        let is_earlier_copy = |it: &&mut Waiting<W>| it.waiter.is_none() && it.command == command;
-        if self.slow_commands.must_wait(&command)
-            && let Some(place) = self.held.commands.iter_mut().find(is_earlier_copy)
-        {
-            (place.deadline, place.waiter) = (self.ticks + timeout, Some(waiter));
-            return;
-        }
-        self.admit_or_hold(command, timeout, waiter, None);
-    }
-
-    /// A command that was held before brings its `claim`, so that a full pool cannot refuse it.
-    fn admit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W, claim: Option<Claim>) {
-        let refusal = match self.admission(&command, Source::Client) {
-            Admission::Log => {
-                let previous = self.raft.last();
-                if let Some(id) = self.log(&[], command.clone(), None, timeout, waiter) {
-                    self.note_commuted(previous, id);
-                    self.slow_commands.note_logged(id.index, &command);
-                }
-                return;
-            }
-            Admission::Evaluate => return self.queue_evaluation(command, timeout, waiter),
-            Admission::Join(id) => {
-                if let Some(earlier) = self.writes.add(id, self.ticks + timeout, waiter) {
-                    self.refuse(earlier, End::Unknown(Doubt::Timeout));
-                }
-                return;
-            }
-            Admission::Refuse(end) => return self.ended.push((waiter, end)),
-            Admission::AwaitTurn => {
-                self.slow_commands.note_waiting(&command);
-                End::Busy
-            }
-            Admission::Hold(end) => end,
-        };
-        self.evaluations.note_held(&command);
-        match claim.or_else(|| self.held.memory.claim(command.len() + HELD_OVERHEAD)) {
-            Some(claim) => self.held.commands.push(Waiting {
-                command,
-                deadline: self.ticks + timeout,
-                waiter: Some(waiter),
-                claim,
-            }),
-            None => drop(self.refuse(waiter, refusal)),
-        }
-    }
-
     /// Submits the held commands that need not wait any longer, and refuses those that may not.
     pub(super) fn release_held(&mut self) {
         for mut waiting in std::mem::take(&mut self.held.commands) {

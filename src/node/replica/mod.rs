@@ -16,6 +16,7 @@
 //! | `leader_waiters` | when clients are told of a new leader |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
+//! | `propose` | how a command enters the log |
 //! | `read_index` | up to which entry the node looks for changes of users |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `slow_commands` | when a user's expensive command must wait, so that others are not delayed |
@@ -36,6 +37,7 @@ pub(crate) mod members_report;
 pub(crate) mod memory_pressure;
 pub(crate) mod output;
 mod pacing;
+mod propose;
 pub(crate) mod read_index;
 pub(crate) mod resources;
 mod retries;
@@ -55,12 +57,11 @@ use crate::memory::pressure::Pressure;
 use crate::memory::{Memory, Plan, Pool, Purpose};
 use crate::raft::{
     Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
-    MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, ReadId, RoleName,
-    SnapshotMeta, StoredSnapshot, Term, WriteId,
+    MemberId, MemberProgress, NodeId, Raft, ReadError, ReadId, RoleName, SnapshotMeta,
+    StoredSnapshot, Term, WriteId,
 };
 use crate::users::pending::Decoder;
 use crate::wire::client::Doubt;
-use admission::{Admission, Source};
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
@@ -299,61 +300,6 @@ impl<W> Replica<W> {
     /// A peer's port is closed; see [`Raft::absent`].
     pub fn absent(&mut self, peer: NodeId) {
         self.raft.absent(peer);
-    }
-
-    /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
-    /// then `waiter` is in [`Ready::ended`].
-    pub fn submit(&mut self, command: Bytes, timeout: u64, waiter: W) -> Option<EntryId> {
-        self.submit_at(&[], command, None, timeout, waiter)
-    }
-
-    /// As [`submit`](Self::submit). The entry gets the cluster time `time_ms`, if there is one.
-    /// The `parts` enter the log just before it, without a waiter.
-    fn submit_at(
-        &mut self,
-        parts: &[Bytes],
-        command: Bytes,
-        time_ms: Option<u64>,
-        timeout: u64,
-        waiter: W,
-    ) -> Option<EntryId> {
-        match self.admission(&command, Source::Local) {
-            Admission::Refuse(end) => self.refuse(waiter, end),
-            _ => self.log(parts, command, time_ms, timeout, waiter),
-        }
-    }
-
-    /// Proposes a command that has been admitted.
-    fn log(
-        &mut self,
-        parts: &[Bytes],
-        command: Bytes,
-        time_ms: Option<u64>,
-        timeout: u64,
-        waiter: W,
-    ) -> Option<EntryId> {
-        let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
-        let mut propose = |command| self.raft.propose_at(command, time_ms);
-        let proposed = parts
-            .iter()
-            .try_for_each(|it| propose(it.clone()).map(drop));
-        match proposed.and_then(|()| propose(command)) {
-            Ok(id) => {
-                self.disk_health.note_proposal(bytes);
-                let replaced = self.writes.add(id, self.ticks + timeout, waiter);
-                let lost = End::Unknown(Doubt::LeadershipLost);
-                self.ended.extend(replaced.map(|waiter| (waiter, lost)));
-                Some(id)
-            }
-            Err(ProposeError::Busy) => self.refuse(waiter, End::Busy),
-            Err(ProposeError::NotLeader) => self.refuse(waiter, self.not_leader()),
-        }
-    }
-
-    /// Proposes an internal command, which has no waiter.
-    pub(super) fn enter(&mut self, command: Bytes) -> Option<EntryId> {
-        let has_space = !self.stopped && !self.disk_health.is_full();
-        has_space.then(|| self.raft.propose(command).ok()).flatten()
     }
 
     /// Starts a linearizable read with a timeout in ticks.

@@ -1,0 +1,116 @@
+//! Takes a client's command through [admission](super::admission) into the log, and registers the
+//! waiter that gets its reply.
+
+use bytes::Bytes;
+
+use super::Replica;
+use super::admission::{Admission, Source};
+use super::output::End;
+use crate::memory::Claim;
+use crate::raft::{EntryId, ProposeError};
+use crate::wire::client::Doubt;
+
+impl<W> Replica<W> {
+    /// As [`submit`](Self::submit), for a client that retries.
+    pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
+        if self.slow_commands.must_wait(&command)
+            && let Some(place) = self.held.earlier_copy(&command)
+        {
+            (place.deadline, place.waiter) = (self.ticks + timeout, Some(waiter));
+            return;
+        }
+        self.admit_or_hold(command, timeout, waiter, None);
+    }
+
+    /// A command that was held before brings its `claim`, so that a full pool cannot refuse it.
+    pub(super) fn admit_or_hold(
+        &mut self,
+        command: Bytes,
+        timeout: u64,
+        waiter: W,
+        claim: Option<Claim>,
+    ) {
+        let refusal = match self.admission(&command, Source::Client) {
+            Admission::Log => {
+                let previous = self.raft.last();
+                if let Some(id) = self.log(&[], command.clone(), None, timeout, waiter) {
+                    self.note_commuted(previous, id);
+                    self.slow_commands.note_logged(id.index, &command);
+                }
+                return;
+            }
+            Admission::Evaluate => return self.queue_evaluation(command, timeout, waiter),
+            Admission::Join(id) => {
+                if let Some(earlier) = self.writes.add(id, self.ticks + timeout, waiter) {
+                    self.refuse(earlier, End::Unknown(Doubt::Timeout));
+                }
+                return;
+            }
+            Admission::Refuse(end) => return self.ended.push((waiter, end)),
+            Admission::AwaitTurn => {
+                self.slow_commands.note_waiting(&command);
+                End::Busy
+            }
+            Admission::Hold(end) => end,
+        };
+        self.evaluations.note_held(&command);
+        if let Err(waiter) = self.held.push(command, self.ticks + timeout, waiter, claim) {
+            self.refuse(waiter, refusal);
+        }
+    }
+
+    /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
+    /// then `waiter` is in [`Ready::ended`].
+    pub fn submit(&mut self, command: Bytes, timeout: u64, waiter: W) -> Option<EntryId> {
+        self.submit_at(&[], command, None, timeout, waiter)
+    }
+
+    /// As [`submit`](Self::submit). The entry gets the cluster time `time_ms`, if there is one.
+    /// The `parts` enter the log just before it, without a waiter.
+    pub(super) fn submit_at(
+        &mut self,
+        parts: &[Bytes],
+        command: Bytes,
+        time_ms: Option<u64>,
+        timeout: u64,
+        waiter: W,
+    ) -> Option<EntryId> {
+        match self.admission(&command, Source::Local) {
+            Admission::Refuse(end) => self.refuse(waiter, end),
+            _ => self.log(parts, command, time_ms, timeout, waiter),
+        }
+    }
+
+    /// Proposes a command that has been admitted.
+    fn log(
+        &mut self,
+        parts: &[Bytes],
+        command: Bytes,
+        time_ms: Option<u64>,
+        timeout: u64,
+        waiter: W,
+    ) -> Option<EntryId> {
+        let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
+        let mut propose = |command| self.raft.propose_at(command, time_ms);
+        let proposed = parts
+            .iter()
+            .try_for_each(|it| propose(it.clone()).map(drop));
+        match proposed.and_then(|()| propose(command)) {
+            Ok(id) => {
+                self.disk_health.note_proposal(bytes);
+                let replaced = self.writes.add(id, self.ticks + timeout, waiter);
+                let lost = End::Unknown(Doubt::LeadershipLost);
+                self.ended.extend(replaced.map(|waiter| (waiter, lost)));
+                Some(id)
+            }
+            Err(ProposeError::Busy) => self.refuse(waiter, End::Busy),
+            Err(ProposeError::NotLeader) => self.refuse(waiter, self.not_leader()),
+        }
+    }
+
+    /// Proposes an internal command, which has no waiter.
+    pub(in crate::node) fn enter(&mut self, command: Bytes) -> Option<EntryId> {
+        let has_space = !self.stopped && !self.disk_health.is_full();
+        has_space.then(|| self.raft.propose(command).ok()).flatten()
+    }
+}
