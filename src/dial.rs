@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
+pub(crate) const NO_ADDRESS: &str = "the host name has no address";
+
 /// How many of a name's addresses are tried.
 const MAX_ADDRESSES: usize = 8;
 
@@ -29,7 +31,7 @@ pub(crate) fn is_valid(text: &str) -> bool {
 pub(crate) fn resolve(text: &str) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<_> = text.to_socket_addrs()?.take(MAX_ADDRESSES).collect();
     match found.is_empty() {
-        true => Err(io::Error::other("the host name has no address")),
+        true => Err(io::Error::other(NO_ADDRESS)),
         false => Ok(found),
     }
 }

@@ -3,6 +3,9 @@
 //! The released error types cannot get a variant or field, and nodes of every release send a
 //! refusal as text. So the text is the contract, and only this module reads it.
 
+#[cfg(feature = "cli")]
+pub(crate) mod no_status;
+
 use std::io::ErrorKind;
 
 use super::error::Error;
@@ -14,6 +17,10 @@ use crate::wire::handshake::FULL;
 
 /// The reason for the end of a connection that the server has closed.
 pub(crate) const CLOSED: &str = "the server closed the connection";
+/// The reason for closing a connection on which nothing arrives.
+pub(crate) const SILENT: &str = "the server is silent";
+/// The reason for a handshake that cannot be decoded begins with this.
+pub(crate) const INCOMPATIBLE: &str = "not a compatible raftkv server";
 /// The reason for an attempt that got no answer in time.
 pub(crate) const TIMED_OUT: &str = "timed out";
 /// The same for a server that has accepted the connection.

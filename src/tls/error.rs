@@ -5,6 +5,15 @@ use std::path::Path;
 
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
+// `client::cause` recognises a failure by these parts of its message.
+pub(crate) const UNTRUSTED: &str = "untrusted certificate authority";
+pub(crate) const WRONG_NAME: &str = "the certificate is for another name";
+pub(crate) const EXPIRED: &str = "the certificate has expired";
+pub(crate) const NOT_VALID_YET: &str = "the certificate is not valid yet";
+pub(crate) const CERTIFICATE_REQUIRED: &str = "it wants a certificate";
+pub(crate) const OWN_CERTIFICATE: &str = "this side's certificate";
+pub(crate) const NOT_TLS: &str = "it does not speak TLS";
+
 pub(super) fn unusable(path: &Path, why: &dyn fmt::Display) -> String {
     format!("cannot use {}: {why}", path.display())
 }
@@ -15,15 +24,15 @@ pub(super) fn explain(error: &Error) -> String {
         Error::InvalidCertificate(why) => certificate(why),
         Error::NoCertificatesPresented => "it shows no certificate, and needs one".into(),
         Error::AlertReceived(alert) => refusal(*alert),
-        Error::InvalidMessage(_) => "it does not speak TLS".into(),
+        Error::InvalidMessage(_) => NOT_TLS.into(),
         Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::Tls12NotOfferedOrEnabled,
-        ) => "it does not speak TLS 1.3; for TLS 1.2, set --tls-min-version 1.2".into(),
+        ) => format!("{NOT_TLS} 1.3; for TLS 1.2, set --tls-min-version 1.2"),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "it offers no cipher suite that this side supports".into()
         }
-        Error::PeerIncompatible(_) => "it does not speak TLS 1.3".into(),
+        Error::PeerIncompatible(_) => format!("{NOT_TLS} 1.3"),
         error => format!("TLS: {error}"),
     }
 }
@@ -31,16 +40,16 @@ pub(super) fn explain(error: &Error) -> String {
 fn certificate(why: &CertificateError) -> String {
     use CertificateError::*;
     match why {
-        Expired => "the certificate has expired".into(),
+        Expired => EXPIRED.into(),
         ExpiredContext { time, not_after } => {
             let days = time.as_secs().saturating_sub(not_after.as_secs()) / 86_400;
-            format!("the certificate has expired, {days} days ago")
+            format!("{EXPIRED}, {days} days ago")
         }
         NotValidYet | NotValidYetContext { .. } => {
-            "the certificate is not valid yet: do the clocks agree?".into()
+            format!("{NOT_VALID_YET}: do the clocks agree?")
         }
         why if is_of_another_authority(why) => {
-            "the certificate is signed by an untrusted certificate authority".into()
+            format!("the certificate is signed by an {UNTRUSTED}")
         }
         NotValidForNameContext {
             expected,
@@ -53,7 +62,7 @@ fn certificate(why: &CertificateError) -> String {
                 named.join(", ")
             };
             let expected = expected.to_str();
-            format!("the certificate is for another name: it names {named}, and not {expected}")
+            format!("{WRONG_NAME}: it names {named}, and not {expected}")
         }
         InvalidPurpose | InvalidPurposeContext { .. } => {
             "the certificate has the wrong key usage: a node needs serverAuth and clientAuth".into()
@@ -83,13 +92,13 @@ fn named(name: &str) -> &str {
 fn refusal(alert: AlertDescription) -> String {
     use AlertDescription::*;
     match alert {
-        CertificateRequired => "it wants a certificate from this side, and got none".into(),
-        UnknownCA => "it does not know the authority of this side's certificate".into(),
-        CertificateExpired => "it says that this side's certificate has expired".into(),
+        CertificateRequired => format!("{CERTIFICATE_REQUIRED} from this side, and got none"),
+        UnknownCA => format!("it does not know the authority of {OWN_CERTIFICATE}"),
+        CertificateExpired => format!("it says that {OWN_CERTIFICATE} has expired"),
         BadCertificate | CertificateUnknown | UnsupportedCertificate | DecryptError => {
-            "it does not accept this side's certificate: is it of the same authority?".into()
+            format!("it does not accept {OWN_CERTIFICATE}: is it of the same authority?")
         }
-        ProtocolVersion => "it does not speak TLS 1.3".into(),
+        ProtocolVersion => format!("{NOT_TLS} 1.3"),
         alert => format!("it ended the TLS session: {alert:?}"),
     }
 }

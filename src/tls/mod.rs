@@ -14,7 +14,7 @@ mod alpn;
 mod authority;
 mod common_name;
 mod credentials;
-mod error;
+pub(crate) mod error;
 #[cfg(feature = "cli")]
 pub(crate) mod foreign;
 #[cfg(feature = "cli")]

@@ -1,6 +1,6 @@
 //! `kvcli status`: combines node statuses into a cluster report, including unreachable nodes.
 
-pub(crate) mod cause;
+mod advice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,11 +8,11 @@ use std::fmt::Write as _;
 use comfy_table::{Cell, CellAlignment};
 use serde_json::{Map, Value, json};
 
-use self::cause::Cause;
 use crate::cli::defaults;
 use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::output::{escape, stages};
 use crate::cli::parse::lexer;
+use crate::client::cause::no_status::{self, NoStatus};
 use crate::client::{Clerk, Error, NodeRequestError, ServerStatus};
 use crate::health::{self, Condition, Health, Observer, State};
 use crate::kv::keyspace::eviction::Policy;
@@ -49,8 +49,11 @@ pub(crate) struct Node {
 
 impl Node {
     /// Why there is no status.
-    pub fn cause(&self) -> Option<Cause> {
-        self.answer.as_ref().err().map(|reason| Cause::of(reason))
+    pub fn cause(&self) -> Option<NoStatus> {
+        self.answer
+            .as_ref()
+            .err()
+            .map(|reason| NoStatus::of(reason))
     }
 }
 
@@ -215,8 +218,8 @@ impl Report {
         for (id, address) in &members {
             if !nodes.iter().any(|node| node.id == Some(*id)) {
                 let (address, reason) = match address.as_str() {
-                    "" => ("?", cause::NO_ADDRESS),
-                    known => (known, cause::NOT_ASKED),
+                    "" => ("?", no_status::NO_ADDRESS),
+                    known => (known, no_status::NOT_ASKED),
                 };
                 nodes.push(Node {
                     id: Some(*id),
@@ -268,7 +271,7 @@ impl Report {
             _ => false,
         };
         let nodes = self.nodes.iter().filter(counts);
-        nodes.filter(|node| node.cause().is_some_and(Cause::has_responded))
+        nodes.filter(|node| node.cause().is_some_and(NoStatus::has_responded))
     }
 
     /// Whether the cluster may work, although too few nodes give this client a status.

@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
 use super::{Answered, CallError, Deadline, Stop, is_large, is_write};
-use crate::client::cause::{CANCELLED, TIMED_OUT, WRITE_DISCARDED};
+use crate::client::cause::{CANCELLED, SILENT, TIMED_OUT, WRITE_DISCARDED};
 use crate::latency::RoundTrip;
 use crate::raft::Index;
 use crate::tls::Stream;
@@ -290,7 +290,7 @@ impl Connection {
                     .any(|(it, slot)| *it < id && slot.is_large);
                 let is_silent = inbox.heard < sent && sent.elapsed() >= SILENCE;
                 if Instant::now() >= until && is_silent && !is_busy {
-                    self.close(&mut inbox, "the server is silent");
+                    self.close(&mut inbox, SILENT);
                 }
                 return Err(why);
             }

@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::connection::{Connection, SLICE};
 use super::frames::{Frames, describe_error};
 use super::{Answered, CallError, Deadline, Stop, Transport};
-use crate::client::cause::{ConnectionFailure, HANDSHAKE_TIMED_OUT};
+use crate::client::cause::{ConnectionFailure, HANDSHAKE_TIMED_OUT, INCOMPATIBLE};
 use crate::client::retry::routes::MAX_SERVERS;
 use crate::dial;
 use crate::latency::{LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
@@ -351,7 +351,7 @@ impl Tcp {
         let sent = Instant::now();
         let mut frames = Frames::new();
         let welcome: Welcome = loop {
-            let no_server = |why| format!("not a compatible raftkv server: {why}");
+            let no_server = |why| format!("{INCOMPATIBLE}: {why}");
             if let Some(welcome) = frames.next(MAX_HELLO).map_err(no_server)? {
                 break welcome;
             }

@@ -15,7 +15,9 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
-use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, SUPERSEDED, TIMED_OUT};
+use crate::client::cause::{
+    CLOSED, HANDSHAKE_TIMED_OUT, INCOMPATIBLE, SILENT, SUPERSEDED, TIMED_OUT,
+};
 use crate::client::transport::{Answered, CallError, Completion, is_large, is_write};
 use crate::dial;
 use crate::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
@@ -307,7 +309,7 @@ impl Link {
             let rest = &bytes[used..];
             if !self.established {
                 let welcome = next::<Welcome>(rest, MAX_HELLO);
-                let no_server = |why| format!("not a compatible raftkv server: {why}");
+                let no_server = |why| format!("{INCOMPATIBLE}: {why}");
                 let Some((welcome, len)) = welcome.map_err(no_server)? else {
                     return Ok(used);
                 };
@@ -417,7 +419,7 @@ impl Link {
         });
         // An earlier large request explains the silence, and closing would abort its transfer.
         let explains = |it: &Waiting| it.is_large && it.sent < timed_out_sent;
-        (silent && !self.waiting.values().any(explains)).then_some("the server is silent")
+        (silent && !self.waiting.values().any(explains)).then_some(SILENT)
     }
 
     /// Fails the requests that were queued by `before`. Returns false if the connection must be
