@@ -61,7 +61,7 @@ impl Kv {
                 Err(why) => Reply::Denied(why),
             };
             let record = audit::database_op(&op, database, principal, &before, &reply);
-            self.audited.push(record);
+            self.local.audited.push(record);
             reply
         };
         let session = (principal, session);
@@ -85,7 +85,7 @@ impl Kv {
                 Ok(Err(why)) => Reply::Refused(why),
                 Err(why) => Reply::Denied(why),
             };
-            (self.audited).push(audit::role_change(change, principal, &before, &reply));
+            (self.local.audited).push(audit::role_change(change, principal, &before, &reply));
             reply
         };
         let (session, number) = (

@@ -42,14 +42,14 @@ impl Kv {
             has_more: false,
             clock_offset_ms: self.keyspace.clock.offset_ms.unwrap_or(0),
         };
-        let is_kept = |it: &Position| it.revision > self.feed.forgotten() && *it <= page.next;
+        let is_kept = |it: &Position| it.revision > self.local.feed.forgotten() && *it <= page.next;
         let Some(from) = query.from.filter(is_kept) else {
             return page;
         };
         let mut keys = Vec::new();
         let mut bytes = 0;
         let mut position = Position::before(0);
-        'page: for block in self.feed.blocks(from.revision) {
+        'page: for block in self.local.feed.blocks(from.revision) {
             // Each page would decode a large revision from its start.
             if block.len() > 16 * PAGE_BYTES {
                 return page;

@@ -77,7 +77,7 @@ impl Kv {
             };
             let result = write.execute(executor, budget, &request);
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
-                (self.audited).push(audit::compaction(principal, users, *revision));
+                (self.local.audited).push(audit::compaction(principal, users, *revision));
                 match principal.user() {
                     Some(user) if is_v7 && users.allow_all(principal).is_err() => {
                         let all = Arc::make_mut(&mut self.compactions);
@@ -91,11 +91,11 @@ impl Kv {
             }
             if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
                 let record = audit::etcd_flush(principal, users, result.as_ref().err());
-                self.audited.push(record);
+                self.local.audited.push(record);
             } else if let (Request::Op(op), Ok(outcome)) = (&request, &result)
                 && let Some((keys, count)) = deleted_range(op, outcome)
             {
-                (self.audited).push(audit::etcd_delete(principal, users, keys, count));
+                (self.local.audited).push(audit::etcd_delete(principal, users, keys, count));
             }
             let revision = at.index;
             response::encode(&result.map(|outcome| Response { revision, outcome }))

@@ -53,7 +53,7 @@ impl Kv {
         may_split: bool,
     ) -> Option<Vec<Bytes>> {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
-        (self.redis_hook)(entry);
+        (self.local.redis_hook)(entry);
         let mut copy = (self.version >= REDIS).then(|| self.clone())?;
         let at = copy.advance(at);
         let source = Source::take(&mut copy.redis, entry, &envelope)?;
@@ -102,7 +102,7 @@ impl Kv {
         };
         let body = Body::open(envelope.body).filter(|_| self.admits(&input))?;
         let mut request = Request::decode(&body, &|part| entry.slice_ref(part))?;
-        (self.redis_hook)(entry);
+        (self.local.redis_hook)(entry);
         let is_due = (self.keyspace.first_deadline()).is_some_and(|first| first <= at.time_ms);
         let age = self.age();
         self.begin_evaluated(at.time_ms);
@@ -192,7 +192,7 @@ impl Kv {
             budget: self.logged_budget(),
         };
         let executor = Executor::new(&mut self.keyspace, &mut self.redis, setting);
-        executor.evaluate(request, self.script_time_limit, room)
+        executor.evaluate(request, self.local.script_time_limit, room)
     }
 
     /// The commands that log an evaluated request.
@@ -229,8 +229,8 @@ impl Speculative {
     pub fn new(store: &Kv) -> Self {
         let mut kv = store.clone();
         // Nobody reads these here, and they would keep old data in memory.
-        kv.feed = Feed::default();
-        kv.checkpoint = None;
+        kv.local.feed = Feed::default();
+        kv.local.checkpoint = None;
         Self {
             kv,
             changed_bytes: 0,
@@ -256,7 +256,7 @@ impl Speculative {
 impl Speculation for Speculative {
     fn apply(&mut self, at: At, command: &Bytes) {
         self.measure(|kv| kv.apply(at, command));
-        self.kv.checkpoint = None;
+        self.kv.local.checkpoint = None;
     }
 
     fn evaluate(&mut self, at: At, command: &Bytes, options: Options) -> Evaluation {

@@ -42,7 +42,7 @@ impl Kv {
             guard.finish(keyspace, result.is_err());
             if let (Ok(Some(revision)), Some(state)) = (&result, &mut self.etcd) {
                 state.compacted = *revision;
-                (self.audited).push(audit::compaction(principal, &self.users, *revision));
+                (self.local.audited).push(audit::compaction(principal, &self.users, *revision));
             }
             result.map_or_else(Reply::Refused, |_| Reply::Done)
         };
@@ -60,7 +60,7 @@ impl Kv {
             state.offset += skipped;
             state.imported += skipped;
             self.last.index = revision;
-            self.offset_since = self.last().index;
+            self.local.offset_since = self.last().index;
         }
     }
 

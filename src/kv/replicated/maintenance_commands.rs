@@ -87,14 +87,16 @@ impl Kv {
             }
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
                 let revision = command.revision(self.last.index);
-                self.audited.push(audit::cluster_restore(self.last.index));
+                self.local
+                    .audited
+                    .push(audit::cluster_restore(self.last.index));
                 state.offset += revision - self.last.index;
                 state.imported = 0;
                 self.last.index = revision;
                 self.keyspace.fork(self.last);
                 // The subscribers were clients of the old cluster.
                 self.redis.subscribers = Default::default();
-                self.feed = Feed::after(revision);
+                self.local.feed = Feed::after(revision);
                 // A session may have executed more in the discarded history than it remembers.
                 self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
                 Reply::Done
@@ -104,7 +106,7 @@ impl Kv {
                     return Reply::Denied(why);
                 }
                 state.checkpoint_ms = self.last.time_ms;
-                self.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
+                self.local.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
                 self.empty_transaction()
             }
             Maintenance::Quota(setting) => {
@@ -113,7 +115,7 @@ impl Kv {
                 // This command has no session, so only its lack of effect marks a retry.
                 if self.quota_settings() != before || matches!(reply, Reply::Denied(_)) {
                     let record = audit::quota(setting, principal, &self.users, &reply);
-                    self.audited.push(record);
+                    self.local.audited.push(record);
                 }
                 reply
             }
@@ -145,7 +147,7 @@ impl Kv {
                     Err(why) => Reply::Denied(why),
                 };
                 let record = audit::key_restore((keys, revision), principal, &self.users, &reply);
-                self.audited.push(record);
+                self.local.audited.push(record);
                 reply
             }
             Maintenance::EvictionThreshold { lower } => {
@@ -157,7 +159,7 @@ impl Kv {
                 let reply = self.set_history_size(principal, bytes);
                 if self.limits.history_bytes != before || matches!(reply, Reply::Denied(_)) {
                     let record = audit::history_size(bytes, principal, &self.users, &reply);
-                    self.audited.push(record);
+                    self.local.audited.push(record);
                 }
                 reply
             }
@@ -205,7 +207,7 @@ impl Kv {
 
     /// The cluster time at which the next periodic checkpoint is due.
     pub(super) fn checkpoint_due(&self) -> Option<u64> {
-        let interval = u64::try_from(self.verify_interval?.as_millis()).ok()?;
+        let interval = u64::try_from(self.local.verify_interval?.as_millis()).ok()?;
         self.maintenance?.checkpoint_ms.checked_add(interval)
     }
 

@@ -27,7 +27,7 @@ use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
 use crate::kv::history::query::Events;
-use crate::kv::policy::budget::{Budget, MAX_WORK};
+use crate::kv::policy::budget::Budget;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::{Quota, QuotaState};
@@ -35,7 +35,6 @@ use crate::kv::policy::required_version;
 
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
-use super::store::defragment::Cursor;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
@@ -46,6 +45,7 @@ use crate::users::{Principal, Users};
 use crate::wire::codec;
 
 use evaluation::Speculative;
+use local::Local;
 use native_requests::logged_users;
 
 mod administration;
@@ -60,6 +60,7 @@ mod eviction;
 mod eviction_threshold;
 mod history_size;
 mod imports;
+mod local;
 mod maintenance_commands;
 pub(super) mod native_requests;
 pub(super) mod redis_requests;
@@ -120,30 +121,8 @@ pub struct Kv {
     /// `None` below cluster version 6.
     etcd: Option<etcd::State>,
     compactions: etcd::Compactions,
-    /// The log index from which the offset of revisions is known to be the current one. Not
-    /// replicated.
-    offset_since: u64,
-    /// Not replicated.
-    feed: Feed,
-    /// A buffer for the notices of one command.
-    notices: Vec<u8>,
-    /// The audit records of the last command, until the node takes them. Not replicated.
-    audited: Vec<Record>,
-    /// The database and the place of the next step of a defragmentation. Not replicated.
-    defragmented: (u8, Cursor),
-    /// A setting of this replica, which counts while it leads.
-    script_time_limit: Option<Duration>,
-    /// A setting of this replica, which counts while it leads.
-    verify_interval: Option<Duration>,
-    /// A setting of this replica.
-    memory_limit: Option<u64>,
-    /// The work of the budget. Only tests change it.
-    max_work: u64,
-    /// The store calls this function before it runs a Redis write, script or local read. Tests
-    /// block in the function to simulate a slow request. The default does nothing.
-    redis_hook: fn(&[u8]),
-    /// The latest checkpoint with its log index, until the node takes it.
-    checkpoint: Option<Box<(u64, Snapshot)>>,
+    /// Every other field is equal on all replicas at the same index.
+    local: Local,
 }
 
 impl Kv {
@@ -181,24 +160,14 @@ impl Kv {
             redis: RedisState::default(),
             etcd: None,
             compactions: Arc::default(),
-            offset_since: 0,
-            feed: Feed::default(),
-            notices: Vec::new(),
-            audited: Vec::new(),
-            defragmented: Default::default(),
-            script_time_limit: Some(Self::SCRIPT_TIME_LIMIT),
-            verify_interval: Some(Self::VERIFY_INTERVAL),
-            memory_limit: None,
-            max_work: MAX_WORK,
-            redis_hook: |_| {},
-            checkpoint: None,
+            local: Local::default(),
         }
     }
 
     /// Sets how often replicas compare their state while this one leads; `None`: only on request.
     #[must_use]
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
-        self.verify_interval = interval;
+        self.local.verify_interval = interval;
         self
     }
 
@@ -207,7 +176,7 @@ impl Kv {
     /// writes wait while a script runs.
     #[must_use]
     pub fn with_script_time_limit(mut self, limit: Option<Duration>) -> Self {
-        self.script_time_limit = limit.map(|limit| limit.min(Self::MAX_SCRIPT_TIME_LIMIT));
+        self.local.script_time_limit = limit.map(|limit| limit.min(Self::MAX_SCRIPT_TIME_LIMIT));
         self
     }
 
@@ -216,18 +185,18 @@ impl Kv {
     /// [automatic quota](super::Quota::Automatic). By default there is none.
     #[must_use]
     pub fn with_memory_limit(mut self, bytes: Option<u64>) -> Self {
-        self.memory_limit = bytes;
+        self.local.memory_limit = bytes;
         self
     }
 
     pub(crate) fn with_max_work(mut self, work: u64) -> Self {
-        self.max_work = work;
+        self.local.max_work = work;
         self
     }
 
     #[cfg(all(feature = "unstable", feature = "cli"))]
     pub(crate) fn with_redis_hook(mut self, hook: fn(&[u8])) -> Self {
-        self.redis_hook = hook;
+        self.local.redis_hook = hook;
         self
     }
 
@@ -309,7 +278,7 @@ impl Kv {
     }
 
     fn budget(&self) -> Budget {
-        Budget::new(self.max_work, self.quota())
+        Budget::new(self.local.max_work, self.quota())
     }
 
     /// The budget of logged commands; `None` below cluster version 6.
@@ -327,7 +296,7 @@ impl Kv {
             self.last
         );
         self.last = at;
-        self.audited.clear();
+        self.local.audited.clear();
         self.sessions.purge_expired(at.time_ms, &self.limits);
         self.redis.uploads.expire(at.time_ms);
         at
@@ -409,14 +378,17 @@ impl StateMachine for Kv {
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
         if self.version >= cluster_version::REDIS {
-            self.keyspace.take_notices(&mut self.notices);
+            self.keyspace.take_notices(&mut self.local.notices);
         } else {
-            self.keyspace.first.move_notices(&mut self.notices);
+            self.keyspace.first.move_notices(&mut self.local.notices);
         }
-        self.feed
-            .push(self.last.index, &self.notices, self.limits.history_bytes);
-        self.notices.clear();
-        self.notices.shrink_to(4096);
+        self.local.feed.push(
+            self.last.index,
+            &self.local.notices,
+            self.limits.history_bytes,
+        );
+        self.local.notices.clear();
+        self.local.notices.shrink_to(4096);
         reply
     }
 
@@ -494,7 +466,7 @@ impl StateMachine for Kv {
         let snapshot_bytes =
             self.keyspace.usage() + redis + history as u64 + self.sessions.kept().bytes;
         Some(Resources {
-            memory_limit: self.memory_limit,
+            memory_limit: self.local.memory_limit,
             snapshot_bytes,
             is_shared: self.quota().is_some(),
             caches: Some(self.caches()),
@@ -514,7 +486,7 @@ impl StateMachine for Kv {
     }
 
     fn defragment(&mut self) -> bool {
-        self.keyspace.defragment(&mut self.defragmented)
+        self.keyspace.defragment(&mut self.local.defragmented)
     }
 
     fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
@@ -565,7 +537,7 @@ impl StateMachine for Kv {
     }
 
     fn take_checkpoint(&mut self) -> Option<(u64, Snapshot)> {
-        self.checkpoint.take().map(|checkpoint| *checkpoint)
+        self.local.checkpoint.take().map(|checkpoint| *checkpoint)
     }
 
     fn offsets_in(snapshot: &Snapshot) -> Option<(u64, u64)> {
@@ -574,7 +546,7 @@ impl StateMachine for Kv {
 
     fn take_audit_records(&mut self) -> Vec<Record> {
         let with_revision = |record: Record| record.with("revision", self.last.index);
-        self.audited.drain(..).map(with_revision).collect()
+        self.local.audited.drain(..).map(with_revision).collect()
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {
@@ -663,10 +635,10 @@ impl StateMachine for Kv {
     fn events(&self) -> Events {
         Events::new(
             self.last.index,
-            (self.index_offset(), self.offset_since),
+            (self.index_offset(), self.local.offset_since),
             self.keyspace.first.details(),
             &self.users,
-            &self.feed,
+            &self.local.feed,
         )
         .with_etcd(
             self.etcd
@@ -709,24 +681,18 @@ impl StateMachine for Kv {
             redis,
             etcd,
             compactions,
-            offset_since: maintenance.map_or(0, |it| it.settled_index(last.index)),
-            feed: Feed::after(last.index),
-            notices: Vec::new(),
-            audited: Vec::new(),
-            defragmented: Default::default(),
-            script_time_limit: self.script_time_limit,
-            verify_interval: self.verify_interval,
-            memory_limit: self.memory_limit,
-            max_work: self.max_work,
-            redis_hook: self.redis_hook,
-            checkpoint: None,
+            local: Local {
+                offset_since: maintenance.map_or(0, |it| it.settled_index(last.index)),
+                feed: Feed::after(last.index),
+                ..self.local.settings_only()
+            },
         })
     }
 
     /// The users stay, so that nobody gains access. At revision 0, no reader takes it for current.
     fn discard(&mut self) {
         (self.keyspace, self.redis, self.sessions) = Default::default();
-        (self.checkpoint, self.maintenance) = (None, None);
+        (self.local.checkpoint, self.maintenance) = (None, None);
         self.version = cluster_version::PLAIN;
         self.last.index = 0;
     }
@@ -808,7 +774,7 @@ impl StateMachine for Kv {
                 "automatic_quota_bytes",
                 quota.automatic(&self.limits, self.version).unwrap_or(0),
             ),
-            ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
+            ("memory_limit_bytes", self.local.memory_limit.unwrap_or(0)),
         ];
         if self.version >= cluster_version::DATABASES {
             let offset = self

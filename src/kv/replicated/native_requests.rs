@@ -60,7 +60,7 @@ impl Kv {
                     quota,
                     budget,
                 };
-                let audited = &mut self.audited;
+                let audited = &mut self.local.audited;
                 let is_renewal =
                     self.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
                 let execute = || {
@@ -86,7 +86,7 @@ impl Kv {
                 let is_first = self.users.is_empty();
                 match self.users.begin(at.index, &name, &password) {
                     Ok(()) if is_first => {
-                        self.audited.push(audit::first_user(&name, &password));
+                        self.local.audited.push(audit::first_user(&name, &password));
                         Reply::Done
                     }
                     Ok(()) => Reply::Done,

@@ -105,7 +105,7 @@ impl Kv {
     }
 
     pub(super) fn apply_redis(&mut self, at: At, entry: &Bytes, envelope: &Envelope) -> Reply {
-        (self.redis_hook)(entry);
+        (self.local.redis_hook)(entry);
         if let Some(Upload::Part {
             name,
             number,
@@ -147,11 +147,14 @@ impl Kv {
             };
             let executor = Executor::new(&mut self.keyspace, state, setting);
             let is_evaluated = envelope.evaluated_ms.is_some();
-            let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.audited);
-            super::audit::set_session(&mut self.audited, envelope.numbers.session);
+            let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.local.audited);
+            super::audit::set_session(&mut self.local.audited, envelope.numbers.session);
             match notices {
-                Some(notices) => self.feed.push(at.index, &notices, limits.history_bytes),
-                None => self.feed = Feed::after(at.index),
+                Some(notices) => self
+                    .local
+                    .feed
+                    .push(at.index, &notices, limits.history_bytes),
+                None => self.local.feed = Feed::after(at.index),
             }
             response(bytes)
         };
@@ -211,7 +214,7 @@ impl Kv {
         now_ms: Option<u64>,
         parts: u64,
     ) -> Option<Reply> {
-        (self.redis_hook)(body);
+        (self.local.redis_hook)(body);
         let read = Read::Locally {
             is_at_log_time: now_ms.is_none(),
             parts,

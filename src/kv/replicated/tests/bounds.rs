@@ -123,7 +123,7 @@ fn a_write_is_complete_or_undone_wherever_its_budget_ends() {
         assert!(write(&mut complete));
         let enough = (0..1_000_000).step_by(50).find(|work| {
             let mut copy = client.clone();
-            copy.replica.kv.max_work = *work;
+            copy.replica.kv.local.max_work = *work;
             let is_done = write(&mut copy);
             let expected = if is_done { &complete } else { &client };
             assert_eq!(
@@ -237,7 +237,7 @@ fn a_script_resumes_its_scan_without_searching_for_the_cursor() {
     let mut client = Client::newest();
     let pairs: String = (0..600).map(|key| format!(" {key} v")).collect();
     client.redis(&format!("MSET{pairs}"));
-    client.replica.kv.max_work = 4_000_000;
+    client.replica.kv.local.max_work = 4_000_000;
     let script = "local cursor, keys = '0', 0 repeat \
         local page = redis.call('SCAN', cursor, 'COUNT', 2) \
         cursor, keys = page[1], keys + #page[2] until cursor == '0' return keys";

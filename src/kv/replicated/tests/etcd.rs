@@ -313,7 +313,7 @@ fn requests_are_bounded_in_parts_depth_and_work() {
     let reads = vec![Op::Range(everything(0)); 20];
     let too_long = client.run(all([vec![put("new", "v")], reads].concat()));
     assert!(matches!(too_long, Err(Refusal::Exceeded(_))));
-    client.replica.kv.max_work = 500_000;
+    client.replica.kv.local.max_work = 500_000;
     let deleted = client.run(delete(Keys::prefix("")));
     assert!(matches!(deleted, Err(Refusal::Exceeded(_))), "{deleted:?}");
     assert_eq!(client.replica.gauge("keys"), 1001);
@@ -324,7 +324,7 @@ fn a_write_stops_reading_once_its_reply_is_too_large() {
     let mut client = Client::new();
     client.run(put("k", vec![0; 1 << 20])).unwrap();
     // This is enough to read the value about 40 times.
-    client.replica.kv.max_work = 20 << 20;
+    client.replica.kv.local.max_work = 20 << 20;
     let reads = |count| all([vec![put("new", "")], vec![Op::Range(everything(0)); count]].concat());
     assert_eq!(client.run(reads(127)), Err(Refusal::reply_too_large()));
     assert_eq!(client.replica.gauge("keys"), 1);
@@ -337,7 +337,7 @@ fn a_local_read_stays_within_its_share_of_the_budget() {
     let mut client = Client::new();
     client.run(put("k", vec![0; 1 << 20])).unwrap();
     // This is enough to read the value about 40 times.
-    client.replica.kv.max_work = 20 << 20;
+    client.replica.kv.local.max_work = 20 << 20;
     let request = Request::Op(all(vec![Op::Range(everything(0)); 16]));
     let read = |shares| (client.replica.kv).read_etcd(Principal::Nobody, &request, shares);
     assert!(matches!(read(8), Err(Refusal::Exceeded(_))));
@@ -359,7 +359,7 @@ fn kept_values_count_against_the_budget() {
             with_previous: false,
         })
     };
-    client.replica.kv.max_work = 3 << 20;
+    client.replica.kv.local.max_work = 3 << 20;
     let refused = client.run(all(keys.map(keep).to_vec()));
     assert!(matches!(refused, Err(Refusal::Exceeded(_))), "{refused:?}");
     assert_eq!(client.run(keep("a")), Ok(Outcome::Put(None)));

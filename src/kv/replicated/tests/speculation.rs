@@ -164,7 +164,7 @@ fn random_leader(seed: u64) -> Leader {
         history_bytes: [Limits::default().history_bytes, 4096][seed as usize % 2],
         ..Limits::default()
     }));
-    client.replica.kv.script_time_limit = Some(Duration::from_secs(3600));
+    client.replica.kv.local.script_time_limit = Some(Duration::from_secs(3600));
     let level = cluster_version::NEWEST;
     client.replica.apply(&Command::Raise { level });
     let clock = Kv::set_unix_clock(1 << 40, false).unwrap();
