@@ -10,7 +10,7 @@ use super::encoding::{self, Logged};
 use super::panics::contain;
 use super::{State, digest, snapshot};
 use crate::kv::sessions::Sessions;
-use crate::kv::{Command, Kv, Limits, Query, Reply, Transacted, Transaction};
+use crate::kv::{Command, Kv, Limits, Numbers, Query, Reply, Transacted, Transaction};
 use crate::machine::{At, Gate, StateMachine};
 use crate::raft::Index;
 use crate::users::Principal;
@@ -157,10 +157,14 @@ impl<S: State> StateMachine for Machine<S> {
         match Logged::<S>::decode(command) {
             Err(why) => Reply::Refused(why),
             Ok(Logged::Open) => sessions.open(now, anyone, &limits),
-            Ok(Logged::Close(id)) => sessions.close(now, (anyone, id), &limits),
+            Ok(Logged::Close(id)) => sessions.close(now, anyone, id, &limits),
             Ok(Logged::Execute(ticket, command)) => {
-                let numbers = (ticket.seq, ticket.lowest_unanswered);
-                sessions.once(now, (anyone, ticket.session), numbers, &limits, || {
+                let numbers = Numbers {
+                    session: ticket.session,
+                    seq: ticket.seq,
+                    lowest_unanswered: ticket.lowest_unanswered,
+                };
+                sessions.once(now, anyone, numbers, &limits, || {
                     let reply = Arc::make_mut(&mut self.state).apply(at, command);
                     // A refusal would tell the client that the command had no effect.
                     Reply::Value(encoding::encode("reply", &reply).ok())

@@ -108,7 +108,7 @@ fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<()
     };
     let mut session = SessionState::restored(0, last_used, stored.lowest_unanswered)?;
     for (seq, reply) in stored.replies {
-        session.restore(seq, reply, (&limits, true))?;
+        session.restore(seq, reply, &limits, true)?;
     }
     let last = machine.session_time();
     machine.sessions.restore(stored.id, session, last, &limits)

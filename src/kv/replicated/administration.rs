@@ -21,7 +21,7 @@ impl Kv {
         if self.version < cluster_version::DATABASES {
             return Reply::NotYet;
         }
-        let (session, number, database, op) = match command {
+        let (numbers, database, op) = match command {
             Administration::AddTokenKey(_) if principal != Principal::Node => {
                 return Reply::Denied("only a node can add a key for tokens".into());
             }
@@ -30,10 +30,10 @@ impl Kv {
                 return Reply::Done;
             }
             Administration::ChangeRoles(numbers, change) => {
-                return self.change_roles(at, (principal, numbers), &change);
+                return self.change_roles(at, principal, numbers, &change);
             }
             Administration::Import(numbers, body) => {
-                return self.import(at, (principal, numbers), &body);
+                return self.import(at, principal, numbers, &body);
             }
             Administration::Execute {
                 session,
@@ -41,7 +41,14 @@ impl Kv {
                 lowest_unanswered,
                 database,
                 op,
-            } => (session, (seq, lowest_unanswered), database, op),
+            } => {
+                let numbers = Numbers {
+                    session,
+                    seq,
+                    lowest_unanswered,
+                };
+                (numbers, database, op)
+            }
         };
         let cluster_quota = self.quota_bytes();
         let execute = || {
@@ -64,8 +71,7 @@ impl Kv {
             self.local.audited.push(record);
             reply
         };
-        let session = (principal, session);
-        let reply = (self.sessions).once(at, session, number, &self.limits, execute);
+        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }
@@ -73,7 +79,8 @@ impl Kv {
     fn change_roles(
         &mut self,
         at: At,
-        (principal, numbers): (Principal, Numbers),
+        principal: Principal,
+        numbers: Numbers,
         change: &RoleChange,
     ) -> Reply {
         let execute = || {
@@ -88,11 +95,7 @@ impl Kv {
             (self.local.audited).push(audit::role_change(change, principal, &before, &reply));
             reply
         };
-        let (session, number) = (
-            (principal, numbers.session),
-            (numbers.seq, numbers.lowest_unanswered),
-        );
-        let reply = (self.sessions).once(at, session, number, &self.limits, execute);
+        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }

@@ -137,7 +137,8 @@ pub(super) fn cluster_restore(revision: Revision) -> Record {
 }
 
 pub(super) fn key_restore(
-    (keys, revision): (u64, Revision),
+    keys: u64,
+    revision: Revision,
     principal: Principal,
     users: &Users,
     reply: &Reply,

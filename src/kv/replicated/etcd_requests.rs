@@ -101,10 +101,8 @@ impl Kv {
             response::encode(&result.map(|outcome| Response { revision, outcome }))
         };
         let numbers = envelope.numbers;
-        let session = (principal, numbers.session);
-        let number = (numbers.seq, numbers.lowest_unanswered);
         let reply = renewals::in_session(is_renewal, execute, |execute| {
-            self.sessions.once(at, session, number, limits, execute)
+            self.sessions.once(at, principal, numbers, limits, execute)
         });
         self.limit_replies();
         self.extend_history();

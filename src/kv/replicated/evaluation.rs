@@ -142,10 +142,10 @@ impl Kv {
     fn complete_entry(&mut self, at: At, command: &Bytes, envelope: &Envelope, reply: Bytes) {
         let at = self.advance(at);
         self.settle_time(&Logged::open(command), command);
-        let numbers = envelope.numbers;
-        let session = (envelope.principal, numbers.session);
-        let number = (numbers.seq, numbers.lowest_unanswered);
-        (self.sessions).once(at, session, number, &self.limits, || response(reply));
+        let Envelope {
+            principal, numbers, ..
+        } = *envelope;
+        (self.sessions).once(at, principal, numbers, &self.limits, || response(reply));
         self.limit_replies();
         self.end_evaluated(command.len());
     }

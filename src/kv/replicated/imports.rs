@@ -15,7 +15,8 @@ impl Kv {
     pub(super) fn import(
         &mut self,
         first: At,
-        (principal, numbers): (Principal, Numbers),
+        principal: Principal,
+        numbers: Numbers,
         body: &[u8],
     ) -> Reply {
         let import = (self.users.allow_all(principal).map_err(Reply::Denied))
@@ -46,9 +47,7 @@ impl Kv {
             }
             result.map_or_else(Reply::Refused, |_| Reply::Done)
         };
-        let session = (principal, numbers.session);
-        let number = (numbers.seq, numbers.lowest_unanswered);
-        let reply = (self.sessions).once(at, session, number, &self.limits, execute);
+        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         self.extend_history();
         reply

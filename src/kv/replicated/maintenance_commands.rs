@@ -146,7 +146,7 @@ impl Kv {
                     Ok(()) => self.empty_transaction(),
                     Err(why) => Reply::Denied(why),
                 };
-                let record = audit::key_restore((keys, revision), principal, &self.users, &reply);
+                let record = audit::key_restore(keys, revision, principal, &self.users, &reply);
                 self.local.audited.push(record);
                 reply
             }

@@ -564,7 +564,7 @@ impl StateMachine for Kv {
                     request::BRIEF => Read::Brief { room },
                     _ => Read::Whole { room },
                 };
-                self.query_redis(now_ms, (principal, query), body, read)
+                self.query_redis(now_ms, principal, query, body, read)
             }
             Ok((principal, [etcd::request::PREFIX, body @ ..])) => {
                 self.query_etcd(now_ms, principal, body, room)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Kv, renewals};
+use crate::kv::Numbers;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
 use crate::kv::api::maintenance::Maintenance;
@@ -41,9 +42,9 @@ impl Kv {
             CommandOf::KeepAlive {
                 session,
                 lowest_unanswered,
-            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
+            } => (self.sessions).keep_alive(at, principal, session, lowest_unanswered, limits),
             CommandOf::CloseSession { session } => {
-                self.sessions.close(at, (principal, session), limits)
+                self.sessions.close(at, principal, session, limits)
             }
             CommandOf::Execute {
                 session,
@@ -65,16 +66,20 @@ impl Kv {
                     self.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
                 let execute = || {
                     let before = audit::is_audited(&op).then(|| (op.clone(), users.clone()));
-                    let reply = execute(keyspace, users, (at, principal), (command, op), bounds);
+                    let reply = execute(keyspace, users, at, principal, command, op, bounds);
                     if let Some((op, users)) = before {
                         audited.extend(audit::operation(&op, 0, principal, &users, &reply));
                         audit::set_session(audited, session);
                     }
                     reply
                 };
-                let (session, number) = ((principal, session), (seq, lowest_unanswered));
+                let numbers = Numbers {
+                    session,
+                    seq,
+                    lowest_unanswered,
+                };
                 let reply = renewals::in_session(is_renewal, execute, |execute| {
-                    self.sessions.once(at, session, number, limits, execute)
+                    self.sessions.once(at, principal, numbers, limits, execute)
                 });
                 self.limit_replies();
                 self.extend_history();
@@ -209,8 +214,10 @@ struct Bounds<'a> {
 fn execute(
     keyspace: &mut Keyspace,
     users: &mut Users,
-    (at, principal): (At, Principal),
-    (command, op): (&Bytes, OpOf<&[u8]>),
+    at: At,
+    principal: Principal,
+    command: &Bytes,
+    op: OpOf<&[u8]>,
     bounds: Bounds,
 ) -> Reply {
     let (limits, quota) = (bounds.limits, bounds.quota);

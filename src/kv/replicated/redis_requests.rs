@@ -159,11 +159,7 @@ impl Kv {
             response(bytes)
         };
         let numbers = envelope.numbers;
-        let (session, number) = (
-            (principal, numbers.session),
-            (numbers.seq, numbers.lowest_unanswered),
-        );
-        let reply = self.sessions.once(at, session, number, limits, execute);
+        let reply = self.sessions.once(at, principal, numbers, limits, execute);
         self.limit_replies();
         reply
     }
@@ -172,7 +168,8 @@ impl Kv {
     pub(super) fn query_redis(
         &self,
         now_ms: u64,
-        (principal, source): (Principal, &Bytes),
+        principal: Principal,
+        source: &Bytes,
         body: &[u8],
         read: Read,
     ) -> Option<Reply> {
@@ -210,7 +207,8 @@ impl Kv {
     /// `None` if that is too little. Without `now_ms`, the time is that of the last command.
     pub(crate) fn read_redis(
         &self,
-        (principal, body): (Principal, &Bytes),
+        principal: Principal,
+        body: &Bytes,
         now_ms: Option<u64>,
         parts: u64,
     ) -> Option<Reply> {
@@ -220,7 +218,7 @@ impl Kv {
             parts,
         };
         let now_ms = now_ms.map_or(self.settled().time_ms, |it| it.max(self.last.time_ms));
-        self.query_redis(now_ms, (principal, body), body, read)
+        self.query_redis(now_ms, principal, body, body, read)
     }
 
     /// Streams the reply to a read, as of the last applied command.

@@ -73,12 +73,7 @@ impl Sessions {
     }
 
     /// Whether the principal has a session with this id that has not expired.
-    fn is_open(
-        &self,
-        now_ms: u64,
-        (principal, id): (Principal, SessionId),
-        limits: &Limits,
-    ) -> bool {
+    fn is_open(&self, now_ms: u64, principal: Principal, id: SessionId, limits: &Limits) -> bool {
         let session = self.by_id.get(&id);
         session.is_some_and(|session| {
             let is_over = is_over(session.last_used, now_ms, limits.session_ttl_ms);
@@ -135,22 +130,22 @@ impl Sessions {
     pub fn keep_alive(
         &mut self,
         at: At,
-        session: (Principal, SessionId),
+        principal: Principal,
+        id: SessionId,
         lowest_unanswered: u64,
         limits: &Limits,
     ) -> Reply {
-        self.using(at, session, limits, |session| {
+        self.using(at, principal, id, limits, |session| {
             session.forget_below(lowest_unanswered);
             Reply::Done
         })
     }
 
     /// Ends a session because its client asks for it.
-    pub fn close(&mut self, at: At, session: (Principal, SessionId), limits: &Limits) -> Reply {
-        let id = session.1;
+    pub fn close(&mut self, at: At, principal: Principal, id: SessionId, limits: &Limits) -> Reply {
         // An expired session gets the same reply as a missing one: some replicas have already
         // removed it from memory, and all replicas must reply alike.
-        if self.is_open(at.time_ms, session, limits) {
+        if self.is_open(at.time_ms, principal, id, limits) {
             self.remove(id);
             Reply::Done
         } else {
@@ -158,19 +153,24 @@ impl Sessions {
         }
     }
 
-    /// Answers operation `seq` of a session: with the reply that it got before, with a refusal, or
+    /// Answers an operation of a session: with the reply that it got before, with a refusal, or
     /// by calling `execute` and keeping the reply. An operation takes effect once because `execute`
     /// is called here only, and [`SessionState::admit`] allows it once for each number.
     pub fn once(
         &mut self,
         at: At,
-        session: (Principal, SessionId),
-        (seq, lowest_unanswered): (u64, u64),
+        principal: Principal,
+        numbers: Numbers,
         limits: &Limits,
         execute: impl FnOnce() -> Reply,
     ) -> Reply {
+        let Numbers {
+            session: id,
+            seq,
+            lowest_unanswered,
+        } = numbers;
         let mut duplicate = false;
-        let reply = self.using(at, session, limits, |session| {
+        let reply = self.using(at, principal, id, limits, |session| {
             // Drop the replies that the client no longer waits for before `admit` checks whether
             // the kept replies leave room.
             session.forget_below(lowest_unanswered);
@@ -202,23 +202,23 @@ impl Sessions {
         numbers: Numbers,
         limits: &Limits,
     ) -> bool {
-        self.is_open(now_ms, (principal, numbers.session), limits)
+        self.is_open(now_ms, principal, numbers.session, limits)
             && self.by_id[&numbers.session].would_execute(numbers, limits)
     }
 
-    /// Returns whether a session would execute, repeat or refuse operation `seq`, without changing
+    /// Returns whether a session would execute, repeat or refuse an operation, without changing
     /// the session. Early renewals ask first, so that they never execute a duplicate.
     pub fn admission(
         &self,
         now_ms: u64,
-        session: (Principal, SessionId),
-        seq: u64,
+        principal: Principal,
+        numbers: Numbers,
         limits: &Limits,
     ) -> Admission {
-        if self.is_open(now_ms, session, limits) {
-            self.by_id[&session.1].admit(seq, limits)
+        if self.is_open(now_ms, principal, numbers.session, limits) {
+            self.by_id[&numbers.session].admit(numbers.seq, limits)
         } else {
-            Admission::Refused(Reply::NoSession(session.1))
+            Admission::Refused(Reply::NoSession(numbers.session))
         }
     }
 
@@ -326,7 +326,8 @@ impl Sessions {
     fn using(
         &mut self,
         at: At,
-        (principal, id): (Principal, SessionId),
+        principal: Principal,
+        id: SessionId,
         limits: &Limits,
         act: impl FnOnce(&mut SessionState) -> Reply,
     ) -> Reply {

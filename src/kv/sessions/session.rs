@@ -115,7 +115,8 @@ impl SessionState {
         &mut self,
         seq: u64,
         reply: Reply,
-        (limits, has_responses): (&Limits, bool),
+        limits: &Limits,
+        has_responses: bool,
     ) -> Result<(), String> {
         let follows = self.replies.back().is_none_or(|(last, _)| *last < seq);
         let ahead = seq.checked_sub(self.lowest_unanswered);

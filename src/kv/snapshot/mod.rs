@@ -626,7 +626,7 @@ impl<'a> Reader<'a> {
             let seq = self.u64()?;
             let reply = self.reply()?;
             session
-                .restore(seq, reply, (self.limits, self.has_collections()))
+                .restore(seq, reply, self.limits, self.has_collections())
                 .map_err(in_session)?;
         }
         Ok(session)

@@ -8,7 +8,7 @@ fn read(client: &Client, line: &str, now_ms: Option<u64>) -> String {
     let reply = client
         .replica
         .kv
-        .read_redis((client.principal, &query), now_ms, 1);
+        .read_redis(client.principal, &query, now_ms, 1);
     shown(&reply.unwrap())
 }
 

@@ -91,7 +91,7 @@ fn a_read_counts_no_key_as_expired_at_the_time_of_a_renewal() {
     client.replica.at.time_ms += 200;
     let read = |client: &Client| {
         let (query, kv) = (body(job(0, "EXISTS k")).into(), &client.replica.kv);
-        shown(&kv.read_redis((client.principal, &query), None, 1).unwrap())
+        shown(&kv.read_redis(client.principal, &query, None, 1).unwrap())
     };
     client.send(Request::Renew(vec![lease])).unwrap();
     client.restart();
