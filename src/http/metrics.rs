@@ -424,7 +424,7 @@ impl Page {
         if let Some(keys) = overview.status.keys() {
             self.one("raftkv_keys", "Keys in all databases.", keys);
         }
-        if let Some(keys) = overview.status.of_all_databases("expiring_keys") {
+        if let Some(keys) = overview.status.of_all_databases(gauge::EXPIRING_KEYS) {
             self.one("raftkv_expiring_keys", "Keys with a TTL.", keys);
         }
         for (gauge, name, help) in GAUGES {

@@ -29,6 +29,29 @@ pub mod gauge {
     pub const VERIFY_MISMATCHES: &str = "verify_mismatches";
     /// 1 if the node has installed a snapshot since all members last had equal digests, else 0.
     pub const VERIFY_COPIED: &str = "verify_copied";
+    /// The keys in database 0.
+    pub(crate) const KEYS: &str = "keys";
+    /// How many of those keys have a TTL.
+    pub(crate) const EXPIRING_KEYS: &str = "expiring_keys";
+    /// The mean of those TTLs.
+    pub(crate) const MEAN_TTL_MS: &str = "mean_ttl_ms";
+    /// The size of the keys and values in database 0.
+    pub(crate) const BYTES: &str = "bytes";
+    /// The client sessions in memory.
+    #[cfg(feature = "cli")]
+    pub(crate) const SESSIONS: &str = "sessions";
+    /// The changes in the watch history.
+    #[cfg(feature = "cli")]
+    pub(crate) const CHANGES: &str = "changes";
+    /// The size of those changes.
+    #[cfg(feature = "cli")]
+    pub(crate) const CHANGE_BYTES: &str = "change_bytes";
+    /// The revision of the last write.
+    pub(crate) const LAST_WRITE: &str = "last_write";
+    /// The cached Redis scripts.
+    pub(crate) const SCRIPTS: &str = "scripts";
+    /// How long a script may run while this node leads; 0 if it refuses scripts.
+    pub(crate) const SCRIPT_TIME_LIMIT_MS: &str = "script_time_limit_ms";
     /// The bytes that count against the memory quota.
     pub const USED_BYTES: &str = "used_bytes";
     /// The memory quota; 0 if there is none.
@@ -109,7 +132,7 @@ impl Status {
     /// The keys in all 16 databases.
     #[cfg(feature = "cli")]
     pub(crate) fn keys(&self) -> Option<u64> {
-        self.of_all_databases("keys")
+        self.of_all_databases(gauge::KEYS)
     }
 
     /// The sum of a gauge of database 0, and of those that other databases have as `dbN_NAME`.

@@ -1,7 +1,7 @@
 //! Reads the memory usage of single databases from the gauges of a status.
 
 use super::client::Status;
-use super::replica::gauge::{EVICTABLE_PERCENT, EVICTED_KEYS, QUOTA_BYTES, USED_BYTES};
+use super::replica::gauge::{EVICTABLE_PERCENT, EVICTED_KEYS, KEYS, QUOTA_BYTES, USED_BYTES};
 
 /// The number of the eviction policy.
 const POLICY: &str = "eviction_policy";
@@ -55,9 +55,9 @@ impl Status {
         let gauge = |name: &str| self.gauge(&format!("db{number}_{name}"));
         let used = gauge(USED_BYTES)?;
         let keys = if number == 0 {
-            self.gauge("keys")
+            self.gauge(KEYS)
         } else {
-            gauge("keys")
+            gauge(KEYS)
         };
         Some(DatabaseUsage {
             number,

@@ -67,8 +67,8 @@ impl Usage {
             .max_by_key(|status| status.applied)?;
         Some(Self {
             size: status.gauge(gauge::HISTORY_LIMIT_BYTES)?,
-            used: status.gauge("change_bytes")?,
-            changes: status.gauge("changes")?,
+            used: status.gauge(gauge::CHANGE_BYTES)?,
+            changes: status.gauge(gauge::CHANGES)?,
         })
     }
 }

@@ -16,6 +16,7 @@ use crate::cli::parse::spec::Spec;
 use crate::client::Clerk;
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
+use crate::wire::replica::gauge;
 
 /// The `top` command.
 pub const SPEC: Spec = Spec {
@@ -111,7 +112,7 @@ impl Sample {
             "log_bytes": status.log_bytes,
             "free_bytes": status.disk.free_bytes,
             "keys": status.keys(),
-            "sessions": status.gauge("sessions"),
+            "sessions": status.gauge(gauge::SESSIONS),
         })
     }
 
@@ -129,7 +130,7 @@ impl Sample {
             size(status.log_bytes),
             status.disk.free_bytes.map_or("-".into(), size),
             number(status.keys()),
-            number(status.gauge("sessions")),
+            number(status.gauge(gauge::SESSIONS)),
         ];
         let cell = |text| Cell::new(text).set_alignment(CellAlignment::Right);
         row.into_iter().map(cell).collect()

@@ -16,6 +16,7 @@ use super::interrupt::Interrupt;
 use super::parse::lexer;
 use crate::client::{Clerk, Error, Kind, Replies, transaction};
 use crate::kv::collection::rows::RowType;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
 use crate::resp::Value;
@@ -28,7 +29,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const BATCH_JOBS: usize = 1000;
 
 /// The first cluster version with TTLs of hash fields.
-pub const FIELD_TTL_VERSION: u32 = 6;
+pub const FIELD_TTL_VERSION: u32 = cluster_version::BUDGET;
 
 const CANCELLED: Error = Error::Cancelled {
     maybe_executed: false,

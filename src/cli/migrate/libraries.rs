@@ -19,11 +19,12 @@ use crate::cli::loader::forecast::leader_status;
 use crate::cli::output::format::text;
 use crate::cli::resp::{Client, Reply};
 use crate::client::{Clerk, Error, Kind, transaction};
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::state::libraries::{Libraries, Library};
 use crate::resp;
 
 /// The first cluster version with function libraries.
-const CLUSTER_VERSION: u32 = 6;
+const CLUSTER_VERSION: u32 = cluster_version::BUDGET;
 /// A library that is too complex also times out, and each attempt delays all scripts for a second.
 const MAX_RETRIES: u32 = 10;
 

@@ -86,7 +86,7 @@ impl Page {
         self.head((name, "untyped", "Keys in database 0."));
         // The databases are listed only if another one is in use.
         let keys = match status.databases().is_empty() {
-            true => status.gauge("keys"),
+            true => status.gauge(gauge::KEYS),
             false => status.database(0).map(|it| it.keys),
         };
         self.line(&format_args!("{name} {}", keys.unwrap_or(0)));

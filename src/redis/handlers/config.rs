@@ -47,7 +47,7 @@ enum Change {
 
 /// Redis lets a script run on after this time. Here it is stopped, so a client must not lower it.
 const SCRIPT_TIME_LIMIT: Setting = Elsewhere(
-    |server| gauge(server, "script_time_limit_ms"),
+    |server| gauge(server, gauge::SCRIPT_TIME_LIMIT_MS),
     "kvnode --script-time-limit",
 );
 

@@ -21,7 +21,7 @@ use crate::redis::server::Server;
 use crate::redis::time::{now_us, random_number};
 use crate::resp::Value;
 use crate::wire::client::Status;
-use crate::wire::replica::gauge::MAX_CLIENTS;
+use crate::wire::replica::gauge::{self, EXPIRING_KEYS, KEYS, MAX_CLIENTS, MEAN_TTL_MS};
 
 /// `TIME`. The cluster has a clock from cluster version 6.
 pub fn time(client: &mut ClientState, _: &[Bytes]) -> Plan {
@@ -139,7 +139,7 @@ fn memory(server: &Server, status: &Status) -> String {
         ("used_memory", usage.used),
         ("used_memory_rss", usage.resident),
         ("used_memory_peak", usage.peak),
-        ("total_system_memory", gauge("memory_limit_bytes")),
+        ("total_system_memory", gauge(gauge::MEMORY_LIMIT_BYTES)),
         ("maxmemory", usage.quota),
     ];
     let sizes =
@@ -155,7 +155,7 @@ fn memory(server: &Server, status: &Status) -> String {
             "used_memory_dataset_perc",
             &percent(usage.dataset, usage.used),
         ),
-        ("number_of_cached_scripts", &gauge("scripts")),
+        ("number_of_cached_scripts", &gauge(gauge::SCRIPTS)),
         ("mem_fragmentation_ratio", &fragmentation),
         ("mem_fragmentation_bytes", &usage.unaccounted()),
         ("mem_clients_normal", &usage.clients),
@@ -247,10 +247,12 @@ fn keyspace(status: &Status) -> String {
             format!("db{number}_")
         };
         let keys = status
-            .gauge(&format!("{prefix}keys"))
+            .gauge(&format!("{prefix}{KEYS}"))
             .filter(|keys| *keys > 0)?;
-        let expires = status.gauge(&format!("{prefix}expiring_keys")).unwrap_or(0);
-        let ttl = status.gauge(&format!("{prefix}mean_ttl_ms")).unwrap_or(0);
+        let expires = status
+            .gauge(&format!("{prefix}{EXPIRING_KEYS}"))
+            .unwrap_or(0);
+        let ttl = status.gauge(&format!("{prefix}{MEAN_TTL_MS}")).unwrap_or(0);
         Some(format!(
             "db{number}:keys={keys},expires={expires},avg_ttl={ttl}\r\n"
         ))
@@ -313,7 +315,7 @@ fn about_raft(status: &Status) -> String {
     let leader = status
         .leader
         .map_or("none".to_string(), |leader| leader.to_string());
-    let last_write = status.gauge("last_write").unwrap_or(status.applied);
+    let last_write = status.gauge(gauge::LAST_WRITE).unwrap_or(status.applied);
     info_lines(&[
         ("raft_id", &status.id),
         ("raft_cluster", &status.cluster),

@@ -32,7 +32,7 @@ impl Usage {
         Self {
             used,
             peak: server.upkeep.peak_memory(used),
-            dataset: gauge("bytes"),
+            dataset: gauge(gauge::BYTES),
             resident: crate::memory::process::resident_bytes().unwrap_or(0),
             quota: gauge(gauge::QUOTA_BYTES),
             clients: clients.iter().map(|it| it.conn.queued() as u64).sum(),

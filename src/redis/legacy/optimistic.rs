@@ -30,6 +30,7 @@ use crate::redis::errors::{cluster_error, unexpected_reply};
 use crate::redis::router::Router;
 use crate::redis::router::{Task, new_request};
 use crate::resp::{Value, sha1_hex};
+use crate::wire::replica::gauge;
 
 /// The size of the script cache.
 const MAX_SCRIPT_BYTES: usize = 4 << 20;
@@ -382,7 +383,7 @@ impl Attempt {
     ) {
         let limit_ms = (self.router.context.look)()
             .status
-            .gauge("script_time_limit_ms");
+            .gauge(gauge::SCRIPT_TIME_LIMIT_MS);
         let time_limit = limit_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
         let (store, scripts) = (Kv::new(Limits::default()), &self.router.legacy.scripts);
         let mut sandbox = Sandbox {

@@ -29,6 +29,7 @@ use crate::client::cause::ConnectionFailure;
 use crate::client::{Clerk, Error};
 use crate::raft::NodeId;
 use crate::wire::members::MembersReport;
+use crate::wire::replica::gauge;
 
 /// The `doctor` command.
 pub const SPEC: Spec = Spec {
@@ -136,7 +137,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     // An embedded node of any version counts sessions, but no keys.
     if report
         .statuses()
-        .any(|it| it.gauge("sessions").is_some() && it.gauge("keys").is_none())
+        .any(|it| it.gauge(gauge::SESSIONS).is_some() && it.gauge(gauge::KEYS).is_none())
     {
         for finding in &mut findings {
             crate::health::settings::explain(&mut finding.advice);
