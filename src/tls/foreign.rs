@@ -134,19 +134,11 @@ fn value(der: &[u8]) -> Option<Vec<u8>> {
     Some(element.value().to_vec())
 }
 
-/// Parses `YYMMDDhhmmssZ`, for the years 1950 to 2049, or `YYYYMMDDhhmmssZ`.
+/// Parses either of the two forms of a certificate's time.
 pub(super) fn time(der: &[u8]) -> Option<UnixTime> {
-    use jiff::civil::{DateTime, date};
-
-    let text = String::from_utf8(value(der)?).ok()?;
-    let century = match text.len() {
-        13 if text.as_str() < "50" => "20",
-        13 => "19",
-        _ => "",
-    };
-    let time = DateTime::strptime("%Y%m%d%H%M%SZ", format!("{century}{text}")).ok()?;
-    let since = time.duration_since(date(1970, 1, 1).at(0, 0, 0, 0));
-    let seconds = u64::try_from(since.as_secs()).unwrap_or(0);
+    let time = yasna::parse_der(der, |it| Ok(*it.read_utctime()?.datetime()))
+        .or_else(|_| yasna::parse_der(der, |it| Ok(*it.read_generalized_time()?.datetime())));
+    let seconds = u64::try_from(time.ok()?.unix_timestamp()).unwrap_or(0);
     Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
 }
 
