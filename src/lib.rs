@@ -35,49 +35,66 @@
     warn(clippy::exit, clippy::print_stderr, clippy::print_stdout)
 )]
 
+// Consensus, and the trait of the state that it replicates.
+pub mod machine;
+pub mod raft;
+
+// The store.
+pub mod kv;
+mod lua;
+mod memory;
+mod resp;
+pub mod users;
+
+// Messages, files and sockets.
+#[doc(hidden)]
+pub mod net;
+pub mod storage;
+pub mod tls;
+pub mod wire;
+
+// The threads of a node, and what a node reports.
 #[doc(hidden)]
 pub mod audit;
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+mod health;
+pub mod node;
+
+// Clients, of the store and of a user's own state.
+pub mod client;
+pub mod embed;
+
+// The front ends for other protocols.
+#[cfg(feature = "cli")]
+mod etcd;
+mod frontend;
+#[cfg(feature = "cli")]
+pub(crate) mod grpc;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod http;
+pub mod redis;
+
+// The two programs.
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 #[allow(clippy::exit)]
 pub mod cli;
-pub mod client;
-mod dial;
-pub mod embed;
-#[cfg(feature = "cli")]
-mod etcd;
-mod fair_queue;
-mod frontend;
-#[cfg(feature = "cli")]
-pub(crate) mod grpc;
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
-mod health;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod http;
-mod input;
-pub mod kv;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 #[allow(clippy::exit, clippy::print_stderr, clippy::print_stdout)]
 pub mod kvnode;
+
+// Utilities that several layers use.
+mod dial;
+mod fair_queue;
+mod input;
 mod latency;
-mod lua;
-pub mod machine;
-mod memory;
-#[doc(hidden)]
-pub mod net;
-pub mod node;
-pub mod raft;
-pub mod redis;
-mod resp;
-pub mod storage;
-pub mod testkit;
 mod time_slice;
-pub mod tls;
-pub mod users;
 mod watch_index;
-pub mod wire;
+
+// Clusters for tests.
+pub mod testkit;
 
 /// The programs in Rust of docs/clients/recipes.md, as tests.
 #[cfg(doctest)]
