@@ -62,7 +62,7 @@ def tool(name: str) -> str | None:
         return shutil.which(name, path=nearby) or shutil.which(name)
     if name == "etcd-load":
         return str(cargo(ROOT / "bench" / name, TARGET) / name)
-    if (ROOT / f"examples/{name}.rs").exists():
+    if (ROOT / f"bench/{name}.rs").exists():
         return str(cargo(ROOT, TARGET, "--example", name) / "examples" / name)
     return shutil.which(name)
 

@@ -110,7 +110,7 @@ impl File {
         let named = ["/tests.rs", "_tests.rs"]
             .iter()
             .any(|end| self.path.ends_with(end));
-        let outer = ["tests/", "benches/"];
+        let outer = ["tests/", "bench/hot.rs"];
         let outer = outer.iter().any(|folder| self.path.starts_with(folder));
         named || outer || inner("tests")
     }
