@@ -165,7 +165,10 @@ fn shell_scripts_signal_only_what_they_started() {
 fn scripts_accept_every_number_within_their_stated_bounds() {
     let takes = |number: &str| {
         let script = format!("source scripts/lib.sh; need_number --seed {number} 0 2147483647");
-        let status = Command::new("bash").args(["-c", &script]).output();
+        let status = Command::new("bash")
+            .current_dir(source::root())
+            .args(["-c", &script])
+            .output();
         status.expect("bash is there").status.success()
     };
     for number in ["0", "007", "1031993496", "2147483647"] {

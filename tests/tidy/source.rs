@@ -6,6 +6,12 @@ use std::path::{Path, PathBuf};
 
 use crate::lexer;
 
+/// The repository, two levels above this package.
+pub fn root() -> &'static Path {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).expect("this is tests/tidy")
+}
+
 /// One breach of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -34,7 +40,7 @@ pub struct Tree {
 impl Tree {
     /// Reads the repository that this test was built from.
     pub fn load() -> Self {
-        let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+        let root = root().to_owned();
         let mut files = Vec::new();
         collect(&root, "", &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));

@@ -1,10 +1,17 @@
 //! Packages and images take their names from the version, so two releases must not share one.
 
 use std::fs;
-use std::path::Path;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+use crate::source::root;
+
+/// The version of raftkv, which is the first one in its manifest.
+fn version() -> String {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let quoted = manifest
+        .lines()
+        .find_map(|it| it.strip_prefix("version = "));
+    quoted.unwrap().trim_matches('"').into()
+}
 
 fn numbers(version: &str) -> Vec<u32> {
     let parts = version.split(['.', '-']).take(3);
@@ -13,17 +20,19 @@ fn numbers(version: &str) -> Vec<u32> {
 
 #[test]
 fn the_version_is_above_every_pinned_release() {
-    for release in fs::read_dir(Path::new(ROOT).join("tests/api")).unwrap() {
+    let version = version();
+    for release in fs::read_dir(root().join("tests/api")).unwrap() {
         let release = release.unwrap().file_name().into_string().unwrap();
         assert!(
-            numbers(VERSION) > numbers(&release),
-            "{release} is released: raise the version {VERSION} in Cargo.toml"
+            numbers(&version) > numbers(&release),
+            "{release} is released: raise the version {version} in Cargo.toml"
         );
     }
 }
 
 #[test]
 fn the_packaging_and_its_instructions_name_this_version() {
+    let version = version();
     for (path, before) in [
         ("docs/operate/containers.md", " raftkv:"),
         ("docs/operate/day-one.md", "raftkv_"),
@@ -37,14 +46,14 @@ fn the_packaging_and_its_instructions_name_this_version() {
         ("packaging/kubernetes/maintenance.yaml", "image: raftkv:"),
         ("packaging/kubernetes/raftkv.yaml", "image: raftkv:"),
     ] {
-        let text = fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
+        let text = fs::read_to_string(root().join(path)).unwrap();
         let rests = text.split(before).skip(1);
         let named: Vec<_> = rests
             .filter(|it| it.starts_with(char::is_numeric))
             .collect();
         assert!(
-            !named.is_empty() && named.iter().all(|it| it.starts_with(VERSION)),
-            "{path}: write {VERSION} after {before:?}"
+            !named.is_empty() && named.iter().all(|it| it.starts_with(&version)),
+            "{path}: write {version} after {before:?}"
         );
     }
 }
