@@ -13,7 +13,7 @@
 #   libraries    aetcd and etcd3gw (Python), etcd3 (Node.js), clientv3 (Go) and etcd-client (Rust)
 #   shared_cluster   Kubernetes, BullMQ, a cache and expensive requests, while leaders are killed
 #
-# Kubernetes, Patroni and CoreDNS use TLS and the limited users of scripts/production.sh.
+# Kubernetes, Patroni and CoreDNS use TLS and the limited users of scripts/checks/production.sh.
 #
 # Libraries and Patroni come from PyPI, npm and crates.io, Kubernetes and CoreDNS from conda-forge
 # (with micromamba, unless they are on PATH). The latter are kept in target/tools. System
@@ -60,7 +60,8 @@ from_pypi() { # FOLDER PYTHON PACKAGE...
     pip_install "$TOOLS/$1" "${@:3}"
 }
 
-# Clippy runs here because it needs the dependencies, which scripts/lint_scripts.sh does not build.
+# Clippy runs here because it needs the dependencies, which scripts/checks/lint_scripts.sh does not
+# build.
 build_rust_client() {
     local package=(--quiet --locked --manifest-path "$ROOT/tests/etcd/suites/rust/Cargo.toml"
         --target-dir "$TOOLS/rust")

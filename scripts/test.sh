@@ -22,8 +22,8 @@
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-# shellcheck source=scripts/stages.sh
-source "$ROOT/scripts/stages.sh"
+# shellcheck source=scripts/checks/stages.sh
+source "$ROOT/scripts/checks/stages.sh"
 
 export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-0}
 SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}

@@ -1,6 +1,6 @@
 """Runs the commands, environment and probes in packaging/ as a container engine would.
 
-scripts/check_containers.sh starts this in namespaces of its own. Each container gets its own
+scripts/checks/check_containers.sh starts this in namespaces of its own. Each container gets its own
 network, host name and mounts, a read-only root, and the image's user. A hosts file stands for DNS.
 """
 
@@ -40,7 +40,7 @@ def succeeds(words):
 
 
 def setUpModule():
-    assert os.getpid() == 1, "run scripts/check_containers.sh"
+    assert os.getpid() == 1, "run scripts/checks/check_containers.sh"
     run("mount -t tmpfs run /run && ip link set lo up")
     run("ip link add br0 up type bridge && ip address add 10.77.0.1/24 dev br0")
 

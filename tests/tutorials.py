@@ -1,4 +1,4 @@
-"""Follows pages in one bash, in order. scripts/tutorials.sh calls this in a network namespace.
+"""Follows pages in one bash, in order. tutorials.sh calls this in a network namespace.
 
 usage: tutorials.py DIRECTORY PAGE...
 

@@ -1,4 +1,4 @@
-# Generated from packaging/helm/raftkv by scripts/check_helm.sh --write.
+# Generated from packaging/helm/raftkv by scripts/checks/check_helm.sh --write.
 # docs/operate/containers.md says how to build the image and create the Secret.
 # The volume for the scheduled backups of all pods.
 apiVersion: v1

@@ -1,4 +1,4 @@
-# Generated from packaging/helm/raftkv by scripts/check_helm.sh --write.
+# Generated from packaging/helm/raftkv by scripts/checks/check_helm.sh --write.
 # docs/operate/containers.md says how to build the image and create the Secret.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

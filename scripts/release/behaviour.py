@@ -1,4 +1,4 @@
-"""Runs a release's documented kvcli lines across versions. Run by scripts/check_api.sh.
+"""Runs a release's documented kvcli lines across versions. Run by scripts/checks/check_api.sh.
 
 usage: behaviour.py VERSION SOURCE_DIR RELEASE_BINARY_DIR BINARY_DIR
 

@@ -1,4 +1,4 @@
-"""Records upgrade fixtures with the binaries of a release. Run by scripts/make_fixtures.sh.
+"""Records upgrade fixtures with the binaries of a release. Run by scripts/release/make_fixtures.sh.
 
 usage: fixtures.py SOURCE_DIR BINARY_DIR OUTPUT_DIR
 

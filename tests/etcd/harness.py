@@ -254,7 +254,7 @@ class Production(Raftkv):
         self._set_up("users", ",".join(self.addresses))
 
     def _set_up(self, step: str, target: str) -> None:
-        script = Path(__file__).parents[2] / "scripts/production.sh"
+        script = Path(__file__).parents[2] / "scripts/checks/production.sh"
         execute([script, step, self.folder, target], RAFTKV_BIN_DIR=str(self.binaries))
 
     def password(self, user: str) -> str:

@@ -1,1 +1,1 @@
-"""Checks of the release files in emulated machines. scripts/check_guests.sh runs them."""
+"""Checks of the release files in emulated machines. scripts/checks/check_guests.sh runs them."""

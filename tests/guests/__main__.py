@@ -14,7 +14,7 @@ PARTS = {"systemd": (3, package.STEPS), "docker": (1, docker.STEPS)}
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run scripts/check_guests.sh"
+    assert os.getpid() == 1, "run scripts/checks/check_guests.sh"
     image = Path(sys.argv[1])
     count, steps = PARTS[sys.argv[2]]
     create_network(image)

@@ -24,7 +24,7 @@ def await_health(guest: Guest) -> None:
 
 
 def boot_with_the_release_files(guest: Guest) -> None:
-    # scripts/check_guests.sh has unpacked the archive's programs.
+    # scripts/checks/check_guests.sh has unpacked the archive's programs.
     for name in ("bin/kvnode", "bin/kvcli"):
         guest.preload(Path(name), "/usr/local/bin")
     guest.preload(Path("docker-compose"))

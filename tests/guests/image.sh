@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a Debian 12 guest with systemd, sshd and Docker, from the mirror that this machine's apt
-# uses. scripts/check_guests.sh runs this in mount and PID namespaces of its own.
+# uses. scripts/checks/check_guests.sh runs this in mount and PID namespaces of its own.
 #
 # usage: tests/guests/image.sh DIRECTORY
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib.sh"
-(($$ == 1)) || die "run scripts/check_guests.sh"
+(($$ == 1)) || die "run scripts/checks/check_guests.sh"
 umask 022
 unset TMPDIR
 mkdir -p "$1/root"

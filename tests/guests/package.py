@@ -68,7 +68,7 @@ def boot_with_the_packages(*guests: Guest) -> None:
 
 
 def upgrade_during_writes(guest: Guest, *_: Guest) -> None:
-    """The node is alone, so no replica can hide a loss. scripts/upgrade.sh tests mixed clusters."""
+    """The node is alone, so no replica can hide a loss. upgrade.sh tests mixed clusters."""
     kvcli = ["kvcli", f"--cluster={guest.address}:7000", f"--timeout={PATIENCE}s"]
     settings = guest.run(f"""dpkg --install /srv/{deb("older").name} >&2
         echo 'id = 1

@@ -1,4 +1,4 @@
-"""Tests the Helm chart and the manifests generated from it. scripts/check_helm.sh starts this."""
+"""Tests the Helm chart and the manifests generated from it. check_helm.sh starts this."""
 
 import copy
 import json

@@ -1,5 +1,6 @@
 // Opens the page of a node in a headless Chromium, looks at it as a person would, and takes
-// pictures. scripts/browser.sh starts the cluster and kills the leader when this program says so.
+// pictures. scripts/checks/browser.sh starts the cluster and kills the leader when this program
+// says so.
 //
 // usage: node browser.js URL FOLDER URL_OF_A_FOLLOWER
 "use strict";

@@ -46,7 +46,7 @@ fn the_day_one_guide_works_as_written() {
     });
     check("bash", MACHINES, &examples.collect::<Vec<_>>(), |shell| {
         shell.current_dir(folder.path());
-        // Other tests load the machine. scripts/tutorials.sh follows the page without this.
+        // Other tests load the machine. scripts/checks/tutorials.sh follows the page without this.
         shell.env("RAFTKV_TIMEOUT", "60s");
     });
 }

@@ -1,7 +1,7 @@
 //! Every mutant fits the code: it names its check, and its patch applies.
 //!
-//! `scripts/canaries.sh` makes them and takes minutes. That one has been left behind by a change of
-//! the code is to be known at once.
+//! `scripts/checks/canaries.sh` makes them and takes minutes. That one has been left behind by a
+//! change of the code is to be known at once.
 
 use std::fs;
 use std::path::Path;

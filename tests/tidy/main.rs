@@ -103,7 +103,7 @@ fn markdown_links_are_not_broken() {
     report(&findings);
 }
 
-/// `scripts/redis_clients.sh` runs them.
+/// `scripts/checks/redis_clients.sh` runs them.
 #[test]
 fn the_manual_shows_the_redis_client_examples_as_they_are() {
     let root = Tree::load().root;

@@ -2,9 +2,10 @@
 //! backup.
 //!
 //! `tests/upgrade/0.1.0` has the directories of a cluster of three that was stopped, and a backup
-//! of node 1, as `scripts/make_fixtures.sh` made them with that version. `contents.rs` says what
-//! was written. Those files stay as they are: a version with another format adds a directory beside
-//! them. The module `recorded` tests the fixtures of later releases, and `logs` the generated logs.
+//! of node 1, as `scripts/release/make_fixtures.sh` made them with that version. `contents.rs` says
+//! what was written. Those files stay as they are: a version with another format adds a directory
+//! beside them. The module `recorded` tests the fixtures of later releases, and `logs` the
+//! generated logs.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
 // Shared by the JavaScript applications. RAFTKV_PORTS lists the ports of three nodes.
-// RAFTKV_SETTINGS is the directory of scripts/production.sh.
+// RAFTKV_SETTINGS is the directory of scripts/checks/production.sh.
 const fs = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 

@@ -1,6 +1,6 @@
 """Shared by the Python applications. RAFTKV_PORTS lists the ports of three nodes.
 
-RAFTKV_SETTINGS is the directory of scripts/production.sh.
+RAFTKV_SETTINGS is the directory of scripts/checks/production.sh.
 """
 
 import contextlib

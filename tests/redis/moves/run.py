@@ -1,4 +1,4 @@
-"""Runs the scenarios of scripts/redis_moves.sh with the redis-server on PATH."""
+"""Runs the scenarios of scripts/checks/redis_moves.sh with the redis-server on PATH."""
 
 import argparse
 import os
@@ -29,7 +29,7 @@ def run(selection: str, seed: int) -> bool:
         # Consecutive seeds take a fault through all phases.
         phase = Random(f"{SERVER} {name}").sample(PHASES, len(PHASES))[seed % len(PHASES)]
         selection = f"{name}:{phase}"
-    title = f"{SERVER}: RAFTKV_SEED={seed} scripts/redis_moves.sh {selection}"
+    title = f"{SERVER}: RAFTKV_SEED={seed} scripts/checks/redis_moves.sh {selection}"
     directory = Path(tempfile.mkdtemp(prefix="raftkv-move."))
     began = time.monotonic()
     try:
@@ -48,7 +48,7 @@ def run(selection: str, seed: int) -> bool:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/redis_moves.sh")
+    parser = argparse.ArgumentParser(prog="scripts/checks/redis_moves.sh")
     parser.add_argument("--seeds", type=int, default=1)
     parser.add_argument("--sample", type=int, default=sys.maxsize)
     parser.add_argument("scenarios", nargs="*", default=list(SCENARIOS))

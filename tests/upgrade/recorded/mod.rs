@@ -1,5 +1,5 @@
 //! The fixtures of 0.2.0 and later, written by each release's binaries with
-//! `scripts/make_fixtures.sh`.
+//! `scripts/release/make_fixtures.sh`.
 //!
 //! Each has two clusters with native data: `open` and `users`. Keys under
 //! `snapshot/` precede the newest snapshot and the backup; keys under `log/` are only in the log.

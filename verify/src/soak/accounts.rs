@@ -1,4 +1,4 @@
-//! TLS and users, as `scripts/production.sh` sets them up from the manual.
+//! TLS and users, as `scripts/checks/production.sh` sets them up from the manual.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -16,7 +16,10 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::clients;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/production.sh");
+const SCRIPT: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../scripts/checks/production.sh"
+);
 /// The script's files, within the output directory.
 const DIRECTORY: &str = "settings";
 

@@ -59,7 +59,7 @@ impl Report<'_> {
         )?;
         let script = match &options.older {
             None => "soak.sh",
-            Some(_) => "upgrade.sh REVISION",
+            Some(_) => "checks/upgrade.sh REVISION",
         };
         let (seconds, seed) = (options.seconds, options.seed);
         writeln!(

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Records data directories, backups and wire frames with the binaries of a release, 0.2.0 or later.
 #
-# usage: scripts/make_fixtures.sh VERSION [DIRECTORY]
+# usage: scripts/release/make_fixtures.sh VERSION [DIRECTORY]
 #
 # DIRECTORY (tests/upgrade/VERSION) must not exist: a release's fixtures are recorded once. A second
 # run writes the same keys, users and members, but other ports, revisions and random ids.
@@ -10,7 +10,7 @@
 #   RAFTKV_OLDER_DIR  a directory with kvnode and kvcli of the release; without it they are built
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Measures which lines and regions of the code run, by the simulator alone or in all tests.
 #
-# usage: scripts/coverage.sh sim [SEEDS]         the simulator alone, that many seeds (500)
-#        scripts/coverage.sh all [NAME...]       all tests; with a NAME the tests of that name only
-#        scripts/coverage.sh missing KIND FILE   the lines of a file that KIND (sim, all) never ran
+# usage: coverage.sh sim [SEEDS]         the simulator alone, that many seeds (500)
+#        coverage.sh all [NAME...]       all tests; with a NAME the tests of that name only
+#        coverage.sh missing KIND FILE   the lines of a file that KIND (sim, all) never ran
 #
 # Prints for each folder of src how many of its regions, functions and lines ran; tests within a
 # file count as a part of it, folders and files of tests do not. A process that is ended by a
@@ -14,7 +14,7 @@
 # the PATH do as well.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 WORK=${CARGO_TARGET_DIR:-$ROOT/target}/coverage
 # What is no code of the product.
@@ -131,7 +131,7 @@ main() {
         ;;
     missing)
         (($# == 2)) || die 2 "missing needs a kind and a file; see --help"
-        [[ -f $WORK/$1/counts ]] || die "nothing is counted yet: run scripts/coverage.sh $1"
+        [[ -f $WORK/$1/counts ]] || die "nothing is counted yet: run scripts/checks/coverage.sh $1"
         missing "$1" "$2"
         ;;
     *) die 2 "there is no '$act'; see --help" ;;

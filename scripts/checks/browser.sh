@@ -4,7 +4,7 @@
 # edits keys, first anonymously and then as three users. Last, the quorum is lost. Takes pictures
 # of it.
 #
-# usage: scripts/browser.sh [FOLDER]
+# usage: scripts/checks/browser.sh [FOLDER]
 #
 # FOLDER gets the pictures; without one they are removed again. Needs node and chromium:
 # apt-get install nodejs chromium. It is no part of scripts/test.sh, because Chromium is large.
@@ -13,7 +13,7 @@
 #   RAFTKV_BIN_DIR          a folder with kvnode and kvcli to use, instead of building them
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 export RAFTKV_BROWSER_SECONDS=${RAFTKV_BROWSER_SECONDS:-5}
 WORK=

@@ -3,8 +3,8 @@
 # validates both against a kube-apiserver that stores its data in a kvnode, and runs the chart's
 # arguments and its Job's commands with local nodes. No kubelet or container engine takes part.
 #
-# usage: RAFTKV_BIN_DIR=target/debug scripts/check_helm.sh
-#        scripts/check_helm.sh --write      only regenerates the manifests in packaging/kubernetes
+# usage: RAFTKV_BIN_DIR=target/debug scripts/checks/check_helm.sh
+#        check_helm.sh --write      only regenerates the manifests in packaging/kubernetes
 #
 # helm, kubectl and kube-apiserver come from PATH, or else from conda-forge with micromamba.
 #
@@ -13,7 +13,7 @@
 #   RAFTKV_HELM_PORTS     where the search for free ports begins (29300)
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 
 CHART=$ROOT/packaging/helm/raftkv
 PORTS=${RAFTKV_HELM_PORTS:-29300}
@@ -25,7 +25,7 @@ quiet_helm() { # ARGUMENT...
 }
 
 generate() { # FILE HELM_OPTION...
-    echo "# Generated from packaging/helm/raftkv by scripts/check_helm.sh --write."
+    echo "# Generated from packaging/helm/raftkv by scripts/checks/check_helm.sh --write."
     echo "# docs/operate/containers.md says how to build the image and create the Secret."
     quiet_helm template raftkv "$CHART" --show-only "templates/$1" "${@:2}" |
         sed -e '1{/^---$/d}' -e '/^# Source: /d'

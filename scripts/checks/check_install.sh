@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the manual's ways to a running store.
 #
-# usage: scripts/check_install.sh [source] [crate] [git] [release] [embedding]
+# usage: scripts/checks/check_install.sh [source] [crate] [git] [release] [embedding]
 #
 #   source       scripts/run.sh
 #   crate, git   cargo install from the packaged crate, and from a git URL, with the profile quick
@@ -11,7 +11,7 @@
 # The default is all. Each compiles the library once; release uses RAFTKV_BIN_DIR if it is set.
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 cd "$ROOT"
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-install.XXXXXX")
 trap 'rm -rf -- "$WORK"' EXIT

@@ -4,7 +4,7 @@
 # release. Also runs real Redis clients while nodes are killed, and the slowest checks: all
 # seeds of the course tests, five mutants, and the installed programs.
 #
-# usage: scripts/campaign.sh [MINUTES]
+# usage: scripts/checks/campaign.sh [MINUTES]
 #
 # On two slow cores, the main randomised stages take about MINUTES (30): a third each for the
 # simulator and the soak, and the rest for kills, the upgrade and schedules. Builds and the other
@@ -16,9 +16,9 @@
 #   RAFTKV_OLDER_DIR   the same for the last release
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-# shellcheck source=scripts/stages.sh
-source "$ROOT/scripts/stages.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=scripts/checks/stages.sh
+source "$ROOT/scripts/checks/stages.sh"
 
 # In one run of the soak. Several short runs differ more than a long one: each chooses how many
 # nodes there are and which faults are frequent.
@@ -71,7 +71,7 @@ main() {
     fi
     (($# <= 1)) || die 2 "one number of minutes; see --help"
     MINUTES=${1:-30}
-    # scripts/upgrade.sh runs for at most an hour.
+    # scripts/checks/upgrade.sh runs for at most an hour.
     need_number MINUTES "$MINUTES" 6 900
     command -v cargo >/dev/null || die "cargo is not installed: get Rust from https://rustup.rs"
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-campaign.XXXXXX")

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs job queues, rate limiters, caches and locks, unchanged from their registries, on a cluster
-# of three nodes. They use TLS, and log in as the limited users of scripts/production.sh. The
+# of three nodes. They use TLS, and log in as the limited users of scripts/checks/production.sh. The
 # programs are in tests/redis/apps.
 #
-# usage: scripts/redis_apps.sh [all | sizes | NAME...]
+# usage: scripts/checks/redis_apps.sh [all | sizes | NAME...]
 #
 #   Python       celery, rq, huey, dramatiq, django, limits, locks (python-redis-lock, redis-py)
 #   JavaScript   bullmq, rate_limiter (rate-limiter-flexible), socket_io, redlock
@@ -24,7 +24,7 @@
 #   RAFTKV_SCALE     the percentage of the full sizes (100)
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # The slowest come first.
 ALL=(outage job_queue move sidekiq celery rq bullmq huey dramatiq locks django limits socket_io
@@ -56,7 +56,7 @@ start_cluster() { # DIRECTORY [PORT_OFFSET]
     local base
     base=$(free_ports "$((${RAFTKV_PORT:-7501} + ${2:-0}))" 3)
     cluster "$1" --ports "$base" start 3 >&2 || return
-    "$ROOT/scripts/production.sh" users "$RAFTKV_SETTINGS" "$(client_addresses "$base" 3)" || return
+    "$ROOT/scripts/checks/production.sh" users "$RAFTKV_SETTINGS" "$(client_addresses "$base" 3)" || return
     printf '%s' "$base,$((base + 1)),$((base + 2))"
 }
 
@@ -156,7 +156,7 @@ main() {
     install_node "${names[@]}" >&2
     wait "$installer"
     export RAFTKV_SETTINGS=$WORK/settings
-    "$ROOT/scripts/production.sh" settings "$RAFTKV_SETTINGS" 127.0.0.1
+    "$ROOT/scripts/checks/production.sh" settings "$RAFTKV_SETTINGS" 127.0.0.1
     # Only kvnode and kvcli read these.
     export RAFTKV_CONFIG=$RAFTKV_SETTINGS/kvnode.toml RAFTKV_TLS_CA=$RAFTKV_SETTINGS/certs/ca.pem
     export RAFTKV_USER=admin RAFTKV_PASSWORD_FILE=$RAFTKV_SETTINGS/admin-password

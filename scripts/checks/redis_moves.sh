@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks kvcli import against real servers, under generated commands and faults.
 #
-# usage: scripts/redis_moves.sh [--installed] [--seeds N] [--sample N] [SCENARIO...]
+# usage: scripts/checks/redis_moves.sh [--installed] [--seeds N] [--sample N] [SCENARIO...]
 #
 #   --installed   only the redis-server on PATH; otherwise also Redis 8 and Valkey from conda-forge
 #   --seeds N     the number of seeds (1). Seven put every fault into every phase
@@ -14,7 +14,7 @@
 #   RAFTKV_CLIENT_PORTS   where the search for free ports begins (7401)
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 check() { PYTHONPATH=$ROOT/scripts python3 -B "$ROOT/tests/redis/moves/run.py" "$@"; }
 

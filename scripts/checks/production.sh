@@ -2,8 +2,8 @@
 # Sets up TLS and users for a test cluster with the commands of the manual. They are read from its
 # pages, so a test fails if the manual gives an application too few rights.
 #
-# usage: scripts/production.sh settings DIR HOST
-#        scripts/production.sh users DIR ADDRESSES
+# usage: scripts/checks/production.sh settings DIR HOST
+#        scripts/checks/production.sh users DIR ADDRESSES
 #
 #   settings   before the first start: writes DIR/certs, DIR/admin-password and DIR/kvnode.toml,
 #              which all nodes on HOST share
@@ -12,7 +12,7 @@
 #   RAFTKV_BIN_DIR   the directory with kvcli
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # Prints the lines of a page that begin with the pattern, without their prompts.
 lines() { # PAGE PATTERN

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Fails if this tree breaks a program or a script that was written against a release.
 #
-# usage: scripts/check_api.sh [library] [dependents] [programs] [behaviour]
-#        scripts/check_api.sh --record VERSION
+# usage: scripts/checks/check_api.sh [library] [dependents] [programs] [behaviour]
+#        scripts/checks/check_api.sh --record VERSION
 #
 #   library     public items, signatures, trait implementations, and the fields and variants of
 #               exhaustive types are as in tests/api/VERSION/library.txt; a new #[doc(hidden)] path,
@@ -21,7 +21,7 @@
 #   RAFTKV_RELEASES   for behaviour, a directory with VERSION/kvnode and VERSION/kvcli
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 export CARGO_TARGET_DIR=$TARGET
 
 api() { python3 "$ROOT/scripts/release/api.py" "$@"; }
@@ -81,7 +81,7 @@ behaviour() { # RELEASE_DIR...
         [[ $version != 0.[23].* ]] || continue
         extract_release "$version"
         profile=quick
-        # scripts/upgrade.sh may have built this release already.
+        # scripts/checks/upgrade.sh may have built this release already.
         if [[ -x $SOURCE/target/release/kvnode ]]; then profile=release; fi
         RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} \
             build_release "$version" "$profile"

@@ -4,7 +4,7 @@
 # redis-py and ioredis then lose their own node again and again, go on by themselves, and miss no
 # write; and what redis-py repeats at another node under the same number counts once.
 #
-# usage: scripts/redis_clients.sh [all | CLIENT...]
+# usage: scripts/checks/redis_clients.sh [all | CLIENT...]
 #
 # The clients: redis-cli, redis-benchmark, python (redis-py), ioredis, node-redis, ruby (redis-rb),
 # rust (redis-rs). Without any named, all whose language is installed; it is an error if that of a
@@ -19,7 +19,7 @@
 # It is no part of scripts/test.sh, because it needs the network.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 ALL=(redis-cli redis-benchmark python ioredis node-redis ruby rust)
 PROGRAMS=$ROOT/tests/redis/clients

@@ -2,14 +2,14 @@
 # Makes wrong variants of the product and requires that the tests notice: a check that no wrong
 # variant has ever failed proves nothing.
 #
-# usage: scripts/canaries.sh [NAME...]     the canaries of these names; without one, all
-#        scripts/canaries.sh --quick       five that share one build
-#        scripts/canaries.sh --unit        those that unit tests notice, which share one build
-#        scripts/canaries.sh --sim         those that the simulator notices
-#        scripts/canaries.sh --slow        those that tests of whole nodes and processes notice
-#        scripts/canaries.sh --changed [N] one for each of the N (3) files that were changed last
-#        scripts/canaries.sh --list [GROUP]  their names, and the command that must notice each
-#        scripts/canaries.sh --table       a Markdown table of them all
+# usage: canaries.sh [NAME...]     the canaries of these names; without one, all
+#        canaries.sh --quick       five that share one build
+#        canaries.sh --unit        those that unit tests notice, which share one build
+#        canaries.sh --sim         those that the simulator notices
+#        canaries.sh --slow        those that tests of whole nodes and processes notice
+#        canaries.sh --changed [N] one for each of the N (3) files that were changed last
+#        canaries.sh --list [GROUP]  their names, and the command that must notice each
+#        canaries.sh --table       a Markdown table of them all
 #
 # A canary is a file verify/canaries/NAME.patch: a change of the product, and above it what is
 # wrong with it (what:), the command that must notice (check:), what must stand in its output
@@ -28,7 +28,7 @@
 # Exit code 0 only if all were noticed. What a check prints is kept in target/canaries/NAME.log.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 PATCHES=$ROOT/verify/canaries
 WORK=${CARGO_TARGET_DIR:-$ROOT/target}/canaries

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Lints shell (shellcheck), Python (ruff, mypy), JavaScript (eslint, tsc), Ruby (rubocop) and Go
-# (gofmt, vet) files, except those in scripts/lint/exempt.txt, which predate these checks.
+# (gofmt, vet) files, except those in scripts/checks/lint/exempt.txt, which predate these checks.
 # Also checks the format of the Rust client of tests/etcd, which is outside the workspace.
 #
-# usage: scripts/lint_scripts.sh
+# usage: scripts/checks/lint_scripts.sh
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 cd "$ROOT"
 
 files() { # PATHSPEC...
-    git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf scripts/lint/exempt.txt
+    git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf scripts/checks/lint/exempt.txt
 }
 
 mapfile -t shell < <(files '*.sh' 'packaging/debian/p*')
@@ -25,7 +25,8 @@ python_with_packages -m mypy --strict --cache-dir "$TARGET/mypy" "${typed[@]}"
 mapfile -t javascript < <(files '*.js' '*.mjs' '*.cjs')
 modules=$TARGET/eslint/node_modules
 from_npm "$TARGET/eslint" eslint @eslint/js globals
-NODE_PATH=$modules "$modules/.bin/eslint" --config scripts/lint/eslint.config.cjs "${javascript[@]}"
+NODE_PATH=$modules "$modules/.bin/eslint" --config scripts/checks/lint/eslint.config.cjs \
+    "${javascript[@]}"
 
 # tsc looks for packages beside the sources, so it checks a copy.
 example=$TARGET/job_queue
@@ -37,7 +38,7 @@ npm install --silent --no-audit --prefer-offline --prefix "$example"
     --target es2022 --module node16 ./*.js)
 
 mapfile -t ruby < <(files '*.rb')
-rubocop --cache false --format quiet --config scripts/lint/rubocop.yml "${ruby[@]}"
+rubocop --cache false --format quiet --config scripts/checks/lint/rubocop.yml "${ruby[@]}"
 
 mapfile -t go < <(files '*.go')
 diff /dev/null <(gofmt -d "${go[@]}" 2>&1)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades the nodes of an older version one by one under load, and takes it back in between.
 #
-# usage: scripts/upgrade.sh REVISION [SECONDS] [SEED]
+# usage: scripts/checks/upgrade.sh REVISION [SECONDS] [SEED]
 #
 # REVISION is a release (0.1.0 to 0.6.0) or any other commit. Three kvnode processes of it serve
 # native clients of both versions, and Redis clients. Then each is replaced by one of this version,
@@ -19,7 +19,7 @@
 #   RAFTKV_SOAK_DIR   the folder for the run; it must be new or empty
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 
 main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then

@@ -3,7 +3,7 @@
 # guests. QEMU emulates them in software, on a network without a route to any other.
 # Needs root, x86-64, QEMU, debootstrap, dpkg-dev, ssh, ip, curl and redis-cli.
 #
-# usage: scripts/check_guests.sh systemd|docker
+# usage: scripts/checks/check_guests.sh systemd|docker
 #
 #   systemd   an upgrade from 0.5.0, day one on three guests, the unit's promises, a reboot without
 #             a quorum, and a power cut during writes
@@ -15,7 +15,7 @@
 #   RAFTKV_OLDER_DIR   the same for 0.5.0
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 cd "$ROOT"
 
 # Ends every process and mount of the command with it.

@@ -2,7 +2,7 @@
 # Runs the lines of "Encrypted copies in S3" in docs/operate/backup.md against `rclone serve s3` on
 # this machine. A node is lost with its backup directory, and a new one must get all its keys.
 #
-# usage: RAFTKV_BIN_DIR=target/debug scripts/check_s3.sh
+# usage: RAFTKV_BIN_DIR=target/debug scripts/checks/check_s3.sh
 #
 # rclone comes from PATH, or else from conda-forge with micromamba.
 #
@@ -10,7 +10,7 @@
 #   RAFTKV_CLIENT_TOOLS   a folder in which to keep what is installed, for the next run
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 WORK=
 NODE=

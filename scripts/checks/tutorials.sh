@@ -2,7 +2,7 @@
 # Follows the README and the tutorials in one shell, as printed, and compares the output with the
 # pages. It uses a network namespace, so it needs root or user namespaces.
 #
-# usage: scripts/tutorials.sh [all | NAME...]
+# usage: scripts/checks/tutorials.sh [all | NAME...]
 #
 #   readme          scripts/run.sh, kvnode --dev and a client of each protocol
 #   first-cluster   three nodes, a killed leader and its restart
@@ -19,7 +19,7 @@
 #   RAFTKV_BIN_DIR   a directory with kvnode and kvcli to use, instead of building them
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 ALL=(readme first-cluster job-queue kubernetes patroni kvcli day-one)
 WORK=

@@ -3,10 +3,10 @@
 # commands and probes with real processes in private namespaces. Needs root, ip and docker-compose,
 # but no container engine.
 #
-# usage: RAFTKV_BIN_DIR=target/debug scripts/check_containers.sh
+# usage: RAFTKV_BIN_DIR=target/debug scripts/checks/check_containers.sh
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 cd "$ROOT"
 PROGRAMS=$(realpath "${RAFTKV_BIN_DIR:?name the directory of kvnode and kvcli}")
 
