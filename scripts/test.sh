@@ -128,7 +128,7 @@ build_when_idle() {
     "${build[@]}" "${SIMULATOR[@]}" && "${build[@]}" "${SCHEDULES_PROFILE[@]}" "${SCHEDULES[@]}"
 }
 
-summarize() {
+summarize() { # ARGUMENT...
     local name
     sed -nE 's/^test (.*) \.\.\. ok <([0-9]+\.[0-9]).*/\2 s  \1/p' "$WORK"/log* | sort -rn |
         sed -n '1s/^/\nthe slowest tests:\n/; 1,20p' >&2
@@ -139,7 +139,8 @@ summarize() {
     sed -nE 's/^test (.*) \.\.\. FAILED( <.*)?$/failed: \1/p' "$WORK"/log* >&2
     sed -n "/^thread '.* panicked at /,+4p" "$WORK"/log* >>"${RAFTKV_FAILURES:-/dev/null}"
     say "$(count passed) tests passed, $(count failed) failed, ${#SKIPPED[@]} skipped ($SECONDS s)"
-    (($(count passed) > 0)) || FAILED+=("no test was run")
+    # A resumed tier may have only stages left that run no cargo test.
+    (($(count passed) > 0)) || [[ $* == --long ]] || FAILED+=("no test was run")
     if ((${#FAILED[@]})); then
         printf 'FAILED: %s\n' "${FAILED[@]}" >&2
         exit 1
@@ -166,4 +167,4 @@ case $* in
 --long) run_stages deep/long ;;
 *) stage "cargo test" "runnable_tests ${*@Q}" ;;
 esac
-summarize
+summarize "$@"

@@ -14,30 +14,22 @@
 # A canary is a file verify/canaries/NAME.patch: a change of the product, and above it what is
 # wrong with it (what:), the command that must notice (check:), what must stand in its output
 # (notices:), and what the change would cost in production (why:). For each one, the change is
-# made in a copy of this tree under target/canaries, which is all that is written to. It counts as
-# noticed only if the check fails and says that sentence: another failure is not the one that the
-# check is there for.
+# made in the worktree of the later tiers, whose builds it reuses. It counts as noticed only if the
+# check fails and says that sentence: another failure is not the one that the check is there for.
 #
-# What was built is kept in target/canaries/target, so that each canary costs no more than to
-# compile what it changes. A change that no longer fits its place line by line is merged, as git
-# does with a commit on an older tree; if that leaves a conflict, the canary does not apply.
-#
-# With --in-place as the first argument, each change is made in this tree and then taken back. That
-# reuses the build of the tests. Do not edit the tree meanwhile, and build the programs again later.
-#
-# Exit code 0 only if all were noticed. What a check prints is kept in target/canaries/NAME.log.
+# Exit code 0 only if all were noticed, and their checks pass without them. What a check prints is
+# kept in target/ci/canaries/NAME.log.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=scripts/checks/worktree.sh
+source "$ROOT/scripts/checks/worktree.sh"
 
 PATCHES=$ROOT/verify/canaries
-WORK=${CARGO_TARGET_DIR:-$ROOT/target}/canaries
-TREE=$WORK/tree
-# The copy as git sees it: a repository of its own, which borrows the objects of this one.
-COPY=$WORK/copy.git
-BUILD=$WORK/target
-# The patch that is applied to this tree itself, if any.
+# The patch that is applied, if any.
 PLANTED=
+# For each file that a patch has changed, its modification time before the first patch.
+declare -A MODIFIED=()
 # Of the core, the storage and the sessions. Each check takes seconds, and its build a minute.
 QUICK=(
     two_votes_in_a_term
@@ -110,56 +102,30 @@ print_table() {
     done < <(names_of all)
 }
 
-# Makes the copy equal to this tree, whatever was left of an earlier run. A file that is equal stays
-# untouched, so that cargo builds only what has changed.
-copy_tree() {
-    local file
-    mkdir -p "$TREE"
-    git -C "$ROOT" ls-files -z --cached --others --exclude-standard |
-        LC_ALL=C sort -zu >"$WORK/files"
-    while IFS= read -r -d '' file; do
-        [[ -e $ROOT/$file ]] || continue
-        cmp --silent -- "$ROOT/$file" "$TREE/$file" && continue
-        mkdir -p "$TREE/$(dirname "$file")"
-        cp -- "$ROOT/$file" "$TREE/$file"
-    done <"$WORK/files"
-    (cd "$TREE" && find . -type f -printf '%P\0') |
-        while IFS= read -r -d '' file; do
-            [[ -e $ROOT/$file ]] || rm -- "$TREE/$file"
-        done
-}
-
-copy_git() {
-    GIT_DIR=$COPY GIT_WORK_TREE=$TREE git -C "$TREE" -c core.autocrlf=false "$@"
-}
-
-# Lets git know the copy as it is, so that changes can be merged into it and taken back.
-know_copy() {
-    [[ -d $COPY ]] || git init --quiet --bare "$COPY"
-    git -C "$ROOT" rev-parse --path-format=absolute --git-path objects \
-        >"$COPY/objects/info/alternates"
-    rm -f -- "$COPY/index"
-    copy_git add --all --force .
-}
-
 apply() { # NAME
-    if [[ $TREE == "$ROOT" ]]; then
-        git -C "$ROOT" apply "$PATCHES/$1.patch" && PLANTED=$PATCHES/$1.patch
-        return
-    fi
-    copy_git apply "$PATCHES/$1.patch" || copy_git apply --3way "$PATCHES/$1.patch"
+    local file
+    while read -r _ _ file; do
+        MODIFIED[$file]=${MODIFIED[$file]:-$(stat --format %y -- "$file")}
+    done < <(git apply --numstat "$PATCHES/$1.patch")
+    git apply "$PATCHES/$1.patch" && PLANTED=$PATCHES/$1.patch
 }
 
-# Takes a change back. Only the files that it changed are written, so only they are built again.
 take_back() {
-    if [[ $TREE != "$ROOT" ]]; then
-        copy_git read-tree --reset -u "$CLEAN"
-    elif [[ -n $PLANTED ]]; then
-        git -C "$ROOT" apply --reverse "$PLANTED"
-        PLANTED=
-        # These may contain the mutant. The next build links them again.
-        rm -f -- "${WORK%/*}"/{debug,verify,release}/kv{cli,node,node_unsynced,sim,soak}
-    fi
+    [[ -z $PLANTED ]] || git apply --reverse "$PLANTED"
+    PLANTED=
+}
+
+run_check() { timeout "$MOST_SECONDS" bash -c "$(header "$1" check)"; } # NAME
+
+# A check that always fails would notice any mutant. This run also replaces every build that holds a
+# mutant. Only then may the files get their old times back, which spares other profiles a rebuild.
+check_without_mutants() { # NAME...
+    local name file
+    for name in "$@"; do
+        run_check "$name" &>"$WORK/without.log" ||
+            die "the check of $name fails without the mutant; see $WORK/without.log"
+    done
+    for file in "${!MODIFIED[@]}"; do touch --date "${MODIFIED[$file]}" -- "$file"; done
 }
 
 # Runs the check of a canary on the changed copy. Sets RESULT.
@@ -171,10 +137,8 @@ try() { # NAME
         RESULT="has no check, notices or why"
     elif ! apply "$1" >"$log" 2>&1; then
         RESULT="does not apply"
-        take_back
     else
-        if (cd "$TREE" && CARGO_TARGET_DIR=$BUILD timeout "$MOST_SECONDS" \
-            bash -c "$check") >"$log" 2>&1; then
+        if run_check "$1" >"$log" 2>&1; then
             RESULT="NOT NOTICED"
         elif grep --quiet --fixed-strings -e "$sentence" "$log"; then
             RESULT="noticed"
@@ -189,16 +153,10 @@ try() { # NAME
 
 run() { # NAME...
     local name began seconds missed=0 table=()
+    enter_worktree scripts/checks/canaries.sh "$@"
+    WORK=$CI_DIR/canaries
     mkdir -p "$WORK"
-    exec 9>"$WORK/lock"
-    flock --nonblock 9 || die "another run uses $WORK; wait for its end"
-    if [[ $TREE == "$ROOT" ]]; then
-        trap take_back EXIT
-    else
-        copy_tree
-        know_copy
-        CLEAN=$(copy_git write-tree)
-    fi
+    trap take_back EXIT
     for name in "$@"; do
         began=$(now_ms)
         try "$name"
@@ -212,15 +170,12 @@ run() { # NAME...
     done
     printf '%s\n' "${table[@]}"
     printf '%d of %d noticed\n' "$(($# - missed))" "$#"
+    check_without_mutants "$@"
     ((missed == 0))
 }
 
 main() {
     local name names=()
-    if [[ ${1:-} == --in-place ]]; then
-        TREE=$ROOT BUILD=${WORK%/*}
-        shift
-    fi
     case ${1:-} in
     -h | --help)
         print_help
