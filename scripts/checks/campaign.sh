@@ -13,10 +13,10 @@
 # the exit code is then 1.
 #
 #   RAFTKV_BIN_DIR     a directory with optimised kvnode and kvcli; without it they are built
-#   RAFTKV_OLDER_DIR   the same for the last release
+#   RAFTKV_OLDER_DIR   a directory with the last release's programs; without it they are built
 set -euo pipefail
-# shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=scripts/release/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 # shellcheck source=scripts/checks/stages.sh
 source "$ROOT/scripts/checks/stages.sh"
 
@@ -28,8 +28,6 @@ SCHEDULES_A_MINUTE=4000
 # Seeds of the simulator, measured on two slow cores.
 SEEDS_A_SECOND=8
 export RAFTKV_PROFILE=release
-
-last_release() { basename -a tests/api/*/ | sort -V | tail -n 1; }
 
 course() { cargo test --locked --profile verify --package raftkv-verify --test virtual "$@"; }
 

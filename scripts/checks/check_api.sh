@@ -74,17 +74,13 @@ programs() { # RELEASE_DIR...
 }
 
 behaviour() { # RELEASE_DIR...
-    local version profile
+    local version
     [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
     for version in "${@##*/}"; do
         # The kvcli of these releases has no --db.
         [[ $version != 0.[23].* ]] || continue
         extract_release "$version"
-        profile=quick
-        # scripts/checks/upgrade.sh may have built this release already.
-        if [[ -x $SOURCE/target/release/kvnode ]]; then profile=release; fi
-        RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} \
-            build_release "$version" "$profile"
+        RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} build_release "$version"
         python3 "$ROOT/scripts/release/behaviour.py" "$version" "$SOURCE" "$OLDER" \
             "${RAFTKV_BIN_DIR:-$TARGET/debug}"
     done

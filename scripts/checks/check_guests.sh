@@ -5,14 +5,14 @@
 #
 # usage: scripts/checks/check_guests.sh systemd|docker
 #
-#   systemd   an upgrade from 0.5.0, day one on three guests, the unit's promises, a reboot without
-#             a quorum, and a power cut during writes
+#   systemd   an upgrade from the last release, day one on three guests, the unit's promises, a
+#             reboot without a quorum, and a power cut during writes
 #   docker    the image's final stage, and the manual's commands for Docker and Compose
 #
 # target/guests keeps the guests' disk for later runs, and the files and logs of the last run.
 #
 #   RAFTKV_BIN_DIR     a directory with optimised programs; without it they are built
-#   RAFTKV_OLDER_DIR   the same for 0.5.0
+#   RAFTKV_OLDER_DIR   a directory with the last release's programs; without it they are built
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
@@ -43,10 +43,9 @@ export DPKG_DEB_COMPRESSOR_TYPE=zstd DPKG_DEB_COMPRESSOR_LEVEL=1
 scripts/package.sh "$WORK" >/dev/null
 tar -xzf "$WORK"/raftkv-*.tar.gz -C "$WORK" --strip-components 1 --wildcards '*/bin/*'
 if [[ $PART == systemd ]]; then
-    extract_release 0.5.0
-    build_release 0.5.0
-    CARGO_TARGET_DIR=$SOURCE/target RAFTKV_BIN_DIR=$OLDER \
-        "$SOURCE/scripts/package.sh" "$WORK/older" >/dev/null
+    extract_release "$(last_release)"
+    build_release "$(last_release)"
+    RAFTKV_BIN_DIR=$OLDER in_release scripts/package.sh "$WORK/older" >/dev/null
 else
     # Debian 12 has only version 1, which is not the manual's `docker compose`.
     compose=$(conda_directory docker-compose docker-compose)

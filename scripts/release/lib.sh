@@ -26,16 +26,26 @@ extract_release() { # VERSION|REVISION
     git -C "$ROOT" archive "$commit" | tar -x -C "$SOURCE"
 }
 
+last_release() { basename -a "$ROOT"/tests/api/*/ | sort -V | tail -n 1; }
+
+# Runs a command in SOURCE. Every caller gets the same settings, so that a release compiles once.
+in_release() ( # COMMAND...
+    cd "$SOURCE"
+    prefer_first_build
+    CARGO_TARGET_DIR=$SOURCE/target CARGO_PROFILE_DEV_DEBUG=false "$@"
+)
+
 # Sets OLDER to a directory with a release's kvnode and kvcli: RAFTKV_OLDER_DIR, or a cached build.
-# The Cargo profile is release unless one is given.
+# The build is unoptimised unless a Cargo profile is given.
 build_release() { # VERSION|REVISION [PROFILE]
-    local profile=${2:-release}
+    local profile=${2:-dev}
     OLDER=${RAFTKV_OLDER_DIR:-}
     [[ -z $OLDER ]] || return 0
     extract_release "$1"
-    OLDER=$SOURCE/target/$profile
+    OLDER=$SOURCE/target/${profile/#dev/debug}
     say "building $1"
-    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --profile "$profile" --bins) >&2 ||
+    # The release's package.sh runs an example, for which cargo would compile the library again.
+    in_release cargo build --profile "$profile" --bins --examples >&2 ||
         die "the build of $1 failed; the compiler's messages are above"
 }
 
