@@ -5,6 +5,7 @@
 //! - Clients that show every byte and can send invalid ones: [`native`], [`resp`], [`http`],
 //!   [`grpc`] and [`gateway`].
 //! - Waiting: [`wait_for`] and [`wait_until`]. They and every socket give up after [`PATIENCE`].
+//!   [`wait_for_count`] waits for as long as there is progress.
 
 pub mod gateway;
 pub mod grpc;
@@ -67,6 +68,17 @@ pub fn wait_for<T, E: Display>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
 #[track_caller]
 pub fn wait_until(failure: &str, mut holds: impl FnMut() -> bool) {
     wait_for(|| holds().then_some(()).ok_or(failure));
+}
+
+/// Waits until a count reaches `goal`. A slow machine may take any time for that, so this panics
+/// only after [`PATIENCE`] without a rise.
+#[track_caller]
+pub fn wait_for_count(what: &str, goal: u64, mut count: impl FnMut() -> u64) {
+    let mut reached = count();
+    while reached < goal {
+        let failure = format!("{what}: still at {reached} of {goal}");
+        reached = wait_for(|| Some(count()).filter(|now| *now > reached).ok_or(&failure));
+    }
 }
 
 /// Opens a socket whose reads and writes fail after [`PATIENCE`].

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::{env, fs, io};
 
 use bytes::Bytes;
-use crossbeam::channel::{after, never};
+use crossbeam::channel::never;
 use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::node::{Config, Node};
 use raftkv::raft::RoleName;
@@ -14,9 +14,9 @@ use raftkv::testkit::{Process, free_addresses, program};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::point_in_time::{listed, offline};
-use crate::common::PATIENCE;
 use crate::common::processes::{Cluster, text};
 use crate::common::resp::encoded;
+use crate::common::{PATIENCE, wait_until};
 
 const DIED: &str = "this node died while applying entry ";
 
@@ -125,10 +125,9 @@ fn a_node_names_the_entry_on_which_it_died_and_no_other() {
     assert!(line.contains("probably the cause"), "{line}");
 
     let hanging = spawn(&data("hang"), "hang");
-    let deadline = after(PATIENCE);
-    while !text(&offline("inspect", &data("hang"), &[]).stdout).contains("\napplying ") {
-        assert!(deadline.is_empty(), "a slow entry is never marked");
-    }
+    let is_marked =
+        |name| text(&offline("inspect", &data(name), &[]).stdout).contains("\napplying ");
+    wait_until("a slow entry is never marked", || is_marked("hang"));
     drop(hanging);
     spawn(&data("hang"), "harmless").line(DIED);
 
@@ -137,9 +136,7 @@ fn a_node_names_the_entry_on_which_it_died_and_no_other() {
         let idle = spawn(&data("idle"), "harmless");
         idle.line("all commands have ended");
         assert_eq!(report(&idle.lines()), None, "an idle node blames an entry");
-        while text(&offline("inspect", &data("idle"), &[]).stdout).contains("\napplying ") {
-            assert!(deadline.is_empty(), "an applied entry stays marked");
-        }
+        wait_until("an applied entry stays marked", || !is_marked("idle"));
     }
 }
 
@@ -198,25 +195,27 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     assert_eq!(report(&cluster.node(1).lines()), None);
 }
 
-/// The user-mode CPU time of a process, in clock ticks.
-fn cpu_ticks(pid: u32) -> u64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+/// The user-mode CPU time of a node's thread for scripts, in clock ticks.
+fn script_ticks(pid: u32) -> u64 {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    let mut stats = threads.flat_map(|it| fs::read_to_string(it.path().join("stat")));
+    let stat = stats.find(|it| it.contains("(evaluate)")).unwrap();
     let mut fields = stat.rsplit(") ").next().unwrap().split(' ');
     fields.nth(11).unwrap().parse().unwrap()
 }
 
 #[test]
 fn a_script_whose_leader_dies_while_running_it_does_not_reach_the_next_leader() {
-    let mut cluster = Cluster::start_with(3, &["--script-time-limit", "3000"]);
+    let mut cluster = Cluster::steady(3, &["--script-time-limit", "3000"]);
     cluster.settle();
     let mut clients = [1, 2, 3].map(|id| cluster.redis(id));
     let leader = cluster.leader();
     let redis = &mut clients[leader as usize % 3];
     let pid = cluster.node(leader).pid();
-    let idle = cpu_ticks(pid);
+    let idle = script_ticks(pid);
     let script = "redis.call('INCR', 'runs') while true do end";
     redis.write(&encoded(&["EVAL", script, "0"]));
-    cluster.await_that("the script runs", || cpu_ticks(pid) > idle + 10);
+    cluster.await_that("the script runs", || script_ticks(pid) > idle + 1);
     cluster.kill([leader]).unwrap();
     let reply = redis.answer();
     assert!(

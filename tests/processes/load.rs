@@ -12,7 +12,7 @@ use raftkv::client::Clerk;
 
 use crate::common::native::clerk_at;
 use crate::common::processes::Cluster;
-use crate::common::{PATIENCE, wait_until};
+use crate::common::{PATIENCE, wait_for_count};
 
 /// Stalls are measured in rounds of a thread that pauses for this long and then syncs a file. A
 /// machine that withholds its disk or its CPUs from the nodes delays that thread as well.
@@ -61,9 +61,8 @@ impl Load {
 
     /// Waits until so many more writes are acknowledged.
     pub fn await_more(&self, writes: usize) {
-        let count = || self.shared.acknowledged.lock().len();
-        let enough = count() + writes;
-        wait_until("too few writes are acknowledged", || count() >= enough);
+        let count = || self.shared.acknowledged.lock().len() as u64;
+        wait_for_count("acknowledged writes", count() + writes as u64, count);
     }
 
     /// Lets each client end the write at hand. Returns what they have acknowledged.

@@ -13,7 +13,7 @@ use raftkv::testkit::signal;
 use super::migration::{check, import};
 use crate::common::processes::{Cluster, text};
 use crate::common::resp::Client;
-use crate::common::{connect, wait_for, wait_until};
+use crate::common::{connect, wait_for, wait_for_count};
 use crate::redis::oracle::Redis;
 use crate::redis::since_8::{contents, fill};
 
@@ -172,7 +172,7 @@ fn with_worker<T>(server: &Redis, during: impl FnOnce() -> T) -> T {
                 moves.fetch_add(1, Ordering::SeqCst);
             }
         });
-        wait_until("the worker is idle", || moves.load(Ordering::SeqCst) > 300);
+        wait_for_count("moved jobs", 300, || moves.load(Ordering::SeqCst));
         during()
     })
 }

@@ -12,7 +12,7 @@ use raftkv::raft::{NodeId, RoleName};
 use raftkv::testkit::{Cable, Quality};
 
 use crate::common::resp::{Client, bulk};
-use crate::common::{Nodes, processes, wait_until};
+use crate::common::{Nodes, processes, wait_for_count, wait_until};
 
 /// The node that the clients are connected to. It never leads for long, and nothing happens to it.
 const DOOR: NodeId = 1;
@@ -134,9 +134,10 @@ fn each_write_of_a_plain_client_is_executed_once_despite_leader_failures() {
             let leader = cluster.leader();
             cluster.strike(fault, leader);
             let before = answered.load(Ordering::SeqCst);
-            wait_until(
-                &format!("writes are not answered while the leader is {fault:?}"),
-                || answered.load(Ordering::SeqCst) >= before + AFTER,
+            wait_for_count(
+                &format!("answered writes while the leader is {fault:?}"),
+                before + AFTER,
+                || answered.load(Ordering::SeqCst),
             );
             cluster.heal(fault, leader);
         }
