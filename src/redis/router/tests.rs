@@ -439,3 +439,184 @@ fn a_script_earns_time_only_for_the_data_that_it_processes() {
         assert_eq!(earned.as_micros(), 100 * calls, "{script}");
     }
 }
+
+/// The keys of three clients, each of which sends [`three_jobs`].
+const KEYS: [[&str; 4]; 3] = [
+    ["a0", "a1", "a2", "a3"],
+    ["b0", "b1", "b2", "b3"],
+    ["c0", "c1", "c2", "c3"],
+];
+
+/// A pipeline, a transaction and another pipeline.
+fn three_jobs([a, b, c, d]: [String; 4]) -> Vec<u8> {
+    format!("{a}\r\n{b}\r\nMULTI\r\n{c}\r\nEXEC\r\n{d}\r\n").into_bytes()
+}
+
+/// Checks the replies to [`three_jobs`]. An error stands for the whole transaction.
+fn assert_own_replies(found: &[u8], [a, b, c, d]: [String; 4], case: &str) {
+    let array = if c.starts_with('-') { "" } else { "*1\r\n" };
+    let expected = format!("{a}\r\n{b}\r\n+OK\r\n+QUEUED\r\n{array}{c}\r\n{d}\r\n");
+    assert!(
+        found == expected.as_bytes(),
+        "a client must get exactly its own replies; {case}: {}",
+        found[..found.len().min(100)].escape_ascii()
+    );
+}
+
+#[test]
+fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdue() {
+    crate::time_slice::make_unlimited();
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let clients = KEYS.map(|keys| (node.connect().unwrap(), keys));
+    let writer = node.connect().unwrap();
+    let pairs = Vec::from_iter(KEYS.as_flattened().iter().map(|it| format!("{it} {it}")));
+    let reset = format!("MSET {}", pairs.join(" "));
+    // This reply fills a response.
+    let large = format!("$530000\r\n{}v", "\0".repeat(529_999));
+    for (change, odd_reply) in [
+        ("PEXPIRE # 10", "$-1"),
+        ("DEL #;SETRANGE # 529999 v", large.as_str()),
+    ] {
+        // A query goes on after an unfinished job, whereas a logged request does not.
+        for command in ["GET", "GETDEL"] {
+            for &odd in KEYS.as_flattened() {
+                let change = change.replace('#', odd);
+                ask(&mut node, writer, &format!("{reset};{change}"));
+                node.advance(20);
+                for (client, keys) in clients {
+                    node.send(
+                        client,
+                        &three_jobs(keys.map(|key| format!("{command} {key}"))),
+                    );
+                }
+                node.run();
+                for (client, keys) in clients {
+                    let expected = keys.map(|key| {
+                        if key == odd {
+                            odd_reply.to_string()
+                        } else {
+                            format!("$2\r\n{key}")
+                        }
+                    });
+                    let case = format!("{command} {keys:?} after {change}");
+                    assert_own_replies(&node.receive(client).unwrap(), expected, &case);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refused() {
+    crate::time_slice::make_unlimited();
+    for &odd in KEYS.as_flattened() {
+        let mut node = FakeNode::new();
+        let host = crate::redis::host_alone(node.context()).unwrap();
+        let mut clients = KEYS.map(|keys| (TestConnection::new(&*host, &mut node).unwrap(), keys));
+        for (client, keys) in &mut clients {
+            client.send(&three_jobs(keys.map(|key| format!("RPUSH {key} {key}"))));
+            while client.hear(&mut node) | host.flush(&mut node) {}
+            client.receive().unwrap();
+        }
+        node.is_disk_full = true;
+        for (client, keys) in &mut clients {
+            let commands = keys.map(|key| {
+                if key == odd {
+                    format!("SET {key} 1")
+                } else {
+                    format!("LPOP {key}")
+                }
+            });
+            client.send(&three_jobs(commands));
+            client.hear(&mut node);
+        }
+        for (client, keys) in &mut clients {
+            while client.hear(&mut node) | host.flush(&mut node) {}
+            let expected = keys.map(|key| {
+                if key == odd {
+                    "-OOM disk full".to_string()
+                } else {
+                    format!("$2\r\n{key}")
+                }
+            });
+            let case = format!("{keys:?} with {odd} refused");
+            assert_own_replies(&client.receive().unwrap(), expected, &case);
+        }
+    }
+}
+
+/// A front end whose tasks the test answers itself.
+fn unflushed_acceptor(node: &FakeNode) -> Acceptor {
+    let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
+    let waker = Multiplexer::new(1, "").unwrap().waker().unwrap();
+    Acceptor {
+        server: Arc::new(new_server(frontend, Arc::new(Notifier::new(waker)))),
+        threads: Vec::new(),
+    }
+}
+
+fn take_task(router: &Router) -> Task {
+    router.groups.lock().remove(0).tasks.remove(0)
+}
+
+#[test]
+fn a_batch_that_fails_at_any_unit_gets_an_error_for_each_remaining_one() {
+    crate::time_slice::make_unlimited();
+    let mut node = FakeNode::new();
+    let acceptor = unflushed_acceptor(&node);
+    let router = &acceptor.server.router;
+    for done in 0..4 {
+        for window in 1..=4 {
+            let mut client = TestConnection::new(&acceptor, &mut node).unwrap();
+            client.send(&three_jobs(KEYS[0].map(|key| format!("INCR {key}"))));
+            client.hear(&mut node);
+            for (unit, end) in (0..done).zip([End::Stopped, End::Stopped, End::Committed]) {
+                let result = JobResult::of(1, vec![Value::Int(unit)], end);
+                router.deliver(take_task(router), result, &mut Replies::new());
+            }
+            let mut task = take_task(router);
+            task.max_units = window;
+            router.choose_window(&mut task);
+            task.fail(Value::error("ERR failed"), &mut Replies::new());
+            let expected = [0, 1, 2, 3].map(|unit| {
+                if unit < done {
+                    format!(":{unit}")
+                } else {
+                    "-ERR failed".to_string()
+                }
+            });
+            let case = format!("a window of {window} fails after {done} units");
+            assert_own_replies(&client.receive().unwrap(), expected, &case);
+        }
+    }
+}
+
+#[test]
+fn a_callback_gets_all_replies_in_order_wherever_its_job_stops() {
+    let acceptor = unflushed_acceptor(&FakeNode::new());
+    let router = &acceptor.server.router;
+    let all = [0, 1, 2, 3].map(Value::Int);
+    for first in 0..4 {
+        for second in first..4 {
+            let calls = KEYS[0].map(|key| request::Call {
+                database: 0,
+                words: vec![bytes::Bytes::from("PTTL"), key.into()],
+            });
+            let found = Arc::new(Mutex::new(Vec::new()));
+            let sink = found.clone();
+            let job = Job::of(Mode::Pipeline, calls);
+            router.run(Task::new(Principal::Nobody, job, move |result, _| {
+                *sink.lock() = result.unwrap().replies;
+            }));
+            for part in [0..first, first..second, second..4] {
+                let result = JobResult::of(1, all[part].to_vec(), End::Stopped);
+                router.deliver(take_task(router), result, &mut Replies::new());
+            }
+            assert_eq!(
+                *found.lock(),
+                all,
+                "a callback must get every reply; stops at {first} and {second}"
+            );
+        }
+    }
+}

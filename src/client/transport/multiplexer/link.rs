@@ -502,8 +502,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const REQUEST_BYTES: usize = 1 << 20;
 
-    /// A link with more requests than its socket takes, to a server that reads nothing.
-    fn congested() -> (Link, TcpListener) {
+    fn established() -> (Link, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let poll = Poll::new().unwrap();
         let mut link = Link::open(
@@ -515,6 +514,12 @@ mod tests {
         )
         .unwrap();
         link.established = true;
+        (link, listener)
+    }
+
+    /// A link with more requests than its socket takes, to a server that reads nothing.
+    fn congested() -> (Link, TcpListener) {
+        let (mut link, listener) = established();
         let ask = Ask::Submit(Bytes::from(vec![0; REQUEST_BYTES]));
         for tag in 0..64 {
             link.ask(tag, (ask.clone(), 0), Duration::ZERO, TIMEOUT)
@@ -551,5 +556,47 @@ mod tests {
             link.held.is_empty(),
             "they would be sent to a former leader"
         );
+    }
+
+    #[test]
+    fn each_request_gets_its_answer_whichever_other_is_late_and_wherever_a_read_ends() {
+        let (mut link, _server) = established();
+        for late in 0..3 {
+            for read_len in 1..100 {
+                let mut frames = [Vec::new(), Vec::new(), Vec::new()];
+                for (tag, out) in frames.iter_mut().enumerate() {
+                    link.ask(tag, (Ask::Status, 0), Duration::ZERO, TIMEOUT)
+                        .unwrap();
+                    let response = Response {
+                        id: link.last_id,
+                        answer: Answer::Reply(vec![tag as u8].into()),
+                        members: None,
+                    };
+                    frame::put(&response, out);
+                }
+                link.waiting.retain(|_, it| it.tag != late);
+                frames.reverse();
+                let mut completions = Vec::new();
+                for bytes in frames.concat().chunks(read_len) {
+                    link.take(bytes, &mut String::new(), &mut completions)
+                        .unwrap();
+                }
+                let found = completions
+                    .into_iter()
+                    .map(|it| match it.result.unwrap().answer {
+                        Answer::Reply(bytes) => (it.tag, usize::from(bytes[0])),
+                        other => panic!("{other:?}"),
+                    });
+                let expected = (0..3)
+                    .rev()
+                    .filter(|tag| *tag != late)
+                    .map(|tag| (tag, tag));
+                assert_eq!(
+                    Vec::from_iter(found),
+                    Vec::from_iter(expected),
+                    "each request must get its answer; {late} is late, reads of {read_len} bytes"
+                );
+            }
+        }
     }
 }

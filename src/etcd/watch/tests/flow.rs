@@ -53,7 +53,8 @@ fn a_revision_that_is_too_large_for_a_watch_counts_as_compacted() {
         prev_kv: true,
         ..range("k", "l", start)
     };
-    let (plain, current) = (node.watch(range("k", "l", 0)), node.watch(with_previous(0)));
+    // The watch that fails comes first, so the other one must be served after a failure.
+    let (current, plain) = (node.watch(with_previous(0)), node.watch(range("k", "l", 0)));
     let deleted = node.etcd(&store::Request::Op(store::Op::Delete {
         keys: Keys::prefix("k"),
         with_previous: false,

@@ -55,3 +55,32 @@ fn a_wait_fires_if_its_change_has_left_the_history() {
     assert!(has_fired(&wait(&mut node, "k", written - 1)));
     assert!(!has_fired(&wait(&mut node, "k", written)));
 }
+
+#[test]
+fn a_change_reaches_all_waits_and_watches_of_its_key_in_any_order_of_creation() {
+    // Each bit says whether a listener is a wait.
+    for waits in 0..8_usize {
+        let mut node = Node::new();
+        let fired = Arc::new(AtomicUsize::new(0));
+        let mut peers = Vec::new();
+        for bit in [1, 2, 4] {
+            if waits & bit == 0 {
+                peers.push(node.watch(range("k", "l", 0)));
+                continue;
+            }
+            let fired = fired.clone();
+            let then = Box::new(move || _ = fired.fetch_add(bit, Ordering::SeqCst));
+            let id = next_id(&node.engine.last_id);
+            let input = Input::Wait(id, Keys::prefix("k"), node.revision(), then);
+            node.engine.take(input, node.now);
+            node.settle();
+        }
+        let written = ["k1", "k2"].map(|name| node.put(name, "v"));
+        node.settle();
+        let rule = format!("a change must reach every listener; waits: {waits:03b}");
+        assert_eq!(fired.load(Ordering::SeqCst), waits, "{rule}");
+        for peer in peers {
+            assert_eq!(peer.revisions(), written, "{rule}");
+        }
+    }
+}

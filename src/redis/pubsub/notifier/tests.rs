@@ -12,7 +12,7 @@ use crate::frontend::local_state::tests::node_at;
 use crate::kv::Command;
 use crate::kv::policy::cluster_version;
 use crate::machine::StateMachine;
-use crate::net::{ProtocolServer, TestConnection};
+use crate::net::{ProtocolServer, SharedBytes, TestConnection};
 use crate::redis::acceptor::{Acceptor, new_server};
 use crate::testkit::FakeNode;
 
@@ -313,5 +313,34 @@ fn a_command_that_began_before_the_version_was_raised_accepts_a_new_list() {
         while cluster.step() {}
         let reply = received(&mut client);
         assert!(reply.starts_with(expected), "{command}: {reply}");
+    }
+}
+
+#[test]
+fn short_and_long_messages_keep_their_places_among_several_held_confirmations() {
+    let mut cluster = Cluster::new(1);
+    let mut client = cluster.run(0, "PING");
+    received(&mut client);
+    let clients = cluster.nodes[0].acceptor.server.clients();
+    let info = clients.iter().max_by_key(|it| it.id).unwrap();
+    for long in ["a", "b", "c"] {
+        let parts = ["a", "b", "c"].map(|name| {
+            info.unconfirmed.add(1);
+            info.unconfirmed.hold(format!("+{name}\r\n").into_bytes());
+            let len = if name == long { SharedBytes::SHORT } else { 1 };
+            let text = name.repeat(len);
+            let part = format!("+{name}\r\n*1\r\n${len}\r\n{text}\r\n");
+            let mut message = Message::new(vec![Value::Bulk(text.into())]);
+            info.push_message(&mut message, &mut Replies::new());
+            part
+        });
+        for part in parts {
+            info.confirm(1, &mut Replies::new());
+            let found = received(&mut client);
+            assert!(
+                found == part,
+                "a message must follow its own confirmation; {long} is long: {found:.60}"
+            );
+        }
     }
 }
