@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{BATCH_BYTES, Key, Loader};
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, transaction};
 use crate::kv::collection::rows::RowType;
@@ -171,4 +172,61 @@ fn a_string_that_is_one_byte_too_long_for_a_put_is_loaded_in_parts() {
         run(&clerk, "STRLEN k; GETRANGE k -2 -1; PTTL k; DBSIZE"),
         expected
     );
+}
+
+#[test]
+fn a_refused_key_anywhere_in_a_batch_is_skipped_alone_or_fails_the_load() {
+    let interrupt = Interrupt::that_ends();
+    for (place, stops) in (0..4).flat_map(|place| [(place, false), (place, true)]) {
+        let clerk = store("");
+        let mut keys = ["a", "b", "c", "d"].map(key);
+        keys[place].name = vec![b'x'; Limits::default().max_key_bytes + 1].into();
+        let mut refused_after = Vec::new();
+        let mut on_refusal = |_: Key, error: crate::client::Error, written: u64| {
+            refused_after.push(written);
+            if stops {
+                Err(Failure::Client(error))
+            } else {
+                Ok(())
+            }
+        };
+        let mut loader = Loader::new(&clerk, &interrupt, "loaded", &mut on_refusal);
+        for key in keys {
+            loader.put(key, "v".into(), Life::UntilDeleted).unwrap();
+        }
+        assert_eq!(
+            loader.flush().is_err(),
+            stops,
+            "key {place}: the load has the wrong result"
+        );
+        let expected = if stops { place as u64 } else { 3 };
+        assert_eq!(loader.written, expected);
+        drop(loader);
+        assert_eq!(refused_after, [place as u64]);
+        assert_eq!(run(&clerk, "DBSIZE"), format!(":{expected}"));
+    }
+}
+
+#[test]
+fn a_collection_whose_staging_key_vanishes_after_any_batch_keeps_the_old_value() {
+    let interrupt = Interrupt::that_ends();
+    let element = Bytes::from(vec![b'x'; BATCH_BYTES / 2]);
+    for batches in 1..3 {
+        let clerk = store("SET k old");
+        let mut on_refusal = |_: Key, error: crate::client::Error, _| Err(Failure::Client(error));
+        let mut loader = Loader::new(&clerk, &interrupt, "loaded", &mut on_refusal);
+        loader.begin(key("k"), Life::UntilDeleted);
+        // Each row sends the one before it.
+        let result = (0..3).try_for_each(|sent| -> Result<(), Failure> {
+            loader.row(RowType::List, vec![element.clone()])?;
+            if sent == batches {
+                let staging = run(&clerk, "KEYS k?*");
+                assert_eq!(run(&clerk, &format!("DEL {staging}")), ":1");
+            }
+            Ok(())
+        });
+        let result = result.and_then(|()| loader.finish());
+        assert!(result.is_err(), "a part of a collection counts as loaded");
+        assert_eq!(run(&clerk, "GET k; DBSIZE"), "old :1");
+    }
 }

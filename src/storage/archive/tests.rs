@@ -2,7 +2,7 @@ use std::ops::ControlFlow;
 
 use super::*;
 use crate::raft::{EntryId, Payload};
-use crate::storage::SimDisk;
+use crate::storage::{SimDisk, Unreadable};
 use crate::testkit::{Access, HookedDisk};
 
 const FILE_BYTES: u64 = BLOCK as u64 + 1000;
@@ -195,5 +195,52 @@ fn an_unsynced_frame_that_the_next_writer_accepts_survives_a_power_failure() {
         file.write(&frame, file.len().unwrap()).unwrap();
         assert_eq!(ArchiveWriter::open(disk.clone()).unwrap().last(), 4);
         assert_eq!(read(&[&Arc::new(disk.crash())], 1).0, entries(1..=4));
+    }
+}
+
+/// Two complete files, and an open one with the entries 7 to 9.
+fn disk_with_open_file() -> Arc<SimDisk> {
+    let disk = disk_with(&[1..=3, 4..=6]);
+    let mut writer = ArchiveWriter::open(disk.clone()).unwrap();
+    writer.append(&entries(7..=9), u64::MAX).unwrap();
+    disk
+}
+
+#[test]
+fn a_writer_whose_start_fails_at_any_read_loses_no_entry() {
+    let original = disk_with_open_file();
+    for after in 0.. {
+        let disk = Arc::new(original.fork());
+        disk.fail_reads(Unreadable::Once(after));
+        let open = || ArchiveWriter::open(disk.clone());
+        let writer = open().or_else(|_| open()).unwrap();
+        assert!(
+            writer.spans().eq([1..=3, 4..=6, 7..=9]),
+            "read {after}: a failed read lost a file"
+        );
+        disk.fail_reads(Unreadable::Nothing);
+        assert_eq!(read(&[&disk], 1), (entries(1..=9), Vec::new()));
+        if disk.take_failed_reads().is_empty() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn an_unreadable_archive_among_shorter_ones_leaves_the_end_in_doubt() {
+    for fault in [Unreadable::Everything, Unreadable::File(file_name(7, None))] {
+        let longest = disk_with_open_file();
+        longest.fail_reads(fault);
+        for place in 0..3 {
+            let mut disks = vec![disk_with(&[1..=3]), disk_with(&[4..=6])];
+            disks.insert(place, longest.clone());
+            let archive = Archive::open(&[], disks.into_iter().map(|disk| disk as _));
+            assert!(
+                archive.may_end_later,
+                "place {place}: an early end counts as certain"
+            );
+            assert_eq!(archive.spans(), [1..=6]);
+            assert_eq!(archive.damage().len(), 1);
+        }
     }
 }

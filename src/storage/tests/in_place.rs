@@ -198,3 +198,26 @@ fn after_an_interrupted_restore_a_node_has_the_whole_backup_or_does_not_start() 
         );
     });
 }
+
+/// A crash cannot reveal an ignored error, because the next operation fails too.
+#[test]
+fn recovery_of_a_mount_point_loses_no_file_if_any_one_operation_fails() {
+    let original = lived();
+    let former = number(&of(&original, NAME)).unwrap();
+    let before = contents(&of(&original, NAME));
+    let healthy = original.fork();
+    recover(&healthy).unwrap();
+    for operation in original.operations()..healthy.operations() {
+        let disk = original.fork();
+        disk.fail_at(operation);
+        if recover(&disk).is_err() {
+            finish_recovery_in(mounted(&disk, false), NAME).unwrap();
+            if number(&of(&disk, NAME)) == Some(former) {
+                recover(&disk).unwrap();
+            }
+        }
+        let disk = disk.crash();
+        assert_kept(&disk, "before-recover", &before);
+        assert_alone(&disk, former);
+    }
+}

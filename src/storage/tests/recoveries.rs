@@ -123,6 +123,26 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
 }
 
 #[test]
+fn recovery_keeps_the_old_directory_if_any_one_operation_fails() {
+    let original = lived();
+    let former = number(&of(&original, NAME)).unwrap();
+    let before = contents(&of(&original, NAME));
+    let healthy = original.fork();
+    recover(&healthy).unwrap();
+    for operation in original.operations()..healthy.operations() {
+        let mut disk = original.fork();
+        disk.fail_at(operation);
+        let has_failed = recover(&disk).is_err();
+        disk = disk.crash();
+        if has_failed {
+            repeat(&disk, former);
+        }
+        assert_alone(&disk, former);
+        assert!(contents(&of(&disk, ASIDE)) == before, "at {operation}");
+    }
+}
+
+#[test]
 fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
     let disk = lived();
     let former = number(&of(&disk, NAME)).expect("it is sound");

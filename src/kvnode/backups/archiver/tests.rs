@@ -177,3 +177,49 @@ fn an_archive_of_another_history_is_neither_continued_nor_promised() {
         assert!(fixture.settle().needs_backup);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_unreadable_backup_among_good_and_corrupt_ones_keeps_its_log() {
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+    use std::os::unix::fs::PermissionsExt;
+
+    let mut fixture = Fixture::new(&FILES, &[2, 7, 8]);
+    let series = fixture.open.series.clone();
+    let [older, newer] = [2000, 7000].map(|time| fs::read(series.path(time)).unwrap());
+    // Overwriting the files keeps the order in which the directory lists them.
+    let files = series.files().unwrap();
+    // Without capabilities, a file's mode binds root too. They belong to this thread alone.
+    let usual = capabilities(None).unwrap();
+    let mut reduced = usual;
+    reduced.effective = CapabilitySet::empty();
+    for order in [
+        [0, 1, 2],
+        [0, 2, 1],
+        [1, 0, 2],
+        [1, 2, 0],
+        [2, 0, 1],
+        [2, 1, 0],
+    ] {
+        let [unreadable, good, corrupt] = order.map(|place: usize| &files[place].1);
+        fs::write(unreadable, &older).unwrap();
+        fs::write(good, &newer).unwrap();
+        fs::write(corrupt, b"corrupt").unwrap();
+        fs::set_permissions(unreadable, fs::Permissions::from_mode(0o200)).unwrap();
+        fixture.archiver.catalog = Catalog::default();
+        set_capabilities(None, reduced).unwrap();
+        fixture.settle();
+        set_capabilities(None, usual).unwrap();
+        assert_eq!(fixture.archiver.catalog.rejected.len(), 2);
+        assert_eq!(
+            fixture.runs(),
+            [1..=9],
+            "{order:?}: an unreadable backup lost its log"
+        );
+        fs::set_permissions(unreadable, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    // The corrupt file alone keeps no log.
+    fs::remove_file(&files[2].1).unwrap();
+    fixture.settle();
+    assert_eq!(fixture.runs(), [7..=9]);
+}
