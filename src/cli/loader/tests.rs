@@ -32,6 +32,9 @@ impl Transport for Store {
         let (kv, last) = &mut *self.0.lock();
         let reply = match ask {
             Ask::Submit(command) => {
+                if let Err(reason) = kv.gate()(command) {
+                    return Ok(Answer::Invalid(reason).into());
+                }
                 *last += 1;
                 kv.apply(at(*last), command)
             }
