@@ -509,7 +509,9 @@ fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdu
 #[test]
 fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refused() {
     crate::time_slice::make_unlimited();
-    for &odd in KEYS.as_flattened() {
+    // Clients share a refused request only if each of them has a command that adds data.
+    let pairs = KEYS[0].iter().flat_map(|a| KEYS[2].map(|c| [*a, c]));
+    for odd in pairs {
         let mut node = FakeNode::new();
         let host = crate::redis::host_alone(node.context()).unwrap();
         let mut clients = KEYS.map(|keys| (TestConnection::new(&*host, &mut node).unwrap(), keys));
@@ -521,7 +523,7 @@ fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refuse
         node.is_disk_full = true;
         for (client, keys) in &mut clients {
             let commands = keys.map(|key| {
-                if key == odd {
+                if odd.contains(&key) {
                     format!("SET {key} 1")
                 } else {
                     format!("LPOP {key}")
@@ -533,13 +535,13 @@ fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refuse
         for (client, keys) in &mut clients {
             while client.hear(&mut node) | host.flush(&mut node) {}
             let expected = keys.map(|key| {
-                if key == odd {
+                if odd.contains(&key) {
                     "-OOM disk full".to_string()
                 } else {
                     format!("$2\r\n{key}")
                 }
             });
-            let case = format!("{keys:?} with {odd} refused");
+            let case = format!("{keys:?} with {odd:?} refused");
             assert_own_replies(&client.receive().unwrap(), expected, &case);
         }
     }
