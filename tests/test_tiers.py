@@ -20,7 +20,7 @@ deep/long | stop   | build   | | ./step build
 deep/long | beside | a       | | ./step a
 deep/long |        | b       | | ./step b
 """,
-    "step": '#!/bin/sh\necho $1 >>"$TRACE"; test $1 != "$FAIL"\n',
+    "step": '#!/bin/sh\necho $1 >>"$TRACE"; eval "$HOOK"; test $1 != "$FAIL"\n',
     "suite": """\
 #!/bin/bash
 source scripts/lib.sh; source scripts/checks/stages.sh
@@ -76,8 +76,20 @@ class Tiers(unittest.TestCase):
     def test_a_tier_repeats_its_rows_for_other_files_seeds_or_settings(self):
         self.check(".ci/run deep", 0, ALL)
         self.check(".ci/run deep", 0, "")
-        for change in ("echo more >>source;", "touch new;", "RAFTKV_SEED=1", "RAFTKV_BIN_DIR=bin"):
+        for change in ("echo more >>source;", "touch new;", "RAFTKV_SEED=1", "PROPTEST_CASES=9"):
             self.check(f"{change} .ci/run deep", 0, ALL)
+        for build, steps in (("old", ALL), ("old", ""), ("new", ALL)):
+            programs = f"echo {build} | tee ../kvnode ../kvcli; RAFTKV_BIN_DIR=.."
+            self.check(f"{programs} .ci/run deep", 0, steps)
+
+    def test_an_interrupted_row_is_not_recorded(self):
+        interrupt = "HOOK='trap \"exit 1\" INT; kill -INT 0' setsid env --default-signal"
+        self.check(f"{interrupt} .ci/run deep; exit $?", 130, "first")
+        self.check(".ci/run deep", 0, ALL)
+
+    def test_a_run_from_a_git_hook_leaves_the_index_alone(self):
+        self.check('touch new; GIT_INDEX_FILE="$PWD/.git/index" .ci/run deep first', 0, "first")
+        self.check("git diff --cached --quiet", 0, "")
 
     def test_a_resumed_tier_repeats_the_failed_row_and_still_fails(self):
         self.check("FAIL=a .ci/run deep", 1, ALL)
@@ -94,6 +106,7 @@ class Tiers(unittest.TestCase):
 
     def test_only_one_run_uses_the_worktree(self):
         self.check("mkdir -p target/ci && flock target/ci/lock .ci/run deep", 1, "")
+        self.check("HOOK='! ls -l /proc/$$/fd | grep ci/lock || exit' .ci/run deep", 0, ALL)
 
     def test_a_damaged_worktree_is_repaired_and_uncommitted_changes_stay(self):
         self.check("echo mine >source; .ci/run deep first", 0, "first")

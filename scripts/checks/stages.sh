@@ -43,8 +43,9 @@ timed() { time { (eval "$1") 2>&3 3>&-; }; }
 stage() { # NAME COMMAND [TIER[/SUITE]]
     local result=ok times=$WORK/times.$BASHPID TIMEFORMAT='%0R %0U %0S' wall user system
     say "--- $1"
-    # The subshell keeps background stages out of the CPU time.
-    (timed "$2") 3>&2 2>"$times" || result=FAILED
+    # The subshell keeps background stages out of the CPU time. A daemon that the stage leaves
+    # behind must not hold the worktree's lock, which is descriptor 9.
+    (timed "$2") 9>&- 3>&2 2>"$times" || result=FAILED
     read -r wall user system < <(tail -n 1 "$times")
     say "--- $1: $result ($wall s)"
     printf '%-6s %5d s %5d s CPU  %s\n' "$result" "$wall" $((user + system)) "$1" >>"$WORK/stages"
@@ -101,6 +102,8 @@ run_stages() { # TIER[/SUITE]
         die "these rows of .ci/stages need a tier, a mode, a name, tools and one command"
     fi
     [[ -n $(rows stages "$1") ]] || die ".ci/stages has no stage of $1"
+    # If a stage handles Ctrl-C itself, bash would record a failure and go on.
+    trap 'exit 130' INT
     mapfile -t table < <(due_rows "$1")
     for row in "${table[@]}"; do
         IFS='|' read -r mode name _ command <<<"$row"

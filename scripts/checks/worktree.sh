@@ -30,6 +30,8 @@ enter_worktree() { # SCRIPT ARGUMENT...
     [[ ! $ROOT -ef ${CI_DIR:-}/tree ]] || return 0
     local name
     cd "$ROOT"
+    # In a git hook, these name the working tree's index, which the worktree would overwrite.
+    for name in $(git rev-parse --local-env-vars); do unset "$name"; done
     git rev-parse --verify --quiet HEAD >/dev/null || die "this needs a git checkout"
     for name in RAFTKV_{BIN_DIR,OLDER_DIR,RELEASES,CLIENT_TOOLS}; do
         [[ -z ${!name:-} ]] || export "$name=$(realpath -m -- "${!name}")"
