@@ -45,7 +45,7 @@ impl Opened {
         if registry.is_founding() && !self.admitted {
             log::info!(
                 "this data directory is new to the cluster: the node votes and acknowledges once \
-                 it has met {} others",
+                 it has met {} of the other nodes",
                 registry.needed()
             );
         }

@@ -236,6 +236,7 @@ impl Node {
             tls: config.tls.clone(),
             limits,
         })?;
+        log::info!("listening on {}", net.local_addr());
         if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
