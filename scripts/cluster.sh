@@ -19,11 +19,16 @@
 #   addresses    print the list that kvcli takes as --cluster
 #   wipe         delete the data folder; only when all nodes are stopped
 #
+# kill, restart and pause also take the word `leader` as the ID.
+#
 #   --data DIR    where the nodes keep their data, logs and process ids (./data/cluster)
 #   --ports BASE  node 1 listens on BASE, node 2 on BASE+1, ... (7001, or what the folder had)
 #   --tls         with start, while no node runs: make certificates in DIR/certs. From then on the
 #                 nodes speak TLS, and kvcli needs --tls-ca DIR/certs/ca.pem
 #   --quiet       say nothing unless something is wrong
+#
+# Without --data, and while ./data/cluster has no cluster, the commands apply to the one that
+# scripts/run.sh is running in ./data/run. wipe never does, nor does start on other ports.
 #
 # Several clusters run side by side if they have folders and ports of their own. The programs are
 # built first; RAFTKV_BIN_DIR names a folder with kvnode and kvcli to use instead. RUST_LOG sets
@@ -41,7 +46,7 @@ set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-DATA=$ROOT/data/cluster
+unset DATA
 BASE=
 QUIET=
 TLS=
@@ -78,12 +83,45 @@ main() {
         ;;
     *) die 2 "there is no command '$command'; see --help" ;;
     esac
+    [[ -v DATA ]] || choose_data
     case $command in
     start | stop | kill | restart | pause | resume | add | remove | replace | wipe) lock_folder ;;
     esac
     load_settings
     use_certificates
+    case $command:${1:-} in
+    kill:leader | restart:leader | pause:leader)
+        await_leader
+        set -- "$LEADER"
+        ;;
+    esac
     "command_$command" "$@"
+}
+
+# Sets DATA. While run.sh runs, it locks run.lock, which names the directory of its programs.
+choose_data() {
+    local run=$ROOT/data/run run_base
+    DATA=$ROOT/data/cluster
+    [[ -f $run/cluster && -f $run/run.lock && $command != wipe ]] || return 0
+    if flock --nonblock --shared "$run/run.lock" true; then return; fi
+    if [[ -f $DATA/cluster ]]; then
+        note "using $DATA; for the cluster of run.sh, add --data $run"
+        return
+    fi
+    read -r run_base _ <"$run/cluster"
+    [[ $command != start || ${BASE:-7001} == "$run_base" ]] || return 0
+    DATA=$run
+    [[ -n ${RAFTKV_BIN_DIR:-}${RAFTKV_PROFILE:-} ]] || RAFTKV_BIN_DIR=$(<"$run/run.lock")
+}
+
+has_leader() { LEADER=$(find_leader "$(command_addresses)") && LEADER=${LEADER% *}; }
+
+# Sets LEADER to the leader's id, after an election if one is under way.
+await_leader() {
+    need_cluster
+    any_runs || die "no node of $DATA runs; use start"
+    find_binaries
+    wait_until 10 has_leader || die "no node answers as the leader; see status, or give an id"
 }
 
 # Two of these scripts never change one cluster at the same time. The nodes do not inherit the lock.
@@ -530,7 +568,7 @@ command_addresses() {
 
 # Deletes only what this script makes, so that a wrong --data harms nothing.
 command_wipe() {
-    need_cluster
+    [[ -n $COUNT ]] || die "there is no cluster in $DATA; name the directory to wipe with --data"
     ! any_runs || die "nodes of $DATA still run; stop them first"
     local id
     # Also what is left of nodes that were removed.

@@ -18,6 +18,8 @@
 #   --ports BASE  the first of the ports (7001). If one of them is taken, others are chosen.
 #   --nodes N     how many nodes a new folder gets (3)
 #
+# To see a failover, run `scripts/cluster.sh kill leader` in a second terminal, with the same --data.
+#
 # The nodes divide the machine's memory equally. RAFTKV_MEMORY_LIMIT sets each node's limit instead.
 #
 # The build is quick and unoptimised. Set RAFTKV_PROFILE=release before you measure speed.
@@ -84,15 +86,19 @@ trap 'exit 129' HUP
 
 find_binaries
 mkdir -p -- "$DATA" || die "cannot make the folder $DATA; choose another with --data"
-exec 8>"$DATA/run.lock"
-if ! flock --nonblock 8; then
+exec 8>>"$DATA/run.lock"
+# cluster.sh takes this lock for a moment, to see whether this script runs.
+if ! flock --wait 1 8; then
     say "another run.sh has the cluster in $DATA: joining it; it ends with the other one"
     # This waits until the other one has started it.
     cluster start >&2 </dev/null
-elif [[ -n $(cluster running) ]]; then
-    say "the cluster in $DATA runs already: joining it, and leaving it running"
 else
-    start_cluster
+    printf '%s\n' "$RAFTKV_BIN_DIR" >"$DATA/run.lock"
+    if [[ -n $(cluster running) ]]; then
+        say "the cluster in $DATA runs already: joining it, and leaving it running"
+    else
+        start_cluster
+    fi
 fi
 
 addresses=$(cluster addresses)

@@ -1,10 +1,90 @@
-//! How `scripts/run.sh` divides the machine's memory.
+//! The scripts that run a cluster on one machine.
 
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use raftkv::node::memory_limit;
 use raftkv::testkit::program;
 use serde_json::Value;
+use tempfile::TempDir;
+
+/// A checkout with its own `data/`, and with only the programs that an installation has.
+fn checkout() -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
+    symlink(scripts, root.path().join("scripts")).unwrap();
+    symlink(env!("CARGO_BIN_EXE_kvnode"), root.path().join("kvnode")).unwrap();
+    symlink(env!("CARGO_BIN_EXE_kvcli"), root.path().join("kvcli")).unwrap();
+    root
+}
+
+fn script(root: &TempDir, line: &str) -> Command {
+    let mut words = line.split(' ');
+    let mut script = program(root.path().join("scripts").join(words.next().unwrap()));
+    script.args(words).env("RAFTKV_BIN_DIR", root.path());
+    script
+}
+
+/// Returns both outputs.
+fn expect_exit(command: &mut Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own() {
+    let root = checkout();
+    let cluster = |line, code| expect_exit(&mut script(&root, &format!("cluster.sh {line}")), code);
+    let mut run = script(&root, "run.sh --ports 7501 -- --timeout 120s");
+    let mut run = run
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut answers = BufReader::new(run.stdout.take().unwrap()).lines();
+    let mut ask = |line| {
+        writeln!(run.stdin.as_ref().unwrap(), "{line}").unwrap();
+        answers.next().unwrap().unwrap()
+    };
+    assert_eq!(ask("put k v"), "ok");
+
+    // The second terminal does not have the variable.
+    let mut kill = script(&root, "cluster.sh kill leader");
+    let killed = expect_exit(kill.env_remove("RAFTKV_BIN_DIR"), 0);
+    let id = killed.split(' ').nth(1).unwrap();
+    assert!(!cluster("running", 0).contains(id));
+    assert_eq!(ask("get k"), "v");
+    let restart = format!("restart {id}");
+    cluster(&restart, 0);
+    assert_eq!(cluster("running", 0), "1\n2\n3\n");
+
+    let data = root.path().canonicalize().unwrap().join("data/run/node-1");
+    let log = fs::read_to_string(data.with_extension("log")).unwrap();
+    let (start, _) = log.split_once("starts in term").unwrap();
+    let addresses = cluster("addresses", 0);
+    let (address, _) = addresses.split_once(',').unwrap();
+    for fact in [env!("CARGO_PKG_VERSION"), address, data.to_str().unwrap()] {
+        assert!(
+            start.contains(fact),
+            "the log does not begin with {fact}: {start}"
+        );
+    }
+
+    cluster("--ports 7591 start 1", 0);
+    assert!(cluster("stop", 0).contains("for the cluster of run.sh"));
+    cluster("wipe", 0);
+    assert_eq!(ask("get k"), "v");
+    cluster("stop", 0);
+    cluster("wipe", 1);
+    assert!(run.wait().unwrap().success());
+    cluster("wipe", 1);
+    assert!(cluster("restart 1", 1).contains("there is no cluster"));
+    assert!(data.is_dir());
+}
 
 #[test]
 fn the_nodes_of_the_run_script_share_the_memory_unless_the_user_sets_a_limit() {
