@@ -26,13 +26,13 @@
 #   --ports BASE  the first of the ports to try (7101); if one is taken, others are chosen
 #   --seed N      whom to kill and when, as far as that can be repeated
 #
-#   RAFTKV_BIN_DIR  a folder with the programs; without it they are built
-#   RAFTKV_NODE     the node's program, kvnode or kvnode_unsynced
+#   RAFTKV_BIN_DIR  a folder with the programs; without it they are built. For installed programs,
+#                   use ~/.cargo/bin or /usr/bin
+#   RAFTKV_NODE     the node's program: kvnode_unsynced, or kvnode if RAFTKV_BIN_DIR has only that
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-export RAFTKV_NODE=${RAFTKV_NODE:-kvnode_unsynced}
 NODES=3
 WRITERS=4
 # In seconds. A line is repeated for so long; far longer than any gap that the kills leave.
@@ -71,6 +71,16 @@ parse_options() {
     need_number --ports "$WANTED_PORT" 1 60000
     need_number --seed "$SEED" 0 2147483647
     need_number SECONDS "$LENGTH" 5 86400
+}
+
+# kvnode_unsynced is a test program, which no installation includes.
+choose_node() {
+    local directory=${RAFTKV_BIN_DIR:-}
+    if [[ -z ${RAFTKV_NODE:-} && -n $directory && ! -x $directory/kvnode_unsynced ]]; then
+        say "nodes: $directory/kvnode; this tests crashes, but not power failures"
+        RAFTKV_NODE=kvnode
+    fi
+    export RAFTKV_NODE=${RAFTKV_NODE:-kvnode_unsynced}
 }
 
 cluster() { "$ROOT/scripts/cluster.sh" --quiet --data "$WORK/cluster" "$@"; }
@@ -404,6 +414,7 @@ finish_load() {
 
 main() {
     parse_options "$@"
+    choose_node
     find_binaries
     RANDOM=$((SEED % 32768))
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-kill.XXXXXX")

@@ -54,6 +54,7 @@ from_release() {
     for way in archive package/usr; do
         PATH=/usr/bin:/bin RAFTKV_BIN_DIR=$WORK/$way/bin serves "$way"
     done
+    PATH=/usr/bin:/bin RAFTKV_BIN_DIR=$WORK/archive/bin scripts/kill_restart.sh 5
 }
 
 tutorial_block() { # LANGUAGE
