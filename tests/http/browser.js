@@ -251,6 +251,29 @@ async function folding() {
   await until("the list stays folded", `!!${row("user:0:name")} && !${find("#list .prefix")}`);
 }
 
+/** The keys are one click away. Single prefixes share a row, until a key lies between them. */
+async function chains() {
+  await read("scrollTo(0, 0)");
+  await picture("top", { width: 1100, height: 500, scheme: "light" });
+  await click("nav a");
+  await until("the link does not show the keys",
+    `${find("#find")}.getBoundingClientRect().bottom < innerHeight`);
+  const names = `[...document.querySelectorAll("#list .name")].map((it) => it.textContent).join()`;
+  const lists = (text) => until(`the rows are not ${text}`, `${names} === ${JSON.stringify(text)}`);
+  await redis(4, "MSET /a/b:c/x v /a/b:c/y v");
+  await select(4);
+  await lists("/a/b:c/,/a/b:c/x,/a/b:c/y");
+  await pictures("chain");
+  await redis(4, "SET /a/z v");
+  await toggle("/a/b:c/");
+  await lists("/a/b:c/");
+  await toggle("/a/b:c/");
+  await lists("/a/,/a/b:,/a/z");
+  await redis(5, `SET ${"/".repeat(9000)} v`);
+  await select(5);
+  await lists(`${"/".repeat(32)},${"/".repeat(33)}`);
+}
+
 /** A TTL is set and removed for each type, but not after another client's change. */
 async function ttls() {
   const expect = async (text, low, high) => {
@@ -369,7 +392,8 @@ async function main() {
   await picture("dark", { ...wide, scheme: "dark" });
   await picture("phone", { width: 390, height: 1700, scheme: "light" });
   await picture("light", { ...wide, scheme: "light" });
-  // The first thing that a key reaches is the first node; Enter shows more of it.
+  // The first node follows the link to the keys; Enter shows more of it.
+  await key("Tab", 9);
   await key("Tab", 9);
   await key("Enter", 13);
   await until("Enter opens no node", "document.querySelector('details').open");
@@ -390,6 +414,7 @@ async function main() {
   await throughOnePort(url, follower);
   await until("it lists no keys", `!!${find("#list details")}`);
   await collection();
+  await chains();
   await folding();
   await ttls();
   await databases();

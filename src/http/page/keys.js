@@ -4,6 +4,7 @@ const DATABASES = 16;
 const PAGE = 20;       // entries per request
 const NAME = 160;      // how many characters of a name a closed row shows
 const MOST_INDENT = 6; // levels
+const MOST_JOINED = 32; // prefixes in one row, each of which costs a request
 
 const search = byId("find").elements;
 const database = () => Number(search.db.value);
@@ -110,46 +111,57 @@ async function loadPage(end, path, level) {
 }
 
 function showPage(end, { keys, prefixes = [], next }, level) {
+  const isAll = !end.previousElementSibling && !next;
+  const isOnlyChoice = isAll && !keys.length && prefixes.length === 1;
+  if (isOnlyChoice && level.join) return level.join(prefixes[0]);
   const nameOf = (item) => item.key ?? item.prefix;
   const items = [...prefixes, ...keys];
   if (prefixes.length) items.sort((a, b) => nameOf(a) < nameOf(b) ? -1 : 1);
   const rows = items.map((item) => ("key" in item ? keyRow : prefixRow)(item, level));
-  const isAll = !end.previousElementSibling && !next;
   end.before(...rows);
   end.replaceChildren();
   if (next) end.append(button("More", () => loadPage(end, next, level)));
   if (isAll && !rows.length) end.append("no keys found");
-  const isOnlyChoice = isAll && !keys.length && rows.length === 1;
-  if (isOnlyChoice && level.depth < MOST_INDENT) rows[0].open = true;
+  if (isOnlyChoice && !level.depth) rows[0].open = true;
 }
 
 /** A row whose content `fill` loads whenever it is opened. The enclosing prefix is dimmed. */
 function listRow(text, { level, says, fill }) {
-  const shared = text.startsWith(level.prefix) ? level.prefix : "";
   const name = make("span", "name");
   const row = make("details", "", make("summary", "", name, says));
-  const label = () => {
+  const label = (shown) => {
+    text = shown;
+    const shared = text.startsWith(level.prefix) ? level.prefix : "";
     const cut = (part, most) => visible(row.open || part.length <= most ? part
       : `${part.slice(0, most / 2)}…${part.slice(-most / 2)}`);
     name.replaceChildren(make("span", "quiet", cut(shared, NAME / 4)),
       cut(text.slice(shared.length), NAME));
   };
-  label();
+  label(text);
   row.addEventListener("toggle", () => {
-    label();
+    label(text);
     row.children[1]?.remove();
-    if (row.open) fill(row);
+    if (row.open) fill(row, label);
   });
   return row;
 }
 
-function prefixRow({ prefix, path }, level) {
+/**
+ * A prefix whose only content is a longer prefix shares its row. Each opening starts from the
+ * shortest one, because keys may have been added there.
+ */
+function prefixRow(first, level) {
   const depth = level.depth + 1;
-  const row = listRow(prefix, { level, says: "", fill: () => {
+  const row = listRow(first.prefix, { level, says: "", fill: (_, label) => {
     const end = note(""), inner = make("div", "", end);
     inner.style.setProperty("--depth", Math.min(depth, MOST_INDENT));
     row.append(inner);
-    loadPage(end, path, { prefix, depth });
+    let joined = 0;
+    const join = ({ prefix, path }) => {
+      label(prefix);
+      loadPage(end, path, { prefix, depth, join: ++joined < MOST_JOINED ? join : null });
+    };
+    join(first);
   } });
   row.className = "prefix";
   return row;
