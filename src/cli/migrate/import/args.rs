@@ -25,6 +25,7 @@ pub const SPEC: Spec = Spec {
               hold the password. With --follow, the import then applies the source's changes until \
               Ctrl-C, and compares both sides. Keys keep their database number unless --db is \
               given. Existing keys are overwritten, so an interrupted import is safe to repeat. \
+              With --follow, check the source and empty the target database first. \
               Each key or line that is skipped is named on standard error, and the exit code is \
               then 1, as it is if the copy differs from its source. If the keys do not fit the \
               memory quota, nothing is written.",
