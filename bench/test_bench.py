@@ -13,7 +13,7 @@ from unittest.mock import Mock, patch
 from xml.etree import ElementTree
 
 from raftkv_bench import builds, cgroup, chart, relay, report, resp
-from raftkv_bench.__main__ import parse
+from raftkv_bench.__main__ import parse, why_unpublished
 from raftkv_bench.host import ROOT
 from raftkv_bench.load import GRPC, REDIS, Load
 from raftkv_bench.run import Options, Run
@@ -55,6 +55,11 @@ class Parsing(unittest.TestCase):
         for line in ("apps tls --old x", "apps --new x"):
             with self.subTest(line), redirect_stderr(io.StringIO()):
                 self.assertRaises(SystemExit, parse, line.split())
+
+    def test_our_load_generators_are_built(self) -> None:
+        with patch.multiple(builds, PREBUILT=None, cargo=lambda *_: Path("built")):
+            for name in ("floor", "leases_and_watches"):
+                self.assertEqual(builds.tool.__wrapped__(name), f"built/examples/{name}")
 
     def test_each_optimisation_is_found_in_the_source(self) -> None:
         for name in builds.OPTIMISATIONS:
@@ -131,7 +136,10 @@ class Reporting(unittest.TestCase):
         for bad in (0, 7, 0):
             table.add("put", "a", {"throughput": 2000 - bad, "max_us": bad, "failures": bad})
         table.add("put", "b", {"throughput": 500})
-        expected = ["| put | a | 2,000 |  | 7 | 7 |", "| put | b | 500 | 4.00 |  |  |"]
+        expected = [
+            "| put | a | 2,000 (1,993 to 2,000) |  | 7 | 7 |",
+            "| put | b | 500 | 4.00 |  |  |",
+        ]
         self.assertEqual(table.render().splitlines()[2:], expected)
 
     def test_a_suite_replaces_only_its_own_section(self) -> None:
@@ -159,6 +167,16 @@ class Reporting(unittest.TestCase):
         lines = (ROOT / "bench/RESULTS.md").read_text("utf-8").splitlines()
         titles = {line[3:] for line in lines if line.startswith("## ")}
         self.assertLessEqual(titles, {suite.title for suite in SUITES.values()})
+
+    def test_only_enough_rounds_of_a_clean_commit_are_published(self) -> None:
+        def is_published(line: str, commit: str = "abc") -> bool:
+            with patch.object(builds, "commit", return_value=commit):
+                return not why_unpublished(line.split()[0], parse(line.split()))
+
+        self.assertTrue(is_published("redis") and is_published("size --rounds 1"))
+        self.assertFalse(is_published("redis", "abc" + builds.CHANGED))
+        for line in ("tls", "redis --rounds 2", "failover --kills 2", "apps --old x"):
+            self.assertFalse(is_published(line), line)
 
     def test_a_control_appears_only_in_the_ratio(self) -> None:
         table = report.Table(["throughput"], control="plain")

@@ -14,11 +14,11 @@ from tempfile import TemporaryDirectory
 
 from testbed.processes import RunError
 
-from . import chart
+from . import builds, chart
 from .host import ROOT, say
 from .report import merge_runs, replace_section, sections
 from .run import Options, Run
-from .suites import SUITES
+from .suites import PUBLISHED, SUITES
 
 RESULTS = ROOT / "bench/RESULTS.md"
 QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000, store_mib=(64,))
@@ -122,8 +122,22 @@ def run_suite(name: str, options: Options) -> None:
         suite.measure(run)
         body = run.section(name, suite.measure.__doc__ or "")
     print(f"## {suite.title}\n\n{body}\n", flush=True)
-    if options.out and (suite.published or options.out.resolve() != RESULTS):
+    if not options.out:
+        return
+    if options.out.resolve() == RESULTS and (why := why_unpublished(name, options)):
+        say(f"bench/RESULTS.md is unchanged, because {why}; --out writes another page")
+    else:
         publish(options.out, suite.title, body, is_partial=bool(only))
+
+
+def why_unpublished(name: str, options: Options) -> str | None:
+    if name not in PUBLISHED:
+        return f"it has only the suites {', '.join(PUBLISHED)}"
+    if min(options.rounds, options.kills) < PUBLISHED[name]:
+        return f"it needs --rounds and --kills of at least {PUBLISHED[name]}"
+    if options.old or builds.commit().endswith(builds.CHANGED):
+        return "it has only figures of a single commit without local changes"
+    return None
 
 
 def publish(out: Path, title: str, body: str, is_partial: bool) -> None:

@@ -11,6 +11,7 @@ from testbed.processes import RunError, call, finish, spawn
 from .host import ROOT
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+CHANGED = " with local changes"
 PREBUILT = os.environ.get("RAFTKV_BIN_DIR")
 PROGRAMS = ("kvcli", "kvnode")
 
@@ -29,7 +30,7 @@ def commit() -> str:
     try:
         outputs = (":!bench/RESULTS.md", ":!bench/chart.svg")
         changes = git("status", "--porcelain", "-uno", "--", ".", *outputs)
-        return git("rev-parse", "--short", "HEAD") + (" with local changes" if changes else "")
+        return git("rev-parse", "--short", "HEAD") + (CHANGED if changes else "")
     except RunError:
         return "unknown"
 
@@ -62,7 +63,7 @@ def tool(name: str) -> str | None:
         return shutil.which(name, path=nearby) or shutil.which(name)
     if name == "etcd-load":
         return str(cargo(ROOT / "bench" / name, TARGET) / name)
-    if (ROOT / f"bench/{name}.rs").exists():
+    if any((ROOT / folder / f"{name}.rs").exists() for folder in ("bench", "examples")):
         return str(cargo(ROOT, TARGET, "--example", name) / "examples" / name)
     return shutil.which(name)
 

@@ -171,6 +171,8 @@ class Run:
         binaries = "prebuilt binaries" if is_prebuilt else "release build"
         facts = [f"{date.today()}, commit {builds.commit()}, {binaries}", *sorted(self.versions)]
         setup = f"{', '.join(facts)}. {host.hardware(self.data)}."
+        if self.options.rounds == 1:
+            setup += " One round, so the spread is unknown."
         if self.missing:
             setup += f" Skipped, not installed: {', '.join(sorted(self.missing))}."
         parts = [wrap(description), f"```sh\n{command}\n```", wrap(setup)]

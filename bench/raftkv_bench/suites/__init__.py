@@ -35,8 +35,6 @@ class Suite(NamedTuple):
     default: bool = True
     # Rows that repeat another section's load, and so run only if --only names them.
     on_request: Sequence[str] = ()
-    # False keeps a suite that only repeats others out of bench/RESULTS.md.
-    published: bool = True
     # Whether it also measures the build that --old names.
     paired: bool = False
 
@@ -105,9 +103,7 @@ SUITES = {
         default=False,
     ),
     "machine": Suite("Disk and network latency", speed.machine, ("floor",)),
-    "cost": Suite(
-        "Cost of one node", capacity.cost, ("cpu", "get", "restart"), default=False, published=False
-    ),
+    "cost": Suite("Cost of one node", capacity.cost, ("cpu", "get", "restart"), default=False),
     "compare": Suite(
         "Two builds compared", compare.compare, compare.ROWS, default=False, paired=True
     ),
@@ -119,4 +115,15 @@ SUITES = {
         paired=True,
     ),
     "tuning": Suite("Automatic optimisations", speed.tuning, OPTIMISATIONS, default=False),
+}
+
+# The suites of bench/RESULTS.md, which the README and the sizing page cite, with the fewest rounds.
+PUBLISHED = {
+    "grpc": 3,
+    "redis": 3,
+    "apps": 3,
+    "throughput": 3,
+    "failover": 3,
+    "memory": 3,
+    "size": 1,
 }

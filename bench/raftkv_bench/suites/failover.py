@@ -37,7 +37,7 @@ def failover(run: Run) -> None:
     All of raftkv's clients see the same failures, and rest 2 ms between writes. The native client
     is `kvcli`. Redis, HTTP and JSON gateway clients connect to each follower, and the slower one
     counts. The comparison with etcd uses etcd-load, which starts at the leader. The election's time
-    comes from the winner's log.
+    comes from the winner's log. Each failure is a round: nine, unless `--kills` is given.
     """
     protocols = run.table(
         *(*PAUSE[:2], "slow_rounds", "after_election_ms", *PAUSE[2:]),

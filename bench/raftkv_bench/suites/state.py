@@ -12,6 +12,7 @@ from testbed.processes import RunError, finish, spawn
 
 from .. import host
 from ..load import Load
+from ..report import Table
 from ..resp import pipeline
 from ..run import TAIL, Run
 from ..systems.base import System
@@ -37,6 +38,12 @@ def memory(run: Run) -> None:
             restarts(run, caption, [keys], RaftkvGrpc(), etcd)
     caption = "raftkv alone. CPU is that of all three nodes, in percent of one core."
     table = run.table("memory_mib", "cpu_percent", caption=caption)
+    for _ in range(run.options.rounds):
+        leased_and_idle(run, table)
+
+
+def leased_and_idle(run: Run, table: Table) -> None:
+    keys = run.options.keys
     if run.wants("leased") and run.has("leases_and_watches"):
         with run.started(Raftkv()) as cluster:
             cluster.fill_leased(keys)
@@ -58,9 +65,9 @@ def restarts_against_redis(run: Run) -> None:
 
 
 def restarts(run: Run, caption: str, counts: Sequence[int], *systems: System) -> None:
-    """Fills one system at a time, once, and then kills and restarts it in each round."""
+    """In each round, fills, kills and restarts one system at a time."""
     sizes = run.table("memory_mib", caption=caption)
-    times = run.table("restart_ms", *["max_restart_ms"] * (run.options.rounds > 1))
+    times = run.table("restart_ms")
 
     def record_size(state: str, system: System, keys: int) -> None:
         # A write needs only a majority; the remaining node may not hold all keys yet.
@@ -68,13 +75,11 @@ def restarts(run: Run, caption: str, counts: Sequence[int], *systems: System) ->
         system.await_idle()
         sizes.add(f"{keys:,} keys, {state}", system.name, {"memory_mib": system.memory_mib()})
 
-    for keys, system in product(counts, systems):
+    for keys, system in product(counts, run.turns(systems)):
         with run.started(system, keys):
             record_size("loaded", system, keys)
-            for _ in range(run.options.rounds):
-                figures = dict.fromkeys(times.columns, system.restart_ms())
-                times.add(f"{keys:,} keys", system.name, figures)
-                record_size("restarted", system, keys)
+            times.add(f"{keys:,} keys", system.name, {"restart_ms": system.restart_ms()})
+            record_size("restarted", system, keys)
 
 
 def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:
