@@ -4,8 +4,9 @@
 # usage: rollout.sh [KUBECTL OPTION...]      such as --namespace shop
 #
 # Before each eviction, it asks the leader whether the other voters form a quorum: the disruption
-# budget counts only ready pods. It waits for as long as a step is unsafe, and is safe to interrupt
-# and to run again.
+# budget counts only ready pods. A pod with a new volume is ready before it votes, and a member
+# whose pod was scaled away still counts as a voter. The script waits for as long as a step is
+# unsafe, and is safe to interrupt and to run again.
 set -euo pipefail
 
 OPTIONS=("$@")

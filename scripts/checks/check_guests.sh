@@ -9,6 +9,9 @@
 #             reboot without a quorum, and a power cut during writes
 #   docker    the image's final stage, and the manual's commands for Docker and Compose
 #
+# The guests reach no registry, so a minimal Debian 12 replaces the image's base, and the stage that
+# compiles the programs does not run. No other engine, such as Podman, has been tried.
+#
 # target/guests keeps the guests' disk for later runs, and the files and logs of the last run.
 #
 #   RAFTKV_BIN_DIR     a directory with optimised programs; without it they are built

@@ -2,6 +2,9 @@
 # Lints the Helm chart, and checks that the manifests generated from it are up to date. Then
 # validates both against a kube-apiserver that stores its data in a kvnode, and runs the chart's
 # arguments and its Job's commands with local nodes. No kubelet or container engine takes part.
+# So nothing exercises the Services, volumes, memory limits, zone scheduling, kubectl exec and cp,
+# the Job as a Helm hook, TLS without the chart, or the objects for the Prometheus Operator. No
+# controllers run either, so rollout.sh is tested with a stand-in for kubectl.
 #
 # usage: RAFTKV_BIN_DIR=target/debug scripts/checks/check_helm.sh
 #        check_helm.sh --write      only regenerates the manifests in packaging/kubernetes

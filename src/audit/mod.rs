@@ -3,7 +3,7 @@
 //! A [`Record`] becomes one line of `name=value` fields with the log target [`TARGET`]. It goes
 //! straight to the program's logger, whatever the maximum log level is. Any client can cause
 //! refusals, so those are limited. Like the logger, the limits and the counters belong
-//! to the process. `docs/operate/audit.md` defines the format.
+//! to the process. `docs/reference/audit.md` defines the format.
 
 mod limiter;
 pub(crate) mod steps;

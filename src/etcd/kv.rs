@@ -1,4 +1,8 @@
 //! The KV service.
+//!
+//! Known differences from etcd that the manual omits: in a transaction, all headers have its
+//! revision, a negative revision means the current one, and a sort target without an order sorts
+//! before the limit applies. A request with several faults can be refused for a different one.
 
 use bytes::Bytes;
 

@@ -2,6 +2,11 @@
 //!
 //! A node's users may be outdated, so unconfirmed users grant only diagnostics. See "A stale
 //! node grants nothing" in `SECURITY.md`.
+//!
+//! Requests on keys and users are checked at their place in the log. What a node answers by itself
+//! needs a confirmation: logins, tokens, each piece of a backup, membership changes, transfers,
+//! watches, subscriptions, and the Redis commands that show or affect other clients. Anonymous
+//! clients need one too, because the node may have missed the first user.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -104,6 +104,7 @@ podAnnotations: {}
 
 # The user and group of all containers, and the group of their volumes. Not 0.
 # auto: set none, for a platform that assigns them.
+# Choose it before the first start, because this user owns the files.
 userId: 65532
 
 # The DNS domain of the Kubernetes cluster.
