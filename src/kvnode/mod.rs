@@ -137,9 +137,6 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     if is_dev {
         dev::check(&config)?;
     }
-    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
-    let (release, data) = (env!("CARGO_PKG_VERSION"), data.display());
-    log::info!("kvnode {release}, data directory {data}");
     // Registered first, so that a signal during startup still leads to a clean shutdown.
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;

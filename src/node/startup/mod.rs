@@ -236,10 +236,10 @@ impl Node {
             tls: config.tls.clone(),
             limits,
         })?;
-        log::info!("listening on {}", net.local_addr());
         if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
+        log_start(&config, net.local_addr());
         if let Some(setting) = &setting {
             setting.begin_move()?;
             setting.save();
@@ -305,6 +305,14 @@ fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartEr
     }
     config.danger = danger;
     Ok(config)
+}
+
+/// Follows the checks of the directory and the ports, so that a refused start prints only its
+/// error.
+fn log_start(config: &Config, listen: SocketAddr) {
+    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+    let (release, data) = (env!("CARGO_PKG_VERSION"), data.display());
+    log::info!("raftkv {release} listens on {listen}, with the data directory {data}");
 }
 
 fn log_exposure(config: &Config, listen: SocketAddr) {
