@@ -28,7 +28,7 @@
 #   --quiet       say nothing unless something is wrong
 #
 # Without --data, and while ./data/cluster has no cluster, the commands apply to the one that
-# scripts/run.sh is running in ./data/run. wipe never does, nor does start on other ports.
+# scripts/run.sh is running in ./data/run. wipe, --tls and a start on other ports never do.
 #
 # Several clusters run side by side if they have folders and ports of their own. The programs are
 # built first; RAFTKV_BIN_DIR names a folder with kvnode and kvcli to use instead. RUST_LOG sets
@@ -102,14 +102,15 @@ main() {
 choose_data() {
     local run=$ROOT/data/run run_base
     DATA=$ROOT/data/cluster
-    [[ -f $run/cluster && -f $run/run.lock && $command != wipe ]] || return 0
+    [[ -f $run/cluster && -f $run/run.lock && $command != wipe && -z $TLS ]] || return 0
     if flock --nonblock --shared "$run/run.lock" true; then return; fi
     if [[ -f $DATA/cluster ]]; then
-        note "using $DATA; for the cluster of run.sh, add --data $run"
+        note "using $DATA; for the cluster of run.sh, put --data $run before the command"
         return
     fi
     read -r run_base _ <"$run/cluster"
     [[ $command != start || ${BASE:-7001} == "$run_base" ]] || return 0
+    note "using the cluster of run.sh"
     DATA=$run
     [[ -n ${RAFTKV_BIN_DIR:-}${RAFTKV_PROFILE:-} ]] || RAFTKV_BIN_DIR=$(<"$run/run.lock")
 }
@@ -119,7 +120,7 @@ has_leader() { LEADER=$(find_leader "$(command_addresses)") && LEADER=${LEADER% 
 # Sets LEADER to the leader's id, after an election if one is under way.
 await_leader() {
     need_cluster
-    any_runs || die "no node of $DATA runs; use start"
+    any_runs || die "no node of $DATA runs; start them, or choose another cluster with --data"
     find_binaries
     wait_until 10 has_leader || die "no node answers as the leader; see status, or give an id"
 }

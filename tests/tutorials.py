@@ -4,7 +4,7 @@ usage: tutorials.py DIRECTORY PAGE...
 
 The format is that of tests/processes/examples.rs. The commands run as printed, and write to a
 terminal. Every command must succeed, also inside a loop, and the pages must stop what they start.
-A kvcli shell gets a second terminal, and stays open until the last line that the page types into it.
+A kvcli shell gets a second terminal, and stays open until the page has typed its last line.
 """
 
 import ctypes

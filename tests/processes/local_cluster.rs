@@ -55,12 +55,12 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     // The second terminal does not have the variable.
     let mut kill = script(&root, "cluster.sh kill leader");
     let killed = expect_exit(kill.env_remove("RAFTKV_BIN_DIR"), 0);
-    let id = killed.split(' ').nth(1).unwrap();
+    let id = killed.rsplit(' ').nth(1).unwrap();
     assert!(!cluster("running", 0).contains(id));
     assert_eq!(ask("get k"), "v");
     let restart = format!("restart {id}");
     cluster(&restart, 0);
-    assert_eq!(cluster("running", 0), "1\n2\n3\n");
+    assert_eq!(cluster("--quiet running", 0), "1\n2\n3\n");
 
     let data = root.path().canonicalize().unwrap().join("data/run/node-1");
     let log = fs::read_to_string(data.with_extension("log")).unwrap();
