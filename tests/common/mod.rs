@@ -81,6 +81,12 @@ pub fn wait_for_count(what: &str, goal: u64, mut count: impl FnMut() -> u64) {
     }
 }
 
+/// The user CPU time in a `stat` file of `/proc`, in hundredths of a second.
+pub fn user_ticks(stat: &str) -> u64 {
+    let mut fields = stat.rsplit(") ").next().unwrap().split(' ');
+    fields.nth(11).unwrap().parse().unwrap()
+}
+
 /// Opens a socket whose reads and writes fail after [`PATIENCE`].
 #[track_caller]
 pub fn connect(address: SocketAddr) -> TcpStream {

@@ -199,9 +199,7 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
 fn script_ticks(pid: u32) -> u64 {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
     let mut stats = threads.flat_map(|it| fs::read_to_string(it.path().join("stat")));
-    let stat = stats.find(|it| it.contains("(evaluate)")).unwrap();
-    let mut fields = stat.rsplit(") ").next().unwrap().split(' ');
-    fields.nth(11).unwrap().parse().unwrap()
+    crate::common::user_ticks(&stats.find(|it| it.contains("(evaluate)")).unwrap())
 }
 
 #[test]

@@ -13,7 +13,7 @@ use raftkv::testkit::signal;
 use super::migration::{check, import};
 use crate::common::processes::{Cluster, text};
 use crate::common::resp::Client;
-use crate::common::{connect, wait_for, wait_for_count};
+use crate::common::{connect, user_ticks, wait_for, wait_for_count};
 use crate::redis::oracle::Redis;
 use crate::redis::since_8::{contents, fill};
 
@@ -125,10 +125,18 @@ impl Follower {
             .spawn()
             .unwrap();
         let follower = Self(child, log);
-        wait_for(|| match follower.messages() {
-            messages if messages.contains("ready to switch") => Ok(()),
-            messages => Err(messages),
-        });
+        let is_ready = || follower.messages().contains("ready to switch");
+        let stat = format!("/proc/{}/stat", follower.0.id());
+        // The comparison reports no progress, so its limit is CPU time, which load does not change.
+        for seconds in 1..=60 {
+            wait_for(|| {
+                let has_run = user_ticks(&fs::read_to_string(&stat).unwrap()) >= 100 * seconds;
+                (has_run || is_ready())
+                    .then_some(())
+                    .ok_or_else(|| follower.messages())
+            });
+        }
+        assert!(is_ready(), "{}", follower.messages());
         follower
     }
 
