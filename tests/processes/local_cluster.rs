@@ -64,7 +64,7 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
 
     let data = root.path().canonicalize().unwrap().join("data/run/node-1");
     let log = fs::read_to_string(data.with_extension("log")).unwrap();
-    let (start, _) = log.split_once("starts in term").unwrap();
+    let (start, _) = log.split_once("only programs on this machine").unwrap();
     let addresses = cluster("addresses", 0);
     let (address, _) = addresses.split_once(',').unwrap();
     for fact in [env!("CARGO_PKG_VERSION"), address, data.to_str().unwrap()] {

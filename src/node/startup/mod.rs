@@ -239,7 +239,6 @@ impl Node {
         if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
-        log_start(&config, net.local_addr());
         if let Some(setting) = &setting {
             setting.begin_move()?;
             setting.save();
@@ -254,6 +253,7 @@ impl Node {
         let transport = Arc::new(transport(&config, &given, &registry, &net));
         let link = transport.link();
         let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
+        log_start(&handle.shared.config, net.local_addr());
         net.join(&handle.shared.memory);
         add_protocols(&given, &handle.shared, front_ends, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
