@@ -151,7 +151,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         redis/handlers/limits MAX_ARGS # arguments for `WATCH`
         redis/handlers/limits MAX_NAMES filters in `CLIENT KILL` | #
         redis/parser MAX_COMMAND a command of over @
-        redis/parser MAX_ARGUMENT an argument of over @
+        redis/parser MAX_ARGUMENT | argument | @
         kv/redis/spool MAX_STREAMED (#large-requests-and-replies) | @
         kv/redis/context MAX_REPLY script or transaction | @
         redis/blocking/mod MAX_COMMAND blocking command | @
@@ -159,7 +159,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         kv/redis/commands/groups MAX_NAME consumer or a group | @
         redis/client/queue MAX_QUEUED transaction | # commands
         redis/client/queue MAX_QUEUE such as `COMMAND` | @
-        redis/handlers/transactions MAX_NODE_WIDE commands in a transaction | #
+        redis/handlers/transactions MAX_NODE_WIDE `CONFIG` and `INFO` | #
         redis/handlers/keyspace MAX_ANSWER `KEYS` reply | @
         resp/glob/mod MAX_PATTERN glob pattern | @
         resp/glob/mod MAX_WILD match at most # bytes
@@ -175,16 +175,12 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         kv/etcd/request MAX_PARTS in a transaction | # in all
         kv/policy/limits MAX_MESSAGE request that writes | @
         etcd/load MAX_READS 32 MiB | # and
-        etcd/caller MAX_UNREAD its client has @ unread
-        etcd/caller MAX_UNREAD_FOR_WRITES At @, the large reply
-        etcd/watch/engine MAX_QUEUED pauses at @ unread
-        etcd/watch/engine MAX_CONNECTION_QUEUED or at @ on its connection
+        etcd/caller MAX_UNREAD_FOR_WRITES @ of unread replies, the large reply
         etcd/watch/page MAX_REVISION_BYTES one revision has over @
         etcd/watch/inbox STREAM_BYTES unanswered watch requests | @
         http/request MAX_BODY body of a `PUT` | @
         http/request MAX_GATEWAY_BODY JSON gateway | @
-        http/watch MAX_ON_ADMIN_PORT # may be watches
-        http/streams MAX_UNREAD none while @ are unread";
+        http/watch MAX_ON_ADMIN_PORT # may be watches";
     for line in table.lines() {
         let [file, name, words] = Vec::from_iter(line.trim().splitn(3, ' '))[..] else {
             panic!("{line}");
