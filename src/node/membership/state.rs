@@ -161,7 +161,12 @@ impl Membership {
         known.number = number;
         for earlier in std::mem::replace(&mut known.contacts, update.contacts.clone()) {
             if !update.contacts.contains(&earlier) {
-                known.fallbacks.remove(&earlier.id);
+                // The peer has answered at its fallback address, which the log may now record.
+                if let Some(found) = known.fallbacks.remove(&earlier.id)
+                    && let Some(allowlist) = &mut known.allowlist
+                {
+                    allowlist.note_owner(earlier.id, &found);
+                }
                 known.requested.remove(&earlier.id);
             }
         }
@@ -330,4 +335,41 @@ pub(crate) fn replaced(raft: &Raft) -> Option<NodeError> {
         address: member.address.clone(),
         index: committed.index,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Envelope, HardState};
+
+    struct Nowhere;
+
+    impl Transport for Nowhere {
+        fn send(&self, _: Vec<Envelope>) {}
+    }
+
+    #[test]
+    fn a_moved_node_dials_a_newly_recorded_address_only_if_it_has_found_the_peer_there() {
+        let config = Config::new(1, [1, 2].map(|id| (id, format!("old:{id}"))), "data");
+        let raft = Raft::new(config.raft(0).unwrap(), HardState::default(), Vec::new());
+        for recorded in ["found:2", "unknown:2"] {
+            let membership = Membership::new(&raft, &config, None);
+            membership.set_allowlist(Some(Allowlist::of(&config, "new:1", Until::Relocated)));
+            let mut contacts = raft.contacts();
+            membership.set_fallback(&contacts[0], Some("found:2".into()), &Nowhere);
+            contacts[0].address = recorded.into();
+            let committed = raft.committed_configuration().clone();
+            let update = MembershipUpdate {
+                contacts,
+                committed,
+            };
+            assert!(membership.publish(1, &update, &Nowhere, &config));
+            let is_dialled = membership.withheld().is_empty();
+            assert_eq!(
+                is_dialled,
+                recorded == "found:2",
+                "wrong route to {recorded}"
+            );
+        }
+    }
 }
