@@ -93,8 +93,10 @@ runnable_tests() { # ARGUMENT...
         cargo_test --config "target.'cfg(all())'.runner = '$RUNNER'" "${arguments[@]}"
 }
 
+# Without the name, a missing kvnode_unsynced would leave power failures untested.
 kill_nodes() { # SECONDS OPTION...
-    with_debug_programs scripts/kill_restart.sh --seed "$SEED" "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"
+    RAFTKV_NODE=${RAFTKV_NODE:-kvnode_unsynced} with_debug_programs \
+        scripts/kill_restart.sh --seed "$SEED" "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"
 }
 
 # After a failure, the whole report is printed and the directory is kept.
