@@ -569,7 +569,7 @@ command_addresses() {
 
 # Deletes only what this script makes, so that a wrong --data harms nothing.
 command_wipe() {
-    [[ -n $COUNT ]] || die "there is no cluster in $DATA; name the directory to wipe with --data"
+    [[ -n $COUNT ]] || die "there is no cluster in $DATA; put --data DIR before wipe"
     ! any_runs || die "nodes of $DATA still run; stop them first"
     local id
     # Also what is left of nodes that were removed.
