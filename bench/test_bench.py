@@ -17,7 +17,7 @@ from raftkv_bench.__main__ import parse, why_unpublished
 from raftkv_bench.host import ROOT
 from raftkv_bench.load import GRPC, REDIS, Load
 from raftkv_bench.run import Options, Run
-from raftkv_bench.suites import SUITES, quota, reads, rewrites, size
+from raftkv_bench.suites import PUBLISHED, SUITES, quota, reads, rewrites, size
 from raftkv_bench.writers import Timeline
 from testbed.processes import RunError, free_ports
 
@@ -163,10 +163,10 @@ class Reporting(unittest.TestCase):
         whole = "New." + run("third", "abc")
         self.assertEqual(report.merge_runs(merged, whole), whole)
 
-    def test_every_published_section_belongs_to_a_suite(self) -> None:
-        lines = (ROOT / "bench/RESULTS.md").read_text("utf-8").splitlines()
-        titles = {line[3:] for line in lines if line.startswith("## ")}
-        self.assertLessEqual(titles, {suite.title for suite in SUITES.values()})
+    def test_the_results_page_has_the_published_suites_from_clean_commits(self) -> None:
+        page = (ROOT / "bench/RESULTS.md").read_text("utf-8")
+        self.assertEqual(set(report.sections(page)), {SUITES[name].title for name in PUBLISHED})
+        self.assertNotIn(builds.CHANGED, " ".join(page.split()))
 
     def test_only_enough_rounds_of_a_clean_commit_are_published(self) -> None:
         def is_published(line: str, commit: str = "abc") -> bool:
