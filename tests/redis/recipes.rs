@@ -1,12 +1,11 @@
 //! Common scripts give the results of Redis, however the calls of many clients are batched.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use raftkv::machine::StateMachine;
 
 use super::oracle::Redis;
-use crate::common::resp::{Client, encoded, strings};
+use crate::common::resp::{Client, encoded};
 use crate::common::{Nodes, wait_until};
 
 const CLIENTS: usize = 20;
@@ -94,41 +93,11 @@ fn recipes_have_the_expected_results_in_redis() {
     check_recipes(&[Redis::start().address]);
 }
 
-fn with_clock(size: usize) -> Nodes {
-    let cluster = Nodes::start(size);
+#[test]
+fn recipes_have_the_same_results_in_a_cluster() {
+    let cluster = Nodes::start(3);
     wait_until("no clock", || {
         cluster.nodes[0].with_machine(|kv| kv.resources().unwrap().unix_offset_ms.is_some())
     });
-    cluster
-}
-
-#[test]
-fn recipes_have_the_same_results_in_a_cluster() {
-    let cluster = with_clock(3);
     check_recipes(&[0, 1, 2].map(|it| cluster.client(it).socket().peer_addr().unwrap()));
-}
-
-#[test]
-fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
-    let cluster = with_clock(1);
-    let mut client = cluster.client(0);
-    let script = format!("{PRELUDE} call('RPUSH', key, now)");
-    let call = encoded(&["EVAL", &script, "1", "times"]);
-    client.write(
-        &[
-            encoded(&["MULTI"]),
-            call.repeat(1100),
-            encoded(&["EXEC"]),
-            call.repeat(100),
-        ]
-        .concat(),
-    );
-    (0..1202).for_each(|_| drop(client.answer()));
-    let times = strings(&client.ask("LRANGE times 0 -1"));
-    assert_eq!(
-        BTreeSet::from_iter(&times).len(),
-        1200,
-        "scripts share a time"
-    );
-    assert!(times.is_sorted());
 }

@@ -261,6 +261,33 @@ fn a_reading_script_that_may_have_seen_an_expiry_logs_its_time_but_not_its_reply
 }
 
 #[test]
+fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
+    let mut client = Client::newest();
+    // The scripts of a transaction share the limit, which a busy machine would exceed.
+    client.replica.kv.local.script_time_limit = Some(Duration::from_secs(3600));
+    let clock = Kv::set_unix_clock(1 << 40, false).unwrap();
+    client.replica.apply_encoded(&clock);
+    let mut leader = Leader::new(client);
+    let source = "local time = redis.call('TIME')
+        return redis.call('RPUSH', 'times', time[1] .. string.format('%06d', time[2]))";
+    let call = || Call {
+        database: 0,
+        words: ["eval", source, "0"].map(Bytes::from).to_vec(),
+    };
+    // The first entry needs more microseconds than its millisecond has.
+    for count in [1100, 100] {
+        let job = Job::of(Mode::Transaction(Vec::new()), (0..count).map(|_| call()));
+        let command = leader.client.numbers().sole_copy(&body(job));
+        leader.evaluate(&command, false);
+    }
+    let list = leader.client.query(job(0, "LRANGE times 0 -1"));
+    let times = list.split(' ').filter_map(|it| it.parse::<u64>().ok());
+    let times = Vec::from_iter(times);
+    assert_eq!(times.len(), 1200, "{list:.200}");
+    assert!(times.is_sorted_by(|a, b| a < b), "scripts share a time");
+}
+
+#[test]
 fn polling_an_unused_database_is_logged_once_and_keeps_the_state() {
     let mut leader = leader_with_key();
     for expected in [Progress::Applied, Progress::Unchanged] {
