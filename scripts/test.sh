@@ -93,7 +93,8 @@ runnable_tests() { # ARGUMENT...
         cargo_test --config "target.'cfg(all())'.runner = '$RUNNER'" "${arguments[@]}"
 }
 
-# Without the name, a missing kvnode_unsynced would leave power failures untested.
+# RAFTKV_NODE makes a missing kvnode_unsynced an error. Otherwise kill_restart.sh would fall back to
+# kvnode, and pass without testing power failures.
 kill_nodes() { # SECONDS OPTION...
     RAFTKV_NODE=${RAFTKV_NODE:-kvnode_unsynced} with_debug_programs \
         scripts/kill_restart.sh --seed "$SEED" "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"

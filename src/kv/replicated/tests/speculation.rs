@@ -262,8 +262,10 @@ fn a_reading_script_that_may_have_seen_an_expiry_logs_its_time_but_not_its_reply
 
 #[test]
 fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
+    crate::time_slice::make_unlimited();
     let mut client = Client::newest();
-    // The scripts of a transaction share the limit, which a busy machine would exceed.
+    // All scripts of a transaction share one real-time limit. A busy machine would exceed the
+    // default limit, and the store would then undo the transaction.
     client.replica.kv.local.script_time_limit = Some(Duration::from_secs(3600));
     let clock = Kv::set_unix_clock(1 << 40, false).unwrap();
     client.replica.apply_encoded(&clock);
@@ -274,9 +276,10 @@ fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
         database: 0,
         words: ["eval", source, "0"].map(Bytes::from).to_vec(),
     };
-    // The first entry needs more microseconds than its millisecond has.
-    for count in [1100, 100] {
-        let job = Job::of(Mode::Transaction(Vec::new()), (0..count).map(|_| call()));
+    // Each script that writes advances `TIME` by a microsecond, so 1,100 scripts take `TIME` past
+    // the millisecond of their log entry. The next entry must continue from that later time.
+    for (mode, count) in [(Mode::Transaction(Vec::new()), 1100), (Mode::Pipeline, 100)] {
+        let job = Job::of(mode, (0..count).map(|_| call()));
         let command = leader.client.numbers().sole_copy(&body(job));
         leader.evaluate(&command, false);
     }
