@@ -2,9 +2,8 @@
 //!
 //! Three or five nodes each keep a copy of all data. A client sees one store that survives the loss
 //! of a minority of the nodes and loses no acknowledged write. Writes from `kvcli` and the Rust
-//! client execute exactly once: retries are deduplicated. For Redis and HTTP clients this holds
-//! only while their connection lasts. A write resent after a reconnect can run twice, unless it
-//! uses `ONCE` or `If-Match`.
+//! client execute exactly once: retries are deduplicated. A write that a Redis, etcd or HTTP client
+//! sends again can run twice, unless it uses `ONCE` or a condition.
 //!
 //! | to | use |
 //! | --- | --- |
