@@ -1,7 +1,8 @@
 """Moves from a real etcd under generated requests and faults, and back as the manual says.
 
 Each round stops the import in one phase, by holding its connections, and injects one fault. The
-import must then succeed. The oracle reads both sides with another gRPC library.
+import must then succeed, unless the source has lost most of its keys. The oracle reads both sides
+with another gRPC library.
 """
 
 import random
@@ -165,7 +166,9 @@ class Move:
             for before, after in pairwise(sorted(pairs)):
                 assert before[0] == after[0] or before[1] < after[1], (field, before, after)
 
-    def round(self, fault: Callable[["Move"], None], phase: str) -> None:
+    @contextmanager
+    def importing_after(self, fault: Callable[["Move"], None], phase: str) -> Iterator[Process]:
+        say(f"{fault.__name__} in the {phase} phase, with seed {setting('SEED')}")
         self.write()
         self.fill()
         is_early = phase in PHASES[:2]
@@ -184,14 +187,16 @@ class Move:
             self.write()
             fault(self)
             self.gate.connected.set()
+            yield importer
+
+    def round(self, fault: Callable[["Move"], None], phase: str) -> None:
+        with self.importing_after(fault, phase) as importer:
             if phase != "switch":
                 self.write()
                 self.await_ready()
                 importer.terminate()
             self.await_exit(0)
         self.check_equal(keeps_order=fault is not source_is_replaced)
-        if fault is source_is_replaced and phase != "copy":
-            contains(self.log.read_text(), "warning: etcd no longer has")
 
 
 def member_crashes(move: Move) -> None:
@@ -221,7 +226,7 @@ def source_compacts(move: Move) -> None:
     compact(move.source)
 
 
-def source_is_replaced(move: Move) -> None:
+def replace_source(move: Move, restore: Callable[[], None]) -> None:
     """The new history passes the old revision, so a watch resumes without an error."""
     revision = keys_of(move.application).header.revision
     for node in NODES:
@@ -229,9 +234,18 @@ def source_is_replaced(move: Move) -> None:
         shutil.rmtree(move.source.servers.data(node + 1))
     move.source.start()
     move.source.await_nodes()
+    restore()
     move.write()
     while move.application.put(b"counter", b"") <= revision:
         pass
+
+
+def source_is_replaced(move: Move) -> None:
+    replace_source(move, move.fill)
+
+
+def source_is_emptied(move: Move) -> None:
+    replace_source(move, lambda: None)
 
 
 def member_is_cut_off(move: Move) -> None:
@@ -282,8 +296,17 @@ FAULTS = (
 def faults(move: Move) -> None:
     for fault in FAULTS:
         for phase in move.random.sample(PHASES, setting("PHASES")):
-            say(f"{fault.__name__} in the {phase} phase, with seed {setting('SEED')}")
             move.round(fault, phase)
+
+
+def emptied_source_leaves_the_copy(move: Move) -> None:
+    for phase in PHASES[1:]:
+        with move.importing_after(source_is_emptied, phase):
+            move.await_exit(1)
+        contains(move.log.read_text(), "The copy is kept")
+        kept = [kv for kv in keys_of(move.target.clients[0]).kvs if kv.key.startswith(b"f/")]
+        # The application has deleted up to two before the fault.
+        assert len(kept) >= FILLERS - 2, len(kept)
 
 
 def switch_reads_little_and_finds_foreign_writes(move: Move) -> None:
@@ -413,6 +436,7 @@ def certificates_and_users(move: Move) -> None:
 def run(sandbox: Sandbox) -> None:
     checks = [
         faults,
+        emptied_source_leaves_the_copy,
         switch_reads_little_and_finds_foreign_writes,
         write_while_leases_are_read_fails_the_switch,
         expiring_leases_are_no_activity,
