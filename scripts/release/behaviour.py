@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
+from subprocess import DEVNULL, PIPE
 
 from nodes import PATIENCE_S, Nodes, free_address
 from programs import json_keys
@@ -76,9 +77,11 @@ def needs_login(line: str) -> bool:
 
 def invoke(nodes: Nodes, binaries: Path, line: str) -> Result:
     command = [binaries / "kvcli", *shlex.split(line)]
-    with spawn(command, variables=nodes.env, cwd=nodes.directory) as child:
+    # A backup is not text, and differs between two runs.
+    stdout = DEVNULL if line.endswith(" backup -") else PIPE
+    with spawn(command, stdout, errors=PIPE, variables=nodes.env, cwd=nodes.directory) as child:
         output, errors = child.communicate(timeout=2 * PATIENCE_S)
-    return Result(child.returncode, output, errors)
+    return Result(child.returncode, output or "", errors)
 
 
 def run_line(nodes: Nodes, client: Path, options: str, line: str) -> Result:
