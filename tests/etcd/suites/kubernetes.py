@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPException, HTTPSConnection
 from typing import Any
@@ -33,8 +34,9 @@ WRITERS = 8
 PATIENCE = 300
 # In seconds. The watch cache resumes after "no leader" for 30 seconds from the first such error,
 # and starts counting again only after a minute without one. Otherwise it lists again, also on etcd,
-# and watches that are behind get 410.
-BETWEEN_PARTITIONS = 60
+# and watches that are behind get 410. Any fault can cause the error, because a watch that reconnects
+# during an election gets it too.
+BETWEEN_FAULTS = 60
 MAPS = "/api/v1/namespaces/load/configmaps"
 
 
@@ -46,6 +48,7 @@ class Kubernetes:
         self.token = secrets.token_hex(16)
         self.local = threading.local()
         self.repeats = 0
+        self.next_fault = 0.0
         folder = sandbox.folder / name
         folder.mkdir(mode=0o700)
         key, certificate = folder / "key.pem", folder / "certificate.pem"
@@ -106,6 +109,13 @@ class Kubernetes:
         process = self.sandbox.spawn(f"{self.name}-apiserver", command)
         wait_for("kube-apiserver", lambda: self.send("GET", "/readyz")[0] == 200, PATIENCE)
         return process
+
+    @contextmanager
+    def apart_from_other_faults(self) -> Iterator[None]:
+        if self.cache:
+            time.sleep(max(0, self.next_fault - time.monotonic()))
+        yield
+        self.next_fault = time.monotonic() + BETWEEN_FAULTS
 
     def connect(self) -> HTTPSConnection:
         return HTTPSConnection(HOST, self.port, context=self.tls, timeout=PATIENCE)
@@ -201,7 +211,9 @@ def version_of(thing: Any) -> int:
     return int(thing["metadata"]["resourceVersion"])
 
 
-def under_faults(cluster: Cluster, names: list[str], write: Callable[[str], None]) -> None:
+def under_faults(
+    api: Kubernetes, cluster: Cluster, names: list[str], write: Callable[[str], None]
+) -> None:
     """Writes each name, while one leader is killed, the next frozen and a third partitioned."""
     faults = [partial(cluster.fail_leader, freeze) for freeze in (False, True)]
     if isinstance(cluster, Partitionable):
@@ -237,9 +249,10 @@ def under_faults(cluster: Cluster, names: list[str], write: Callable[[str], None
         for name in names:
             pool.submit(work, name)
         for number, fault in enumerate(faults):
-            permits.release(quarter)
-            await_writes(number * quarter + quarter // 4)
-            fault(write_without_it)
+            with api.apart_from_other_faults():
+                permits.release(quarter)
+                await_writes(number * quarter + quarter // 4)
+                fault(write_without_it)
         permits.release(len(names))
         await_writes(len(names))
     finally:
@@ -261,23 +274,22 @@ def load(api: Kubernetes, cluster: Cluster, count: int, faults: str) -> None:
         if created := api.call("POST", MAPS, body):
             acknowledged[name] = version_of(created)
 
-    under_faults(cluster, names, create)
+    under_faults(api, cluster, names, create)
     say(f"created {count} objects while leaders were {faults}")
 
     # All pages show the state at the first one, whatever happens in between.
-    pages = api.pages(MAPS, min(500, count // 5))
-    items = next(pages)["items"]
-    for name in updated:
-        api.call("PATCH", f"{MAPS}/{name}", {"data": {"value": "updated"}})
-    cluster.fail_leader(False, lambda: items.extend(i for page in pages for i in page["items"]))
+    with api.apart_from_other_faults():
+        pages = api.pages(MAPS, min(500, count // 5))
+        items = next(pages)["items"]
+        for name in updated:
+            api.call("PATCH", f"{MAPS}/{name}", {"data": {"value": "updated"}})
+        cluster.fail_leader(False, lambda: items.extend(i for it in pages for i in it["items"]))
     equal([(i["metadata"]["name"], i["data"]["value"]) for i in items], list(zip(names, names)))
     listed = {item["metadata"]["name"]: version_of(item) for item in items}
     equal({name: listed[name] for name in acknowledged}, acknowledged)
     say("listed them in pages of one revision, across updates and a killed leader")
 
-    if api.cache and isinstance(cluster, Partitionable):
-        time.sleep(BETWEEN_PARTITIONS)
-    under_faults(cluster, names, lambda name: api.call("DELETE", f"{MAPS}/{name}"))
+    under_faults(api, cluster, names, lambda name: api.call("DELETE", f"{MAPS}/{name}"))
     equal([item for page in api.pages(MAPS, 500) for item in page["items"]], [])
     say(f"deleted them under the same faults; {api.repeats} requests had to be repeated")
 
