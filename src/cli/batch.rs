@@ -1,6 +1,7 @@
 //! Non-interactive modes: a single command from the command line, or one per line from a pipe.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::dispatch::Session;
@@ -31,7 +32,10 @@ pub(super) fn invoke(
     let terminal = io::stdout().is_terminal();
     let mut printer = session.printer(out, Style::Single { terminal });
     let start = Instant::now();
-    let result = session.invoke(request, &mut printer);
+    // A signal that was meant for the command must not suppress its error.
+    let interrupt = Arc::clone(&session.interrupt);
+    let _busy = interrupt.begin();
+    let result = session.invoke_begun(request, &mut printer);
     let code = report(&result, "kvcli: ", errors);
     if session.timing {
         write_line(errors, &latency(start));

@@ -114,6 +114,15 @@ impl Session {
     ) -> Result<Outcome, Failure> {
         let interrupt = Arc::clone(&self.interrupt);
         let _busy = interrupt.begin();
+        self.invoke_begun(invocation, printer)
+    }
+
+    /// As [`invoke`](Self::invoke), for a caller that has marked the command as running.
+    pub(super) fn invoke_begun(
+        &mut self,
+        invocation: &Invocation,
+        printer: &mut Printer,
+    ) -> Result<Outcome, Failure> {
         printer.format = invocation.format.unwrap_or(self.format);
         match self.perform(invocation, printer) {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),

@@ -29,7 +29,7 @@ const INTERRUPTED: u8 = 2;
 pub struct Interrupt {
     state: AtomicU8,
     is_shell: bool,
-    /// Whether SIGTERM counts as Ctrl-C.
+    /// Whether SIGTERM counts as Ctrl-C, until the running command ends.
     pub(crate) catches_termination: AtomicBool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,
@@ -155,6 +155,7 @@ pub struct Busy<'a>(&'a Interrupt);
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
+        self.0.catches_termination.store(false, Ordering::SeqCst);
         self.0.state.store(IDLE, Ordering::SeqCst);
     }
 }

@@ -354,6 +354,27 @@ fn the_exit_code_of_a_single_command_reflects_its_outcome() {
 }
 
 #[test]
+fn a_signal_does_not_end_a_single_command_before_its_error_is_written() {
+    struct Errors(Arc<Interrupt>, Vec<u8>);
+    impl std::io::Write for Errors {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.press();
+            assert!(self.0.is_set(), "the signal would have ended kvcli");
+            self.1.write(bytes)
+        }
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut session = session(&Arc::default(), Format::Table);
+    let mut errors = Errors(Arc::clone(&session.interrupt), Vec::new());
+    let put = request("put k --file no-such-file");
+    let code = batch::one(&mut session, &put, &mut Vec::new(), &mut errors);
+    assert_ne!(code, 0);
+    assert!(String::from_utf8_lossy(&errors.1).contains("no-such-file"));
+}
+
+#[test]
 fn each_kind_of_failure_has_its_own_exit_code() {
     let waited = Duration::from_secs(1);
     let asked = || {

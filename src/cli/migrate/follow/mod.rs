@@ -205,9 +205,7 @@ fn run<S: Source>(
         losses: 0,
     };
     interrupt.catches_termination.store(true, Ordering::SeqCst);
-    let followed = driver.run();
-    interrupt.catches_termination.store(false, Ordering::SeqCst);
-    followed
+    driver.run()
 }
 
 struct Driver<'a, S> {
@@ -443,6 +441,22 @@ mod tests {
         let followed = follow(|it| it.losses = MAX_LOSSES).unwrap();
         assert_eq!(followed.copies, u64::from(MAX_LOSSES) + 1);
         assert!(follow(|it| it.losses = MAX_LOSSES + 1).is_err());
+    }
+
+    #[test]
+    fn sigterm_is_caught_after_a_failure_until_the_command_ends() {
+        let mut source = Counter {
+            losses: MAX_LOSSES + 1,
+            ..Counter::default()
+        };
+        let interrupt = Interrupt::that_ends();
+        let is_caught = || interrupt.catches_termination.load(Ordering::SeqCst);
+        let busy = interrupt.begin();
+        let idle = Some(Duration::ZERO);
+        run(&mut source, Until { idle }, &interrupt, &Report::quiet()).unwrap_err();
+        assert!(is_caught(), "SIGTERM would suppress the error");
+        drop(busy);
+        assert!(!is_caught());
     }
 
     #[test]
