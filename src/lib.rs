@@ -2,8 +2,10 @@
 //!
 //! Three or five nodes each keep a copy of all data. A client sees one store that survives the loss
 //! of a minority of the nodes and loses no acknowledged write. Writes from `kvcli` and the Rust
-//! client execute exactly once: retries are deduplicated. A write that a Redis, etcd or HTTP client
-//! sends again can run twice, unless it uses `ONCE` or a condition.
+//! client execute exactly once, because these clients number their requests and the store
+//! recognizes a retry. Redis, etcd and HTTP requests have no such number, so a write that the
+//! client sends again can run twice. To prevent that, use the Redis command `ONCE`, or make the
+//! write conditional.
 //!
 //! | to | use |
 //! | --- | --- |

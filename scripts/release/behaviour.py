@@ -77,7 +77,7 @@ def needs_login(line: str) -> bool:
 
 def invoke(nodes: Nodes, binaries: Path, line: str) -> Result:
     command = [binaries / "kvcli", *shlex.split(line)]
-    # A backup is not text, and differs between two runs.
+    # `backup -` writes binary data, which would fail to decode as text. Its exit code is compared.
     stdout = DEVNULL if line.endswith(" backup -") else PIPE
     with spawn(command, stdout, errors=PIPE, variables=nodes.env, cwd=nodes.directory) as child:
         output, errors = child.communicate(timeout=2 * PATIENCE_S)

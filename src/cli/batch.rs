@@ -32,7 +32,8 @@ pub(super) fn invoke(
     let terminal = io::stdout().is_terminal();
     let mut printer = session.printer(out, Style::Single { terminal });
     let start = Instant::now();
-    // A signal that was meant for the command must not suppress its error.
+    // A signal ends kvcli unless a command is running. The guard therefore outlives `report`, or a
+    // late signal would end kvcli before it has written the command's error.
     let interrupt = Arc::clone(&session.interrupt);
     let _busy = interrupt.begin();
     let result = session.invoke_begun(request, &mut printer);

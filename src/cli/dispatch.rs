@@ -117,7 +117,8 @@ impl Session {
         self.invoke_begun(invocation, printer)
     }
 
-    /// As [`invoke`](Self::invoke), for a caller that has marked the command as running.
+    /// Executes one command and writes its answer. The caller must hold the guard of
+    /// [`Interrupt::begin`], or Ctrl-C would end kvcli instead of cancelling the command.
     pub(super) fn invoke_begun(
         &mut self,
         invocation: &Invocation,

@@ -29,7 +29,9 @@ const INTERRUPTED: u8 = 2;
 pub struct Interrupt {
     state: AtomicU8,
     is_shell: bool,
-    /// Whether SIGTERM counts as Ctrl-C, until the running command ends.
+    /// Whether SIGTERM acts as Ctrl-C instead of ending kvcli. `import --follow` sets this flag, so
+    /// that a script can ask for the switch. Dropping [`Busy`] clears it, so that SIGTERM can end
+    /// kvcli again after the import.
     pub(crate) catches_termination: AtomicBool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,

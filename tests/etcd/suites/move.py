@@ -305,7 +305,7 @@ def emptied_source_leaves_the_copy(move: Move) -> None:
             move.await_exit(1)
         contains(move.log.read_text(), "The copy is kept")
         kept = [kv for kv in keys_of(move.target.clients[0]).kvs if kv.key.startswith(b"f/")]
-        # The application has deleted up to two before the fault.
+        # Each write() deletes one filler, and at most two ran between fill() and the fault.
         assert len(kept) >= FILLERS - 2, len(kept)
 
 

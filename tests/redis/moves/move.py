@@ -125,7 +125,7 @@ class Move:
         assert self.application.primary.info("evicted_keys") == "0", "the source has evicted keys"
         # The oracle's own reads are not bounded.
         self.application.primary("CONFIG", "SET", "maxmemory", 0)
-        # An import that has just reported its failure no longer catches the request to finish.
+        # SIGTERM asks for the switch, but kills an import that has already reported a failure.
         assert 0 <= code < 100 or code == -signal.SIGTERM, f"the import crashed with {code}"
         if outcome == Outcome.AFTER_LOSS and b"The copy is kept" in self.running.log.read_bytes():
             assert code != 0, "the import exited with 0"

@@ -264,8 +264,8 @@ fn a_reading_script_that_may_have_seen_an_expiry_logs_its_time_but_not_its_reply
 fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
     crate::time_slice::make_unlimited();
     let mut client = Client::newest();
-    // All scripts of a transaction share one real-time limit. A busy machine would exceed the
-    // default limit, and the store would then undo the transaction.
+    // The store undoes a transaction whose scripts together exceed the time limit. The test raises
+    // that limit, because 1,100 scripts exceed the default on a busy machine.
     client.replica.kv.local.script_time_limit = Some(Duration::from_secs(3600));
     let clock = Kv::set_unix_clock(1 << 40, false).unwrap();
     client.replica.apply_encoded(&clock);
@@ -276,8 +276,9 @@ fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
         database: 0,
         words: ["eval", source, "0"].map(Bytes::from).to_vec(),
     };
-    // Each script that writes advances `TIME` by a microsecond, so 1,100 scripts take `TIME` past
-    // the millisecond of their log entry. The next entry must continue from that later time.
+    // A script that writes advances `TIME` by a microsecond, so the transaction's 1,100 scripts
+    // move `TIME` over a millisecond past the timestamp of their log entry. The pipeline is the
+    // next entry. If its scripts started from that entry's timestamp, they would repeat times.
     for (mode, count) in [(Mode::Transaction(Vec::new()), 1100), (Mode::Pipeline, 100)] {
         let job = Job::of(mode, (0..count).map(|_| call()));
         let command = leader.client.numbers().sole_copy(&body(job));
