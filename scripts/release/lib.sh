@@ -17,6 +17,7 @@ extract_release() { # VERSION|REVISION
     0.4.0) revision=ee0ba57 ;;
     0.5.0) revision=8ff1dd7 ;;
     0.6.0) revision=24a0615 ;;
+    0.7.0) revision=fc03309 ;;
     esac
     commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
         die 2 "revision $revision is not in this repository;" \

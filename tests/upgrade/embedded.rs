@@ -138,3 +138,8 @@ fn an_embedded_state_of_0_5_0_keeps_its_snapshot_bytes_and_replays_its_log() {
 fn a_versioned_embedded_state_of_0_6_0_keeps_its_snapshot_bytes_and_replays_its_log() {
     assert_opens::<2>("0.6.0");
 }
+
+#[test]
+fn a_versioned_embedded_state_of_0_7_0_keeps_its_snapshot_bytes_and_replays_its_log() {
+    assert_opens::<2>("0.7.0");
+}

@@ -11,7 +11,8 @@ use raftkv::users::Principal;
 use raftkv::wire::codec;
 
 use super::{
-    Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, contains, exceeds_budget,
+    Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9, contains,
+    exceeds_budget,
 };
 
 #[rustfmt::skip]
@@ -250,8 +251,11 @@ impl Situations {
                 }
             }
             (OpOf::Transact(transaction), Reply::Failed { step: 2.., .. }) => {
-                let has_written =
-                    transaction.conditions.is_empty() && variant(&transaction.then[0]) == "Put";
+                let has_written = transaction.conditions.is_empty()
+                    && transaction
+                        .then
+                        .first()
+                        .is_some_and(|step| variant(step) == "Put");
                 self.add_if(has_written && !it.has_changed_keys(), "native rollback");
             }
             (OpOf::ChangeUsers(change), Reply::Done) => {
@@ -365,6 +369,16 @@ fn logs_of_cluster_version_8_contain_every_command_and_situation() {
     assert_contains(
         &VERSION_8,
         8,
+        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat(),
+    );
+}
+
+#[test]
+fn logs_of_cluster_version_9_contain_every_command_and_situation() {
+    let limit = format!("work {MAX_WORK}");
+    assert_contains(
+        &VERSION_9,
+        9,
         &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat(),
     );
 }

@@ -31,6 +31,7 @@ static VERSION_5: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 5));
 static VERSION_6: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 6));
 static VERSION_7: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.5.0", 7));
 static VERSION_8: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.6.0", 8));
+static VERSION_9: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.7.0", 9));
 
 /// The steps that one store has taken since it was empty.
 #[derive(Clone, Serialize, Deserialize)]
@@ -292,13 +293,28 @@ enum Replica {
     Restarting,
 }
 
+/// Whether a watch on an empty range goes on where the release has ended it. Which dropped changes
+/// a replica retains is not replicated, so one that has restarted may know more.
+fn continues_empty_watch(recorded: &Step, actual: &Step) -> bool {
+    let Input::Watch(watch) = &recorded.input else {
+        return false;
+    };
+    let (_, watch) = Events::read(watch).unwrap();
+    watch.end.is_some_and(|end| end <= watch.start)
+        && matches!(Reply::decode(&recorded.output), Ok(Reply::Forgotten(_)))
+        && matches!(Reply::decode(&actual.output), Ok(Reply::Changes(it)) if it.changes.is_empty())
+}
+
 /// The error describes the first step that differs.
 fn replay(log: &Log, replica: Replica) -> Result<(), String> {
     let mut store = empty_store(&log.identity);
     for step in &log.steps {
         let last_index = store.last().index;
         let result = catch_unwind(AssertUnwindSafe(|| {
-            compare(step, &step.input.run(&mut store))?;
+            let actual = step.input.run(&mut store);
+            if replica == Replica::Continuous || !continues_empty_watch(step, &actual) {
+                compare(step, &actual)?;
+            }
             if replica == Replica::Restarting && matches!(step.input, Input::Snapshot) {
                 let restored = store.restore(&mut &step.output[..]);
                 store = restored.map_err(|error| error.to_string())?;
@@ -350,6 +366,11 @@ fn logs_of_cluster_version_8_replay_as_recorded() {
 }
 
 #[test]
+fn logs_of_cluster_version_9_replay_as_recorded() {
+    assert_replays(&VERSION_9, Replica::Continuous);
+}
+
+#[test]
 fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_7, Replica::Restarting);
 }
@@ -357,6 +378,11 @@ fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
 #[test]
 fn logs_of_cluster_version_8_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_8, Replica::Restarting);
+}
+
+#[test]
+fn logs_of_cluster_version_9_replay_as_recorded_from_their_snapshots() {
+    assert_replays(&VERSION_9, Replica::Restarting);
 }
 
 /// `kvcli` 0.5.0 reads what follows the extension.

@@ -84,6 +84,11 @@ fn a_data_directory_of_0_6_0_keeps_etcd_keys_leases_history_and_compaction() {
 }
 
 #[test]
+fn a_data_directory_of_0_7_0_keeps_etcd_keys_leases_history_and_compaction() {
+    assert_upgrades("0.7.0");
+}
+
+#[test]
 fn backups_of_0_4_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.4.0");
 }
@@ -96,4 +101,9 @@ fn backups_of_0_5_0_keep_etcd_keys_and_their_leases() {
 #[test]
 fn backups_of_0_6_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.6.0");
+}
+
+#[test]
+fn backups_of_0_7_0_keep_etcd_keys_and_their_leases() {
+    assert_restores("0.7.0");
 }

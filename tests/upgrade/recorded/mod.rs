@@ -188,6 +188,11 @@ fn data_directories_of_0_6_0_keep_keys_leases_history_and_members() {
 }
 
 #[test]
+fn data_directories_of_0_7_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.7.0/open", None, assert_no_users);
+}
+
+#[test]
 fn data_directories_of_0_5_0_keep_users_and_their_rights() {
     assert_upgrades("0.5.0/users", Some("root"), assert_rights);
 }
@@ -195,6 +200,11 @@ fn data_directories_of_0_5_0_keep_users_and_their_rights() {
 #[test]
 fn data_directories_of_0_6_0_keep_users_and_their_rights() {
     assert_upgrades("0.6.0/users", Some("root"), assert_rights);
+}
+
+#[test]
+fn data_directories_of_0_7_0_keep_users_and_their_rights() {
+    assert_upgrades("0.7.0/users", Some("root"), assert_rights);
 }
 
 #[test]
@@ -220,6 +230,11 @@ fn backups_of_0_5_0_become_clusters() {
 #[test]
 fn backups_of_0_6_0_become_clusters() {
     assert_restores([("0.6.0/open", 9, None), ("0.6.0/users", 9, Some("root"))]);
+}
+
+#[test]
+fn backups_of_0_7_0_become_clusters() {
+    assert_restores([("0.7.0/open", 10, None), ("0.7.0/users", 10, Some("root"))]);
 }
 
 fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {

@@ -106,6 +106,11 @@ fn a_data_directory_of_0_6_0_keeps_all_redis_data() {
 }
 
 #[test]
+fn a_data_directory_of_0_7_0_keeps_all_redis_data() {
+    assert_upgrades("0.7.0");
+}
+
+#[test]
 fn backups_of_0_5_0_keep_all_redis_data() {
     assert_restores("0.5.0");
 }
@@ -113,4 +118,9 @@ fn backups_of_0_5_0_keep_all_redis_data() {
 #[test]
 fn backups_of_0_6_0_keep_all_redis_data() {
     assert_restores("0.6.0");
+}
+
+#[test]
+fn backups_of_0_7_0_keep_all_redis_data() {
+    assert_restores("0.7.0");
 }

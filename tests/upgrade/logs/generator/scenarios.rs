@@ -85,6 +85,12 @@ pub fn logs(version: u32) -> Vec<Log> {
             log("user-names", &short_history, Generator::user_names),
         ]);
     }
+    if version >= 9 {
+        logs.extend([
+            log("script-times", &short_history, Generator::script_times),
+            log("rdb-versions", &short_history, Generator::rdb_versions),
+        ]);
+    }
     logs
 }
 
@@ -383,6 +389,32 @@ impl Generator {
                 grants: Vec::new(),
             }));
             self.record(Input::Snapshot);
+        }
+    }
+
+    /// Scripts that read the time in one entry, of which every second one writes.
+    fn script_times(&mut self) {
+        self.maintain(Maintenance::Clock {
+            offset_ms: EPOCH_MS as i64,
+            may_go_back: false,
+        });
+        let calls = ["TIME", "INCR a"].map(|line| self.words(line));
+        for count in [2, 9, 40] {
+            let scripts = (0..count).map(|number| script(&calls[..=number % 2]));
+            self.redis(&[Job::new(Mode::Pipeline, 0, scripts.collect())]);
+            self.record(Input::Snapshot);
+        }
+    }
+
+    /// Payloads with RDB versions that earlier cluster versions refuse.
+    fn rdb_versions(&mut self) {
+        for version in [11, 20, 80, 90] {
+            let mut payload = vec![0, 1, b'x', version, 0];
+            let checksum = crc::Crc::<u64>::new(&crc::CRC_64_REDIS).checksum(&payload);
+            payload.extend(checksum.to_le_bytes());
+            let mut words = self.words(&format!("RESTORE k{version} 0"));
+            words.push(payload.into());
+            self.call(words);
         }
     }
 
