@@ -5,14 +5,14 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 
 use raftkv::kv::Watch;
-use raftkv::testkit::free_addresses;
+use raftkv::testkit::{Cable, Proxy, free_addresses};
 use raftkv::wire::frame;
 use raftkv::wire::handshake::MAGIC;
 
 use super::tls;
 use crate::common::native::clerk_at;
 use crate::common::processes::{Cluster, text};
-use crate::common::{PATIENCE, connect};
+use crate::common::{PATIENCE, connect, wait_for};
 
 /// Nothing listens at the members' addresses. The nodes reach each other with `--reach`.
 fn hide(cluster: &mut Cluster) {
@@ -80,6 +80,38 @@ fn a_member_that_was_down_is_reached_directly_when_it_is_back() {
         cluster.node(id).signal("STOP").unwrap();
     }
     clerk.status_of(&third).unwrap();
+}
+
+#[test]
+fn an_open_client_uses_a_tunnel_only_while_it_cannot_dial_the_leader() {
+    let cluster = Cluster::start_as(3, |cluster| {
+        hide(cluster);
+        // Only node 1 campaigns.
+        (2..=3).for_each(|id| cluster.give(id, &["--election-ms", "60000"]));
+    });
+    cluster.settle();
+    let members = cluster.status(1).members;
+    let expose = |id: u64| {
+        let listener = TcpListener::bind(&members[id as usize - 1].1).unwrap();
+        Proxy::start(listener, cluster.address(id), &Cable::default(), 0).unwrap()
+    };
+    let [to_leader, _second, _third] = [1, 2, 3].map(expose);
+    let clerk = clerk_at(members.iter().map(|it| it.1.clone()).collect(), PATIENCE);
+    let clients_of_followers = || -> u64 {
+        let statuses = members[1..]
+            .iter()
+            .map(|it| wait_for(|| clerk.status_of(&it.1)));
+        statuses.map(|it| it.gauge("clients").unwrap()).sum()
+    };
+    assert_eq!(clerk.add("n", 1).unwrap(), 1);
+    drop(to_leader);
+    assert_eq!(clerk.add("n", 1).unwrap(), 2);
+    assert!(clients_of_followers() >= 4, "a tunnel takes two slots");
+    let _to_leader = expose(1);
+    cluster.await_that("the tunnel ends", || {
+        clerk.add("n", 1).unwrap();
+        clients_of_followers() == 2
+    });
 }
 
 #[test]

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::TcpStream;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -36,10 +37,18 @@ const BRIEF: Duration = Duration::from_millis(100);
 /// How many servers are remembered as gateways.
 const MAX_GATEWAYS: usize = 3;
 
+/// For how long a failed connect justifies a tunnel. A server that leads again after a reboot must
+/// be dialled directly.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
+
+/// How often the direct route is checked while calls use a [temporary tunnel](Route::Relayed).
+const DIRECT_CHECK: Duration = Duration::from_secs(2);
+
 /// The [`Transport`] over TCP.
 ///
 /// A member that was never reached directly is also tried through a server that was, which relays
-/// the connection. So one mapped port or load balancer is enough.
+/// the connection. So one mapped port or load balancer is enough. Any other member is relayed only
+/// while it leads and cannot be dialled, because a tunnel takes two of the gateway's client slots.
 ///
 /// A host name is looked up each time that a connection is opened. The operating system sets no
 /// bound on how long a look-up takes, so name servers by IP address if deadlines matter.
@@ -111,6 +120,10 @@ struct ServerLinkState {
     failures: u64,
     last_failure: Failure,
     route: Route,
+    /// Whether another server has named this one as the leader since it became unreachable.
+    is_named_leader: bool,
+    /// The last temporary tunnel, which stays open for the calls in flight.
+    former_tunnel: Weak<Connection>,
 }
 
 type Dialled = Result<Connection, Failure>;
@@ -122,8 +135,13 @@ enum Route {
     DirectFirst,
     /// The direct attempt has failed slowly, and may take all the time again.
     TunnelFirst,
-    /// The server has been reached directly, so a failure means that it is down.
+    /// The server has been reached directly.
     Direct,
+    /// As `Direct`, but a connect failed at this time. The server counts as down, unless another
+    /// one names it as the leader.
+    Unreachable(Instant),
+    /// As `Direct`, but the open connection is a temporary tunnel.
+    Relayed { check_direct_at: Instant },
 }
 
 /// Why there is no connection to a server.
@@ -132,13 +150,22 @@ struct Failure {
     why: String,
     /// Whether authentication failed.
     is_denied: bool,
+    /// Whether no TCP connection was established. A tunnel does not help a frozen or busy server.
+    is_unreachable: bool,
 }
 
 impl Failure {
     fn other(why: impl Into<String>) -> Self {
         Self {
             why: why.into(),
-            is_denied: false,
+            ..Self::default()
+        }
+    }
+
+    fn of_connect(error: &io::Error) -> Self {
+        Self {
+            is_unreachable: true,
+            ..Self::other(describe_error(error))
         }
     }
 }
@@ -224,9 +251,15 @@ impl Tcp {
         state.connection = None;
         *link.round_trip.lock() = RoundTrip::default();
         let mut route = state.route;
+        let leads = std::mem::take(&mut state.is_named_leader);
         drop(state);
         let is_brief = wait.left() < BRIEF;
-        let dialled = self.dial(server, &mut route, wait);
+        let dialled = match route {
+            Route::Unreachable(at) if leads && at.elapsed() < UNREACHABLE_FOR => {
+                self.dial_unreachable_leader(server, &mut route, wait)
+            }
+            _ => self.dial(server, &mut route, wait),
+        };
         state = link.state.lock();
         state.route = route;
         state.dialling = false;
@@ -274,6 +307,11 @@ impl Tcp {
                 *route = Route::TunnelFirst;
             }
             tunnel = self.dial_tunnel(server, wait);
+        } else if first != Route::TunnelFirst {
+            *route = match &direct {
+                Err(failure) if failure.is_unreachable => Route::Unreachable(Instant::now()),
+                _ => Route::Direct,
+            };
         }
         match (tunnel, &mut direct) {
             (Some(result), _) if is_reached(&result) => return result,
@@ -283,12 +321,44 @@ impl Tcp {
         direct
     }
 
+    /// As [`dial`](Self::dial), but begins with a temporary tunnel.
+    fn dial_unreachable_leader(&self, server: &str, route: &mut Route, wait: &Wait) -> Dialled {
+        if let Some(Ok(tunnel)) = self.dial_tunnel(server, wait) {
+            *route = Route::Relayed {
+                check_direct_at: Instant::now(),
+            };
+            return Ok(tunnel);
+        }
+        // A connect cannot be interrupted, and would delay the call's turn to a new leader.
+        if wait.is_over() {
+            *route = Route::Direct;
+            return Err(wait.link.state.lock().last_failure.clone());
+        }
+        self.dial(server, route, wait)
+    }
+
+    /// Allows and ends temporary tunnels, according to a server's answer.
+    fn update_routes(&self, server: &str, link: &Arc<ServerLink>, answer: &Answer) {
+        let Answer::NotLeader(refusal) = answer else {
+            return link.check_direct_route(server);
+        };
+        let leader = refusal.leader.as_ref().map(|(_, address)| address.as_str());
+        // A leader names itself to a leader probe.
+        if leader != Some(server) {
+            link.state.lock().end_temporary_tunnel();
+        }
+        if let Some((_, leader)) = leader.and_then(|at| self.links.lock().all.get(at).cloned()) {
+            let mut state = leader.state.lock();
+            state.is_named_leader = matches!(state.route, Route::Unreachable(_));
+        }
+    }
+
     /// Tries the gateways in turn. `None` if none has a connection to the server either. An error
     /// other than a denial is a clause to add to that of the direct attempt.
     fn dial_tunnel(&self, server: &str, wait: &Wait) -> Option<Dialled> {
         let gateways = self.gateways.lock().clone();
         let others = gateways.iter().filter(|it| *it != server);
-        for gateway in others.take_while(|_| !wait.left().is_zero()) {
+        for gateway in others.take_while(|_| !wait.is_over()) {
             let why = match self.dial_via(server, Some(gateway), wait) {
                 Err(failure) if !failure.is_denied => failure.why,
                 result => return Some(result),
@@ -312,7 +382,8 @@ impl Tcp {
         let handshake = |speaks, is_reserved| {
             let began = Instant::now();
             let until = began + wait.left();
-            let socket = open(server, gateway, until).map_err(|error| describe_error(&error))?;
+            let socket =
+                open(server, gateway, until).map_err(|error| Failure::of_connect(&error))?;
             *wait.link.round_trip.lock() = RoundTrip::connected_in(began.elapsed());
             self.handshake(socket, server, (speaks, is_reserved), wait)
         };
@@ -330,6 +401,7 @@ impl Tcp {
         result.map_err(|error| Failure {
             why: error.to_string(),
             is_denied: matches!(error, HandshakeError::Denied(_)),
+            is_unreachable: false,
         })
     }
 
@@ -384,15 +456,19 @@ impl Transport for Tcp {
             (Caller::User(_), Ask::Status | Ask::Members) => LOGIN_TIME,
             _ => Duration::ZERO,
         };
+        let link = self.link(server);
         let wait = Wait {
-            link: &self.link(server),
+            link: &link,
             deadline: deadline.extended(login_time),
             stop,
         };
         match self.connection(server, &wait) {
             Ok(connection) => {
                 // The server gets its full time, however long the handshake took.
-                connection.call(ask, known, deadline.extended(began.elapsed()), stop)
+                let answered =
+                    connection.call(ask, known, deadline.extended(began.elapsed()), stop)?;
+                self.update_routes(server, &link, &answered.answer);
+                Ok(answered)
             }
             Err(failure) if failure.is_denied => Ok(Answer::Denied(failure.why).into()),
             Err(failure) => Err(CallError::NotSent(failure.why)),
@@ -414,11 +490,49 @@ impl Transport for Tcp {
             // Only dropping the socket resets it. The calls that share it end at once.
             let mut state = link.state.lock();
             state.connection.take_if(|it| it.close_if_write_is_lost());
+            if let Some(tunnel) = state.former_tunnel.upgrade() {
+                tunnel.close_if_write_is_lost();
+            }
         }
     }
 }
 
+impl ServerLink {
+    /// Ends a temporary tunnel if the server accepts a connection again. A thread finds that out,
+    /// because a call would wait for the connect's timeout.
+    fn check_direct_route(self: &Arc<Self>, server: &str) {
+        match &mut self.state.lock().route {
+            Route::Relayed { check_direct_at } if *check_direct_at <= Instant::now() => {
+                *check_direct_at = Instant::now() + DIRECT_CHECK;
+            }
+            _ => return,
+        }
+        let (link, server) = (Arc::downgrade(self), server.to_string());
+        let check = move || {
+            if dial::connect(&server, Instant::now() + DIRECT_CHECK, CONNECT_TIMEOUT).is_ok()
+                && let Some(link) = link.upgrade()
+            {
+                link.state.lock().end_temporary_tunnel();
+            }
+        };
+        // Without a thread, the tunnel stays until the next check.
+        let _ = thread::Builder::new()
+            .name("route-check".into())
+            .spawn(check);
+    }
+}
+
 impl ServerLinkState {
+    /// Makes the next call dial directly.
+    fn end_temporary_tunnel(&mut self) {
+        if matches!(self.route, Route::Relayed { .. })
+            && let Some(tunnel) = self.connection.take()
+        {
+            self.former_tunnel = Arc::downgrade(&tunnel);
+            self.route = Route::Direct;
+        }
+    }
+
     /// Returns the connection, if there is one and it is not known to be dead.
     fn usable(&self) -> Option<Arc<Connection>> {
         let connection = self.connection.as_ref()?;
