@@ -128,6 +128,11 @@ impl Close {
         matches!(self, Close::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
+    /// Whether an established connection has ended because its output made no progress.
+    pub(crate) fn is_stall(&self) -> bool {
+        matches!(self, Close::Io(error) if error.kind() == io::ErrorKind::TimedOut)
+    }
+
     /// Whether this is a normal close, logged only at `debug` level for accepted connections.
     pub(crate) fn is_ordinary(&self) -> bool {
         use Close::{Ended, Io, MembershipChanged, NoContact};

@@ -389,9 +389,9 @@ impl State {
         if let Some(since) = self.blocked
             && since.elapsed() >= timeout
         {
-            self.abort(format!(
-                "it took none of the {waiting} bytes that wait for it in {timeout:?}"
-            ));
+            let why =
+                format!("it took none of the {waiting} bytes that wait for it in {timeout:?}");
+            self.end(Close::Io(std::io::Error::new(ErrorKind::TimedOut, why)));
         }
     }
 

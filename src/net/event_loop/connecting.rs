@@ -19,6 +19,7 @@ use crate::net::conn::protocol::Port;
 use crate::net::conn::protocol::{Slot, Stage};
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
+use crate::net::peer::dialer::Dialer;
 use crate::net::peer::directory::DialerId;
 use crate::net::peer::protocol::OutboundPeer;
 use crate::wire::versioned::Version;
@@ -207,10 +208,11 @@ impl EventLoop {
 
     pub(super) fn dial(&mut self, id: DialerId, address: SocketAddr) {
         let now = Instant::now();
-        let socket = TcpStream::connect(address).and_then(|socket| {
-            socket_options::set_dialled(&socket, self.local.limits.peer_stall)?;
-            self.register(socket)
-        });
+        let Some(dialer) = self.dialers.get(&id) else {
+            return;
+        };
+        let socket = connect(dialer, address, &self.local.limits);
+        let socket = socket.and_then(|socket| self.register(socket));
         let Some(dialer) = self.dialers.get_mut(&id) else {
             return;
         };
@@ -254,6 +256,19 @@ impl EventLoop {
         }
         Ok(())
     }
+}
+
+fn connect(dialer: &Dialer, address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> {
+    let socket = if dialer.needs_small_segments {
+        socket_options::connect_with_small_segments(address)?
+    } else {
+        TcpStream::connect(address)?
+    };
+    socket_options::set_dialled(&socket, limits.peer_stall)?;
+    if !dialer.is_bulk {
+        socket_options::probe_while_idle(&socket)?;
+    }
+    Ok(socket)
 }
 
 pub(in crate::net) fn client_bounds(limits: &Limits) -> Bounds {

@@ -33,6 +33,9 @@ pub(crate) struct Dialer {
     /// The peer's second connection, and whether that is the one to dial.
     pub(crate) bulk: Option<Arc<Bulk>>,
     pub(crate) is_bulk: bool,
+    /// Whether the last connection carried entries and timed out. A path that drops large packets
+    /// still passes heartbeats, so the leader would stay and commit nothing.
+    pub(crate) needs_small_segments: bool,
     /// Where the peer is dialled, as the configuration has it.
     pub(crate) text: String,
     target: Target,
@@ -75,6 +78,7 @@ impl Dialer {
             is_unknown: false,
             bulk: None,
             is_bulk: false,
+            needs_small_segments: false,
             writer,
             text: text.to_string(),
             target: Target::new(text),
@@ -217,6 +221,15 @@ impl Dialer {
             Some(bulk) => bulk.offer(false),
             None => {}
         }
+        self.needs_small_segments = self.is_bulk && why.is_stall();
+        if self.needs_small_segments {
+            log::warn!(
+                "the connection for entries to node {} at {} timed out: redialling it with small \
+                 TCP segments. If that node is otherwise reachable, check the MTU of the path",
+                self.peer,
+                self.text
+            );
+        }
         // The peer is down, so its next call follows a restart.
         if why.is_refusal() {
             self.reset_at = None;
@@ -314,5 +327,22 @@ mod tests {
         let later = now + LONGEST_PAUSE;
         dialer.lost(&Close::Ended, later);
         assert!(pause(&dialer, later) <= FIRST_PAUSE);
+    }
+
+    #[test]
+    fn only_a_stalled_connection_for_entries_is_redialled_with_small_segments() {
+        let stalled = Close::Io(std::io::ErrorKind::TimedOut.into());
+        for is_bulk in [false, true] {
+            for other in [Close::Ended, Close::ConnectTimeout(LONGEST_PAUSE)] {
+                let mut dialer = Dialer {
+                    is_bulk,
+                    ..dialer()
+                };
+                dialer.lost(&stalled, Instant::now());
+                assert_eq!(dialer.needs_small_segments, is_bulk);
+                dialer.lost(&other, Instant::now());
+                assert!(!dialer.needs_small_segments, "{other}");
+            }
+        }
     }
 }
