@@ -164,7 +164,9 @@ impl OpenCall {
         method: Method,
         credentials: Credentials,
     ) -> Result<(), Status> {
-        if credentials.requires_leader && !server.has_leader() {
+        // The watches of a dead leader reconnect during the election, and "no leader" ends them.
+        let may_wait = matches!(method, Method::Watch) && server.may_be_electing();
+        if credentials.requires_leader && !may_wait && !server.has_leader() {
             let refusal = server.no_leader();
             // The first leader may have appeared just now, and ended the node's start.
             if !server.has_leader() {

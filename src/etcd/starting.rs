@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::caller::Caller;
 use super::server::Server;
-use super::status;
+use super::{status, watch};
 use crate::frontend::forwarder::OUTAGE;
 use crate::grpc::Status;
 
@@ -30,6 +30,14 @@ impl Server {
         } else {
             status::NO_LEADER
         }
+    }
+
+    /// Whether this member has had a leader so recently that an election may be in progress.
+    pub(super) fn may_be_electing(&self) -> bool {
+        let node = self.headers.node.get();
+        node.is_some_and(|node| node.lifecycle.leaderless_time() < watch::LEADERLESS)
+            && !self.is_starting()
+            && !self.frontend.is_removed()
     }
 
     /// Whether a call that begins now may wait for the first leader.

@@ -7,6 +7,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use super::auth::confirmation::Stale;
 use super::membership::join::is_member;
@@ -106,6 +107,11 @@ impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
 
     fn is_removed(&self) -> bool {
         self.upgrade().is_some_and(|it| it.is_removed())
+    }
+
+    fn leaderless_time(&self) -> Duration {
+        self.upgrade()
+            .map_or(Duration::MAX, |shared| shared.replica().leaderless_time())
     }
 
     fn read_floor(&self) -> Option<Index> {

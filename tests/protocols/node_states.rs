@@ -12,7 +12,7 @@ use super::client::{Credential, Writer};
 use super::manual::Manual;
 use super::reads::{KEY, LOCAL_READS, Listeners, READS, Read, base64};
 use crate::common::processes::Cluster;
-use crate::common::{http, wait_for, wait_until};
+use crate::common::{gateway, http, resp, wait_for, wait_until};
 
 /// The node whose state each test changes.
 const NODE: NodeId = 1;
@@ -44,6 +44,7 @@ macro_rules! table {
 
 table! {
     a_starting_node_holds_etcd_calls,
+    a_new_watch_outlasts_an_election_but_no_partition,
     a_restarted_node_serves_no_older_data,
     a_removed_node_serves_none_of_its_data,
     a_cut_off_node_serves_only_local_reads_until_it_learns_of_its_removal,
@@ -185,6 +186,34 @@ fn a_starting_node_holds_etcd_calls(mut site: Site) {
     site.await_all_reads("second");
 }
 
+fn a_new_watch_outlasts_an_election_but_no_partition(site: Site) {
+    let node = site.client.node;
+    let token = format!("authorization: {}", site.client.credential.token);
+    let open = |path: &str, request: serde_json::Value| {
+        let mut call = http::Client::connect(node);
+        let headers = [&token, "grpc-metadata-hasleader: true"];
+        call.ask(
+            node,
+            &format!("POST /v3/{path}"),
+            &headers,
+            &request.to_string(),
+        );
+        call
+    };
+    let watch = || open("watch", json!({"create_request": {"key": base64(KEY)}}));
+    let is_refused = || open("maintenance/status", json!({})).answer(false).status == 503;
+    site.cable.set(Quality::waiting());
+    wait_until("the node keeps its leader", is_refused);
+    let mut early = watch();
+    assert!(is_refused(), "only watches wait");
+    site.cable.set(Quality::default());
+    assert_eq!(early.answer(false).status, 200);
+
+    site.cable.set(Quality::waiting());
+    wait_until("the node keeps its leader", is_refused);
+    assert_eq!(watch().answer(false).status, 503);
+}
+
 fn a_restarted_node_serves_no_older_data(mut site: Site) {
     // A starting node holds a transaction.
     let mut reads = READS.to_vec();
@@ -261,4 +290,49 @@ fn a_sole_voter_leads_without_an_election_timeout() {
     cluster.kill([NODE]).unwrap();
     cluster.restart([NODE]).unwrap();
     cluster.clerk_for(deadline).put(KEY, "second").unwrap();
+}
+
+#[test]
+fn the_first_reads_of_a_new_sole_member_wait_for_its_cluster_version() {
+    let cluster = Cluster::start(1);
+    let node = cluster.address(NODE);
+    let etcd = |path, request: serde_json::Value| {
+        let mut client = gateway::Client::connect(node, "");
+        client.stream(path, &request.to_string());
+        format!("{:?}", client.chunk())
+    };
+    let range = |is_serializable| {
+        let request = json!({"key": base64(KEY), "serializable": is_serializable});
+        gateway::Client::connect(node, "")
+            .call("kv/range", request)
+            .1
+            .to_string()
+    };
+    let redis = |command| resp::Client::connect(node).ask(command);
+    let reads: [(&(dyn Fn() -> String + Sync), &str); 6] = [
+        (&|| range(false), "revision"),
+        (&|| range(true), "revision"),
+        (
+            &|| etcd("watch", json!({"create_request": {"key": base64(KEY)}})),
+            "created",
+        ),
+        (&|| redis("LLEN k"), ":0"),
+        (&|| redis("PFCOUNT k"), ":0"),
+        (
+            &|| format!("{:?}", cluster.run(&["--db", "1", "get", "k"])),
+            "unix_wait_status(256)",
+        ),
+    ];
+    std::thread::scope(|scope| {
+        for (read, expected) in reads {
+            scope.spawn(move || {
+                // On a slow machine, a read may time out before the election.
+                wait_for(|| {
+                    let reply = read();
+                    assert!(!reply.contains("upgrade"), "{reply}");
+                    reply.contains(expected).then_some(()).ok_or(reply)
+                })
+            });
+        }
+    });
 }

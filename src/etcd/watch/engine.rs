@@ -36,7 +36,7 @@ const POLL: Duration = Duration::from_millis(4);
 /// How often to look for closed streams, a lost leader and a stalled node.
 pub(super) const SWEEP: Duration = Duration::from_millis(250);
 /// How long a stream that requires a leader outlasts it.
-const LEADERLESS: Duration = Duration::from_secs(3);
+pub(in crate::etcd) const LEADERLESS: Duration = Duration::from_secs(3);
 /// The interval of `progress_notify`.
 const PROGRESS: Duration = Duration::from_secs(5);
 
@@ -307,15 +307,12 @@ impl Engine {
         }
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (!(self.has_leader)()).then_some(since);
+        let is_cut_off = self.leaderless_since.is_some() && now >= since + LEADERLESS;
         let mut ended = Vec::new();
         for (id, stream) in &self.streams {
             let Some(client) = &stream.client else {
                 continue;
             };
-            // Running streams outlast an election.
-            let is_running = client.is_keep_alive || !stream.watches.is_empty();
-            let is_cut_off =
-                self.leaderless_since.is_some() && (now >= since + LEADERLESS || !is_running);
             if client.sink.is_closed() {
                 ended.push((*id, None));
             } else if client.requires_leader && is_cut_off {

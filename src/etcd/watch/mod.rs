@@ -30,6 +30,7 @@ use crate::kv::{Events, Kv, Revision};
 use crate::memory::{Pool, Purpose};
 use crate::net::LocalNode;
 use crate::users::Principal;
+pub(super) use engine::LEADERLESS;
 use engine::{Engine, Input};
 use inbox::{Charge, Inbox};
 use request::Request;

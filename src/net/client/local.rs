@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::memory::Memory;
 use crate::net::requests::Requests;
@@ -23,6 +24,8 @@ pub(crate) trait Lifecycle: Send + Sync {
     fn is_starting(&self) -> bool;
     /// Whether the node knows that it is no longer a member.
     fn is_removed(&self) -> bool;
+    /// For how long the node has neither led nor heard a leader.
+    fn leaderless_time(&self) -> Duration;
     /// The index that the node must have applied for a read that no leader confirms. `None` if the
     /// node is removed, or cannot tell which states are older than those it served before its start.
     fn read_floor(&self) -> Option<Index>;
@@ -37,6 +40,10 @@ impl Lifecycle for () {
 
     fn is_removed(&self) -> bool {
         false
+    }
+
+    fn leaderless_time(&self) -> Duration {
+        Duration::ZERO
     }
 
     fn read_floor(&self) -> Option<Index> {

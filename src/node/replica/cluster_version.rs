@@ -146,6 +146,21 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Whether this node is the only member, and is about to raise the cluster version. Reads wait
+    /// for that, or they would ask for an upgrade. With other members or a full disk, the wait
+    /// might not end.
+    pub(super) fn awaits_own_version(&self) -> bool {
+        let (version, raft) = (&self.cluster_version, self.raft());
+        version.in_force < version.newest
+            && raft.role() == RoleName::Leader
+            && raft.configuration().configuration.contacts().count() == 1
+            && !self.disk_health.is_full()
+            && match version.raising {
+                Some((entry, _)) => entry.index > raft.applied_index(),
+                None => (version.raise)(version.newest).is_some(),
+            }
+    }
+
     /// The members that are not known to support this cluster version.
     pub fn lacking(&self, level: u32) -> VersionBlockers {
         let mut lacking = VersionBlockers::default();

@@ -85,6 +85,8 @@ use waiters::{Reads, Writes};
 pub struct Replica<W> {
     raft: Raft,
     ticks: u64,
+    /// The ticks since this node last led or heard a leader, or else since its start.
+    leaderless_ticks: u64,
     writes: Writes<W>,
     reads: Reads<W>,
     lag: Lag,
@@ -128,6 +130,7 @@ impl<W> Replica<W> {
             applying: raft.applied_index(),
             raft,
             ticks: 0,
+            leaderless_ticks: 0,
             writes: Writes::new(),
             reads: Reads::new(),
             lag: Lag::default(),
@@ -234,6 +237,11 @@ impl<W> Replica<W> {
         self.ticks
     }
 
+    /// For how long this node has neither led nor heard a leader.
+    pub(crate) fn leaderless_time(&self) -> Duration {
+        Duration::from_millis(self.leaderless_ticks * self.raft.tick_ms().max(1))
+    }
+
     fn elapsed_ms(&self) -> u64 {
         self.ticks * self.raft.tick_ms().max(1)
     }
@@ -243,6 +251,11 @@ impl<W> Replica<W> {
         self.ticks += 1;
         self.raft.defer_campaign_if_behind();
         self.raft.tick();
+        self.leaderless_ticks = if self.raft.hears_leader() {
+            0
+        } else {
+            self.leaderless_ticks + 1
+        };
         let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
         let previous = self.raft.last();
         self.disk_health.tick(&mut self.raft, awaits_disk);
@@ -596,7 +609,7 @@ impl<W> Replica<W> {
             }
             _ => ApplyBatch::default(),
         };
-        let reads_wait = self.reads.has_ready(self.applying);
+        let reads_wait = self.reads.has_ready(self.readable_index());
         self.membership_updates += u64::from(output.news.is_some());
         Ready {
             fault: output.fault,
@@ -622,6 +635,15 @@ impl<W> Replica<W> {
                         || reads_wait
                         || self.snapshot_policy.is_due()),
             },
+        }
+    }
+
+    /// The highest read index whose reads may join a batch.
+    fn readable_index(&self) -> Index {
+        if self.awaits_own_version() {
+            0
+        } else {
+            self.applying
         }
     }
 
@@ -660,7 +682,7 @@ impl<W> Replica<W> {
             install,
             entries: entries.collect(),
             now_ms: self.raft.read_time_ms(),
-            reads: self.reads.take_ready(self.applying, budget),
+            reads: self.reads.take_ready(self.readable_index(), budget),
         }
     }
 

@@ -40,7 +40,7 @@ impl<W> Replica<W> {
                 self.index_request = IndexRequest::Idle;
                 return Some(answer);
             }
-            IndexRequest::Idle if !self.is_forking() => {
+            IndexRequest::Idle if !self.is_forking() && !self.awaits_own_version() => {
                 let id = self.reads.fresh_id();
                 let sent = match self.raft.role() {
                     RoleName::Leader => self.raft.read(id),

@@ -34,8 +34,8 @@ WRITERS = 8
 PATIENCE = 300
 # In seconds. The watch cache resumes after "no leader" for 30 seconds from the first such error,
 # and starts counting again only after a minute without one. Otherwise it lists again, also on etcd,
-# and watches that are behind get 410. Any fault can cause the error, because a watch that reconnects
-# during an election gets it too.
+# and watches that are behind get 410. Any fault can cause the error, if it leaves a node without a
+# leader for three seconds.
 BETWEEN_FAULTS = 60
 MAPS = "/api/v1/namespaces/load/configmaps"
 

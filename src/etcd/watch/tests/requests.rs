@@ -100,9 +100,9 @@ fn without_a_leader_only_streams_that_require_one_end() {
     let (patient, new) = (node.open(), node.open_as(Principal::Nobody, true));
     node.create(&patient, key("k", 0));
     node.pass_seconds(1);
-    assert_eq!(*new.status.lock(), Some(status::NO_LEADER));
-    assert!(!strict.is_closed());
+    assert!(!strict.is_closed() && !new.is_closed());
     node.pass_seconds(3);
+    assert_eq!(*new.status.lock(), Some(status::NO_LEADER));
     assert_eq!(*strict.status.lock(), Some(status::NO_LEADER));
     assert!(!patient.is_closed() && patient.read().is_empty());
     node.has_leader.store(true, Ordering::SeqCst);
