@@ -44,7 +44,7 @@ pub(crate) fn finish_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
     Folder::new(disk).remove(MOVING)
 }
 
-/// Copies these files into a directory that takes over the members of a damaged one.
+/// Copies these files into a directory that replaces a damaged or recovered one.
 pub(super) fn copy(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>) -> Result<(), StorageError> {
     if is_moving(from.clone()) {
         begin_move(to.clone())?;

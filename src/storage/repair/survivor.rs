@@ -33,7 +33,7 @@ use crate::storage::voter::origin::{self, Origin, OriginWriter};
 use crate::storage::voter::owner::{FolderOwner, Identity};
 use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
-use crate::storage::{Abridger, Options, Storage, stored_state};
+use crate::storage::{Abridger, Options, Storage, address_setting, stored_state};
 
 use super::in_place;
 use super::replacing::{Place, Purpose};
@@ -325,6 +325,19 @@ impl Survivor {
         time_ms.or(carried).unwrap_or(0)
     }
 
+    /// Lets the recovered node tell a changed address setting, which it records, from an unchanged
+    /// one, which must not replace the address of the recovery.
+    fn copy_address_setting(&self, new: &Arc<dyn Disk>) -> Result<(), StorageError> {
+        // A directory that has not saved its setting most likely ran at its recorded address.
+        if address_setting::read(self.disk.clone(), address_setting::NAME).is_none()
+            && let Some(members) = self.members()
+            && let Some(own) = members.configuration.contact(self.identity.node)
+        {
+            address_setting::write(new.clone(), address_setting::NAME, &own.address)?;
+        }
+        address_setting::copy(&self.disk, new)
+    }
+
     /// Creates the files of a cluster whose only member is this node, from the entry `index` on.
     fn found(
         &self,
@@ -333,7 +346,8 @@ impl Survivor {
         index: u64,
     ) -> Result<(Storage, LoggedConfiguration), StorageError> {
         let lineage = Configuration::lineage_made_anew(new.unique_id());
-        let (mut storage, _) = Storage::open(new, &self.identity, self.options.clone())?;
+        let (mut storage, _) = Storage::open(new.clone(), &self.identity, self.options.clone())?;
+        self.copy_address_setting(&new)?;
         let folder = storage.own_folder();
         storage.peers()?.found_no_more()?;
         let member = Member {
