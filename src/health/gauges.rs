@@ -1,4 +1,4 @@
-//! The gauges that a node adds to its status while it hears no leader.
+//! The gauges about health in a node's status. Most are there only while it hears no leader.
 //!
 //! The status message cannot grow, because released versions decode it. Nodes of 0.3.0 send none of
 //! these gauges.
@@ -28,6 +28,11 @@ pub(super) const VOTER: &str = "health_voter_";
 pub(super) const OUTGOING: &str = "health_outgoing_";
 /// The leader of a second bootstrap that the node ignores.
 pub(crate) const FOREIGN_LEADER: &str = "health_foreign_leader";
+/// Present until the node's move to a new address is complete.
+pub(crate) const MOVING: &str = "health_moving";
+/// A random number that the node draws at each start. It tells a node with two addresses from a
+/// node and its copy, which share the directory's id.
+pub(crate) const PROCESS: &str = "health_process";
 
 const STATE: &str = "health_state";
 const LEADER: &str = "health_leader";
@@ -43,6 +48,11 @@ const NODE: &str = "health_node_";
 /// than the recorded one.
 pub(crate) fn fallback(id: NodeId) -> String {
     format!("{PREFIX}fallback_{id}")
+}
+
+/// The gauge of a node that has no connection to member `id`.
+pub(crate) fn unconnected(id: NodeId) -> String {
+    format!("{PREFIX}unconnected_{id}")
 }
 
 /// What a node reports about its own directory and log.

@@ -9,7 +9,7 @@
 //! | [`verdict`] | decides the state of the cluster and the condition of each node |
 //! | [`text`] | the summary and the advice |
 //! | [`settings`] | adapts advice to an embedded node |
-//! | [`gauges`] | what a node without a leader adds to its status |
+//! | [`gauges`] | what a node adds to its status |
 
 pub(crate) mod gauges;
 pub(crate) mod settings;

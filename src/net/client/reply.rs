@@ -85,6 +85,9 @@ impl Client {
             return None;
         }
         let list = self.announced.list();
+        if !list.locates_majority() {
+            return None;
+        }
         let is_first = self.told.fetch_max(list.index, Ordering::Relaxed) < list.index;
         is_first.then(|| Box::new((*list).clone()))
     }

@@ -88,6 +88,16 @@ pub(super) fn named(config: &Config) -> BTreeSet<String> {
         .collect()
 }
 
+/// The change to a node's settings that allows a member's address. `--reach` would allow it too,
+/// but would still override the address after that member has moved.
+pub(super) fn how_to_name(config: &Config, id: NodeId, address: &str) -> String {
+    if config.members.is_empty() {
+        format!("{address} in --join")
+    } else {
+        format!("{id}={address} in its --cluster list")
+    }
+}
+
 /// Copies a configuration, and gives each member the result of `address_of` or an empty address.
 pub(super) fn with_addresses(
     logged: &LoggedConfiguration,

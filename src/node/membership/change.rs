@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::allowlist;
 use super::parse::check_address;
 use crate::machine::StateMachine;
 use crate::node::outcome::AnswerCallback;
@@ -231,10 +232,21 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
         .contacts()
         .filter(|it| it.id != target.id || target.address.is_none());
     let Member { id, address, .. } = kept.find(|it| !shared.membership.allows(&it.address))?;
+    if *id == shared.config.id {
+        let current = shared
+            .membership
+            .address_of(*id)
+            .unwrap_or_else(|| "HOST:PORT".into());
+        return Some(format!(
+            "the leader, node {id}, has a new address, but is still recorded at {address}. Record \
+             the new one first: kvcli member move {id}={current}"
+        ));
+    }
+    let setting = allowlist::how_to_name(&shared.config, *id, address);
     Some(format!(
         "the cluster has moved, and node {id} is still recorded at {address}, which may belong to \
-         another cluster. If that member has stayed there, restart the leader with \
-         --reach {id}={address}. Otherwise move or remove it first"
+         another cluster. If that member has stayed there, restart the leader with {setting}. \
+         Otherwise move or remove it first"
     ))
 }
 

@@ -4,48 +4,56 @@
 //! lets the copy dial that member. The copy could then ask the leader for its original's place. So
 //! the node first probes the old address of each member that the settings have moved, and waits
 //! while such a member still answers there.
+//!
+//! If one process answers at both addresses, the settings may only have another name for its host.
+//! The node then looks for its peers, but does not record its address: a cloned machine may resolve
+//! its original's name to itself.
 
+use std::collections::BTreeMap;
 use std::thread;
 
 use super::own_address::AddressSetting;
 use crate::machine::StateMachine;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
-use crate::raft::Member;
+use crate::raft::{Member, NodeId};
 
 /// Where a member answers whose address in the settings is not the recorded one.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Presence {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Presence {
     #[default]
     Left,
+    /// At both, and it is the same process.
+    Alias,
     /// Only at the recorded address. It may yet move.
     Recorded,
-    /// At both: it runs twice, or has two addresses.
+    /// At both, and it may run twice.
     Both,
 }
 
-/// The result of the latest probes.
 #[derive(Default)]
-pub(crate) struct CopyCheck(Presence);
+pub(super) struct CopyCheck {
+    /// The members that have answered at both addresses. Their later silence proves nothing,
+    /// because an original may be down for a restart.
+    at_both: BTreeMap<NodeId, Presence>,
+    /// The last result, so that it is logged once.
+    last: Presence,
+}
 
 impl CopyCheck {
-    /// Whether this node may run on a copy. Blocks while it probes.
-    pub fn may_be_copy<S: StateMachine>(
+    /// Returns the strongest sign that this node runs on a copy. Blocks while it probes.
+    pub fn probe<S: StateMachine>(
         &mut self,
         shared: &Shared<S>,
         tcp: &Tcp,
         setting: &AddressSetting,
-    ) -> bool {
+    ) -> Presence {
         let address = setting.address();
         let id = shared.config.id;
         let recorded = shared.with_raft(|raft| raft.configuration().configuration.clone());
         if setting.is_listen_only() || recorded.contact(id).is_none_or(|it| it.address == address) {
-            self.0 = Presence::Left;
-            return false;
-        }
-        // The originals may be down for a restart.
-        if self.0 == Presence::Both {
-            return true;
+            *self = Self::default();
+            return Presence::Left;
         }
         let mut listed = shared.config.members.clone();
         listed.insert(id, address.to_string());
@@ -61,11 +69,17 @@ impl CopyCheck {
             let results = probes.into_iter().map(|it| it.ok()?.join().ok());
             results.collect::<Option<Vec<_>>>()
         });
-        let Some((now, member)) = found.into_iter().flatten().max_by_key(|it| it.0) else {
-            return true;
+        let found = found.unwrap_or_default();
+        let Some(&(now, member)) = found.iter().max_by_key(|it| it.0) else {
+            // A probe could not be started, so an original may have been missed.
+            return Presence::Both;
         };
-        if now > self.0 && setting.is_pending() {
-            let also = if now == Presence::Both { "and" } else { "not" };
+        if now > self.last && setting.is_pending() {
+            let also = if now == Presence::Recorded {
+                "not"
+            } else {
+                "and"
+            };
             log::warn!(
                 "node {} answers at its recorded address, {}, {also} at the one in the settings, \
                  so this node keeps the recorded addresses. If it runs on a copy of a data \
@@ -74,8 +88,13 @@ impl CopyCheck {
                 member.address
             );
         }
-        self.0 = now;
-        now != Presence::Left
+        for (presence, member) in found {
+            if matches!(presence, Presence::Alias | Presence::Both) {
+                self.at_both.insert(member.id, presence);
+            }
+        }
+        self.last = self.at_both.values().copied().fold(now, Presence::max);
+        self.last
     }
 }
 
@@ -83,10 +102,19 @@ fn presence(tcp: &Tcp, member: &Member, listed: &str, is_own: bool) -> Presence 
     let answers_at =
         |at: &str| member.folder.is_some() && tcp.directory_at(member.id, at) == member.folder;
     if !answers_at(&member.address) {
-        Presence::Left
-    } else if is_own || answers_at(listed) {
-        Presence::Both
+        return Presence::Left;
+    }
+    if !is_own && !answers_at(listed) {
+        return Presence::Recorded;
+    }
+    let process = if is_own {
+        Some(tcp.process)
     } else {
-        Presence::Recorded
+        tcp.process_at(listed)
+    };
+    if process.is_some() && process == tcp.process_at(&member.address) {
+        Presence::Alias
+    } else {
+        Presence::Both
     }
 }

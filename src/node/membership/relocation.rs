@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::allowlist;
-use super::copies::CopyCheck;
+use super::copies::{CopyCheck, Presence};
 use super::join::is_member;
 use super::locator::locate_peers;
 use super::own_address::AddressSetting;
@@ -53,8 +53,12 @@ impl Relocation {
             .former
             .iter()
             .any(|it| shared.membership.allows(&it.address));
-        if has_moved && has_unmoved_peer && self.copies.may_be_copy(shared, tcp, &self.setting) {
-            return;
+        if has_moved && has_unmoved_peer {
+            match self.copies.probe(shared, tcp, &self.setting) {
+                Presence::Left => {}
+                Presence::Alias => return locate_peers(shared, tcp),
+                Presence::Recorded | Presence::Both => return,
+            }
         }
         locate_peers(shared, tcp);
         self.setting.record(shared, tcp);
@@ -70,10 +74,11 @@ impl Relocation {
         }
         for Contact { id, address, .. } in shared.membership.withheld() {
             if self.reported.insert(id) {
+                let setting = allowlist::how_to_name(&shared.config, id, &address);
                 log::warn!(
                     "this node has a new address and may run on a copy, so it does not dial node \
                      {id} at its recorded address, {address}. If that node belongs with this one \
-                     and has not moved, restart this node with --reach {id}={address}"
+                     and has not moved, restart this node with {setting}"
                 );
             }
         }

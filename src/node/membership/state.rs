@@ -189,11 +189,28 @@ impl Membership {
         self.known.lock().fallbacks.get(&id).cloned()
     }
 
-    /// A status gauge for each contact that is dialled at a fallback address.
-    pub fn fallback_gauges(&self) -> Vec<(String, u64)> {
+    /// The status gauges of an unfinished move, and of each contact that has a fallback address.
+    pub fn address_gauges(&self) -> Vec<(String, u64)> {
         let known = self.known.lock();
         let ids = known.fallbacks.keys();
-        ids.map(|id| (gauges::fallback(*id), 1)).collect()
+        let mut all = Vec::from_iter(ids.map(|id| (gauges::fallback(*id), 1)));
+        if known
+            .allowlist
+            .as_ref()
+            .is_some_and(|list| list.until == Until::Relocated)
+        {
+            all.push((gauges::MOVING.into(), 1));
+        }
+        all
+    }
+
+    pub fn peer_ids(&self) -> Vec<NodeId> {
+        self.known
+            .lock()
+            .contacts
+            .iter()
+            .map(|peer| peer.id)
+            .collect()
     }
 
     pub fn note_requested_address(&self, id: NodeId, address: &str) {
@@ -207,11 +224,12 @@ impl Membership {
         std::mem::take(&mut self.known.lock().requested)
     }
 
-    /// The committed member list, if its index is above `known`.
+    /// The committed member list, if its index is above `known` and it locates a majority.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
         let published = self.known.lock();
         let committed = &published.committed;
-        (committed.index > known).then(|| Box::new(published.list_of(committed)))
+        let list = (committed.index > known).then(|| published.list_of(committed));
+        list.filter(MemberList::locates_majority).map(Box::new)
     }
 
     /// The members of a committed configuration, with their addresses for clients.
@@ -295,7 +313,7 @@ impl Membership {
     }
 
     /// The peers that the allowlist keeps this node from dialling. The caller logs their recorded
-    /// addresses, so that the operator can confirm them with `--reach`.
+    /// addresses, so that the operator can add them to the settings.
     pub fn withheld(&self) -> Vec<Contact> {
         let known = self.known.lock();
         let contacts = known.contacts.iter();

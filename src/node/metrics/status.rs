@@ -32,7 +32,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     let stages = shared.stages.recent();
     let (history, verification) = (&shared.history, shared.verification.gauges());
     let health = shared.membership.health.lock().clone();
-    let fallbacks = shared.membership.fallback_gauges();
+    let addresses = shared.membership.address_gauges();
     let replica = shared.replica();
     let raft = replica.raft();
     // Under the replica lock, so that a snapshot that is no longer pending is visible here.
@@ -82,7 +82,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             .map(|(name, value)| (name.to_string(), value))
             .chain(verification)
             .chain(survey::gauges(shared, raft, health.as_ref()))
-            .chain(fallbacks)
+            .chain(addresses)
             .collect(),
         snapshot_pending: replica.snapshot_pending(),
         snapshot_written: if replica.snapshot_pending() {

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
 use crate::dial;
+use crate::health::gauges;
 use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
@@ -45,6 +46,8 @@ pub(crate) struct Tcp {
     pub address: String,
     /// Overridden dial addresses.
     pub reach: BTreeMap<NodeId, String>,
+    /// The value of [`gauges::PROCESS`].
+    pub process: u64,
 }
 
 impl Transport for Tcp {
@@ -103,6 +106,22 @@ impl Tcp {
     pub fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
         let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
         welcome.ok().map(|it| it.folder)
+    }
+
+    /// Identifies the process that answers at `address`, unless it runs an older release. Blocks.
+    pub fn process_at(&self, address: &str) -> Option<u64> {
+        match self.ask(address, &Ask::Status, PROBE) {
+            Ok(Answer::Status(status)) => status.gauge(gauges::PROCESS),
+            _ => None,
+        }
+    }
+
+    /// The status gauges of this process, and of its missing connections to `peers`.
+    pub fn gauges(&self, peers: &[NodeId]) -> Vec<(String, u64)> {
+        let unconnected = peers.iter().filter(|id| !self.peers.is_connected(**id));
+        let mut all = vec![(gauges::PROCESS.into(), self.process)];
+        all.extend(unconnected.map(|id| (gauges::unconnected(*id), 1)));
+        all
     }
 
     /// A link that is not connected yet.

@@ -19,7 +19,7 @@ use super::metrics::status;
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
 use super::peers::handshake_rules::HelloVerdict;
-use super::peers::tcp::Link;
+use super::peers::tcp::Tcp;
 use super::runtime::scheduling::Worker;
 use super::runtime::sync;
 use super::runtime::threads::Threads;
@@ -44,6 +44,7 @@ pub(super) struct NodeService<S: StateMachine> {
     shared: Arc<Shared<S>>,
     handshake: HandshakeHandler,
     logins: Logins,
+    tcp: Arc<Tcp>,
     clients: ClientCount,
     intake: Intake<S>,
     /// The status requests of this wake-up. They share one status, which is expensive to build.
@@ -61,16 +62,18 @@ impl<S: StateMachine> NodeService<S> {
         shared: &Arc<Shared<S>>,
         threads: &mut Threads<S>,
         handshake: HandshakeHandler,
-        link: Link,
+        tcp: Arc<Tcp>,
         clients: ClientCount,
     ) -> Result<Self, StartError> {
         let (logins, authenticator) = Logins::new();
         threads.start("login", move |shared| authenticator.run(shared))?;
+        let link = tcp.link();
         threads.start("confirm", move |shared| confirmer::run(shared, link))?;
         shared.with_raft(|raft| handshake.notice(raft));
         Ok(Self {
             handshake,
             logins,
+            tcp,
             clients,
             intake: Intake::new(shared.clone()),
             shared: shared.clone(),
@@ -91,6 +94,9 @@ impl<S: StateMachine> NodeService<S> {
         }
         let mut status = status::status(&self.shared);
         self.clients.add_gauges(&mut status);
+        status
+            .gauges
+            .extend(self.tcp.gauges(&self.shared.membership.peer_ids()));
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
             client.queue(Answer::Status(Box::new(status.clone())), &mut replies);

@@ -7,6 +7,7 @@ mod open_files;
 pub(crate) mod parts;
 pub(crate) mod self_repair;
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -202,6 +203,7 @@ impl Node {
         front_ends: Option<FrontEnds<'_>>,
     ) -> Result<Handle<S>, StartError> {
         let listen = listen_address(&config, opened.own_address(&config))?;
+        let listen_setting = config.listens_at(opened.own_address(&config));
         let admin = admin_address(&config, listen)?;
         let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
         let config = checked(config, &listens)?;
@@ -251,7 +253,6 @@ impl Node {
             stop_survey.nudge();
         });
         let transport = Arc::new(transport(&config, &given, &registry, &net));
-        let link = transport.link();
         let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
         log_start(&handle.shared.config, net.local_addr());
         net.join(&handle.shared.memory);
@@ -267,7 +268,13 @@ impl Node {
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
         let (threads, clients) = (&mut handle.threads, net.client_count());
-        let service = NodeService::start(&handle.shared, threads, handshake, link, clients)?;
+        let service = NodeService::start(
+            &handle.shared,
+            threads,
+            handshake,
+            transport.clone(),
+            clients,
+        )?;
         handle.threads.start("evaluate", |it| evaluator::run(it))?;
         let relocation = setting.map(|it| Relocation::new(it, handle.with_raft(Raft::contacts)));
         let survey =
@@ -275,6 +282,9 @@ impl Node {
         handle.threads.start("health", survey)?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;
+        if let Some(setting) = listen_setting {
+            warn_of_loopback_name(&setting, listen);
+        }
         log_exposure(&handle.shared.config, listen);
         Ok(handle)
     }
@@ -323,6 +333,21 @@ fn log_exposure(config: &Config, listen: SocketAddr) {
     }
 }
 
+/// Debian resolves a machine's own name to 127.0.1.1, while other machines get its real address.
+fn warn_of_loopback_name(setting: &str, listen: SocketAddr) {
+    let host = setting.rsplit_once(':').map_or(setting, |(host, _)| host);
+    let is_intended =
+        setting.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost");
+    if listen.ip().is_loopback() && !is_intended {
+        log::warn!(
+            "{host} resolves to the loopback address {} here, so other machines cannot reach this \
+             node. If they should, set --listen to an address that they reach, or correct \
+             /etc/hosts",
+            listen.ip()
+        );
+    }
+}
+
 fn transport(
     config: &Config,
     given: &HandshakeConfig,
@@ -330,6 +355,7 @@ fn transport(
     net: &Net,
 ) -> Tcp {
     Tcp {
+        process: RandomState::new().hash_one(config.id),
         address: given.address.clone(),
         tls: config.tls.clone(),
         peers: net.peers(),

@@ -233,7 +233,10 @@ impl Listing {
         }) = members().chain(configuration.outgoing()).find(silent)
         {
             let start = match &**address {
-                "" => format!("start node {id}, or restart the leader with --reach {id}=HOST:PORT"),
+                "" => format!(
+                    "start node {id} or, unless the leader runs on a copy, add that node to the \
+                     leader's --cluster or --join and restart the leader"
+                ),
                 _ => format!("start node {id} at {address}"),
             };
             return Some(match role {

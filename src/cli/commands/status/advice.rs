@@ -12,8 +12,9 @@ impl NoStatus {
             }
             Self::NotAsked => "add its address to --cluster",
             Self::NoAddress => {
-                "if it belongs with these nodes, start it with their addresses, or restart one of \
-                 them with --reach ID=HOST:PORT. If they are copies without it, remove it"
+                "if it belongs with these nodes, start it with their addresses, or add it to the \
+                 --cluster or --join of one of them and restart that one. If they are copies \
+                 without it, remove it"
             }
             Self::Silent => {
                 "it accepts connections, but is silent: check that the port is a node's, and \
