@@ -8,6 +8,7 @@ impl Health {
     pub fn summary(&self) -> String {
         let leader = match self.leader {
             Some(leader) => format!("leader {leader}"),
+            None if self.is_led => "no status from the leader".into(),
             None => "no leader".into(),
         };
         let voters = self.voters(|_| true).len();
@@ -58,6 +59,11 @@ impl Health {
     pub fn advice(&self) -> Option<String> {
         Some(match self.state {
             State::Available => return None,
+            State::NoLeader if self.is_led => {
+                "followers hear a leader: check the network path to it, including the MTU, and \
+                 whether its machine is overloaded"
+                    .into()
+            }
             State::NoLeader => {
                 "wait a few seconds for an election, then check the node logs for refused votes"
                     .into()

@@ -244,3 +244,18 @@ fn a_frozen_client_resumes_and_does_not_affect_others() {
     assert_eq!(text(&value), expected);
     load.stop().check(&cluster.clerk());
 }
+
+#[test]
+fn doctor_names_both_ends_of_a_link_on_which_one_entry_takes_long() {
+    let (cluster, cables) = cabled(3, &["--election-ms", "2000"]);
+    cluster.await_newest_version();
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    cables[&(leader, follower)].set(Quality {
+        bytes_per_second: 50_000,
+        ..Quality::default()
+    });
+    cluster.clerk().put("large", vec![0; 4 << 20]).unwrap();
+    let finding = format!("node {follower} still lacks entries that leader {leader} logged");
+    cluster.await_that(&finding, || cluster.doctor().contains(&finding));
+}

@@ -5,11 +5,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
 use raftkv::raft::NodeId;
-use raftkv::testkit::{Process, scaled};
+use raftkv::testkit::{Cable, Process, Proxy, scaled};
 
 use super::{Site, new_address};
+use crate::common::native::clerk_at;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
-use crate::common::{http, resp, wait_for, wait_until};
+use crate::common::{PATIENCE, http, resp, wait_for, wait_until};
 
 const ALL: [NodeId; 3] = [1, 2, 3];
 
@@ -192,18 +193,56 @@ fn a_node_joins_copies_only_when_no_original_is_a_member() {
 }
 
 #[test]
-fn a_moved_node_whose_settings_name_no_member_waits_for_reach() {
+fn a_moved_node_that_names_no_member_waits_without_holding_clients() {
     let mut site = original(1);
     site.launch(&[2, 3]);
-    site.addresses.insert(1, new_address(false));
-    site.launch(&[1]);
-    let route = format!("2={}", site.addresses[&2]);
-    site.running[&1].line(&format!("--reach {route}"));
-    assert!(site.cli(1, &["doctor"]).contains("--reach"));
-    site.kill(&[1]);
-    let node = Process::spawn(site.command(1).args(["--reach", &route])).unwrap();
-    site.running.insert(1, node);
-    site.restart(&[]);
+    for uses_reach in [false, true] {
+        site.kill(&[1]);
+        site.addresses.insert(1, new_address(false));
+        site.launch(&[1]);
+        let route = format!("2={}", site.addresses[&2]);
+        site.running[&1].line(&format!("{route} in its --cluster"));
+        assert!(site.cli(1, &["doctor"]).contains("--cluster or --join"));
+        let clerk = clerk_at(
+            site.addresses.values().map(ToString::to_string).collect(),
+            PATIENCE,
+        );
+        assert_eq!(clerk.get("owner").unwrap().unwrap(), "original");
+        site.kill(&[1]);
+        site.founders = if uses_reach { 1 } else { 2 };
+        let reach = uses_reach.then(|| format!("--reach={route}"));
+        let node = Process::spawn(site.command(1).args(reach)).unwrap();
+        site.founders = 1;
+        site.running.insert(1, node);
+        site.restart(&[]);
+    }
+}
+
+/// The proxy stands for a cloned machine that resolves its original's name to itself.
+#[test]
+fn a_clone_that_answers_at_its_originals_address_does_not_take_its_place() {
+    let mut original = original(3);
+    let mut clone = original.copy(&[3]);
+    clone.addresses.extend(original.addresses.range(..3));
+    original.launch(&[1, 2]);
+    let listener = TcpListener::bind(original.addresses[&3]).unwrap();
+    let alias = Proxy::start(listener, clone.addresses[&3], &Cable::default(), 0).unwrap();
+    clone.launch(&[3]);
+    clone.running[&3].line("node 3 answers at its recorded address");
+    let await_finding = |finding| {
+        wait_for(|| {
+            let said = original.cli(1, &["doctor"]);
+            let members = original.cli(1, &["member", "list"]);
+            assert!(
+                members.contains(&original.addresses[&3].to_string()),
+                "the clone has moved"
+            );
+            said.contains(finding).then_some(()).ok_or(said)
+        })
+    };
+    await_finding("kvcli member move 3=");
+    drop(alias);
+    await_finding("does not answer");
 }
 
 #[test]

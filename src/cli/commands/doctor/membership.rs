@@ -41,7 +41,7 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
         let mut advice = format!("if it has moved: kvcli member move {id}={address}");
         if report.leader.is_none() {
             advice += ". That needs a leader: first give every node the new addresses in --cluster \
-                       or --reach, and with TLS a certificate for its new host";
+                       or --join, and with TLS a certificate for its new host";
         }
         (has_fallback || is_elsewhere && is_missed).then(|| {
             finding(
@@ -53,6 +53,29 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
         })
     };
     report.nodes.iter().filter_map(check).collect()
+}
+
+/// Nodes that still use only the addresses that they have confirmed. No move ends without a leader.
+pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
+    if report.leader.is_none() {
+        return Vec::new();
+    }
+    let moving = report
+        .statuses()
+        .filter(|status| status.gauge(gauges::MOVING).is_some());
+    let findings = moving.map(|Status { id, members, .. }| {
+        let remedy = match members.iter().find(|(_, address)| address.is_empty()) {
+            Some((peer, _)) => format!("add node {peer} to its --cluster or --join and restart it"),
+            None => format!("record the address in its settings: kvcli member move {id}=HOST:PORT"),
+        };
+        finding(
+            Severity::Warning,
+            format!("node {id} has a new address in its settings, and its move is not complete"),
+            "after a restart it may not find the other members, and as leader it may add none",
+            format!("its log says why. Unless it runs on a copy of a data directory, {remedy}"),
+        )
+    });
+    findings.collect()
 }
 
 /// Nodes whose member list differs from the leader's.

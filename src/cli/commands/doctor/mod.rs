@@ -6,14 +6,16 @@
 //! | `archive` | the scheduled backups and the log archives |
 //! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
-//! | `membership` | blocked changes, and outdated addresses and member lists |
+//! | `links` | voters that do not reach each other, or do not keep up with the leader |
+//! | `membership` | blocked changes, unfinished moves, and outdated addresses and member lists |
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
-//! | `service` | reads through each node |
+//! | `service` | reads and large packets at each node |
 
 mod archive;
 mod certificates;
 mod history;
+mod links;
 mod membership;
 mod memory;
 mod node;
@@ -45,7 +47,7 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-/// How often, and after what delay, a voter that the leader does not hear is checked again.
+/// How often, and after what delay, what may be transient is checked again.
 const RECHECKS: u32 = 4;
 const RECHECK_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 
@@ -101,9 +103,12 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     if report.nodes.iter().any(timed_out) {
         report = Report::survey(clerk)?;
     }
-    // The leader may not have reconnected yet to a node that has just started.
+    // A node that has just started may not have reconnected or recorded its address yet.
     for _ in 0..RECHECKS {
-        if !quorum::may_be_transient(&report) {
+        if !quorum::may_be_transient(&report)
+            && links::unconnected_voters(&report).is_empty()
+            && membership::unfinished_moves(&report).is_empty()
+        {
             break;
         }
         std::thread::sleep(RECHECK_DELAY);
@@ -111,6 +116,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     }
     let Findings(mut findings, window) = Findings::of(&report, members.as_ref());
     history::compare_embedded(&mut findings, &report, clerk);
+    findings.extend(links::lagging_voters(&report, clerk));
     findings.extend(memory::shared_database(&report, clerk));
     findings.extend(
         clerk
@@ -154,6 +160,8 @@ impl Findings {
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
         findings.extend(membership::outdated_addresses(report, members));
+        findings.extend(membership::unfinished_moves(report));
+        findings.extend(links::unconnected_voters(report));
         findings.extend(node::findings(report));
         findings.extend(report.statuses().filter_map(certificates::of_node));
         findings.extend(archive::findings(report));

@@ -38,6 +38,7 @@ fn verdict(report: &Report) -> Option<Finding> {
         // Reported with each node's origin.
         State::UnequalFounders => return None,
         _ if report.is_inconclusive() => "this client cannot tell whether the cluster works",
+        State::NoLeader if report.health.is_led => "clients on this machine may get no service",
         State::LostMajority => "the cluster stays down until it is recovered",
         State::Refounded => "clients read and write a store that lacks the earlier data",
         State::DisksBlocked => "writes are unavailable",

@@ -1,5 +1,6 @@
 //! Checks that each node serves a read. Redis and HTTP clients depend on the node's own connection
-//! to the leader, which its status does not show.
+//! to the leader, which its status does not show. Nor does a status show that large requests are
+//! lost on the way to the node.
 
 use std::io::ErrorKind;
 use std::thread;
@@ -14,6 +15,9 @@ use crate::latency::MAX_ROUND_TRIP;
 
 /// Longer than an election, and than the five round trips of a read at a busy, distant follower.
 const TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(6);
+
+/// Fills several packets, and is below the limit on a request before the login.
+const LARGE_PING_BYTES: usize = 4000;
 
 pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
     if !report.has_quorum() || report.leader.is_none() || report.health.state.is_data_loss() {
@@ -38,24 +42,67 @@ pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
             "check that it can resolve and reach the leader's address, and see its log",
         ))
     };
+    let mut findings = at_each_node(report, check);
+    findings.extend(large_packets(report, options));
+    findings
+}
+
+/// Runs a check for all nodes at once.
+fn at_each_node<T: Send>(report: &Report, check: impl Fn(&Node) -> Option<T> + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let checks = report.nodes.iter().map(|it| scope.spawn(move || check(it)));
+        let checks = report.nodes.iter().map(|it| scope.spawn(|| check(it)));
         let checks: Vec<_> = checks.collect();
         let results = checks.into_iter().map(|check| check.join());
         results.flatten().flatten().collect()
     })
 }
 
-/// Why a read fails. `None` also without a verdict: the node may serve no Redis clients, or be
-/// reachable only through a tunnel.
-fn failure(address: &str, options: &Options) -> Option<String> {
+fn large_packets(report: &Report, options: &Options) -> Vec<Finding> {
+    let results = at_each_node(report, |node| {
+        let id = node.answer.as_ref().ok()?.id;
+        let ping = || answers_large_ping(&node.address, options);
+        // Twice, because the node may only have paused.
+        Some((id, ping()? || ping()?))
+    });
+    // If no node passes, the fault is more likely on this machine.
+    if !results.iter().any(|(_, passes)| *passes) {
+        return Vec::new();
+    }
+    let failed = results.iter().filter(|(_, passes)| !passes);
+    let findings = failed.map(|(id, _)| {
+        finding(
+            Severity::Danger,
+            format!("node {id} answers small requests, but none of {LARGE_PING_BYTES} bytes"),
+            "its link loses large packets, so larger writes through it time out",
+            "correct the MTU of its network path. Meanwhile, if it leads: kvcli transfer",
+        )
+    });
+    findings.collect()
+}
+
+/// `None` without a verdict, as when the node does not answer a small request either.
+fn answers_large_ping(address: &str, options: &Options) -> Option<bool> {
+    match connect(address, options)?.call(&[b"PING", &[b'x'; LARGE_PING_BYTES]]) {
+        Ok(_) => Some(true),
+        Err(error) => (error.kind() == ErrorKind::WouldBlock).then_some(false),
+    }
+}
+
+/// Connects, logs in and pings.
+fn connect(address: &str, options: &Options) -> Option<Client> {
     let mut node = Client::connect(address, options.tls.as_ref(), TIMEOUT).ok()?;
     if let Some(login) = options.login.as_ref().filter(|it| !it.password.is_empty()) {
         let (user, password) = (login.user.as_bytes(), login.password.as_bytes());
         node.call(&[b"AUTH", user, password]).ok()?;
     }
     node.call(&[b"PING"]).ok()?;
-    match node.call(&[b"EXISTS", b"doctor"]) {
+    Some(node)
+}
+
+/// Why a read fails. `None` also without a verdict: the node may serve no Redis clients, or be
+/// reachable only through a tunnel.
+fn failure(address: &str, options: &Options) -> Option<String> {
+    match connect(address, options)?.call(&[b"EXISTS", b"doctor"]) {
         Ok(Reply::Error(why))
             if ["CLUSTERDOWN", "LOADING"]
                 .iter()

@@ -422,3 +422,58 @@ fn control_characters_from_a_node_are_escaped() {
     let table = found(answers).table();
     assert!(table.contains(r"no\u001b[2J\nbad: forged"), "{table}");
 }
+
+#[test]
+fn a_missing_connection_is_reported_only_between_voters_that_work() {
+    let mut answers = sound();
+    let unconnected = (crate::health::gauges::unconnected(3), 1);
+    answers[0].as_mut().unwrap().gauges.push(unconnected);
+    check(
+        &found(answers.clone()),
+        &[(Severity::Warning, "node 1 cannot reach node 3")],
+    );
+    answers[2] = Err("connection refused".into());
+    assert!(!found(answers).table().contains("cannot reach"));
+}
+
+#[test]
+fn a_leader_that_followers_hear_is_not_called_absent() {
+    let mut answers = sound();
+    answers[1] = Err("timed out".into());
+    let text = found(answers).table();
+    assert!(
+        text.contains("no status from the leader") && !text.contains("no leader"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_voter_lags_by_one_entry_unless_it_gets_a_snapshot_or_the_term_has_changed() {
+    let report = |term, last_index, matched, snapshot| MembersReport {
+        id: 2,
+        leader: Some(2),
+        term,
+        commit: last_index,
+        last_index,
+        configuration: LoggedConfiguration::founding(Configuration::of(1, vec![], vec![])),
+        committed: 0,
+        blocker: None,
+        members: vec![crate::wire::members::MemberReport {
+            id: 1,
+            folder: None,
+            matched,
+            silent_ms: 0,
+            snapshot,
+            round: None,
+            is_departing: false,
+        }],
+    };
+    let lags = |latest| links::lags(1, &report(5, 10, 9, None), &latest);
+    assert!(lags(report(5, 10, 9, None)));
+    assert!(
+        !lags(report(5, 9000, 10, None)),
+        "it only trails under load"
+    );
+    assert!(!lags(report(5, 10, 9, Some((1, 2)))));
+    assert!(!lags(report(6, 11, 0, None)));
+}
