@@ -156,3 +156,31 @@ fn lists_in_options_may_have_spaces_after_their_commas() {
     ]);
     assert!(command.output().unwrap().status.success());
 }
+
+#[test]
+fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
+    let address = free_addresses(1).unwrap()[0];
+    let name = super::procedures::host_name(address);
+    for (listen, warns) in [
+        (None, true),
+        (Some(address.to_string()), false),
+        (Some("localhost:0".into()), false),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = kvnode();
+        command.current_dir(folder.path()).args([
+            "--id=1",
+            "--data=1",
+            &format!("--cluster=1={name}"),
+        ]);
+        let node = Process::spawn(command.args(listen.map(|at| format!("--listen={at}")))).unwrap();
+        node.line("only programs on this machine");
+        node.signal("KILL").unwrap();
+        let log = node.end().unwrap().lines.concat();
+        assert_eq!(
+            log.contains("loopback address") && log.contains("--listen"),
+            warns,
+            "{log}"
+        );
+    }
+}
