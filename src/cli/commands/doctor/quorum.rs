@@ -132,7 +132,15 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
 }
 
 fn advice_if_down(report: &Report, node: &Node) -> String {
+    let is_followed = |id| {
+        report
+            .statuses()
+            .any(|status| Health::seen_by(status).leader == Some(id))
+    };
     match node.id {
+        Some(id) if report.health.state == State::NoLeader && is_followed(id) => {
+            "it still leads. If no client reaches it, restart it, so that another node leads".into()
+        }
         Some(_) if report.health.state == State::LostMajority => {
             "keep its data directory: it may hold the newest copy".into()
         }

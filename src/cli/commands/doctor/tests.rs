@@ -445,6 +445,7 @@ fn a_leader_that_followers_hear_is_not_called_absent() {
         text.contains("no status from the leader") && !text.contains("no leader"),
         "{text}"
     );
+    assert!(!text.contains("member replace"), "{text}");
 }
 
 #[test]
