@@ -431,3 +431,35 @@ fn a_woken_pop_has_the_rights_of_its_own_user() {
     assert!(ann.answer().starts_with("-NOPERM"));
     assert_eq!(admin.ask("LLEN a/jobs"), ":1\r\n");
 }
+
+#[test]
+fn a_consumer_that_waits_behind_another_is_not_idle_and_keeps_its_place() {
+    let nodes = Nodes::start(1);
+    let mut admin = nodes.client(0);
+    admin.ask("XGROUP CREATE s g $ MKSTREAM");
+    admin.ask("XGROUP CREATECONSUMER s g second");
+    let idle_ms = |admin: &mut Client| -> Vec<u64> {
+        let consumers = admin.ask("XINFO CONSUMERS s g");
+        let fields = consumers.split("idle\r\n:").skip(1);
+        fields
+            .map(|rest| rest.lines().next().unwrap().parse().unwrap())
+            .collect()
+    };
+    wait_until("no time passes", || idle_ms(&mut admin)[0] > 20);
+    let waiters = [("first", 1), ("second", 2)].map(|(name, count)| {
+        block(
+            &nodes,
+            0,
+            &format!("XREADGROUP GROUP g {name} COUNT 1 BLOCK 0 STREAMS s >"),
+            count,
+        )
+    });
+    wait_until(
+        "the later consumer looks idle for longer",
+        || matches!(idle_ms(&mut admin)[..], [first, second] if second <= first),
+    );
+    for (mut waiter, id) in waiters.into_iter().zip(["1-1", "2-2"]) {
+        admin.ask(&format!("XADD s {id} f v"));
+        assert!(waiter.answer().contains(id));
+    }
+}

@@ -128,6 +128,7 @@ impl Client {
     fn probed(&self, result: JobResult) -> Outcome<Value> {
         let length = |reply: &Value| match reply {
             Value::Int(len) => Some(*len as u64),
+            Value::Groups(_) => Some(0),
             _ => None,
         };
         let lengths: Option<Vec<u64>> = result.replies.iter().map(length).collect();

@@ -12,6 +12,9 @@ use crate::resp::number::{float, integer};
 /// The store refuses a timeout that overflows when it is added to the time of day.
 const MAX_TIMEOUT_MS: u64 = 1 << 62;
 
+/// A read of the pending entries after this id finds none, but resets the consumer's idle time.
+const MAX_ID: &str = "18446744073709551615-18446744073709551615";
+
 /// A command that waits if its keys have nothing.
 pub struct Blocking {
     pub wait: Wait,
@@ -135,11 +138,13 @@ pub fn probe(call: &Call<Bytes>, wait: &Wait) -> Job {
             (Demand::Group(_), Some([group, consumer])) => {
                 let (group, consumer) = (group.clone(), consumer.clone());
                 vec![
-                    "xgroup".into(),
-                    "createconsumer".into(),
-                    key,
+                    "xreadgroup".into(),
+                    "group".into(),
                     group,
                     consumer,
+                    "streams".into(),
+                    key,
+                    MAX_ID.into(),
                 ]
             }
             (Demand::SortedSet, _) => vec!["zcard".into(), key],
