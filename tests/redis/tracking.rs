@@ -239,3 +239,68 @@ fn the_keys_that_a_script_reads_are_tracked_whether_or_not_it_declares_them() {
         assert_eq!(cache.answer(), invalidation(&["own"]));
     }
 }
+
+/// The invalidations that arrive before the reply to a `PING`, which needs no other thread.
+fn invalidations_with(cache: &mut Client, lines: &[&str]) -> String {
+    cache.write(&Vec::from_iter(
+        lines.iter().flat_map(|line| encoded(&words(line))),
+    ));
+    let mut pushes = String::new();
+    let mut read_reply = |cache: &mut Client| loop {
+        match cache.answer() {
+            push if push.starts_with('>') => pushes += &push,
+            reply => return assert!(!reply.starts_with('-'), "{lines:?}: {reply}"),
+        }
+    };
+    lines.iter().for_each(|_| read_reply(cache));
+    cache.send("PING");
+    read_reply(cache);
+    pushes
+}
+
+#[test]
+#[cfg(feature = "lua")]
+fn the_reply_to_a_write_invalidates_the_tracked_keys_that_it_changes_and_no_others() {
+    let nodes = Nodes::steady(3);
+    let library = "#!lua name=l\nredis.register_function{function_name='f', flags={'no-writes'}, \
+                   callback=function(keys) return redis.call('GET', keys[1]) end}";
+    let mut admin = nodes.client(0);
+    admin.write(&encoded(&["FUNCTION", "LOAD", library]));
+    admin.answer();
+    for place in 0..3 {
+        let session = admin.ask("ONCE OPEN");
+        let once = format!(
+            "ONCE {} 1 INCR a",
+            session.lines().last().unwrap().trim_start_matches(':')
+        );
+        let cases: [(&[&str], bool); 14] = [
+            (&["SET a 1"], true),
+            (&["DEL unread a"], true),
+            (&["GET a", "INCR a", "PING"], true),
+            (&["COPY b a REPLACE"], true),
+            (&["SORT missing STORE a"], true),
+            (&[&once], true),
+            (&["MULTI", "GET b", "INCR a", "EXEC"], true),
+            (&["EVAL redis.call('INCR',KEYS[1]) 2 a b"], true),
+            (
+                &["MULTI", "EVAL redis.call('INCR',KEYS[1]) 1 a", "EXEC"],
+                true,
+            ),
+            (&["MULTI", "INCR a", "DISCARD"], false),
+            (&["EVAL redis.call('GET',KEYS[1]) 1 a"], false),
+            (&["EVAL_RO redis.call('GET',KEYS[1]) 1 a"], false),
+            (&["FCALL f 1 a", "FCALL_RO f 1 a"], false),
+            (&["MULTI", "FCALL_RO f 1 a", "EXEC"], false),
+        ];
+        for (lines, writes) in cases {
+            let mut cache = tracking(&nodes, place, "");
+            // The counter separates the revisions of the write and of a script's reads.
+            for line in ["MSET a 0 b 0", "INCR counter", "MGET a b"] {
+                cache.ask(line);
+            }
+            let pushes = invalidations_with(&mut cache, lines);
+            assert_eq!(!pushes.is_empty(), writes, "node {place}, {lines:?}");
+            assert_eq!(pushes.replace(&invalidation(&["a"]), ""), "", "{lines:?}");
+        }
+    }
+}

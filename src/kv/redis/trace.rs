@@ -129,6 +129,14 @@ pub struct Traced {
 }
 
 impl Traced {
+    /// Whether `calls` shows all that the script has done. An error may come without a trace.
+    pub fn has_all_calls(&self) -> bool {
+        match self.calls.last() {
+            Some(last) => last.words != [MORE_CALLS],
+            None => !matches!(self.reply, Value::Error(_) | Value::Failed(..)),
+        }
+    }
+
     /// `None` if the script was not run because it may write.
     pub fn decode(reply: Value) -> Option<Self> {
         let parts = match reply {

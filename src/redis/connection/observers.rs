@@ -9,7 +9,7 @@ use crate::redis::client::info::LastCommand;
 use crate::redis::client::monitor::write_line;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
-use crate::redis::handlers::guards;
+use crate::redis::handlers::{guards, key_specs};
 use crate::redis::pubsub::tracking::{Selection, Tracking};
 
 /// Reports a command that was received at `at`, and is about to be queued or run.
@@ -80,6 +80,10 @@ fn track<'a>(
                 Selection::OptOut => is_selected &= !choice.eq_ignore_ascii_case(b"NO"),
                 Selection::All => {}
             }
+        }
+        // The trace of a script will show what it has written.
+        if !is_traced {
+            tracking.invalidate_with_reply(&key_specs::written_keys(args));
         }
         // A script that is not traced may read any of its declared keys.
         let is_read = spec.is(READ) || spec.is(SCRIPT) && !is_traced;

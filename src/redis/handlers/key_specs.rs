@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::kv::redis::table::{DERIVE, GROW, Keys, READ, SCRIPT, Spec};
+use super::guards;
+use crate::kv::redis::table::{DERIVE, GROW, Keys, READ, SCRIPT, Spec, WRITE};
+use crate::redis::command::Command;
 use crate::resp::Value;
 
 const READS: &str = "RO access";
@@ -95,6 +97,25 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
         .chain(stored)
         .zip(flags)
         .collect()
+}
+
+/// The keys that a call names and may change.
+pub fn written_keys(args: &[Bytes]) -> Vec<&Bytes> {
+    let args = match args {
+        [name, _, _, inner @ ..] if name.eq_ignore_ascii_case(b"ONCE") => inner,
+        _ => args,
+    };
+    let Some(command) = args.first().and_then(|name| Command::of_store(name)) else {
+        return Vec::new();
+    };
+    let spec = command.spec;
+    if !(spec.is(WRITE) && spec.accepts(args.len()) && guards::may_write(command, args)) {
+        return Vec::new();
+    }
+    let written = keys(spec, args)
+        .into_iter()
+        .filter(|(_, flags)| !flags.starts_with("RO"));
+    written.map(|(key, _)| key).collect()
 }
 
 /// Space-separated flags as a reply.

@@ -1,14 +1,16 @@
-//! Runs a script when this node has to know more than its reply: the keys that it reads, for client
-//! tracking; its calls, for monitors; or whether it may write, during a pause of writes.
+//! Runs a script when this node has to know more than its reply: the keys that it reads and writes,
+//! for client tracking; its calls, for monitors; or whether it may write, during a pause of writes.
 //!
 //! Only the leader runs scripts, so the store [traces](crate::kv::redis::trace) the script and
 //! returns the trace with the reply. That needs cluster version 6, and no script of a transaction
 //! is traced.
 
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::key_specs::written_keys;
 use crate::kv::Revision;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Call, Job, Mode};
@@ -41,13 +43,18 @@ pub fn wanted(client: &ClientState, command: Command) -> Option<Wanted> {
     (wanted != Wanted::default()).then_some(wanted)
 }
 
-pub fn plan(client: &ClientState, args: &[Bytes], wanted: Wanted) -> Plan {
+pub fn plan(client: &ClientState, args: &[Bytes], mut wanted: Wanted) -> Plan {
+    let is_monitored = wanted.calls;
+    // The calls enlarge the log entry, so they are traced only if the client caches a declared key.
+    let tracking = client.tracking.as_ref();
+    wanted.calls |= tracking.is_some_and(|tracking| tracking.would_invalidate(&written_keys(args)));
     let run = Run {
         server: client.server.clone(),
         client: client.info.clone(),
         tracking: client.tracking.clone(),
         call: client.call(args.to_vec()),
         wanted,
+        is_monitored,
     };
     Plan::handoff(move |responder| run.send(responder))
 }
@@ -58,6 +65,7 @@ struct Run {
     tracking: Option<Arc<Tracking>>,
     call: Call<Bytes>,
     wanted: Wanted,
+    is_monitored: bool,
 }
 
 impl Run {
@@ -91,7 +99,19 @@ impl Run {
             let seen = revision.saturating_sub(is_shared.into());
             tracking.has_read(traced.reads.as_deref(), seen);
         }
-        if !traced.calls.is_empty() {
+        if let Some(tracking) = &self.tracking
+            && self.wanted.calls
+        {
+            let calls = if traced.has_all_calls() {
+                &traced.calls[..]
+            } else {
+                slice::from_ref(&self.call)
+            };
+            for call in calls {
+                tracking.invalidate_with_reply(&written_keys(&call.words));
+            }
+        }
+        if self.is_monitored && !traced.calls.is_empty() {
             let mut lines = Vec::new();
             for call in &traced.calls {
                 write_line(call.database, "lua", &call.words, None, &mut lines);

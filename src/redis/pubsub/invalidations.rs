@@ -24,7 +24,7 @@ pub struct Invalidation {
 }
 
 impl Invalidation {
-    /// For a key that has not changed, but is no longer tracked.
+    /// For a key that is no longer tracked, whether or not it has changed.
     pub fn untracked(key: Bytes) -> Self {
         Self {
             key,

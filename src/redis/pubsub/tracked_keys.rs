@@ -150,6 +150,10 @@ impl ReadKeys {
         self.keys.len()
     }
 
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
     /// Records a read that sees all changes up to revision `seen`. Returns false if there is no
     /// memory for the key.
     pub fn insert(&mut self, key: &[u8], seen: Revision) -> bool {

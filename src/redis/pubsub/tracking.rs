@@ -31,8 +31,8 @@ const MAX_PREFIXES: usize = 1024;
 const MAX_PREFIX_BYTES: usize = 1 << 20;
 /// The bytes of memory for a prefix besides its text.
 const PREFIX_OVERHEAD: usize = 320;
-/// The event loop records at most this many reads for one request. A larger request invalidates
-/// the whole cache.
+/// The event loop records at most this many reads for one request, and looks up as many keys of
+/// one write. A larger request invalidates the whole cache.
 const MAX_REQUEST_READS: usize = 1 << 14;
 /// How many of its own changes a `NOLOOP` client remembers. It gets invalidations for others.
 const MAX_OWN_WRITES: usize = 1024;
@@ -235,6 +235,32 @@ impl Tracking {
         }
     }
 
+    /// Makes the pending reply carry the invalidations for keys that its commands may change. The
+    /// feed would deliver them after the reply, and the client would read its cache in between.
+    pub fn invalidate_with_reply(&self, keys: &[&Bytes]) {
+        let state = &mut *self.state.lock();
+        if !state.would_invalidate(keys) {
+            return;
+        }
+        state.request.get_or_insert_default();
+        if keys.len() > MAX_REQUEST_READS {
+            return state.outbox.add_everything();
+        }
+        for key in keys {
+            if let Some(read) = state.keys.as_mut().filter(|read| read.contains(key)) {
+                read.remove(key);
+                state
+                    .outbox
+                    .add(Invalidation::untracked(Bytes::copy_from_slice(key)));
+            }
+        }
+    }
+
+    /// Whether [`Self::invalidate_with_reply`] would invalidate anything.
+    pub fn would_invalidate(&self, keys: &[&Bytes]) -> bool {
+        self.state.lock().would_invalidate(keys)
+    }
+
     /// Whether the pending writes need a log entry of their own, so that its revision identifies
     /// their changes.
     pub fn needs_own_revision(&self) -> bool {
@@ -388,6 +414,15 @@ fn is_by_command(notice: &Notice) -> bool {
 impl State {
     fn may_send(&self) -> bool {
         self.request.is_none()
+    }
+
+    fn would_invalidate(&self, keys: &[&Bytes]) -> bool {
+        let Some(read) = &self.keys else {
+            return false;
+        };
+        !self.options.is_noloop
+            && self.options.redirect.is_none()
+            && (keys.len() > MAX_REQUEST_READS || keys.iter().any(|key| read.contains(key)))
     }
 
     fn add_prefixes(&mut self, prefixes: &[Bytes]) -> Result<(), &'static str> {

@@ -36,6 +36,14 @@ deadline = time.monotonic() + 10
 while keeps.get("colour") != "grey":
     assert time.monotonic() < deadline, "the copy is out of date"
 
+# It sees its own writes at once.
+for number in range(200):
+    assert int(keeps.get("own") or 0) == number
+    if number % 2:
+        keeps.set("own", number + 1)
+    else:
+        keeps.eval("return redis.call('INCR', KEYS[1])", 1, "own")
+
 with client.pipeline(transaction=False) as pipe:
     for number in range(1000):
         pipe.set(f"key{number}", number)

@@ -21,5 +21,13 @@ require("./common.js").run(async (address) => {
   assert.equal(await heard, "set");
 
   assert.deepEqual(await client.multi().incr("sum").get("colour").exec(), [1, "green"]);
+
+  // A client with a cache sees its own writes at once.
+  const caching = await createClient({ socket: address, RESP: 3, clientSideCache: {} }).connect();
+  for (let number = 0; number < 200; number++) {
+    assert.equal(Number(await caching.get("own")), number);
+    await (number % 2 ? caching.incr("own") : caching.multi().incr("own").exec());
+  }
+  caching.destroy();
   return client;
 });
