@@ -220,6 +220,8 @@ fn an_expired_token_is_replaced_and_no_message_has_the_password() {
     let wrong = import("ann:wrong@");
     check(&wrong, 2, "", &["authentication failed"]);
     assert!(!text(&wrong.stderr).contains("wrong"), "{wrong:?}");
+    assert!(!text(&wrong.stderr).contains("%25"), "{wrong:?}");
+    check(&import("ann:a%41@"), 2, "", &["%25"]);
     for login in ["ann:s%2Fcret@", "ann@"] {
         check(&import(login), 0, "imported=300 skipped=0", &["warning"]);
     }

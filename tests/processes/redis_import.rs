@@ -252,3 +252,22 @@ fn the_switch_from_redis_reads_only_the_keys_that_have_changed() {
     let calls = source.ask("INFO commandstats");
     assert!(calls.contains("cmdstat_get:calls=1,"), "{calls}");
 }
+
+#[test]
+fn a_refused_password_with_a_percent_sign_gets_a_hint_that_works() {
+    let [source, target] = [(); 2].map(|()| Cluster::start(1));
+    source.clerk().put("k", "v").unwrap();
+    let mut add = source.cli();
+    add.env("RAFTKV_NEW_PASSWORD", "a%41")
+        .args(["user", "add", "ann", "--admin"]);
+    assert!(add.output().unwrap().status.success());
+    target.await_newest_version();
+    for (password, code, has_hint) in [("a%41", 2, true), ("b", 2, false), ("a%2541", 0, false)] {
+        let output = target.run(&[
+            "import",
+            &format!("redis://ann:{password}@{}", source.address(1)),
+        ]);
+        let said = (output.status.code(), text(&output.stderr).contains("%25"));
+        assert_eq!(said, (Some(code), has_hint), "{output:?}");
+    }
+}

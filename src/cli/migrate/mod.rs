@@ -36,3 +36,6 @@ fn pattern(prefix: &[u8]) -> Vec<u8> {
     let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
     escaped.chain([b'*']).collect()
 }
+
+/// Explains a refused login whose URL has a `%`, which may have been meant literally.
+const PERCENT_HINT: &str = "a URL is percent-decoded: write a % in the password as %25";

@@ -297,7 +297,7 @@ impl Sink<'_> {
             if first != key.database {
                 let why = format!(
                     "with --db it would overwrite the key of this name from database {first}. \
-                     Import without --db to keep both"
+                     Without --db, keys keep their databases, and overwrite existing keys there"
                 );
                 self.report.skip_key(&key, &why);
                 return Ok(None);

@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use prost::Message;
 
 use super::gateway::Gateway;
+use crate::cli::migrate::PERCENT_HINT;
 use crate::cli::migrate::retry::{self, Transient};
 use crate::cli::socket::Socket;
 use crate::dial;
@@ -44,6 +45,8 @@ pub struct Url {
     pub address: String,
     /// The user and the password.
     login: Option<(String, String)>,
+    /// Whether the login in the URL has a `%`.
+    has_percent: bool,
     tls: Option<Settings>,
 }
 
@@ -62,6 +65,7 @@ impl Url {
         let addresses = [host.to_string(), format!("{host}:2379")];
         let address = addresses.into_iter().find(|it| dial::is_valid(it));
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let has_percent = login.contains('%');
         let login = match (login.split_once(':'), std::env::var("ETCDCTL_PASSWORD")) {
             _ if login.is_empty() => None,
             (Some((user, password)), _) => Some((decoded(user), decoded(password))),
@@ -73,6 +77,7 @@ impl Url {
         Ok(Self {
             address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
             login,
+            has_percent,
             tls,
         })
     }
@@ -292,7 +297,7 @@ impl Client {
         if first != 0 && id != first {
             return Err(Error::Refused(format!(
                 "it now belongs to cluster {id:x} instead of {first:x}. The keys imported so far \
-                 are kept. Find the cluster that the application uses, empty the target database, \
+                 are kept. Find the cluster that the application uses, delete the imported keys, \
                  and import again"
             )));
         }
@@ -314,6 +319,9 @@ impl Client {
             Ok(_) => Err(Error::Malformed),
             // etcd's own clients continue too.
             Err(error) if error.says("authentication is not enabled") => Ok(()),
+            Err(Error::Refused(why)) if self.url.has_percent => {
+                Err(Error::Refused(format!("{why} ({PERCENT_HINT})")))
+            }
             Err(error) => Err(error),
         }
     }

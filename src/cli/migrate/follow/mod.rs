@@ -235,7 +235,7 @@ impl<S: Source> Driver<'_, S> {
             if self.losses > MAX_LOSSES {
                 return Err(Failure::Input(format!(
                     "{why}, also after {MAX_LOSSES} new copies. Let the source keep more changes, \
-                     empty the target database, and import again"
+                     delete the imported keys, and import again"
                 )));
             }
             self.report.note(&format!("{why}; copying again"));

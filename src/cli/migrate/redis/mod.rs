@@ -49,6 +49,8 @@ pub struct Url {
     /// The arguments of `AUTH`: none, a password, or a user and a password.
     login: Vec<Vec<u8>>,
     pub database: u32,
+    /// Whether the login in the URL has a `%`.
+    has_percent: bool,
     tls: Option<Settings>,
 }
 
@@ -74,10 +76,12 @@ impl Url {
             // As in redis-cli, a single word is the password.
             (None, None) => (Vec::new(), decoded(login)),
         };
+        let has_percent = login.contains('%');
         let login = [user, password].into_iter().filter(|it| !it.is_empty());
         Ok(Self {
             address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
             login: login.collect(),
+            has_percent,
             database: match database {
                 "" => 0,
                 text => text
@@ -181,7 +185,7 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
         sink.report.is_inconsistent.set(true);
         sink.report.note(&format!(
             "{} keys that were copied before the restart are gone from the source. Check the \
-             source, empty the database, and import again",
+             source, delete the imported keys, and import again",
             earlier.len()
         ));
     }
@@ -438,7 +442,14 @@ fn log_in(redis: &mut Client, url: &Url) -> io::Result<()> {
     if !url.login.is_empty() {
         let login = url.login.iter().map(Vec::as_slice);
         let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
-        text(redis.call(&words)?)?;
+        let mut reply = redis.call(&words)?;
+        if let Reply::Error(why) = &mut reply
+            && url.has_percent
+            && !is_temporary(why)
+        {
+            *why += &format!(" ({})", super::PERCENT_HINT);
+        }
+        text(reply)?;
     }
     Ok(())
 }

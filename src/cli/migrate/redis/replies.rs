@@ -123,15 +123,12 @@ pub struct Listed {
 }
 
 impl Info {
-    /// Whether the server certainly got no data from a file or a primary. Redis says so from 7.0.
+    /// Whether the server seems to have got no data from a file or a primary. Redis says so from
+    /// 7.0. An append-only file that it has loaded has a base, unless the RDB preamble is off.
     pub fn has_started_empty(&self) -> bool {
-        let fields = [
-            "role",
-            "rdb_last_load_keys_loaded",
-            "aof_enabled",
-            "second_repl_offset",
-        ];
-        fields.map(|it| self.field(it)) == ["master", "0", "0", "-1"]
+        let fields = ["role", "rdb_last_load_keys_loaded", "second_repl_offset"];
+        fields.map(|it| self.field(it)) == ["master", "0", "-1"]
+            && matches!(self.field("aof_base_size"), "" | "0")
     }
 
     pub fn read(redis: &mut Client) -> io::Result<Self> {

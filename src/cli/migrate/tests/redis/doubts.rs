@@ -30,8 +30,15 @@ impl Redis {
 fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
     let empty = "run_id:restarted\nrole:master\nrdb_last_load_keys_loaded:0\naof_enabled:0\n\
                  second_repl_offset:-1";
-    for info in ["run_id:restarted", "master_replid:another", empty] {
-        let rewrite = if info == empty {
+    let empty_with_aof = "run_id:restarted\nrole:master\nrdb_last_load_keys_loaded:0\n\
+                          aof_enabled:1\naof_base_size:0\nsecond_repl_offset:-1";
+    for info in [
+        "run_id:restarted",
+        "master_replid:another",
+        empty,
+        empty_with_aof,
+    ] {
+        let rewrite = if [empty, empty_with_aof].contains(&info) {
             "; MSET a 2 b 2 c 2"
         } else {
             "; SET a 2"
