@@ -14,7 +14,7 @@
 #   add [ID]     start one more node, and wait until it votes; by default the first free id
 #   remove ID    take a node out of the cluster, stop it and delete its data
 #   replace ID   stop a node and delete its data, as if its machine were lost; start it with an
-#                empty folder, and wait until it votes again
+#                empty folder, and wait until it votes again. The others must be a running majority
 #   running      print the ids of the nodes whose processes run, frozen ones included
 #   addresses    print the list that kvcli takes as --cluster
 #   wipe         delete the data folder; only when all nodes are stopped
@@ -541,6 +541,13 @@ command_remove() { # ID
 command_replace() { # ID
     need_node "$1"
     ((${#IDS[@]} > 1)) || die "node $1 is the only one: without its data nothing is left"
+    local id pid others=0
+    for id in $(without "$1" "${IDS[@]}"); do
+        if pid=$(pid_of "$id") && [[ $(state_of "$pid") != T ]]; then others=$((others + 1)); fi
+    done
+    ((2 * others > ${#IDS[@]})) ||
+        die "node $1 keeps its data: without it, $others of ${#IDS[@]} nodes run, which is no" \
+            "majority. First start or resume the others; to a cluster of two, add a third"
     find_binaries
     end_node "$1" TERM 15 || end_node "$1" KILL 15 ||
         die "node $1 does not end; its log is $DATA/node-$1.log"

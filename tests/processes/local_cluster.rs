@@ -107,3 +107,18 @@ fn the_nodes_of_the_run_script_share_the_memory_unless_the_user_sets_a_limit() {
         }
     }
 }
+
+#[test]
+fn replace_deletes_nothing_unless_the_other_nodes_are_a_running_majority() {
+    let root = checkout();
+    let cluster = |line, code| expect_exit(&mut script(&root, &format!("cluster.sh {line}")), code);
+    scopeguard::defer!(drop(script(&root, "cluster.sh stop").output()));
+    cluster("--ports 7601 start", 0);
+    let identity = || fs::read(root.path().join("data/cluster/node-1/identity")).unwrap();
+    let before = identity();
+    for fault in ["pause 2", "kill 2", "stop"] {
+        cluster(fault, 0);
+        assert!(cluster("replace 1", 1).contains("no majority"), "{fault}");
+        assert_eq!(identity(), before, "{fault}");
+    }
+}
