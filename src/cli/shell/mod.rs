@@ -139,7 +139,14 @@ fn read<'a>(
     loop {
         let earlier = text.clone();
         editor.set_helper(Some(ShellHelper { keys, earlier }));
-        text += &editor.readline(&prompt)?;
+        let line = editor.readline(&prompt);
+        // A cancelled command can be recalled, to add the quote that it lacked.
+        if line.is_err()
+            && let Some(entered) = text.strip_suffix('\n')
+        {
+            let _ = editor.add_history_entry(entered);
+        }
+        text += &line?;
         let statements = reader::statements(&text);
         // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on. It
         // is then unknown which of the lines came before it.

@@ -122,6 +122,10 @@ fn a_mistake_drops_the_waiting_input_and_nothing_later() {
         cluster.clerk().get("text").unwrap().unwrap(),
         "one\n\t# two\n\n"
     );
+    terminal.answer("raftkv> ", "append recalled 'seven b\r");
+    terminal.answer("...> ", "\x03");
+    terminal.answer("raftkv> ", "\x1b[A'\r");
+    terminal.answer("7 bytes", "");
     // Ctrl-C cancels the whole paste, not only the running command.
     terminal.answer("raftkv> ", &pasted("delete --prefix ''\rappend k D"));
     terminal.answer("[y/N] ", "\x03");
