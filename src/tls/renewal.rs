@@ -7,8 +7,10 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::SigningKey;
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 
 use super::Authority;
 use super::common_name::{elements, signed_fields};
@@ -26,6 +28,13 @@ pub(crate) fn expiry(path: &Path) -> Option<u64> {
     let fields = signed_fields(certificates(path).ok()?.first()?)?;
     let validity = elements(fields.get(VALIDITY)?)?;
     Some(time(validity.get(1)?)?.as_secs())
+}
+
+/// Whether the first certificate in a file is valid for a host; `None` if there is none.
+pub(crate) fn names_host(path: &Path, host: &str) -> Option<bool> {
+    let all = certificates(path).ok()?;
+    let certificate = ParsedCertificate::try_from(all.first()?).ok()?;
+    Some(verify_server_name(&certificate, &ServerName::try_from(host).ok()?).is_ok())
 }
 
 /// The renewed contents of a certificate file, which may be the authority's own.

@@ -410,3 +410,30 @@ fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
     fs::write(folder.join("node-key.pem"), encrypted).unwrap();
     assert!(text(&check().stderr).contains("the key is encrypted"));
 }
+
+#[test]
+fn init_warns_of_each_name_that_a_kept_certificate_lacks() {
+    let folder = tempfile::tempdir().unwrap();
+    let warnings = |hosts| {
+        let mut init = crate::common::processes::kvcli();
+        let output = init
+            .args(["tls", "init", "--hosts", hosts])
+            .arg(folder.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert_eq!(warnings("db1+10.0.0.1,::1"), "");
+    assert_eq!(warnings("db1,::1"), "");
+    let more = "db1+10.0.0.1+lb.example+10.0.0.2";
+    let said = warnings(more);
+    assert!(
+        said.lines().count() == 2 && said.contains("lb.example") && said.contains("10.0.0.2"),
+        "{said}"
+    );
+    for file in ["db1.pem", "db1-key.pem"] {
+        std::fs::remove_file(folder.path().join(file)).unwrap();
+    }
+    assert_eq!(warnings(more), "");
+}

@@ -145,7 +145,19 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         // This validates the host name before it is used in a path.
         let pair = authority.node(hosts)?;
         let what = format!("for the node at {name}");
-        certificates.ensure(&name.replace(':', "_"), &what, || Ok(pair))?;
+        let file = name.replace(':', "_");
+        certificates.ensure(&file, &what, || Ok(pair))?;
+        let path = folder.join(format!("{file}.pem"));
+        for host in hosts
+            .iter()
+            .filter(|host| renewal::names_host(&path, host) == Some(false))
+        {
+            let what = format!(
+                "is kept, and lacks the name {host}. To issue a new one, move it and its key away, \
+                 and repeat this command with all of that node's names"
+            );
+            warn(&path, &what);
+        }
     }
     for name in users {
         let mut what = format!("for the user {name}");
@@ -287,7 +299,8 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => format!(
-            "{} exists without its certificate: delete it, or restore the certificate",
+            "{} exists without its certificate: restore the certificate. The key of a host or a \
+             user can be deleted instead; for a new CA, use a new directory",
             path.display()
         ),
         _ => format!("cannot write {}: {error}", path.display()),
