@@ -181,7 +181,11 @@ impl Session {
                 Ok(Outcome::default())
             }
             Action::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
-            Action::Quota(args) => print(quota::run(&self.clerk, *args, chosen), printer),
+            Action::Quota(args) => {
+                let usage = quota::run(&self.clerk, *args, chosen)?;
+                let warning = quota::eviction_warning(*args, &usage);
+                print_with_note(usage, warning, printer)
+            }
             Action::History(args) => print(history::run(&self.clerk, *args), printer),
             Action::Show(args) => {
                 let shown = show::run(&self.clerk, database, args)?;

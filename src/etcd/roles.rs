@@ -266,7 +266,8 @@ pub(super) fn role_grant_permission(caller: Caller, message: Bytes) -> Started {
             ));
         }
     };
-    let why = "a permission covers a prefix, and not a single key or another range: use --prefix";
+    let why = "a permission covers a prefix, and not a single key or another range. KEY --prefix \
+               grants access to every key that starts with KEY";
     let prefix = prefix_of(permission.key, permission.range_end).ok_or_else(|| invalid(why))?;
     let grant = Grant { right, prefix };
     change(caller, RoleChange::Grant { role, grant })

@@ -67,7 +67,7 @@ pub enum ChangeError {
     /// The id belongs to a member.
     #[error(
         "node {id} is a member already, at {address}; to replace its data directory use `member \
-         replace {id}`"
+         replace {id}=HOST:PORT`"
     )]
     AlreadyMember {
         /// The member.
@@ -82,7 +82,7 @@ pub enum ChangeError {
     #[error("node {0} is the only voter: add another one first")]
     LastVoter(NodeId),
     /// More voters than a cluster may have.
-    #[error("a cluster has at most {MAX_VOTERS} voters: add it with --learner")]
+    #[error("a cluster has at most {MAX_VOTERS} voters: demote one, or add nodes with --learner")]
     TooManyVoters,
     /// The configuration would not fit into the header of a snapshot.
     #[error("the addresses are too long: {weight} of {MAX_CONFIGURATION_WEIGHT} bytes")]
@@ -92,7 +92,8 @@ pub enum ChangeError {
     },
     /// Two members would have one address.
     #[error(
-        "{address} is the address of node {by}: move that one first, or swap with move --force"
+        "{address} is the address of node {by}: choose another, or move that node first. If two \
+         members have swapped addresses, use member move --force"
     )]
     AddressTaken {
         /// The address.
@@ -103,7 +104,7 @@ pub enum ChangeError {
     /// The data directory at a member's new address is not the member's.
     #[error(
         "at {address} node {id} has a different data directory: to replace the old one use \
-         `member replace {id}`"
+         `member replace {id}={address}`"
     )]
     OtherFolder {
         /// The member.
@@ -129,8 +130,8 @@ pub enum ChangeError {
     },
     /// No majority of the new voters is reachable.
     #[error(
-        "only {live} of the {voters} resulting voters are reachable: start the others, or repeat \
-         it with --force"
+        "only {live} of the {voters} resulting voters are reachable, so the cluster would stop: \
+         start the others, or remove the unreachable ones first"
     )]
     NoLiveMajority {
         /// How many voters there would be.

@@ -68,7 +68,17 @@ pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
 pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
     Ok(match unlimited_user_change(invocation) {
         Some(why) if matches!(invocation.target, Target::Named(_)) => {
-            return Err(UsageError(format!("{why}: omit --db")));
+            let advice = match invocation.command() {
+                Some(Command::User(UserCommand::Add { .. })) => {
+                    "add the user without --admin and --backup. If it needs one of those too, give \
+                     it that afterwards with user grant"
+                }
+                Some(Command::User(UserCommand::Change(Change::Remove { .. }))) => {
+                    "for one database, use user revoke with the rights that user list shows"
+                }
+                _ => "--db applies only to read and write",
+            };
+            return Err(UsageError(format!("{why}: {advice}")));
         }
         Some(why) => Some(format!("despite --db {number}, {why}")),
         None => why_ignored(&invocation.action, number)

@@ -10,7 +10,7 @@ use crate::cli::output::format::{new_table, size};
 use crate::cli::parse::lexer;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
-use crate::kv::keyspace::eviction::Policy;
+use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::policy::cluster_version;
 use crate::kv::{DatabaseOp, MIN_QUOTA, Quota, Transaction};
 use crate::wire::client::Status;
@@ -171,6 +171,24 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
         sentence: "no node reports a quota: see kvcli status, and upgrade nodes that run 0.2.0"
             .into(),
         code: exit::UNAVAILABLE,
+    })
+}
+
+/// Warns if a policy for the whole cluster lets a cache evict the keys of native and etcd clients.
+pub fn eviction_warning(args: Args, usage: &Usage) -> Option<String> {
+    let policy = args.policy?;
+    let is_exempt = usage
+        .databases
+        .iter()
+        .any(|db| db.number == 0 && db.policy.is_some());
+    let evicts_all = matches!(policy.rule(), Some((Scope::AllKeys, _)));
+    (evicts_all && usage.database.is_none() && !is_exempt).then(|| {
+        format!(
+            "warning: without --db, {0} also evicts keys of database 0, which native and etcd \
+             clients use. If only database N is a cache, run quota --policy noeviction, and then \
+             quota --db N SIZE --policy {0}",
+            policy.name()
+        )
     })
 }
 

@@ -85,7 +85,7 @@ impl Refused {
         let (id, address) = (target.id, target.address.as_deref().unwrap_or("HOST:PORT"));
         Self::Reason(format!(
             "node {id} was removed and cannot rejoin by itself. To add it again, run `kvcli member \
-             add {id}={address}`"
+             add {id}={address}`, with --learner if it should not vote"
         ))
     }
 
@@ -393,7 +393,8 @@ impl Identity<'_> {
         if welcome.lineage != 0 && welcome.lineage != self.lineage {
             return Err(format!(
                 "the data directory of node {id} at {address} belongs to another cluster with the \
-                 same name: give the node an empty directory"
+                 same name: check the address. To add this node, keep its old data, give the node \
+                 an empty directory, and start it with --join in place of --cluster"
             ));
         }
         let is_ours = welcome.is_blank || welcome.lineage == self.lineage;

@@ -238,7 +238,7 @@ fn a_pipe_does_not_ignore_the_database_either() {
         [text(&output.stdout), text(&output.stderr)].concat()
     };
     assert!(piped(&["--db", "1"], "history 8MiB\n").contains("has no effect"));
-    assert!(piped(&[], "user remove ann --db 1\n").contains("omit --db"));
+    assert!(piped(&[], "user remove ann --db 1\n").contains("user revoke"));
     assert!(!piped(&[], "select 1\nhistory\n").contains("has no effect"));
     assert!(piped(&[], "select 1\nselect 0\nquota 1GiB\n").contains("holds for all databases"));
 }
@@ -344,4 +344,74 @@ fn a_name_may_have_a_colon_unless_the_password_follows_it() {
     }
     assert_eq!(run(&cluster, "user add system:master").0, DONE);
     assert!(!run(&cluster, "user list").1.contains("secret"));
+}
+
+#[test]
+fn a_policy_for_all_keys_warns_if_it_covers_database_0_without_naming_it() {
+    let cluster = cluster();
+    for (line, warns) in [
+        ("quota --policy volatile-lru", false),
+        ("quota --policy allkeys-lru", true),
+        ("quota", false),
+        ("quota --db 1 1MiB --policy allkeys-lru", false),
+        ("quota 64MiB --policy allkeys-random", true),
+        ("quota --db 0 1MiB", false),
+        ("quota --policy allkeys-lfu", false),
+        ("--db 0 quota --policy allkeys-lfu", false),
+    ] {
+        let output = cluster.run(&Vec::from_iter(line.split(' ')));
+        let said = (
+            output.status.code(),
+            text(&output.stderr).contains("database 0"),
+        );
+        assert_eq!(said, (DONE, warns), "{line}: {output:?}");
+    }
+}
+
+#[test]
+fn the_advice_for_refused_users_grants_no_more_than_was_asked() {
+    let cluster = cluster();
+    assert!(
+        run(&cluster, "user add ann --read a")
+            .1
+            .contains("user add admin --admin")
+    );
+    run(&cluster, "user add root --admin");
+    let (_, said) = run(&cluster, "user add ann --db 1 --write '' --backup");
+    assert!(
+        said.contains("user grant") && !said.contains("omit"),
+        "{said}"
+    );
+    for line in [
+        "user add ann --db 1 --write ''",
+        "user grant ann backup",
+        "--user ann --db 1 put k v",
+    ] {
+        assert_eq!(run(&cluster, line).0, DONE, "{line}");
+    }
+    assert_ne!(run(&cluster, "--user ann put k v").0, DONE);
+}
+
+#[test]
+fn a_restore_of_missing_keys_names_collections_first_and_counts_the_rest() {
+    let cluster = cluster();
+    let write = |value| {
+        let mut client = cluster.redis(1);
+        client.ask(&(0..600).fold("MSET".to_string(), |line, key| {
+            format!("{line} {key} {value}")
+        }));
+        client.ask("RPUSH jobs 1");
+    };
+    write("old");
+    let backup = cluster.back_up("earlier");
+    write("new");
+    for option in ["--dry-run", "--yes"] {
+        let output = cluster.run(&["restore", backup.to_str().unwrap(), "--missing", option]);
+        let lines = Vec::from_iter(text(&output.stderr).lines());
+        assert_eq!(lines.len(), 101, "{output:?}");
+        assert!(
+            lines[0].contains("jobs") && lines[100].contains("501 more"),
+            "{lines:?}"
+        );
+    }
 }

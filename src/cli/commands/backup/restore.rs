@@ -26,6 +26,8 @@ use crate::wire::client::Status;
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
 const MAX_REFUSED: usize = 100;
 const COMPARED_TOGETHER: usize = 500;
+/// How many skipped keys that differ from the backup get a warning each.
+const MAX_NAMED: usize = 100;
 
 /// The answer to `restore`.
 #[derive(Debug, Default)]
@@ -418,15 +420,23 @@ impl Restore<'_> {
         Ok(restored)
     }
 
-    /// Warns of each skipped key that has another value in the cluster. An application may have
-    /// created it again after the deletion, so that it lacks its former elements.
+    /// Warns of skipped keys that have another value in the cluster. Collections come first: an
+    /// application may have created one again after the deletion, without its former elements.
     fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<(), Failure> {
-        let mut skipped = Vec::new();
+        let (mut collections, mut strings) = (Vec::new(), Vec::new());
         self.select(self.args.database, |key, content, _| {
-            skipped.extend(is_skipped(&key).then(|| (key, Fingerprint::of(&content))));
+            let list = match content {
+                Content::Collection(_) => &mut collections,
+                Content::String(_) => &mut strings,
+            };
+            list.extend(is_skipped(&key).then(|| (key, Fingerprint::of(&content))));
             Ok(())
         })?;
-        for batch in skipped.chunks(COMPARED_TOGETHER) {
+        let mut differing = 0;
+        for batch in collections
+            .chunks(COMPARED_TOGETHER)
+            .chain(strings.chunks(COMPARED_TOGETHER))
+        {
             let jobs = batch.iter().map(|(key, _)| {
                 transaction(key.database, [vec!["fingerprint".into(), key.name.clone()]])
             });
@@ -446,10 +456,21 @@ impl Restore<'_> {
                     Ok(_) => continue,
                     Err(_) => "may differ",
                 };
-                let warning =
-                    format!("kvcli: warning: key {key} is skipped, and {how} from the backup");
-                write_line(&mut io::stderr(), &warning);
+                differing += 1;
+                if differing <= MAX_NAMED {
+                    let warning =
+                        format!("kvcli: warning: key {key} is skipped, and {how} from the backup");
+                    write_line(&mut io::stderr(), &warning);
+                }
             }
+        }
+        if differing > MAX_NAMED {
+            let warning = format!(
+                "kvcli: warning: {} more skipped keys differ or may differ. To see others, repeat \
+                 this with --dry-run and a narrower --prefix",
+                differing - MAX_NAMED
+            );
+            write_line(&mut io::stderr(), &warning);
         }
         Ok(())
     }

@@ -150,7 +150,10 @@ fn advice_if_down(report: &Report, node: &Node) -> String {
         Some(_) if is_stuck(report) => {
             "start it again: members cannot be replaced until the cluster works".into()
         }
-        Some(id) => format!("start it again. If its machine is gone: kvcli member replace {id}"),
+        Some(id) => format!(
+            "start it again. If its machine is gone, start a new node {id} with --join, then: \
+             kvcli member replace {id}=HOST:PORT"
+        ),
         None if report.leader.is_some() => {
             "it is not a member. If it runs, it may hold the data of an earlier cluster: run kvcli \
              doctor with only its address. Otherwise remove its address from --cluster"

@@ -149,7 +149,7 @@ fn an_unreachable_node_is_reported_as_leaving_no_failure_tolerance() {
     assert_eq!(findings.code(), exit::NO);
     let expected = format!(
         "danger: {what}\n  means: no other voter may fail now\n  do: start it again. If its \
-         machine is gone: kvcli member replace 3"
+         machine is gone, start a new node 3 with --join, then: kvcli member replace 3=HOST:PORT"
     );
     assert_eq!(findings.table(), expected);
 }

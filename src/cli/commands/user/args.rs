@@ -151,7 +151,7 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
         (b"backup", None) => return Ok(Grant::backup()),
         (b"backup", Some(_)) => return Err("backup takes no PREFIX: it covers all keys".into()),
         (b"read" | b"write", None) => {
-            return Err("PREFIX is missing: use \"\" for all keys".into());
+            return Err("PREFIX is missing: name one, such as config/. \"\" means all keys".into());
         }
         (b"read", _) => Right::Read,
         (b"write", _) => Right::Write,

@@ -173,8 +173,8 @@ fn check_first_user(
 ) -> Result<(), Failure> {
     if !grants.iter().any(Grant::is_admin) {
         return Err(refusal(format!(
-            "there are no users yet, and the first one must be an administrator: user add {name} \
-             --admin"
+            "there are no users yet, and the first one must be an administrator: run user add \
+             admin --admin, and log in as admin to add {name}"
         )));
     }
     let tls = clerk.options().tls.as_ref();
