@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use raftkv::kv::{Command, Maintenance, Op, Quota};
 use raftkv::machine::StateMachine;
+use raftkv::testkit::RedisRequest;
 use raftkv::testkit::etcd::Request;
 use raftkv::users::{Grant, Principal, Right};
 use raftkv::wire::codec::to_bytes;
@@ -121,6 +122,36 @@ impl Generator {
             }
             self.write(policy % 5, "k", 9000);
             self.run("SWAPDB 1 2");
+        }
+    }
+
+    /// Commands of every kind while all shares are full, and their keys are read. Keys that are
+    /// written together tie as victims.
+    pub fn full_shares(&mut self) {
+        self.set_quota(3 << 16);
+        for _ in 0..6 {
+            let shared = self.pick(&["noeviction", "allkeys-lru", "volatile-lru"]);
+            self.run(&format!("SETMEMORY maxmemory-policy {shared}"));
+            for database in [1, 2] {
+                self.set_database_quota(database, Some(Quota::Bytes(1 << 16)), Some(self.below(8)));
+            }
+            self.repeat(12, |it| {
+                let (database, other) = (it.pick(&[0, 1, 2]), it.pick(&[0, 1, 2]));
+                let key = || "k".repeat(it.pick(&[1, 40])) + &it.below(20).to_string();
+                let mut lines =
+                    Vec::from_iter((0..12).map(|_| format!("SETRANGE {} 3000 x", key())));
+                lines.extend([
+                    format!("EXPIRE {} {}", key(), it.pick(&[1, 900])),
+                    format!("COPY {} {} DB {other}", key(), key()),
+                    format!("MOVE {} {other}", key()),
+                ]);
+                lines.extend((0..4).map(|_| format!("SET {} {}", key(), "v".repeat(900))));
+                let read = RedisRequest::new(database, &["EXISTS", &key(), &key(), &key()]);
+                let calls = lines.iter().map(|line| it.words(line)).collect();
+                it.redis(&[Job::new(Mode::Pipeline, database, calls)]);
+                it.query(&read.unwrap().query().unwrap());
+                it.any_request();
+            });
         }
     }
 

@@ -87,6 +87,7 @@ pub fn logs(version: u32) -> Vec<Log> {
     }
     if version >= 9 {
         logs.extend([
+            log("full-shares", &short_history, Generator::full_shares),
             log("script-times", &short_history, Generator::script_times),
             log("rdb-versions", &short_history, Generator::rdb_versions),
         ]);
