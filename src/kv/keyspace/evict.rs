@@ -40,6 +40,9 @@ type Name = (u8, MapKey);
 /// A key in its database, with its value if that was found on the way.
 type Drawn<'a> = (&'a Store, MapKey, Option<&'a Value>);
 
+/// The first drawn key with the lowest score is evicted.
+type Score = (u64, u64);
+
 /// The write that needs room.
 pub(in crate::kv) struct Write {
     usage_before: u64,
@@ -222,7 +225,10 @@ impl Chooser<'_> {
             let store = keyspace
                 .database(*database)
                 .filter(|_| self.group.has(*database));
-            store.is_some_and(|store| self.score(keyspace, &(store, key.clone(), None)).is_some())
+            store.is_some_and(|store| {
+                self.score(keyspace, &(store, key.clone(), None), None)
+                    .is_some()
+            })
         };
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
@@ -241,8 +247,15 @@ impl Chooser<'_> {
         hint::black_box(drawn.iter().map(load).fold(0, |all, it| all ^ it));
         let name = |(store, key, _): &Drawn| (store.database(), key.clone());
         let others = drawn.iter().filter(|it| !self.spared.contains(&name(it)));
-        let scored = others.filter_map(|it| Some((self.score(keyspace, it)?, it)));
-        scored.min_by_key(|(score, _)| *score).map(|it| name(it.1))
+        let (mut victim, mut best) = (None, None);
+        for candidate in others {
+            if let Some(score) = self.score(keyspace, candidate, best)
+                && best.is_none_or(|best| score < best)
+            {
+                (victim, best) = (Some(candidate), Some(score));
+            }
+        }
+        victim.map(name)
     }
 
     /// Draws uniformly from the keys of the group, or from those with a TTL.
@@ -274,8 +287,13 @@ impl Chooser<'_> {
         })
     }
 
-    /// The key with the lowest score is evicted. `None` if the key is not in the scope.
-    fn score(&self, keyspace: &Keyspace, (store, key, value): &Drawn) -> Option<(u64, u64)> {
+    /// `None` if the key is not in the scope, or evidently cannot beat the `best` score so far.
+    fn score(
+        &self,
+        keyspace: &Keyspace,
+        (store, key, value): &Drawn,
+        best: Option<Score>,
+    ) -> Option<Score> {
         let (database, details) = (store.database(), store.details()?);
         let eviction = keyspace.eviction_of(database);
         // A replay must exceed the budget exactly when the first execution did, so the search is
@@ -290,6 +308,8 @@ impl Chooser<'_> {
         };
         let last_use = || stamp.modified.max(eviction.last_use(database, key));
         Some(match self.group.order {
+            // A read can only raise the score, so this saves hashing the key and looking it up.
+            Order::Lru if best.is_some_and(|(_, best)| stamp.modified >= best) => return None,
             Order::Lru => (0, last_use()),
             Order::Lfu => (eviction.frequency(database, key).into(), last_use()),
             Order::Random => (0, 0),

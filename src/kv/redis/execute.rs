@@ -455,7 +455,7 @@ impl<'a> Executor<'a> {
         if is_script {
             self.contents_before = self.contents();
             self.checks_ceiling = true;
-            return (None, self.begin_unit(true));
+            return (None, self.begin_unit(true, None));
         }
         let estimate = Estimate::of(step, self.cx.version);
         let may_exceed_quota = self.may_exceed_quota(&estimate);
@@ -469,7 +469,10 @@ impl<'a> Executor<'a> {
         let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
         (
             saved,
-            self.begin_unit(may_exceed_budget || !estimate.is_write),
+            self.begin_unit(
+                may_exceed_budget || !estimate.is_write,
+                estimate.only_database(step),
+            ),
         )
     }
 
@@ -486,7 +489,7 @@ impl<'a> Executor<'a> {
                 .steps
                 .iter()
                 .any(|it| Estimate::of(it, self.cx.version).exempt_growth > 0);
-        let unit = self.begin_unit(true);
+        let unit = self.begin_unit(true, None);
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {
             self.cx.caller = Caller::Client;
@@ -541,12 +544,12 @@ impl<'a> Executor<'a> {
         }
     }
 
-    fn begin_unit(&mut self, is_budgeted: bool) -> Running {
+    fn begin_unit(&mut self, is_budgeted: bool, only_database: Option<u8>) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
         if self.cx.version >= cluster_version::DATABASES {
             self.cx.keyspace.first.begin();
         }
-        self.measure_shares();
+        self.measure_shares(only_database);
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
         self.cx.room = Room(self.query.room);

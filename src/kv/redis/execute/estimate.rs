@@ -3,7 +3,7 @@
 use super::FULL_REPLY;
 use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Call, Effects, Step};
-use crate::kv::redis::table::{BLOCK, GROW, SLOW, WRITE};
+use crate::kv::redis::table::{BLOCK, GROW, INTERNAL, SLOW, WRITE};
 
 /// A write with more words, or a script with more writes, may exceed the budget.
 const FEW_WORDS: usize = 1024;
@@ -29,6 +29,8 @@ pub(super) struct Estimate {
     pub databases: u16,
     /// Whether it may move keys to another database, which adds to that database's usage only.
     pub moves_keys: bool,
+    /// Whether it has an internal command, which may change settings or function libraries.
+    is_internal: bool,
     pub is_write: bool,
     /// Whether it may exceed the budget.
     pub is_costly: bool,
@@ -56,10 +58,20 @@ impl Estimate {
         estimate
     }
 
+    /// The only database that the step can make larger, if that is certain.
+    pub fn only_database(&self, step: &Step<&[u8]>) -> Option<u8> {
+        let may_reach_others = self.moves_keys || self.is_internal || self.growth == u64::MAX;
+        match step {
+            Step::Call(call) if !may_reach_others => Some(call.database),
+            _ => None,
+        }
+    }
+
     fn add(&mut self, call: &Call<&[u8]>) {
         let flags = call.flags().unwrap_or(0);
         self.databases |= 1 << call.database;
         self.moves_keys |= flags & GROW == WRITE && moves_keys(call);
+        self.is_internal |= flags & INTERNAL == INTERNAL;
         self.is_write |= flags & WRITE == WRITE;
         self.is_costly |= flags & SLOW == SLOW || call.words.len() > FEW_WORDS;
         self.growth = self.growth.saturating_add(match flags {

@@ -16,6 +16,8 @@ pub(super) struct Before {
     usage: u64,
     contents: u64,
     may_evict: bool,
+    /// Whether no other share exists.
+    is_sole: bool,
 }
 
 impl Executor<'_> {
@@ -45,19 +47,28 @@ impl Executor<'_> {
         estimate.exempt_growth > 0 && named.any(is_above)
     }
 
-    /// Call before a unit, once it is decided whether the unit is checked.
-    pub(super) fn measure_shares(&mut self) {
+    /// Call before a unit, once it is decided whether the unit is checked. A share that the unit
+    /// cannot make larger passes every check, so `only_database` saves measuring the others.
+    pub(super) fn measure_shares(&mut self, only_database: Option<u8>) {
         let keyspace = &*self.cx.keyspace;
         self.shares_before.clear();
         self.notices_before = self.notices.len();
-        if self.checks_ceiling || keyspace.evictions().any(Eviction::is_on) {
-            self.shares_before
-                .extend(keyspace.shares().map(|share| Before {
-                    share,
-                    usage: keyspace.usage_in(share),
-                    contents: keyspace.contents_in(share),
-                    may_evict: keyspace.may_evict_in(share),
-                }));
+        if !self.checks_ceiling && !keyspace.evictions().any(Eviction::is_on) {
+            return;
+        }
+        let is_sole = keyspace.shares().nth(1).is_none();
+        let measure = |share| Before {
+            share,
+            usage: keyspace.usage_in(share),
+            contents: keyspace.contents_in(share),
+            may_evict: keyspace.may_evict_in(share),
+            is_sole,
+        };
+        match only_database {
+            Some(database) => self
+                .shares_before
+                .push(measure(keyspace.share_of(database))),
+            None => self.shares_before.extend(keyspace.shares().map(measure)),
         }
     }
 
@@ -81,7 +92,7 @@ impl Executor<'_> {
             return false;
         };
         // A write to one share does not wait for evictions in another.
-        let is_concerned = self.shares_before.len() == 1 || usage > before.usage;
+        let is_concerned = before.is_sole || usage > before.usage;
         if usage <= quota || !is_concerned {
             return false;
         }

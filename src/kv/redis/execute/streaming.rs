@@ -84,7 +84,7 @@ impl Executor<'_> {
 
     /// Meets every limit that [`emit`](Self::emit) would meet, before a byte is sent.
     fn measure(&mut self, job: &Job<&[u8]>, version: Version) -> Outcome<Heads> {
-        let (_unit, mut heads) = (self.begin_unit(true), Heads::new());
+        let (_unit, mut heads) = (self.begin_unit(true, None), Heads::new());
         for (place, call) in job.calls().enumerate() {
             if !spool::can_stream(call.words[0]) {
                 spool::write(&self.reply_to(call, place)?)?;
@@ -103,7 +103,7 @@ impl Executor<'_> {
     }
 
     fn emit(&mut self, job: &Job<&[u8]>, heads: &Heads, known: &[(usize, Value)]) -> Outcome<()> {
-        let _unit = self.begin_unit(true);
+        let _unit = self.begin_unit(true, None);
         if matches!(job.mode, Mode::Transaction(_)) {
             let head = format!("*{}\r\n", job.steps.len() + known.len());
             spool::write(&Value::Encoded(head.into()))?;
