@@ -9,14 +9,14 @@
 //! The node then looks for its peers, but does not record its address: a cloned machine may resolve
 //! its original's name to itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use super::own_address::AddressSetting;
 use crate::machine::StateMachine;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
-use crate::raft::{Member, NodeId};
+use crate::raft::{Member, NodeId, Raft};
 
 /// Where a member answers whose address in the settings is not the recorded one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,8 @@ pub(super) struct CopyCheck {
     at_both: BTreeMap<NodeId, Presence>,
     /// The last result, so that it is logged once.
     last: Presence,
+    /// Where the original was last [found](Self::finds_original), for the same purpose.
+    original: Option<String>,
 }
 
 impl CopyCheck {
@@ -95,6 +97,37 @@ impl CopyCheck {
         }
         self.last = self.at_both.values().copied().fold(now, Presence::max);
         self.last
+    }
+
+    /// Whether another process has this node's directory at an address that its peers know. The
+    /// original may have moved since the copy was made, and the copy's log then lacks that address.
+    pub fn finds_original<S: StateMachine>(
+        &mut self,
+        shared: &Shared<S>,
+        tcp: &Tcp,
+        setting: &AddressSetting,
+        known_at: BTreeSet<String>,
+    ) -> bool {
+        if !setting.is_pending() {
+            return false;
+        }
+        let me = shared.with_raft(Raft::member);
+        let original = known_at.into_iter().find(|address| {
+            address != setting.address()
+                && tcp.directory_at(me.id, address) == Some(me.folder)
+                && tcp.process_at(address) != Some(tcp.process)
+        });
+        if let Some(address) = &original
+            && original != self.original
+        {
+            log::warn!(
+                "node {} also runs at {address}, so this node does not record its own address. If \
+                 it runs on a copy of a data directory, stop it",
+                me.id
+            );
+        }
+        self.original = original;
+        self.original.is_some()
     }
 }
 

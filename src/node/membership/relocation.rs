@@ -45,9 +45,11 @@ impl Relocation {
     /// loop must not call this.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
         let has_moved = self.setting.has_moved();
-        if has_moved {
-            learn_addresses(shared, tcp);
-        }
+        let known_at = if has_moved {
+            learn_addresses(shared, tcp)
+        } else {
+            BTreeSet::new()
+        };
         // Without an unmoved member, even copies can only form a cluster of their own.
         let has_unmoved_peer = self
             .former
@@ -61,7 +63,12 @@ impl Relocation {
             }
         }
         locate_peers(shared, tcp);
-        self.setting.record(shared, tcp);
+        if !self
+            .copies
+            .finds_original(shared, tcp, &self.setting, known_at)
+        {
+            self.setting.record(shared, tcp);
+        }
         if has_moved {
             self.report_missing(shared);
             self.finish(shared);
@@ -96,14 +103,22 @@ impl Relocation {
     }
 }
 
-/// Allows the recorded addresses that the reachable members use.
-fn learn_addresses<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
+/// Allows the recorded addresses that the reachable members use. Returns those that they have for
+/// this node.
+fn learn_addresses<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> BTreeSet<String> {
+    let mut known_at = BTreeSet::new();
     let mut addresses = allowlist::named(&shared.config);
     let peers = shared.with_raft(|raft| raft.contacts());
     addresses.extend(peers.iter().filter_map(|it| shared.dial_address(it.id)));
     for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
         if let Ok(Answer::Status(status)) = tcp.ask(address, &Ask::Status, TIMEOUT) {
             shared.membership.allow_recorded(&status.members, tcp);
+            let own = status
+                .members
+                .into_iter()
+                .find(|(id, _)| *id == shared.config.id);
+            known_at.extend(own.map(|(_, address)| address));
         }
     }
+    known_at
 }

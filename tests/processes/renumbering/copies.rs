@@ -266,6 +266,26 @@ fn copies_that_name_an_original_do_not_take_over_a_cluster_that_partly_runs() {
 }
 
 #[test]
+fn a_copy_from_before_a_move_does_not_displace_its_running_original() {
+    for moved in [&ALL[2..], &ALL[..2], &ALL] {
+        let mut original = original(3);
+        let mut copy = original.copy(&[3]);
+        original
+            .addresses
+            .extend(moved.iter().map(|id| (*id, new_address(false))));
+        original.restart(&ALL);
+        copy.addresses.extend(original.addresses.range(..3));
+        copy.launch(&[3]);
+        copy.running[&3].line("node 3 also runs at");
+        original
+            .clerk(3)
+            .put("owner", "still the original")
+            .unwrap();
+        original.restart(&[]);
+    }
+}
+
+#[test]
 fn an_original_names_the_clone_that_has_taken_its_place() {
     let mut original = original(3);
     let mut moved = original.copy(&[3]);
