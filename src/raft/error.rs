@@ -82,7 +82,7 @@ pub enum ChangeError {
     #[error("node {0} is the only voter: add another one first")]
     LastVoter(NodeId),
     /// More voters than a cluster may have.
-    #[error("a cluster has at most {MAX_VOTERS} voters: demote one, or add nodes with --learner")]
+    #[error("a cluster has at most {MAX_VOTERS} voters: others can only be learners (--learner)")]
     TooManyVoters,
     /// The configuration would not fit into the header of a snapshot.
     #[error("the addresses are too long: {weight} of {MAX_CONFIGURATION_WEIGHT} bytes")]

@@ -72,7 +72,7 @@ pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
             Severity::Warning,
             format!("node {id} has a new address in its settings, and its move is not complete"),
             "after a restart it may not find the other members, and as leader it may add none",
-            format!("its log says why. Unless it runs on a copy of a data directory, {remedy}"),
+            format!("unless it runs on a copy of a data directory, {remedy}"),
         )
     });
     findings.collect()

@@ -172,9 +172,9 @@ fn check_first_user(
     proof: &Credential,
 ) -> Result<(), Failure> {
     if !grants.iter().any(Grant::is_admin) {
-        return Err(refusal(format!(
+        return Err(refusal(String::from(
             "there are no users yet, and the first one must be an administrator: run user add \
-             admin --admin, and log in as admin to add {name}"
+             admin --admin, and log in as admin to add the others",
         )));
     }
     let tls = clerk.options().tls.as_ref();

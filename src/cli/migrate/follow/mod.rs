@@ -156,13 +156,19 @@ pub(super) fn check_loss(gone: usize, imported: usize) -> Result<(), Failure> {
     if gone <= imported / 2 {
         return Ok(());
     }
-    Err(Failure::Unfinished {
+    Err(loss_at_source(&format!(
+        "has come back without {gone} of its {imported} keys"
+    )))
+}
+
+fn loss_at_source(what: &str) -> Failure {
+    Failure::Unfinished {
         sentence: format!(
-            "the source has come back without {gone} of its {imported} keys. The copy is kept as \
-             it was, because it may be the only one: save it before you import again"
+            "the source {what}. The copy is kept as it was, because it may be the only one: save \
+             it before you import again"
         ),
         code: exit::NO,
-    })
+    }
 }
 
 /// Counts the compared keys, and names the first that differ.

@@ -354,8 +354,8 @@ impl Source for Following<'_> {
         self.refresh()?;
         let has_restarted = self.server.run_id() != former;
         // The application may have created keys of the same names since.
-        if has_restarted && self.server.info.has_started_empty() {
-            super::check_loss(self.keys.count(), self.keys.count())?;
+        if has_restarted && self.server.info.has_started_empty() && self.keys.count() > 0 {
+            return Err(super::loss_at_source("has restarted, and reports no loaded data").into());
         }
         let is_new_history = has_restarted || !self.stream.is_current(self.server.history());
         self.stream = stream;
