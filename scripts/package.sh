@@ -3,7 +3,10 @@
 # and kvcli, a unit for systemd, a commented file of settings, manual pages, completion for shells,
 # the alerts for Prometheus and the dashboard for Grafana. Prints the path of the package.
 #
-# usage: scripts/package.sh [FOLDER]      where the files are put; by default target/package
+# usage: scripts/package.sh [--pgo] [FOLDER]
+#
+#   FOLDER  where the files are put; by default target/package
+#   --pgo   package the profile-guided programs that scripts/pgo.sh builds
 #
 # The node is not started by the installation: it needs settings first (/etc/raftkv/kvnode.toml).
 # RAFTKV_BIN_DIR names a folder with the programs, if they are not to be built.
@@ -27,6 +30,13 @@ main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then
         print_help
         exit 0
+    fi
+    if [[ ${2:-} == --pgo ]]; then set -- --pgo "$1"; fi
+    if [[ ${1:-} == --pgo ]]; then
+        shift
+        [[ -z ${RAFTKV_BIN_DIR:-} ]] || die 2 "--pgo builds the programs: unset RAFTKV_BIN_DIR"
+        command -v dpkg-shlibdeps >/dev/null || die "dpkg-shlibdeps is missing: install dpkg-dev"
+        RAFTKV_BIN_DIR=$("$ROOT/scripts/pgo.sh")
     fi
     local out=${1:-$ROOT/target/package} version architecture libraries program
     RAFTKV_PROFILE=release find_binaries
