@@ -35,30 +35,16 @@ fn main() {
 }
 
 fn put(seq: u64, key: u64, size: usize) -> Bytes {
-    let op = Op::Put {
-        key: format!("key-{key:012}").into(),
-        value: vec![b'x'; size].into(),
-    };
+    let op = Op::Put { key: format!("key-{key:012}").into(), value: vec![b'x'; size].into() };
     execute(seq, op)
 }
 
 fn execute(seq: u64, op: Op) -> Bytes {
-    Command::Execute {
-        session: 1,
-        seq,
-        lowest_unanswered: seq,
-        op,
-    }
-    .to_bytes()
+    Command::Execute { session: 1, seq, lowest_unanswered: seq, op }.to_bytes()
 }
 
 fn request(size: usize) -> Request {
-    Request {
-        id: 1000,
-        timeout_ms: 900,
-        known: 0,
-        ask: Ask::Submit(put(1000, 1000, size)),
-    }
+    Request { id: 1000, timeout_ms: 900, known: 0, ask: Ask::Submit(put(1000, 1000, size)) }
 }
 
 #[bench(args = SIZES)]
@@ -89,14 +75,7 @@ fn encode_response(bencher: Bencher) {
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
         out.clear();
         let answer = Answer::Reply(codec::to_bytes(black_box(&Reply::Done)));
-        frame::put(
-            &Response {
-                id: 1000,
-                answer,
-                members: None,
-            },
-            &mut out,
-        );
+        frame::put(&Response { id: 1000, answer, members: None }, &mut out);
         out.len()
     });
 }
@@ -203,17 +182,10 @@ fn apply_put_beside_a_clone(bencher: Bencher) {
 /// Entries into a record and the record into the file, on a disk that takes no time.
 #[bench(args = [1, 16, 256])]
 fn append_log(bencher: Bencher, entries: u64) {
-    let identity = Identity {
-        cluster: "bench".into(),
-        node: 1,
-        machine: "bench".into(),
-    };
+    let identity = Identity { cluster: "bench".into(), node: 1, machine: "bench".into() };
     let disk = Arc::new(NoDisk::default());
     let (mut storage, _) = Storage::open(disk, &identity, Options::default()).unwrap();
-    let hard_state = Some(HardState {
-        term: 1,
-        vote: None,
-    });
+    let hard_state = Some(HardState { term: 1, vote: None });
     let mut first = 1;
     let command = put(1, 1, 128);
     let write = move || {

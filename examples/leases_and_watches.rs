@@ -49,9 +49,10 @@ fn main() -> Result<(), Failure> {
             watch(&mut Client::new(servers, lanes)?, *clients, *seconds)
         }
         ("fill", [keys]) => fill(&mut Client::new(servers, 8)?, *keys),
-        _ => Err(
-            "say renew or watch with CLIENTS, CONNECTIONS and SECONDS, or fill with KEYS".into(),
-        ),
+        _ => {
+            Err("say renew or watch with CLIENTS, CONNECTIONS and SECONDS, or fill with KEYS"
+                .into())
+        }
     }
 }
 
@@ -82,13 +83,9 @@ impl Client {
 
     /// Begins a transaction with this one step.
     fn write(&mut self, client: usize, then: Vec<Step>) {
-        let transaction = Transaction {
-            then,
-            ..Transaction::default()
-        };
+        let transaction = Transaction { then, ..Transaction::default() };
         let request = RequestKind::Write(Op::Transact(transaction));
-        self.dispatcher
-            .begin(self.multiplexer.now(), request, client);
+        self.dispatcher.begin(self.multiplexer.now(), request, client);
     }
 
     /// Asks what has changed. Clients are spread over the servers.
@@ -99,8 +96,7 @@ impl Client {
         let ask = (Ask::Watch(watch.to_bytes()), known);
         let tag = QUESTIONS + client;
         let lane = client / routes.servers().len();
-        self.multiplexer
-            .ask(lane, (server, &address), tag, ask, PATIENCE);
+        self.multiplexer.ask(lane, (server, &address), tag, ask, PATIENCE);
     }
 
     /// Waits until something ends, or until the given time.
@@ -115,11 +111,9 @@ impl Client {
                         let lane = it.errand;
                         self.multiplexer.ask(lane, way, it.errand, ask, it.timeout);
                     }
-                    DispatchStep::Done(client, result) => ended.push(Ended {
-                        client,
-                        at: self.multiplexer.now(),
-                        reply: result?,
-                    }),
+                    DispatchStep::Done(client, result) => {
+                        ended.push(Ended { client, at: self.multiplexer.now(), reply: result? })
+                    }
                 }
             }
             if !ended.is_empty() || self.multiplexer.now() >= until {

@@ -68,11 +68,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(text: &str) -> Self {
-        Self {
-            text: text.to_string(),
-            untried: Vec::new(),
-            cached: None,
-        }
+        Self { text: text.to_string(), untried: Vec::new(), cached: None }
     }
 
     pub(crate) fn text(&self) -> &str {

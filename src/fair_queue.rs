@@ -42,10 +42,7 @@ pub struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self {
-            queues: BTreeMap::new(),
-            accounts: BTreeMap::new(),
-        }
+        Self { queues: BTreeMap::new(), accounts: BTreeMap::new() }
     }
 }
 
@@ -89,11 +86,7 @@ impl<T> FairQueue<T> {
     /// Records the time that a user's request has taken.
     pub fn charge(&mut self, user: User, took: Duration) {
         let debt = |user: &User| self.accounts.get(user).map_or(Duration::ZERO, |it| it.debt);
-        let least = self
-            .queues
-            .keys()
-            .map(debt)
-            .fold(debt(&user), Duration::min);
+        let least = self.queues.keys().map(debt).fold(debt(&user), Duration::min);
         self.accounts.retain(|user, account| {
             account.debt = account.debt.saturating_sub(least);
             !account.debt.is_zero() || self.queues.contains_key(user)

@@ -37,9 +37,7 @@ pub(crate) fn address(text: &str) -> &str {
 #[cfg(feature = "cli")]
 pub(crate) fn addresses(list: &[String]) -> Vec<String> {
     let all = list.iter().map(|text| address(text));
-    all.filter(|it| !it.is_empty())
-        .map(str::to_string)
-        .collect()
+    all.filter(|it| !it.is_empty()).map(str::to_string).collect()
 }
 
 /// Parses `500ms`, `1.5s`, `7d` or `1h30m`. A bare number counts in `unit`.

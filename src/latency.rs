@@ -42,10 +42,7 @@ pub(crate) struct RoundTrip {
 impl RoundTrip {
     /// The time of TCP's handshake counts only until the server answers: it may be that of a proxy.
     pub(crate) fn connected_in(connect: Duration) -> Self {
-        Self {
-            connect,
-            fastest: None,
-        }
+        Self { connect, fastest: None }
     }
 
     /// Records how long the server took to answer.

@@ -31,10 +31,7 @@
 
 #![cfg_attr(not(test), warn(clippy::unwrap_used))]
 // Only the two programs own a terminal and choose an exit code.
-#![cfg_attr(
-    not(test),
-    warn(clippy::exit, clippy::print_stderr, clippy::print_stdout)
-)]
+#![cfg_attr(not(test), warn(clippy::exit, clippy::print_stderr, clippy::print_stdout))]
 
 // Consensus, and the trait of the state that it replicates.
 pub mod machine;

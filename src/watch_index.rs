@@ -72,16 +72,11 @@ impl<W: Ord> WatchIndex<W> {
     pub fn find_any(&self, keys: &BTreeSet<Vec<u8>>) -> Vec<&W> {
         let of_one = keys.iter().filter_map(|key| self.keys.get(&key[..]));
         let near = BTreeMap::from_iter(keys.iter().flat_map(|key| at_prefixes(&self.ranges, key)));
-        let of_ranges = near
-            .into_values()
-            .flatten()
-            .filter_map(|((start, end), group)| {
-                let mut from_start = keys.range::<[u8], _>((Included(&start[..]), Unbounded));
-                let first = from_start.next()?;
-                end.as_ref()
-                    .is_none_or(|end| first[..] < end[..])
-                    .then_some(group)
-            });
+        let of_ranges = near.into_values().flatten().filter_map(|((start, end), group)| {
+            let mut from_start = keys.range::<[u8], _>((Included(&start[..]), Unbounded));
+            let first = from_start.next()?;
+            end.as_ref().is_none_or(|end| first[..] < end[..]).then_some(group)
+        });
         of_one.chain(of_ranges).flatten().collect()
     }
 }
@@ -109,9 +104,7 @@ mod tests {
     use crate::raft::tests::dice::Dice;
 
     fn key(dice: &mut Dice) -> Bytes {
-        (0..dice.below(4))
-            .map(|_| dice.pick(&[0_u8, 1, 255]))
-            .collect()
+        (0..dice.below(4)).map(|_| dice.pick(&[0_u8, 1, 255])).collect()
     }
 
     fn prefix(start: Bytes) -> Names {

@@ -14,10 +14,7 @@ fn a_write_is_read_by_every_client_and_applied_by_every_replica() {
     let clerk = cluster.clerk();
     clerk.put("a", "1").unwrap();
     assert_eq!(clerk.append("a", "23").unwrap(), 3);
-    assert_eq!(
-        cluster.clerk().get("a").unwrap().as_deref(),
-        Some(&b"123"[..])
-    );
+    assert_eq!(cluster.clerk().get("a").unwrap().as_deref(), Some(&b"123"[..]));
     cluster.wait_for_agreement();
 }
 
@@ -38,20 +35,10 @@ fn many_clients_appending_to_one_key_lose_and_repeat_nothing() {
     let value = String::from_utf8(value.to_vec()).unwrap();
     for client in 0..5 {
         let places: Vec<_> = (0..20)
-            .map(|n| {
-                value
-                    .match_indices(&format!("<{client}:{n}>"))
-                    .collect::<Vec<_>>()
-            })
+            .map(|n| value.match_indices(&format!("<{client}:{n}>")).collect::<Vec<_>>())
             .collect();
-        assert!(
-            places.iter().all(|found| found.len() == 1),
-            "client {client}"
-        );
-        assert!(
-            places.is_sorted_by_key(|found| found[0].0),
-            "client {client}"
-        );
+        assert!(places.iter().all(|found| found.len() == 1), "client {client}");
+        assert!(places.is_sorted_by_key(|found| found[0].0), "client {client}");
     }
 }
 
@@ -87,18 +74,12 @@ fn every_node_reports_its_stage_latencies() {
         clerk.get("key").unwrap();
         let leader = cluster.wait_for_leader();
         let all = cluster.ids().all(|id| match id == leader {
-            true => passed(
-                id,
-                &["queue", "write", "sync", "round", "heartbeat", "apply"],
-            ),
+            true => passed(id, &["queue", "write", "sync", "round", "heartbeat", "apply"]),
             false => passed(id, &["queue", "write", "sync", "apply"]),
         });
         all.then_some(())
     });
-    for stage in cluster
-        .ids()
-        .flat_map(|id| cluster.node(id).status().stages)
-    {
+    for stage in cluster.ids().flat_map(|id| cluster.node(id).status().stages) {
         let in_order = stage.p50_ns <= stage.p99_ns && stage.p99_ns <= stage.max_ns;
         assert!(in_order && stage.max_ns < 60_000_000_000, "{stage:?}");
     }
@@ -112,9 +93,7 @@ fn fill(clerk: &Clerk, keys: &[impl AsRef<[u8]>]) {
 }
 
 fn keys(clerk: &Clerk) -> Vec<Bytes> {
-    let items = clerk
-        .pages(Scan::all())
-        .flat_map(|page| page.unwrap().items);
+    let items = clerk.pages(Scan::all()).flat_map(|page| page.unwrap().items);
     items.map(|item| item.key).collect()
 }
 
@@ -172,11 +151,7 @@ fn delete_range_handles_half_open_endless_empty_and_inverted_ranges() {
     for start in bounds {
         for end in bounds.map(Some).into_iter().chain([None]) {
             let is_meant = |key: &[u8]| start <= key && end.is_none_or(|end| key < end);
-            let delete = || {
-                clerk
-                    .delete_range(start.into(), end.map(Bytes::from))
-                    .unwrap()
-            };
+            let delete = || clerk.delete_range(start.into(), end.map(Bytes::from)).unwrap();
             assert_deletes(&clerk, is_meant, delete);
         }
     }

@@ -31,10 +31,7 @@ const CAPACITY: u64 = 5_300_000;
 
 /// A client that gives up after a while.
 fn clerk_for<S: Subject>(cluster: &Cluster<S>, deadline: Duration) -> Client {
-    let options = Options {
-        deadline,
-        ..Options::default()
-    };
+    let options = Options { deadline, ..Options::default() };
     let servers = cluster.ids().map(raftkv::testkit::address);
     let clerk = Clerk::over(cluster.transport(), servers, options);
     Client::new(clerk.unwrap(), S::IS_BANK)
@@ -54,9 +51,7 @@ fn no_space<S: Subject>(node: &Handle<S>) -> Option<String> {
 
 fn put_first(clerk: &Client) {
     for number in 0..FIRST {
-        clerk
-            .put(format!("first-{number}"), VALUE)
-            .expect("there is space");
+        clerk.put(format!("first-{number}"), VALUE).expect("there is space");
     }
 }
 
@@ -68,37 +63,26 @@ fn a_leader_with_a_full_disk_is_replaced_without_client_errors<S: Subject>() {
     leave(&cluster.disk(full), 100_000);
     let is_full = |cluster: &Cluster<S>| no_space(&cluster.node(full)).is_some();
     for number in 0..200 {
-        clerk
-            .put(format!("more-{number}"), VALUE)
-            .expect("another one has space");
+        clerk.put(format!("more-{number}"), VALUE).expect("another one has space");
         if is_full(&cluster) {
             break;
         }
     }
     assert!(is_full(&cluster), "it had space enough");
-    let moved = cluster.wait_until(PATIENCE, |cluster| {
-        cluster.leader().is_some_and(|leader| leader != full)
-    });
+    let moved = cluster
+        .wait_until(PATIENCE, |cluster| cluster.leader().is_some_and(|leader| leader != full));
     assert!(moved, "the leader has a full disk and leads on");
     clerk.put("at the next leader", "v").expect("it has space");
 
     // It is asked to lead, and does not.
     let leader = cluster.wait_for_leader();
-    cluster
-        .node(leader)
-        .ask(&Ask::Transfer(Some(full)), Duration::from_secs(1));
-    clerk
-        .put("after the order to campaign", "v")
-        .expect("it has space");
+    cluster.node(leader).ask(&Ask::Transfer(Some(full)), Duration::from_secs(1));
+    clerk.put("after the order to campaign", "v").expect("it has space");
     assert_ne!(cluster.leader(), Some(full));
 
     cluster.disk(full).set_capacity(None);
     let is_over = |cluster: &Cluster<S>| !is_full(cluster);
-    assert!(
-        cluster.wait_until(PATIENCE, is_over),
-        "{:?}",
-        no_space(&cluster.node(full))
-    );
+    assert!(cluster.wait_until(PATIENCE, is_over), "{:?}", no_space(&cluster.node(full)));
     cluster.wait_for_agreement();
 }
 on_store_and_bank!(a_leader_with_a_full_disk_is_replaced_without_client_errors);
@@ -124,10 +108,7 @@ fn with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason<S: 
     let refused = refused.expect("the disks are full");
     assert!(matches!(refused, Error::NoSpace { .. }), "{refused}");
     let said = refused.to_string();
-    assert!(
-        said.contains("no space for the log") && said.contains("log-0"),
-        "{said}"
-    );
+    assert!(said.contains("no space for the log") && said.contains("log-0"), "{said}");
     assert!(said.contains("on node "), "it does not say where: {said}");
     // A second one fails as well, and no node has ended.
     let again = hasty.put("small", "v").expect_err("the disks are full");
@@ -140,18 +121,14 @@ fn with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason<S: 
     // The leader goes down: another one is elected, and reads go on, for a vote takes no space.
     let leader = cluster.wait_for_leader();
     cluster.crash(leader);
-    let got = clerk
-        .get("first-1")
-        .expect("reads go on at the next leader");
+    let got = clerk.get("first-1").expect("reads go on at the next leader");
     assert_eq!(got.as_deref(), Some(&VALUE[..]));
     cluster.restart(leader);
 
     for id in cluster.ids() {
         cluster.disk(id).set_capacity(None);
     }
-    clerk
-        .put("small", "v")
-        .expect("there is space, and nobody had to say so");
+    clerk.put("small", "v").expect("there is space, and nobody had to say so");
     cluster.wait_for_agreement();
 }
 on_store_and_bank!(with_all_disks_full_reads_continue_and_writes_are_refused_with_the_reason);
@@ -274,19 +251,14 @@ fn a_leader_with_a_hung_disk_is_replaced_and_no_client_waits_for_it<S: Subject>(
     let mut led_after = None;
     while led_after.is_none_or(|after| began.elapsed() < 2 * after) {
         let asked = Instant::now();
-        clerk
-            .put("key", format!("{puts}"))
-            .expect("the others have disks");
+        clerk.put("key", format!("{puts}")).expect("the others have disks");
         longest = longest.max(asked.elapsed());
         puts += 1;
         let moved = cluster.leader().is_some_and(|leader| leader != hung);
         if moved && led_after.is_none() {
             led_after = Some(began.elapsed());
         }
-        assert!(
-            began.elapsed() < PATIENCE,
-            "the leader has a disk that hangs, and leads on"
-        );
+        assert!(began.elapsed() < PATIENCE, "the leader has a disk that hangs, and leads on");
     }
     let led_after = led_after.expect("the loop has ended");
     println!(
@@ -341,9 +313,7 @@ fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads<S: Subject>(
     let term = cluster.node(leader).status().term;
     release.0.set(&[leader, leader % 3 + 1]);
     let hasty = clerk_for(&cluster, Duration::from_secs(1));
-    hasty
-        .put("key", "in doubt")
-        .expect_err("one disk is no majority");
+    hasty.put("key", "in doubt").expect_err("one disk is no majority");
     // A write counts as stalled after four election timeouts.
     let long_ms = 5 * STEADY.as_millis() as u64;
     let hangs = |cluster: &Cluster<S>| cluster.node(leader).status().disk.write_ms > long_ms;
@@ -357,9 +327,7 @@ on_store_and_bank!(with_a_majority_of_disks_hung_the_leader_stays_and_answers_re
 
 /// A cluster whose nodes read all of their files within two seconds.
 fn verified_often<S: Subject>(size: u64) -> Cluster<S> {
-    Cluster::start_with(size, S::empty, |config| {
-        config.scrub = Some(Duration::from_secs(2))
-    })
+    Cluster::start_with(size, S::empty, |config| config.scrub = Some(Duration::from_secs(2)))
 }
 
 /// The only segment of the log, as no test here writes so much that there are more.
@@ -375,9 +343,7 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads<S: Subj
     let cluster = verified_often::<S>(3);
     let clerk = clerk_for(&cluster, PATIENCE);
     for number in 0..20 {
-        clerk
-            .put(format!("before-{number}"), "v")
-            .expect("all is well");
+        clerk.put(format!("before-{number}"), "v").expect("all is well");
     }
     let rotten = cluster.wait_for_leader();
     let passes = |cluster: &Cluster<S>| cluster.node(rotten).status().disk.verified_times;
@@ -388,13 +354,9 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads<S: Subj
     let found = cluster.wait_for("the damage", |cluster| damage(cluster, rotten));
     println!("found after {:?}", began.elapsed());
     assert!(passes(&cluster) <= before + 1, "it was passed over");
-    assert!(
-        found.contains(SEGMENT) && found.contains("at offset 4096"),
-        "{found}"
-    );
-    let moved = cluster.wait_until(PATIENCE, |cluster| {
-        cluster.leader().is_some_and(|leader| leader != rotten)
-    });
+    assert!(found.contains(SEGMENT) && found.contains("at offset 4096"), "{found}");
+    let moved = cluster
+        .wait_until(PATIENCE, |cluster| cluster.leader().is_some_and(|leader| leader != rotten));
     assert!(moved, "the leader has a damaged log and leads on");
     // Two snapshots have to cover what is damaged, and they are of different entries.
     let repaired = cluster.wait_until(PATIENCE, |cluster| {
@@ -403,10 +365,7 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads<S: Subj
     });
     assert!(repaired, "{:?}", damage(&cluster, rotten));
     println!("repaired after {:?}", began.elapsed());
-    let names = cluster
-        .disk(rotten)
-        .list()
-        .expect("a simulated folder can be listed");
+    let names = cluster.disk(rotten).list().expect("a simulated folder can be listed");
     assert!(!names.iter().any(|name| name == SEGMENT), "{names:?}");
 
     cluster.wait_for_agreement();
@@ -427,8 +386,7 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes<S: Sub
     let node = cluster.node(1);
     // The leader raises the cluster version at a tick, which may come after the put.
     cluster.wait_for("the newest cluster version", |_| {
-        node.with_machine(|kv| kv.level() == kv.newest_level())
-            .then_some(())
+        node.with_machine(|kv| kv.level() == kv.newest_level()).then_some(())
     });
     assert!(node.take_snapshot());
     let taken = |cluster: &Cluster<S>| cluster.node(1).status().snapshot_index > 0;
@@ -445,16 +403,8 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes<S: Sub
     let aside = cluster.wait_for("the damage", |_| named(".damaged"));
     assert_eq!(aside, format!("{name}.damaged"));
     let is_repaired = |cluster: &Cluster<S>| damage(cluster, 1).is_none();
-    assert!(
-        cluster.wait_until(PATIENCE, is_repaired),
-        "{:?}",
-        damage(&cluster, 1)
-    );
-    assert_eq!(
-        node.status().snapshot_index,
-        index,
-        "there is one of the same entry again"
-    );
+    assert!(cluster.wait_until(PATIENCE, is_repaired), "{:?}", damage(&cluster, 1));
+    assert_eq!(node.status().snapshot_index, index, "there is one of the same entry again");
     drop(node);
     cluster.crash(1);
     cluster.restart(1);
@@ -472,9 +422,7 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing<S: Subject>() {
     let hands = clocks.clone();
     let cluster = Cluster::start_on(3, S::empty, steady, move |id, disk| {
         let clock = clocks[id as usize - 1].clone();
-        Arc::new(HookedDisk::with_clock(disk, move || {
-            clock.load(Ordering::SeqCst)
-        }))
+        Arc::new(HookedDisk::with_clock(disk, move || clock.load(Ordering::SeqCst)))
     });
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "0").expect("all is well");
@@ -497,11 +445,7 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing<S: Subject>() {
         for id in cluster.ids() {
             let status = cluster.node(id).status();
             assert_eq!((status.term, status.leader), (term, Some(leader)));
-            let most = if status.snapshot_index == 0 {
-                0
-            } else {
-                60 * HOUR_MS
-            };
+            let most = if status.snapshot_index == 0 { 0 } else { 60 * HOUR_MS };
             assert!(status.snapshot_age_ms <= most, "{}", status.snapshot_age_ms);
             assert!(status.uptime_ms < HOUR_MS, "{}", status.uptime_ms);
             cluster.node(id).take_snapshot();

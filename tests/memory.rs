@@ -44,25 +44,16 @@ fn a_hundred_thousand_clients_leave_little_more_than_their_sessions() {
 }
 
 fn measure_clients() {
-    let mut store = Kv::new(Limits {
-        max_sessions: 2 * CLIENTS as usize,
-        ..Limits::default()
-    });
+    let mut store = Kv::new(Limits { max_sessions: 2 * CLIENTS as usize, ..Limits::default() });
     let mut index = 0;
     let mut apply = |store: &mut Kv, command: &Command| {
         index += 1;
-        let at = At {
-            index,
-            time_ms: index,
-        };
+        let at = At { index, time_ms: index };
         store.apply(at, &command.to_bytes())
     };
     let empty = resident();
     for client in 1..=CLIENTS {
-        assert_eq!(
-            apply(&mut store, &Command::OpenSession),
-            Reply::Opened(client)
-        );
+        assert_eq!(apply(&mut store, &Command::OpenSession), Reply::Opened(client));
     }
     let opened = resident();
     for session in 1..=CLIENTS {
@@ -70,20 +61,14 @@ fn measure_clients() {
             session,
             seq: 1,
             lowest_unanswered: 1,
-            op: Op::Put {
-                key: "key".into(),
-                value: Bytes::from(vec![session as u8; VALUE]),
-            },
+            op: Op::Put { key: "key".into(), value: Bytes::from(vec![session as u8; VALUE]) },
         };
         assert_eq!(apply(&mut store, &put), Reply::Done);
     }
     let written = resident();
     let [session, more] = [opened - empty, written.saturating_sub(opened)].map(|b| b / CLIENTS);
     println!("{session} bytes for each session, {more} for each client's last write");
-    assert!(
-        more <= MOST,
-        "{more} bytes for each client beyond its session"
-    );
+    assert!(more <= MOST, "{more} bytes for each client beyond its session");
     let gauges = store.gauges();
     assert!(gauges.contains(&("sessions", CLIENTS)) && gauges.contains(&("keys", 1)));
 }
@@ -103,20 +88,13 @@ impl Fill {
     /// Fills the store in a process of its own, which runs this test: memory that was used before
     /// would be used again. Returns how many bytes each key takes.
     fn measure(self, test: &str) -> u64 {
-        let Self {
-            level,
-            keys,
-            key,
-            value,
-        } = self;
+        let Self { level, keys, key, value } = self;
         let mut process = process::Command::new(env::current_exe().unwrap());
         let process = process
             .args(["--exact", test, "--nocapture"])
             .env(Self::VARIABLE, format!("{level} {keys} {key} {value}"));
         let output = String::from_utf8(process.output().unwrap().stdout).unwrap();
-        let (_, told) = output
-            .split_once("each takes ")
-            .expect("the process tells it");
+        let (_, told) = output.split_once("each takes ").expect("the process tells it");
         told.split_whitespace().next().unwrap().parse().unwrap()
     }
 
@@ -136,10 +114,7 @@ impl Fill {
     /// changes are left out: they have a limit of their own.
     fn run(self) {
         let before = resident();
-        let mut store = Kv::new(Limits {
-            history_bytes: 1,
-            ..Limits::default()
-        });
+        let mut store = Kv::new(Limits { history_bytes: 1, ..Limits::default() });
         let mut index = 1_000_000;
         let mut apply = |command: &Command| {
             index += 1;
@@ -174,18 +149,10 @@ fn a_version_and_revisions_add_little_memory_per_key() {
         return fill.run();
     }
     let each = [1, 2].map(|level| {
-        let fill = Fill {
-            level,
-            keys: KEYS,
-            key: 16,
-            value: 128,
-        };
+        let fill = Fill { level, keys: KEYS, key: 16, value: 128 };
         fill.measure(NAME)
     });
-    println!(
-        "{} bytes for each key without a stamp, {} with one",
-        each[0], each[1]
-    );
+    println!("{} bytes for each key without a stamp, {} with one", each[0], each[1]);
     assert!(each[1] - each[0] <= MOST_FOR_A_STAMP);
 }
 
@@ -199,12 +166,7 @@ fn a_key_needs_its_size_plus_a_bounded_overhead() {
     println!("| key | value | in memory |\n| --- | --- | --- |");
     for (key, value) in [(16, 16), (16, 100), (64, 100), (16, 1000), (16, 10_000)] {
         let keys = KEYS / 5;
-        let fill = Fill {
-            level: 2,
-            keys,
-            key,
-            value,
-        };
+        let fill = Fill { level: 2, keys, key, value };
         let takes = fill.measure(NAME);
         println!("| {key} | {value} | {takes} |");
         let size = (key + value) as u64;

@@ -51,9 +51,7 @@ fn each_change_is_delivered_once_and_in_order_across_nodes() {
                         }),
                         _ => {}
                     }
-                    clerk
-                        .put(format!("key {}", number % 7), number.to_string())
-                        .unwrap();
+                    clerk.put(format!("key {}", number % 7), number.to_string()).unwrap();
                 }
             });
         });
@@ -80,11 +78,7 @@ fn each_change_is_delivered_once_and_in_order_across_nodes() {
             panic!("{change:?}");
         };
         let value = std::str::from_utf8(value).unwrap();
-        assert_eq!(
-            value,
-            number.to_string(),
-            "missed, repeated or out of order"
-        );
+        assert_eq!(value, number.to_string(), "missed, repeated or out of order");
     }
     assert!(told.is_sorted_by_key(|change| change.revision));
 }
@@ -105,10 +99,7 @@ fn an_isolated_node_delivers_no_changes_and_turns_its_watchers_away() {
         session,
         seq: 1,
         lowest_unanswered: 1,
-        op: Op::Put {
-            key: "key".into(),
-            value: "of a leader without followers".into(),
-        },
+        op: Op::Put { key: "key".into(), value: "of a leader without followers".into() },
     };
     std::thread::scope(|scope| {
         let waits = scope.spawn(|| ask(&cluster, leader, from, PATIENCE));
@@ -120,10 +111,7 @@ fn an_isolated_node_delivers_no_changes_and_turns_its_watchers_away() {
         drop(node.start(put.to_bytes(), PATIENCE));
         let begun = Instant::now();
         let answer = waits.join().unwrap();
-        assert!(
-            matches!(answer, Answer::NotLeader(_)),
-            "a node that is cut off says {answer:?}"
-        );
+        assert!(matches!(answer, Answer::NotLeader(_)), "a node that is cut off says {answer:?}");
         assert!(begun.elapsed() < PATIENCE / 4, "the client hangs");
     });
     let answer = ask(&cluster, leader, from, PATIENCE);
@@ -132,10 +120,7 @@ fn an_isolated_node_delivers_no_changes_and_turns_its_watchers_away() {
 
 /// A store whose history holds about 100 changes of 10 KB.
 fn small_history() -> Kv {
-    Kv::new(Limits {
-        history_bytes: 1 << 20,
-        ..Limits::default()
-    })
+    Kv::new(Limits { history_bytes: 1 << 20, ..Limits::default() })
 }
 
 #[test]
@@ -153,10 +138,7 @@ fn a_watch_ends_only_if_one_of_its_own_changes_is_lost() {
         Ok(changes.into_iter().map(|it| it.key).collect::<Vec<_>>())
     };
     assert_eq!(keys(Watch::key("quiet", from)).unwrap(), ["quiet"]);
-    let one_by_one = Watch {
-        limit_bytes: 1,
-        ..Watch::prefix("small/", from)
-    };
+    let one_by_one = Watch { limit_bytes: 1, ..Watch::prefix("small/", from) };
     assert_eq!(keys(one_by_one).unwrap(), ["small/1", "small/2"]);
     let lost = keys(Watch::prefix("", from));
     assert!(matches!(lost, Err(Error::Forgotten { .. })), "{lost:?}");

@@ -120,10 +120,8 @@ mod tests {
         let mut names = (0..1000).map(|number| guess(&format!("u{number}"), 1));
         assert_eq!(written(&mut names), 30);
         assert_eq!(written(&mut (2..1002).map(|host| guess("ann", host))), 50);
-        let others = [
-            Record::failed_login("root", ""),
-            Record::of(Event::User, Outcome::Denied, "ann"),
-        ];
+        let others =
+            [Record::failed_login("root", ""), Record::of(Event::User, Outcome::Denied, "ann")];
         assert_eq!(written(&mut others.into_iter()), 2);
         let mut changes = (0..1000).map(|_| Record::of(Event::Flush, Outcome::Ok, "ann"));
         assert_eq!(written(&mut changes), 1000);

@@ -178,10 +178,7 @@ impl Record {
     /// A failed login that names no user.
     pub(crate) fn refused_certificate(reason: &str) -> Self {
         let record = Self::failed_login(UNKNOWN, reason).with("method", "certificate");
-        Self {
-            is_unknown_user: true,
-            ..record
-        }
+        Self { is_unknown_user: true, ..record }
     }
 
     pub(crate) fn client(mut self, address: SocketAddr, protocol: &'static str) -> Self {
@@ -321,9 +318,7 @@ static STATE: LazyLock<Mutex<State>> = LazyLock::new(|| {
     // A series that starts at 0 shows its first increase.
     let totals = Totals {
         events: Event::ALL.map(|event| (event.name(), 0)).into(),
-        failed_logins: [NATIVE, REDIS, ETCD, HTTP, TLS]
-            .map(|name| (name, 0))
-            .into(),
+        failed_logins: [NATIVE, REDIS, ETCD, HTTP, TLS].map(|name| (name, 0)).into(),
         suppressed: 0,
     };
     let limiter = Limiter::default();

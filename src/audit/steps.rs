@@ -44,11 +44,7 @@ impl Unfinished {
         let first_index = earlier.as_ref().map_or(index, |it| it.first_index);
         if step.has_more {
             self.0.truncate(MAX_UNFINISHED - 1);
-            self.0.push_front(Deletion {
-                step,
-                first_index,
-                last_ms: time_ms,
-            });
+            self.0.push_front(Deletion { step, first_index, last_ms: time_ms });
         }
         (earlier.is_some() || !step.is_empty).then_some(first_index)
     }
@@ -74,12 +70,7 @@ mod tests {
         ];
         let mut unfinished = Unfinished::default();
         for (index, (session, ranges, keys, time_ms, expected)) in (1..).zip(log) {
-            let step = Step {
-                session,
-                ranges,
-                has_more: keys > 1,
-                is_empty: keys == 0,
-            };
+            let step = Step { session, ranges, has_more: keys > 1, is_empty: keys == 0 };
             let named = unfinished.follow(step, index, time_ms);
             assert_eq!(named, expected, "a record names the wrong entry");
         }

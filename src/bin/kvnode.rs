@@ -33,11 +33,7 @@ fn save_address_space() {
     let mut args = env::args_os();
     let name = args.next().unwrap_or_default();
     let error = match env::current_exe() {
-        Ok(program) => Command::new(program)
-            .arg0(name)
-            .args(args)
-            .envs(missing)
-            .exec(),
+        Ok(program) => Command::new(program).arg0(name).args(args).envs(missing).exec(),
         Err(error) => error,
     };
     eprintln!("kvnode: cannot restart with allocator settings for ulimit: {error}");

@@ -77,12 +77,7 @@ pub struct Args {
     tls_cert: Option<PathBuf>,
 
     /// Private key of the client certificate (PEM)
-    #[arg(
-        long,
-        env = "RAFTKV_TLS_KEY",
-        value_name = "FILE",
-        requires = "tls_cert"
-    )]
+    #[arg(long, env = "RAFTKV_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 
     #[command(flatten)]
@@ -171,11 +166,8 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         None => args.clerk(options, is_operator),
     };
     let session_clerk = clerk(options.clone())?;
-    let interrupt = Arc::new(if interactive {
-        Interrupt::that_stays()
-    } else {
-        Interrupt::that_ends()
-    });
+    let interrupt =
+        Arc::new(if interactive { Interrupt::that_stays() } else { Interrupt::that_ends() });
     if let Err(error) = interrupt.handle(session_clerk.canceller()) {
         let text = format!("kvcli: Ctrl-C ends kvcli instead of cancelling a command: {error}");
         write_line(&mut errors, &text);
@@ -218,9 +210,7 @@ impl Args {
     fn request(&self) -> Result<Option<Invocation>, UsageError> {
         // On Unix the encoded bytes are exactly those of the argument, even if they are not UTF-8.
         let words = self.command.iter();
-        let words: Vec<_> = words
-            .map(|word| Word::bare(word.as_encoded_bytes()))
-            .collect();
+        let words: Vec<_> = words.map(|word| Word::bare(word.as_encoded_bytes())).collect();
         Invocation::parse(&words)
     }
 
@@ -340,14 +330,9 @@ mod tests {
 
     #[test]
     fn arguments_after_the_first_word_belong_to_the_command() {
-        let args = parsed(&[
-            "-o", "json", "put", "k", "-v", "--output", "raw", "--", "-x",
-        ]);
+        let args = parsed(&["-o", "json", "put", "k", "-v", "--output", "raw", "--", "-x"]);
         assert_eq!(args.output, Some(Format::Json));
-        assert_eq!(
-            args.command,
-            ["put", "k", "-v", "--output", "raw", "--", "-x"]
-        );
+        assert_eq!(args.command, ["put", "k", "-v", "--output", "raw", "--", "-x"]);
     }
 
     #[test]

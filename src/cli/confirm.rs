@@ -63,11 +63,7 @@ pub fn ask_to(
 fn read_line(interrupt: &Interrupt) -> io::Result<Option<String>> {
     let stdin = io::stdin();
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
-    poll.registry().register(
-        &mut SourceFd(&stdin.as_raw_fd()),
-        Token(0),
-        Interest::READABLE,
-    )?;
+    poll.registry().register(&mut SourceFd(&stdin.as_raw_fd()), Token(0), Interest::READABLE)?;
     while events.is_empty() {
         match poll.poll(&mut events, Some(PAUSE)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -78,7 +74,5 @@ fn read_line(interrupt: &Interrupt) -> io::Result<Option<String>> {
     // A terminal returns one line per read, of at most 4096 bytes.
     let mut line = [0; 4096];
     let length = rustix::io::read(&stdin, &mut line)?;
-    Ok(Some(
-        String::from_utf8_lossy(&line[..length]).to_lowercase(),
-    ))
+    Ok(Some(String::from_utf8_lossy(&line[..length]).to_lowercase()))
 }

@@ -294,10 +294,7 @@ impl Session {
             Command::Timing(on) => self.timing = *on,
             Command::Output(format) => (self.format, printer.format) = (*format, *format),
             Command::Exit => {
-                return Ok(Outcome {
-                    leave: true,
-                    ..Outcome::default()
-                });
+                return Ok(Outcome { leave: true, ..Outcome::default() });
             }
             _ => {}
         }
@@ -328,23 +325,18 @@ impl Session {
         Ok(match command {
             Command::Get { key, meta: false } => Answer::Value(clerk.get(key)?),
             Command::Get { key, meta: true } => of(KeyMetadata(clerk.get_versioned(key)?)),
-            Command::Put {
-                key,
-                value,
-                version,
-                life,
-            } => self.put(key, load(value, single)?, *version, *life)?,
+            Command::Put { key, value, version, life } => {
+                self.put(key, load(value, single)?, *version, *life)?
+            }
             Command::Append { key, value } => {
                 Answer::Length(clerk.append(key, load(value, single)?)?)
             }
             Command::Add { key, amount } => Answer::Number(clerk.add(key, *amount)?),
             Command::Delete { keys } => self.delete(keys)?,
             Command::DeleteRange { start, end } => self.delete_range(start, end.as_ref())?,
-            Command::Cas {
-                key,
-                expected,
-                value,
-            } => Answer::Swapped(self.cas(key, expected.as_deref(), value)?),
+            Command::Cas { key, expected, value } => {
+                Answer::Swapped(self.cas(key, expected.as_deref(), value)?)
+            }
             Command::Expire { key, life } => of(Exists(clerk.expire(key, *life)?)),
             Command::Ttl { key } => of(RemainingTtl(clerk.expiry(key)?)),
             Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
@@ -357,10 +349,9 @@ impl Session {
                 Answer::Snapshots(snapshot::take(clerk, *id, &self.interrupt)?)
             }
             Command::Backup(subcommand) => backup::execute(clerk, subcommand, &self.interrupt)?,
-            Command::Status { verbose } => Answer::Status {
-                report: Box::new(Report::survey(clerk)?),
-                verbose: *verbose,
-            },
+            Command::Status { verbose } => {
+                Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }
+            }
             Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
@@ -443,9 +434,7 @@ impl Session {
         let (mut removed, mut has_more) = (0, true);
         while has_more {
             let deleted = if self.interrupt.is_set() {
-                Err(Error::Cancelled {
-                    maybe_executed: false,
-                })
+                Err(Error::Cancelled { maybe_executed: false })
             } else {
                 self.clerk.delete_some(start.clone(), end.cloned())
             };
@@ -480,11 +469,7 @@ impl Session {
                 limit_bytes: 0,
                 keys_only: range.keys_only,
             })?;
-            let with_values = if range.keys_only {
-                &[][..]
-            } else {
-                &page.items
-            };
+            let with_values = if range.keys_only { &[][..] } else { &page.items };
             let types = show::collection_types(&self.clerk, database, with_values)?;
             printer.scan_typed_items(&page.items, &types, range.keys_only)?;
             is_empty &= page.items.is_empty();
@@ -523,11 +508,7 @@ fn print_with_note(
 ) -> Result<Outcome, Failure> {
     let answer = of(result);
     printer.answer(&answer)?;
-    Ok(Outcome {
-        code: answer.code(),
-        note,
-        ..Outcome::default()
-    })
+    Ok(Outcome { code: answer.code(), note, ..Outcome::default() })
 }
 
 fn with_hint(note: &str, hint: Option<String>) -> String {

@@ -82,10 +82,9 @@ impl Failure {
     pub fn code(&self) -> u8 {
         match self {
             Failure::Usage(_) | Failure::Input(_) | Failure::Unreadable(_) => exit::USAGE,
-            Failure::Client(Error::Cancelled {
-                maybe_executed: false,
-            })
-            | Failure::Interrupted => exit::INTERRUPTED,
+            Failure::Client(Error::Cancelled { maybe_executed: false }) | Failure::Interrupted => {
+                exit::INTERRUPTED
+            }
             Failure::Unfinished { code, .. } => *code,
             Failure::Client(error) | Failure::Partly { error, .. } => match error.kind() {
                 Kind::No => exit::NO,
@@ -119,15 +118,9 @@ impl Failure {
             Failure::Output(_)
                 | Failure::Unreadable(_)
                 | Failure::Interrupted
-                | Failure::Unfinished {
-                    code: exit::INTERRUPTED,
-                    ..
-                }
+                | Failure::Unfinished { code: exit::INTERRUPTED, .. }
                 | Failure::Client(Error::Cancelled { .. })
-                | Failure::Partly {
-                    error: Error::Cancelled { .. },
-                    ..
-                }
+                | Failure::Partly { error: Error::Cancelled { .. }, .. }
         )
     }
 }
@@ -141,11 +134,9 @@ impl From<StorageError> for Failure {
 /// Describes a local file error without the usual advice, which is meant for a node's operator.
 pub(crate) fn describe_file_error(error: &StorageError) -> String {
     match error {
-        StorageError::Io {
-            path,
-            operation,
-            source,
-        } => format!("cannot {operation} {}: {source}", path.display()),
+        StorageError::Io { path, operation, source } => {
+            format!("cannot {operation} {}: {source}", path.display())
+        }
         _ => error.to_string(),
     }
 }

@@ -25,9 +25,7 @@ pub fn hint(name: &[u8]) -> Option<String> {
         "to list the keys that match it, use redis-cli --scan --pattern".to_string()
     };
     let name = lexer::word(name);
-    Some(format!(
-        "{name} is taken literally, not as a pattern: {advice}"
-    ))
+    Some(format!("{name} is taken literally, not as a pattern: {advice}"))
 }
 
 /// The hint for a command with one answer, if the answer says that a key is missing.
@@ -57,26 +55,17 @@ pub fn for_transaction(transaction: &Transaction, reply: &Transacted) -> Option<
         let wants_missing = it.is == Comparison::Equal && it.test == Test::Version(0);
         wants_missing == reply.held
     });
-    let steps = if reply.held {
-        &transaction.then
-    } else {
-        &transaction.otherwise
-    };
-    let missed = steps
-        .iter()
-        .zip(&reply.outcomes)
-        .filter_map(|pair| match pair {
-            (Step::Get { key }, Outcome::Found(None))
-            | (Step::Delete { key }, Outcome::Deleted(false))
-            | (Step::Expire { key, .. }, Outcome::Expiry(false)) => Some(key),
-            (Step::DeleteRange { start, .. }, Outcome::DeletedRange { deleted: 0, .. }) => {
-                Some(start)
-            }
-            (Step::Range { start, .. }, Outcome::Records { records, .. }) if records.is_empty() => {
-                Some(start)
-            }
-            _ => None,
-        });
+    let steps = if reply.held { &transaction.then } else { &transaction.otherwise };
+    let missed = steps.iter().zip(&reply.outcomes).filter_map(|pair| match pair {
+        (Step::Get { key }, Outcome::Found(None))
+        | (Step::Delete { key }, Outcome::Deleted(false))
+        | (Step::Expire { key, .. }, Outcome::Expiry(false)) => Some(key),
+        (Step::DeleteRange { start, .. }, Outcome::DeletedRange { deleted: 0, .. }) => Some(start),
+        (Step::Range { start, .. }, Outcome::Records { records, .. }) if records.is_empty() => {
+            Some(start)
+        }
+        _ => None,
+    });
     let mut names = conditions.map(|it| &it.key).chain(missed);
     names.find_map(|name| hint(name))
 }

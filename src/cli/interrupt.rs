@@ -59,10 +59,7 @@ impl Interrupt {
 
     /// For the shell: Ctrl-C cancels commands and never exits.
     pub fn that_stays() -> Self {
-        Self {
-            is_shell: true,
-            ..Self::that_ends()
-        }
+        Self { is_shell: true, ..Self::that_ends() }
     }
 
     /// Starts the signal thread. SIGINT triggers `canceller`; SIGTERM and SIGHUP keep their default
@@ -74,24 +71,22 @@ impl Interrupt {
         let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let interrupt = Arc::clone(self);
         // The thread is never joined, because it has nothing to finish when the program ends.
-        thread::Builder::new()
-            .name("interrupt".into())
-            .spawn(move || {
-                for signal in signals.forever() {
-                    if interrupt.forward(signal) {
-                        continue;
-                    }
-                    let is_caught = interrupt.catches_termination.load(Ordering::SeqCst);
-                    if signal != SIGINT && !(signal == SIGTERM && is_caught) {
-                        // This does not return: the default is to end.
-                        let _ = emulate_default_handler(signal);
-                    }
-                    match interrupt.advance() {
-                        Effect::Cancel => canceller.cancel(),
-                        Effect::End => std::process::exit(i32::from(exit::INTERRUPTED)),
-                    }
+        thread::Builder::new().name("interrupt".into()).spawn(move || {
+            for signal in signals.forever() {
+                if interrupt.forward(signal) {
+                    continue;
                 }
-            })?;
+                let is_caught = interrupt.catches_termination.load(Ordering::SeqCst);
+                if signal != SIGINT && !(signal == SIGTERM && is_caught) {
+                    // This does not return: the default is to end.
+                    let _ = emulate_default_handler(signal);
+                }
+                match interrupt.advance() {
+                    Effect::Cancel => canceller.cancel(),
+                    Effect::End => std::process::exit(i32::from(exit::INTERRUPTED)),
+                }
+            }
+        })?;
         Ok(())
     }
 
@@ -101,11 +96,7 @@ impl Interrupt {
         // Taking the lock prevents a lost wake-up between a waiter's check and its wait.
         drop(self.program.lock());
         self.cancelled.notify_all();
-        if set.is_ok() || self.is_shell {
-            Effect::Cancel
-        } else {
-            Effect::End
-        }
+        if set.is_ok() || self.is_shell { Effect::Cancel } else { Effect::End }
     }
 
     /// Forwards a signal to the program. Returns whether there is one.
@@ -185,10 +176,7 @@ mod tests {
         assert_eq!(interrupt.advance(), Effect::Cancel);
         let _busy = interrupt.begin();
         assert!(!interrupt.is_set());
-        assert_eq!(
-            [interrupt.advance(), interrupt.advance()],
-            [Effect::Cancel; 2]
-        );
+        assert_eq!([interrupt.advance(), interrupt.advance()], [Effect::Cancel; 2]);
         assert!(interrupt.is_set());
     }
 }

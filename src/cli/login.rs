@@ -106,9 +106,7 @@ pub fn ask(prompt: &str) -> Result<Option<String>, Failure> {
     match rpassword::prompt_password(prompt) {
         Ok(password) => Ok(Some(password)),
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(Failure::Interrupted),
-        Err(error) => Err(Failure::Input(format!(
-            "cannot ask for a password: {error}"
-        ))),
+        Err(error) => Err(Failure::Input(format!("cannot ask for a password: {error}"))),
     }
 }
 

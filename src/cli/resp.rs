@@ -33,10 +33,7 @@ pub fn encode(words: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 pub fn closed() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::UnexpectedEof,
-        "the server closed the connection",
-    )
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")
 }
 
 pub struct Client {
@@ -52,10 +49,7 @@ impl Client {
         tls: Option<&Arc<Credentials>>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        Ok(Self {
-            input: Socket::connect(address, tls, timeout)?,
-            queued: Vec::new(),
-        })
+        Ok(Self { input: Socket::connect(address, tls, timeout)?, queued: Vec::new() })
     }
 
     /// As [`connect`](Self::connect), with the TLS rules for the source of an import.
@@ -90,11 +84,7 @@ impl Client {
             self.queued.clear();
         }
         let mut line = Vec::new();
-        if (&mut self.input)
-            .take(MAX_LINE)
-            .read_until(b'\n', &mut line)?
-            == 0
-        {
+        if (&mut self.input).take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
             return Err(closed());
         }
         let not_redis = || io::Error::other("the server does not speak the Redis protocol");

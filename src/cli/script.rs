@@ -50,10 +50,8 @@ impl Script {
                 match previous.map_or(Successor::Command, |it| it.classify(statement)) {
                     Successor::Command => session.invoke(&invocation, printer),
                     Successor::Misleading => {
-                        self.previous = previous.map(|txn| Conditional {
-                            ends_with_connective: false,
-                            ..txn
-                        });
+                        self.previous =
+                            previous.map(|txn| Conditional { ends_with_connective: false, ..txn });
                         session.invoke(&invocation, printer).map(warn)
                     }
                     Successor::Ambiguous => {
@@ -66,10 +64,8 @@ impl Script {
                 self.is_aborted |=
                     statement.has_quoted_lines || may_precede_steps(statement, previous.is_some());
                 if parser::intended_command(&statement.text) == Some("txn") {
-                    self.previous = Some(Conditional {
-                        is_malformed: true,
-                        ..Conditional::of(statement)
-                    });
+                    self.previous =
+                        Some(Conditional { is_malformed: true, ..Conditional::of(statement) });
                 }
                 refuse(error, session, printer)
             }
@@ -82,10 +78,7 @@ impl Script {
 
 fn warn(outcome: Outcome) -> Outcome {
     let note = outcome.note.map(|note| format!("{note}; {UNCONDITIONAL}"));
-    Outcome {
-        note: note.or_else(|| Some(UNCONDITIONAL.into())),
-        ..outcome
-    }
+    Outcome { note: note.or_else(|| Some(UNCONDITIONAL.into())), ..outcome }
 }
 
 fn refuse(error: UsageError, session: &Session, printer: &mut Printer) -> Result<Outcome, Failure> {
@@ -99,10 +92,7 @@ fn refuse(error: UsageError, session: &Session, printer: &mut Printer) -> Result
 fn may_precede_steps(malformed: &Statement, follows_txn: bool) -> bool {
     let command = parser::intended_command(&malformed.text);
     // A mistyped step can resemble any command, so only an exact name rules a step out.
-    let mut words = malformed
-        .text
-        .trim_ascii_start()
-        .split(u8::is_ascii_whitespace);
+    let mut words = malformed.text.trim_ascii_start().split(u8::is_ascii_whitespace);
     let named = words.next().and_then(catalog::find);
     if follows_txn && named.is_none_or(|spec| transaction::STEPS.contains(&spec.name)) {
         return true;
@@ -143,9 +133,7 @@ impl Conditional {
             is_malformed: false,
             ends_with_connective: parser::ends_with_connective(text),
             indentation: indentation(text),
-            step_indentation: last_line
-                .filter(|_| statement.is_multiline)
-                .map(indentation),
+            step_indentation: last_line.filter(|_| statement.is_multiline).map(indentation),
         }
     }
 

@@ -75,10 +75,7 @@ const REFUSALS: &[(&str, Cause)] = &[
     // Released nodes send these three, so they stay even if this release changes its words.
     ("this is not a command of the store", Cause::UnknownCommand),
     ("this is not a query of the store", Cause::UnknownQuery),
-    (
-        "this is not a Redis request of the store",
-        Cause::UnknownRedisRequest,
-    ),
+    ("this is not a Redis request of the store", Cause::UnknownRedisRequest),
 ];
 
 impl Error {

@@ -201,11 +201,7 @@ impl Clerk {
     ) -> Result<CasOutcome, Error> {
         let (key, value) = (own(key), own(value));
         let expected = expected.map(own);
-        let op = Op::Cas {
-            key,
-            expected,
-            value,
-        };
+        let op = Op::Cas { key, expected, value };
         match self.execute(op)? {
             Reply::Swapped(Ok(())) => Ok(CasOutcome::Swapped),
             Reply::Swapped(Err(present)) => Ok(CasOutcome::Mismatch(present)),
@@ -228,10 +224,7 @@ impl Clerk {
     /// Reads a whole range page by page. Each page is linearizable, but the pages are not one
     /// snapshot: each shows the state at its own time. The limits of `scan` apply to each page.
     pub fn pages(&self, scan: Scan) -> Pages<'_> {
-        Pages {
-            clerk: self,
-            rest: Some(scan),
-        }
+        Pages { clerk: self, rest: Some(scan) }
     }
 
     /// Executes an operation through the log. The session makes repeating safe: the operation is
@@ -418,18 +411,12 @@ impl Clerk {
         keys: u64,
         revision: Revision,
     ) -> Result<Revision, Error> {
-        self.shared.maintain(Maintenance::Restore {
-            database,
-            keys,
-            revision,
-        })
+        self.shared.maintain(Maintenance::Restore { database, keys, revision })
     }
 
     /// Returns a handle by which another thread can cancel this Clerk's calls.
     pub fn canceller(&self) -> Canceller {
-        Canceller {
-            shared: Arc::clone(&self.shared),
-        }
+        Canceller { shared: Arc::clone(&self.shared) }
     }
 
     #[cfg(feature = "cli")]
@@ -448,10 +435,7 @@ impl Clerk {
     /// The counters of this Clerk since it was created.
     pub fn stats(&self) -> Stats {
         let state = self.shared.state.lock();
-        Stats {
-            leader_changes: state.routes.leader_changes(),
-            ..state.stats
-        }
+        Stats { leader_changes: state.routes.leader_changes(), ..state.stats }
     }
 
     /// The addresses of all servers that the Clerk knows: first those that its user named, then
@@ -496,10 +480,7 @@ impl Iterator for Pages<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let scan = self.rest.take()?;
         let page = self.clerk.scan(scan.clone());
-        if let Ok(Page {
-            next: Some(start), ..
-        }) = &page
-        {
+        if let Ok(Page { next: Some(start), .. }) = &page {
             let start = start.clone();
             self.rest = Some(Scan { start, ..scan });
         }

@@ -178,16 +178,12 @@ impl Error {
         match self {
             Error::No { .. } | Error::Denied { .. } | Error::Forgotten { .. } => Kind::No,
             Error::Refused { .. } | Error::NoSpace { .. } => Kind::Refused,
-            Error::Cancelled {
-                maybe_executed: false,
-            } => Kind::Refused,
+            Error::Cancelled { maybe_executed: false } => Kind::Refused,
             Error::Unavailable { .. } => Kind::Unavailable,
             Error::Unknown { .. }
             | Error::SessionExpired { .. }
             | Error::BadAnswer(_)
-            | Error::Cancelled {
-                maybe_executed: true,
-            } => Kind::Unknown,
+            | Error::Cancelled { maybe_executed: true } => Kind::Unknown,
             Error::MadeAnew { maybe_executed, .. } => {
                 if *maybe_executed {
                     Kind::Unknown
@@ -245,15 +241,12 @@ pub enum AttemptError {
 /// may not have applied a new user yet.
 pub(super) fn denied(failures: &[EndpointError]) -> Option<Error> {
     let mut denials =
-        (failures.iter())
-            .filter(|last| last.word.is_answer())
-            .map(|last| match &last.word {
-                AttemptError::Denied(reason) => Some(Error::Denied {
-                    server: last.server.clone(),
-                    reason: reason.clone(),
-                }),
-                _ => None,
-            });
+        (failures.iter()).filter(|last| last.word.is_answer()).map(|last| match &last.word {
+            AttemptError::Denied(reason) => {
+                Some(Error::Denied { server: last.server.clone(), reason: reason.clone() })
+            }
+            _ => None,
+        });
     let first = denials.next()??;
     denials.all(|denial| denial.is_some()).then_some(first)
 }
@@ -276,12 +269,7 @@ impl fmt::Display for AttemptError {
         match self {
             AttemptError::NotSent(why) => write!(f, "not reached ({why})"),
             AttemptError::Lost(why) => write!(f, "no answer ({why})"),
-            AttemptError::NotLeader(NotLeader {
-                id,
-                role,
-                term,
-                leader,
-            }) => {
+            AttemptError::NotLeader(NotLeader { id, role, term, leader }) => {
                 write!(f, "node {id}, {role} in term {term}, ")?;
                 match leader {
                     Some((leader, address)) => write!(f, "follows node {leader} at {address}"),
@@ -336,11 +324,7 @@ impl fmt::Display for Asked<'_> {
         for (i, word) in self.0.iter().enumerate() {
             write!(f, "{}{word}", if i == 0 { " (" } else { "; " })?;
         }
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            write!(f, ")")
-        }
+        if self.0.is_empty() { Ok(()) } else { write!(f, ")") }
     }
 }
 
@@ -358,10 +342,7 @@ impl fmt::Display for Advice<'_> {
         let answers: Vec<bool> = nodes.map(|last| last.word.is_answer()).collect();
         let (asked, answered) = (answers.len(), answers.iter().filter(|it| **it).count());
         match (asked, answered) {
-            (0, _) => write!(
-                f,
-                "Other calls of this client were still waiting for the cluster"
-            ),
+            (0, _) => write!(f, "Other calls of this client were still waiting for the cluster"),
             (_, 0) => write!(
                 f,
                 "None of {asked} servers answers: check the addresses, the TLS options and whether \

@@ -212,9 +212,7 @@ impl ClerkInner {
         if self.transport.is_connected(&address) {
             let ask = Ask::Submit(codec::to_bytes(&Command::CloseSession { session }));
             let stop = Stop::never();
-            let _ = self
-                .transport
-                .call(&address, &ask, known, CLOSE_TIMEOUT, &stop);
+            let _ = self.transport.call(&address, &ask, known, CLOSE_TIMEOUT, &stop);
         }
     }
 
@@ -397,14 +395,8 @@ impl ClerkInner {
     fn not_admitted(&self, state: &State) -> Error {
         let waited = self.options.deadline;
         match state.sessions.ids().next() {
-            Some(_) => Error::Refused {
-                asked: Vec::new(),
-                waited,
-            },
-            None => Error::Unavailable {
-                asked: state.open_failures.clone(),
-                waited,
-            },
+            Some(_) => Error::Refused { asked: Vec::new(), waited },
+            None => Error::Unavailable { asked: state.open_failures.clone(), waited },
         }
     }
 }

@@ -66,12 +66,7 @@ pub(super) struct Overdue {
 
 impl LeaderProbe {
     pub fn new(transport: Arc<dyn Transport>, clerk: Arc<Mutex<State>>) -> Arc<Self> {
-        Arc::new(Self {
-            transport,
-            clerk,
-            epoch: Arc::default(),
-            search: Mutex::default(),
-        })
+        Arc::new(Self { transport, clerk, epoch: Arc::default(), search: Mutex::default() })
     }
 
     /// For a call that is overdue after `delay`.
@@ -132,9 +127,7 @@ impl LeaderProbe {
         let answered = answered.ok()?;
         let routes = &mut self.clerk.lock().routes;
         // A server sends each member list once on a connection.
-        (answered.members.as_deref())
-            .map_or(Ok(()), |it| routes.learned(it))
-            .ok()?;
+        (answered.members.as_deref()).map_or(Ok(()), |it| routes.learned(it)).ok()?;
         let Answer::NotLeader(refusal) = answered.answer else {
             return None;
         };
@@ -145,11 +138,7 @@ impl LeaderProbe {
 impl Overdue {
     /// The same call during an attempt at `server`.
     pub fn at(&self, server: usize, needs_election: bool) -> Self {
-        Self {
-            server: Some(server),
-            needs_election,
-            ..self.clone()
-        }
+        Self { server: Some(server), needs_election, ..self.clone() }
     }
 
     pub fn has_begun(&self) -> bool {
@@ -169,11 +158,7 @@ impl Overdue {
             *search = builder
                 .spawn(move || probe.run(&stop.with_slack(MAX_ALLOWANCE)))
                 .ok()
-                .map(|_| Search {
-                    suspect: (self.server, now),
-                    first_term: None,
-                    leader: None,
-                });
+                .map(|_| Search { suspect: (self.server, now), first_term: None, leader: None });
             return None;
         };
         search.suspect = (self.server.or(search.suspect.0), now);

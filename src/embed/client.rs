@@ -68,10 +68,7 @@ impl<S: State> Client<S> {
 
 impl<S: State> From<Clerk> for Client<S> {
     fn from(clerk: Clerk) -> Self {
-        Self {
-            clerk,
-            state: PhantomData,
-        }
+        Self { clerk, state: PhantomData }
     }
 }
 

@@ -105,10 +105,7 @@ impl Hashed {
     }
 
     fn tagged(self, tag: u64) -> Self {
-        Self {
-            hash: mix(tag, self.hash),
-            is_empty: false,
-        }
+        Self { hash: mix(tag, self.hash), is_empty: false }
     }
 }
 
@@ -212,11 +209,7 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
 
     fn serialize_f64(self, value: f64) -> Outcome {
         // The bits of a NaN depend on the CPU.
-        let bits = if value.is_nan() {
-            u64::MAX
-        } else {
-            value.to_bits()
-        };
+        let bits = if value.is_nan() { u64::MAX } else { value.to_bits() };
         Ok(Hashed::of(Kind::Float, &bits.to_le_bytes(), bits == 0))
     }
 
@@ -291,11 +284,7 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
 
     fn serialize_map(self, len: Option<usize>) -> Outcome<Compound<'w, 'a>> {
         // serde writes a struct with a flattened field as a map of unknown length.
-        let kind = if len.is_some() {
-            Kind::Map
-        } else {
-            Kind::Struct
-        };
+        let kind = if len.is_some() { Kind::Map } else { Kind::Struct };
         Ok(self.begin(kind, None))
     }
 
@@ -357,11 +346,7 @@ impl Compound<'_, '_> {
             self.walk.note_fields(self.position, self.keys);
         }
         let hashed = Hashed::of(self.kind, &self.sum.to_le_bytes(), self.is_empty);
-        if self.is_variant {
-            hashed.tagged(self.position)
-        } else {
-            hashed
-        }
+        if self.is_variant { hashed.tagged(self.position) } else { hashed }
     }
 }
 

@@ -64,9 +64,7 @@ pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String
 fn check_len(what: &str, bytes: &[u8]) -> Result<(), String> {
     match bytes.len() {
         ..=MAX_BYTES => Ok(()),
-        len => Err(format!(
-            "the {what} has {len} bytes; the limit is {MAX_BYTES}"
-        )),
+        len => Err(format!("the {what} has {len} bytes; the limit is {MAX_BYTES}")),
     }
 }
 
@@ -76,10 +74,7 @@ fn header<S: State>() -> Vec<u8> {
 }
 
 fn foreign<S: State>() -> String {
-    format!(
-        "{REFUSAL} {:?}, and the request is for another state",
-        S::NAME
-    )
+    format!("{REFUSAL} {:?}, and the request is for another state", S::NAME)
 }
 
 pub fn command<S: State>(ticket: Ticket, value: &[u8]) -> Bytes {
@@ -158,9 +153,7 @@ impl<S: State> Logged<S> {
         }
         match CommandOf::decode(bytes) {
             Ok(CommandOf::OpenSession) => Ok(Self::Open),
-            Ok(CommandOf::CloseSession {
-                session: CHECKPOINT_SESSION,
-            }) => Ok(Self::Checkpoint),
+            Ok(CommandOf::CloseSession { session: CHECKPOINT_SESSION }) => Ok(Self::Checkpoint),
             Ok(CommandOf::CloseSession { session }) => Ok(Self::Close(session)),
             _ => Err(foreign::<S>()),
         }

@@ -51,10 +51,7 @@ impl<S: State> Default for Machine<S> {
         Self {
             state: Arc::default(),
             sessions: Sessions::default(),
-            last: At {
-                index: 0,
-                time_ms: 0,
-            },
+            last: At { index: 0, time_ms: 0 },
             forked: 0,
             offset: 0,
             version: 1,
@@ -94,10 +91,7 @@ impl<S: State> Machine<S> {
         }
         let token = Arc::new(());
         self.last_copy = Arc::downgrade(&token);
-        self.checkpoint = Some(Box::new(Self {
-            copy_token: Some(token),
-            ..self.snapshot()
-        }));
+        self.checkpoint = Some(Box::new(Self { copy_token: Some(token), ..self.snapshot() }));
     }
 
     /// The index of the last command, as the store would report it.
@@ -111,10 +105,7 @@ impl<S: State> Machine<S> {
 
     /// The last command, as the sessions count it.
     pub(super) fn session_time(&self) -> At {
-        At {
-            index: self.last.index + self.offset,
-            ..self.last
-        }
+        At { index: self.last.index + self.offset, ..self.last }
     }
 }
 
@@ -220,10 +211,7 @@ impl<S: State> StateMachine for Machine<S> {
             Command::CloseSession { session }.to_bytes()
         });
         let interval_ms = u64::try_from(self.verify_interval?.as_millis()).ok()?;
-        Some((
-            self.checkpoint_ms.checked_add(interval_ms)?,
-            CHECKPOINT.clone(),
-        ))
+        Some((self.checkpoint_ms.checked_add(interval_ms)?, CHECKPOINT.clone()))
     }
 
     fn take_checkpoint(&mut self) -> Option<(Index, Self)> {
@@ -231,10 +219,7 @@ impl<S: State> StateMachine for Machine<S> {
     }
 
     fn snapshot(&self) -> Self {
-        Self {
-            checkpoint: None,
-            ..self.clone()
-        }
+        Self { checkpoint: None, ..self.clone() }
     }
 
     fn write_snapshot(machine: &Self, out: &mut dyn io::Write) -> io::Result<()> {

@@ -72,19 +72,13 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
 pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     let mut input = BufReader::new(input);
     let first = input.fill_buf()?.first().copied();
-    let version = if first.is_some_and(|byte| SHORT_MAP.contains(&byte)) {
-        1
-    } else {
-        take(&mut input)?
-    };
+    let version =
+        if first.is_some_and(|byte| SHORT_MAP.contains(&byte)) { 1 } else { take(&mut input)? };
     encoding::check_version::<S>("snapshot", version).map_err(invalid)?;
     let header: Header = take(&mut input)?;
     let mut machine = Machine {
         sessions: Sessions::with_duplicates(header.duplicates),
-        last: At {
-            index: header.index,
-            time_ms: header.time_ms,
-        },
+        last: At { index: header.index, time_ms: header.time_ms },
         forked: header.forked,
         offset: header.offset,
         version,
@@ -102,10 +96,7 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
 
 fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<(), String> {
     let limits = Limits::default();
-    let last_used = At {
-        index: stored.index,
-        time_ms: stored.time_ms,
-    };
+    let last_used = At { index: stored.index, time_ms: stored.time_ms };
     let mut session = SessionState::restored(0, last_used, stored.lowest_unanswered)?;
     for (seq, reply) in stored.replies {
         session.restore(seq, reply, &limits, true)?;

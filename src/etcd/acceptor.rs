@@ -56,12 +56,7 @@ impl ProtocolServer for Acceptor {
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {
-        let _ = self
-            .server
-            .frontend
-            .forwarder
-            .dial_address
-            .set(dial_address);
+        let _ = self.server.frontend.forwarder.dial_address.set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

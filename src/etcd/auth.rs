@@ -59,9 +59,7 @@ impl Identity {
 }
 
 fn now_s() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |it| it.as_secs())
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs())
 }
 
 /// A token takes precedence over a certificate. Without users, both are ignored.
@@ -95,10 +93,7 @@ pub(super) fn identify(
         && now_s < known.expires_s
         && known.has_password_of(&users)
     {
-        return Ok(Identity::Token(Box::new(Token {
-            claim: known.clone(),
-            unverified: None,
-        })));
+        return Ok(Identity::Token(Box::new(Token { claim: known.clone(), unverified: None })));
     }
     let find = |id| users.get(id);
     let (user, expires_s, proof) = match token::verify(token, find, now_s) {
@@ -106,20 +101,13 @@ pub(super) fn identify(
         None => {
             let opened =
                 sealed::open(token, find, now_s).ok_or_else(|| refuse(status::INVALID_TOKEN))?;
-            let login = Login {
-                user: opened.user.name.clone(),
-                password: opened.password,
-            };
+            let login = Login { user: opened.user.name.clone(), password: opened.password };
             (opened.user, opened.expires_s, Proof::Password(login))
         }
     };
     Ok(Identity::Token(Box::new(Token {
         unverified: Some((token.into(), proof)),
-        claim: Verified {
-            user: user.id,
-            hash: user.password.clone(),
-            expires_s,
-        },
+        claim: Verified { user: user.id, hash: user.password.clone(), expires_s },
     })))
 }
 
@@ -166,13 +154,9 @@ impl Token {
         let then = resume(caller, outlasts_outages, checked);
         match login {
             Some(login) => frontend.authenticate(client, login, then),
-            None => frontend.confirm(
-                Scope::Login,
-                client,
-                ConnectionIdentity::User(user),
-                None,
-                then,
-            ),
+            None => {
+                frontend.confirm(Scope::Login, client, ConnectionIdentity::User(user), None, then)
+            }
         }
         Ok(())
     }
@@ -225,10 +209,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     if password.is_empty() {
         return Err(status::AUTH_FAILED);
     }
-    let login = Login {
-        user: name,
-        password: password.clone(),
-    };
+    let login = Login { user: name, password: password.clone() };
     let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
     let then = resume(caller, false, move |caller, user| {
         drop(permits);

@@ -95,10 +95,7 @@ impl Caller {
     ) {
         let (writes, began) = (request.writes(), self.server.frontend.forwarder.now());
         let then = move |caller: Self, result: Result<Response, Status>, replies: &mut Replies| {
-            let outcome = result
-                .as_ref()
-                .err()
-                .map_or(requests::Outcome::Ok, status::outcome_of);
+            let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
             (caller.server.frontend.forwarder).count(Protocol::Etcd, writes, began, outcome);
             then(caller, result, replies);
         };

@@ -113,10 +113,8 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
             return Err(status::other(Code::Unimplemented, why));
         }
     };
-    let alarm = (is_listed && is_full(&node)).then_some(pb::AlarmMember {
-        member_id: node.id,
-        alarm: pb::AlarmType::NoSpace as i32,
-    });
+    let alarm = (is_listed && is_full(&node))
+        .then_some(pb::AlarmMember { member_id: node.id, alarm: pb::AlarmType::NoSpace as i32 });
     let alarms = alarm.into_iter().collect();
     caller.respond(&pb::AlarmResponse { header, alarms });
     Ok(None)
@@ -141,23 +139,14 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
         caller.sink.finish(match answer {
             Answer::Transferring => {
                 let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
-                let owner = Owner {
-                    user,
-                    client: None,
-                    kind: Kind::Wait,
-                };
-                caller
-                    .server
-                    .clone()
-                    .frontend
-                    .workers
-                    .submit(owner, move || {
-                        match await_leader(&caller, target_id, deadline) {
-                            Ok(response) => caller.respond(&response),
-                            Err(status) => caller.sink.finish(status),
-                        }
-                        drop(permits);
-                    });
+                let owner = Owner { user, client: None, kind: Kind::Wait };
+                caller.server.clone().frontend.workers.submit(owner, move || {
+                    match await_leader(&caller, target_id, deadline) {
+                        Ok(response) => caller.respond(&response),
+                        Err(status) => caller.sink.finish(status),
+                    }
+                    drop(permits);
+                });
                 return;
             }
             Answer::Denied(_) => status::PERMISSION_DENIED,
@@ -166,13 +155,8 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
             _ => status::TIMED_OUT,
         });
     });
-    let (forwarder, ask) = (
-        server.frontend.forwarder.clone(),
-        Ask::Transfer(Some(target_id)),
-    );
-    server
-        .frontend
-        .on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
+    let (forwarder, ask) = (server.frontend.forwarder.clone(), Ask::Transfer(Some(target_id)));
+    server.frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
     Ok(None)
 }
 

@@ -64,11 +64,7 @@ impl Counted {
     }
 
     fn end_with(&self, result: &Result<Bytes, Status>) {
-        self.end(
-            result
-                .as_ref()
-                .map_or_else(|status| status.code, |_| Code::Ok),
-        );
+        self.end(result.as_ref().map_or_else(|status| status.code, |_| Code::Ok));
     }
 }
 

@@ -87,10 +87,9 @@ impl http::Gateway for Gateway {
             }
             ("/health", _) => match self.failed_check(&request) {
                 None => (Status::Ok, HEALTHY.into()),
-                Some(why) => (
-                    Status::Unavailable,
-                    format!(r#"{{"health":"false","reason":"{why}"}}"#),
-                ),
+                Some(why) => {
+                    (Status::Unavailable, format!(r#"{{"health":"false","reason":"{why}"}}"#))
+                }
             },
             (_, None) => (Status::NotFound, errors::unary(Code::NotFound, "Not Found")),
             (_, Some(_)) if request.method != Method::Post => {

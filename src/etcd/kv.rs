@@ -18,11 +18,9 @@ use crate::users::Principal;
 /// Ends the call with the response of this kind.
 macro_rules! answer {
     ($caller:ident, $op:ident, $kind:ident) => {{
-        $caller.answer(&Request::Op($op), |header, outcome| {
-            match response(header, outcome)? {
-                pb::Response::$kind(response) => Ok(response),
-                _ => Err(status::unexpected()),
-            }
+        $caller.answer(&Request::Op($op), |header, outcome| match response(header, outcome)? {
+            pb::Response::$kind(response) => Ok(response),
+            _ => Err(status::unexpected()),
         });
         Ok(None)
     }};
@@ -55,12 +53,7 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         });
         caller.sink.respond_in(message, replies);
     };
-    large_reads::start(
-        caller,
-        Request::Op(op).encode(),
-        Position::Index(floor),
-        Box::new(then),
-    );
+    large_reads::start(caller, Request::Op(op).encode(), Position::Index(floor), Box::new(then));
     Ok(None)
 }
 
@@ -83,9 +76,7 @@ pub(super) fn txn(caller: Caller, message: Bytes) -> Started {
 pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
     let request: pb::CompactionRequest = decode(message)?;
     let revision = u64::try_from(request.revision).or(Err(status::COMPACTED))?;
-    caller.answer(&Request::Compact(revision), |header, _| {
-        Ok(pb::CompactionResponse { header })
-    });
+    caller.answer(&Request::Compact(revision), |header, _| Ok(pb::CompactionResponse { header }));
     Ok(None)
 }
 
@@ -108,10 +99,9 @@ fn response(header: Option<pb::ResponseHeader>, outcome: Outcome) -> Result<pb::
             more,
             count: count as i64,
         }),
-        Outcome::Put(previous) => pb::Response::Put(pb::PutResponse {
-            header,
-            prev_kv: previous.map(key_value),
-        }),
+        Outcome::Put(previous) => {
+            pb::Response::Put(pb::PutResponse { header, prev_kv: previous.map(key_value) })
+        }
         Outcome::Delete { deleted, previous } => {
             pb::Response::DeleteRange(pb::DeleteRangeResponse {
                 header,
@@ -119,15 +109,11 @@ fn response(header: Option<pb::ResponseHeader>, outcome: Outcome) -> Result<pb::
                 prev_kvs: previous.into_iter().map(key_value).collect(),
             })
         }
-        Outcome::Txn {
-            succeeded,
-            outcomes,
-        } => {
+        Outcome::Txn { succeeded, outcomes } => {
             // Kubernetes reads the revision from the header of a step.
-            let inner = header.as_ref().map(|it| pb::ResponseHeader {
-                revision: it.revision,
-                ..Default::default()
-            });
+            let inner = header
+                .as_ref()
+                .map(|it| pb::ResponseHeader { revision: it.revision, ..Default::default() });
             let responses = outcomes.into_iter().map(|outcome| {
                 let response = Some(response(inner.clone(), outcome)?);
                 Ok(pb::ResponseOp { response })

@@ -48,12 +48,7 @@ pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then)
         position,
         began: frontend.forwarder.now(),
     };
-    let read = EtcdRead {
-        caller,
-        body,
-        permits,
-        then,
-    };
+    let read = EtcdRead { caller, body, permits, then };
     driver.start(owner, read);
 }
 

@@ -22,47 +22,26 @@ pub(super) fn grant(caller: Caller, message: Bytes) -> Started {
         let Outcome::Granted { id, ttl_s } = outcome else {
             return Err(status::unexpected());
         };
-        Ok(pb::LeaseGrantResponse {
-            header,
-            id,
-            ttl: ttl_s,
-            error: String::new(),
-        })
+        Ok(pb::LeaseGrantResponse { header, id, ttl: ttl_s, error: String::new() })
     });
     Ok(None)
 }
 
 pub(super) fn revoke(caller: Caller, message: Bytes) -> Started {
     let pb::LeaseRevokeRequest { id } = decode(message)?;
-    caller.answer(&Request::Revoke(id), |header, _| {
-        Ok(pb::LeaseRevokeResponse { header })
-    });
+    caller.answer(&Request::Revoke(id), |header, _| Ok(pb::LeaseRevokeResponse { header }));
     Ok(None)
 }
 
 pub(super) fn time_to_live(caller: Caller, message: Bytes) -> Started {
     let pb::LeaseTimeToLiveRequest { id, keys } = decode(message)?;
     let with_keys = keys;
-    caller.answer(
-        &Request::TimeToLive { id, with_keys },
-        move |header, outcome| {
-            let Outcome::TimeToLive {
-                left_s,
-                granted_s,
-                keys,
-            } = outcome
-            else {
-                return Err(status::unexpected());
-            };
-            Ok(pb::LeaseTimeToLiveResponse {
-                header,
-                id,
-                ttl: left_s,
-                granted_ttl: granted_s,
-                keys,
-            })
-        },
-    );
+    caller.answer(&Request::TimeToLive { id, with_keys }, move |header, outcome| {
+        let Outcome::TimeToLive { left_s, granted_s, keys } = outcome else {
+            return Err(status::unexpected());
+        };
+        Ok(pb::LeaseTimeToLiveResponse { header, id, ttl: left_s, granted_ttl: granted_s, keys })
+    });
     Ok(None)
 }
 

@@ -83,10 +83,8 @@ mod tests {
     #[test]
     fn streams_are_limited_by_their_connection_and_by_the_memory_of_the_node() {
         let admitted = |bytes| {
-            let (node, connection) = (
-                Loads::of_node(|_| Pool::fixed(bytes)),
-                Loads::of_connection(),
-            );
+            let (node, connection) =
+                (Loads::of_node(|_| Pool::fixed(bytes)), Loads::of_connection());
             Vec::from_iter(std::iter::from_fn(|| node.admit_stream(Some(&connection)))).len()
         };
         assert_eq!([0, 18 << 20, 1 << 30].map(admitted), [4096, 10_240, 16_384]);

@@ -16,8 +16,6 @@ pub(super) fn lock(caller: Caller, message: Bytes) -> Started {
 
 pub(super) fn unlock(caller: Caller, message: Bytes) -> Started {
     let pb::UnlockRequest { key } = decode(message)?;
-    caller.answer(&Request::Op(queue::delete(key)), |header, _| {
-        Ok(pb::UnlockResponse { header })
-    });
+    caller.answer(&Request::Op(queue::delete(key)), |header, _| Ok(pb::UnlockResponse { header }));
     Ok(None)
 }

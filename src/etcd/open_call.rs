@@ -66,10 +66,8 @@ impl Server {
         let begun = place.and_then(|place| {
             call.sink = self.counts.start(place, call.sink.clone());
             let method = methods::METHODS[place].1;
-            let needs_leader = matches!(
-                method,
-                Method::Private(_) | Method::Watch | Method::KeepAlive
-            );
+            let needs_leader =
+                matches!(method, Method::Private(_) | Method::Watch | Method::KeepAlive);
             // Clients repeat a read at another node, and a local read needs no leader.
             if needs_leader && path != methods::RANGE && self.holds_calls() {
                 call.hold(self, method, credentials)
@@ -99,9 +97,7 @@ impl State {
                     WARNING.call_once(|| {
                         log::warn!("an etcd client is refused with \"{TOO_MANY_STREAMS}\"")
                     });
-                    caller
-                        .sink
-                        .finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));
+                    caller.sink.finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));
                     return DONE;
                 };
                 let (hub, sink) = (&caller.server.hub, caller.sink.clone());
@@ -143,19 +139,15 @@ impl OpenCall {
         let wanted = Arc::downgrade(&backlog);
         self.state = State::Waiting(caller.clone(), backlog);
         let token_bytes = credentials.token.as_ref().map_or(0, String::len);
-        starting::hold(
-            caller,
-            token_bytes,
-            move |Caller { server, sink, .. }| {
-                if let Some(backlog) = wanted.upgrade() {
-                    let mut call = Self { sink, state: DONE };
-                    if let Err(status) = call.begin(&server, method, credentials) {
-                        call.fail(status);
-                    }
-                    backlog.lock().resume(call);
+        starting::hold(caller, token_bytes, move |Caller { server, sink, .. }| {
+            if let Some(backlog) = wanted.upgrade() {
+                let mut call = Self { sink, state: DONE };
+                if let Err(status) = call.begin(&server, method, credentials) {
+                    call.fail(status);
                 }
-            },
-        )
+                backlog.lock().resume(call);
+            }
+        })
     }
 
     fn begin(
@@ -266,10 +258,7 @@ impl OpenCall {
     pub fn half_close(&mut self) {
         match &self.state {
             State::Unary(..) | State::Authenticate(..) => {
-                self.fail(status::other(
-                    Code::Internal,
-                    "raftkv: the call has no request",
-                ));
+                self.fail(status::other(Code::Internal, "raftkv: the call has no request"));
             }
             State::KeepAlive { stream, .. } => stream.half_close(),
             State::Waiting(_, backlog) => {

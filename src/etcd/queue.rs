@@ -45,12 +45,7 @@ pub(super) fn admit(caller: &Caller, keys: &Keys) -> Result<Permits, Status> {
 
 /// Reads the holder's key.
 pub(super) fn holder(keys: Keys) -> Range {
-    Range {
-        keys,
-        limit: 1,
-        sort: Field::Created,
-        ..Range::default()
-    }
+    Range { keys, limit: 1, sort: Field::Created, ..Range::default() }
 }
 
 /// A transaction that depends on the create revision of a key.
@@ -59,33 +54,17 @@ pub(super) fn if_created(key: Bytes, at: i64, success: Vec<Op>, failure: Vec<Op>
 }
 
 fn if_equal(key: Bytes, test: Test, success: Vec<Op>, failure: Vec<Op>) -> Request {
-    let compares = vec![Compare {
-        keys: Keys::one(key),
-        is: Comparison::Equal,
-        test,
-    }];
-    Request::Op(Op::Txn(Txn {
-        compares,
-        success,
-        failure,
-    }))
+    let compares = vec![Compare { keys: Keys::one(key), is: Comparison::Equal, test }];
+    Request::Op(Op::Txn(Txn { compares, success, failure }))
 }
 
 /// Without a value, the key keeps its own.
 pub(super) fn put(key: Bytes, value: Option<Bytes>, lease: i64) -> Op {
-    Op::Put(Put {
-        key,
-        value,
-        lease: Some(lease),
-        with_previous: false,
-    })
+    Op::Put(Put { key, value, lease: Some(lease), with_previous: false })
 }
 
 pub(super) fn delete(key: Bytes) -> Op {
-    Op::Delete {
-        keys: Keys::one(key),
-        with_previous: false,
-    }
+    Op::Delete { keys: Keys::one(key), with_previous: false }
 }
 
 /// The first key that a range has found.
@@ -99,28 +78,20 @@ pub(super) fn first(outcome: Option<Outcome>) -> Result<Option<KeyValue>, Status
 /// The outcomes of a transaction that requires the contender's key.
 fn while_queued(outcome: Outcome) -> Result<Vec<Outcome>, Status> {
     match outcome {
-        Outcome::Txn {
-            succeeded: true,
-            outcomes,
-        } => Ok(outcomes),
+        Outcome::Txn { succeeded: true, outcomes } => Ok(outcomes),
         _ => Err(status::other(Code::Unknown, "mutex: session is expired")),
     }
 }
 
 /// Reads the first of these keys without its value.
 fn peek(keys: Keys) -> Op {
-    Op::Range(Range {
-        keys_only: true,
-        ..holder(keys)
-    })
+    Op::Range(Range { keys_only: true, ..holder(keys) })
 }
 
 fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     // Go prints a negative number with a sign.
     let (sign, digits) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
-    [prefix, format!("{sign}{digits:x}").as_bytes()]
-        .concat()
-        .into()
+    [prefix, format!("{sign}{digits:x}").as_bytes()].concat().into()
 }
 
 struct Contender {
@@ -217,21 +188,13 @@ impl Contender {
         let update = [write(value)].into_iter().chain(reads).collect();
         let request = if_created(key.clone(), 0, create, update);
         self.step(&request, move |contender, response| {
-            let Outcome::Txn {
-                succeeded,
-                mut outcomes,
-            } = response.outcome
-            else {
+            let Outcome::Txn { succeeded, mut outcomes } = response.outcome else {
                 return Err(status::unexpected());
             };
             let own = first(outcomes.pop())?.ok_or_else(status::unexpected)?;
             let is_first = first(outcomes.pop())?.is_some_and(|it| it.key == key);
-            let place = pb::LeaderKey {
-                name: contender.name.clone(),
-                key,
-                rev: own.created as i64,
-                lease,
-            };
+            let place =
+                pb::LeaderKey { name: contender.name.clone(), key, rev: own.created as i64, lease };
             // If an earlier call has won, the client holds the lock whatever becomes of this one.
             if succeeded || !is_first {
                 contender.state.lock().claim = Some((place.key.clone(), own.modified));

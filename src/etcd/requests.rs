@@ -61,10 +61,7 @@ pub(super) fn put(request: pb::PutRequest) -> Result<Op, Status> {
 }
 
 pub(super) fn delete(request: pb::DeleteRangeRequest) -> Op {
-    Op::Delete {
-        keys: keys(request.key, request.range_end),
-        with_previous: request.prev_kv,
-    }
+    Op::Delete { keys: keys(request.key, request.range_end), with_previous: request.prev_kv }
 }
 
 pub(super) fn txn(request: pb::TxnRequest) -> Result<Op, Status> {
@@ -164,10 +161,7 @@ mod tests {
 
     fn holding(request: pb::Request, count: usize) -> pb::TxnRequest {
         let request = Some(request);
-        pb::TxnRequest {
-            failure: vec![pb::RequestOp { request }; count],
-            ..Default::default()
-        }
+        pb::TxnRequest { failure: vec![pb::RequestOp { request }; count], ..Default::default() }
     }
 
     #[test]

@@ -51,9 +51,7 @@ fn send<M: Message>(
 ) -> Started {
     let (node, header) = cluster::look(&caller);
     if node.level < cluster_version::DATABASES {
-        return Err(refused(
-            "users and roles need cluster version 7 here: use kvcli user",
-        ));
+        return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
     }
     let (permits, server) = (caller.admit(|it| &it.requests, 0)?, caller.server.clone());
     (server.frontend.forwarder).request(caller.principal, request, move |reply, replies| {
@@ -79,9 +77,7 @@ fn change(caller: Caller, change: RoleChange) -> Started {
     if !change.user().is_none_or(is_plain_name)
         && cluster::look(&caller).0.level < cluster_version::ISOLATION
     {
-        return Err(refused(
-            "this name needs cluster version 8: upgrade all nodes",
-        ));
+        return Err(refused("this name needs cluster version 8: upgrade all nodes"));
     }
     let answer = |header, _| Ok(pb::AuthChangeResponse { header });
     send(caller, Outgoing::Roles(Box::new(change)), answer)
@@ -94,9 +90,7 @@ fn change_with_password(
     make: impl FnOnce(String) -> RoleChange + Send + 'static,
 ) -> Started {
     if !hashed.is_empty() {
-        return Err(invalid(
-            "a hash from etcd cannot be used: send the password",
-        ));
+        return Err(invalid("a hash from etcd cannot be used: send the password"));
     }
     let Some(password) = password else {
         return change(caller, make(String::new()));
@@ -157,10 +151,7 @@ pub(super) fn disable(caller: Caller, _: Bytes) -> Started {
 
 pub(super) fn user_add(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthUserAddRequest = decode(message)?;
-    let (name, has_none) = (
-        request.name,
-        request.options.is_some_and(|it| it.no_password),
-    );
+    let (name, has_none) = (request.name, request.options.is_some_and(|it| it.no_password));
     // etcd accepts an empty password here, and then refuses every login with it.
     let password = Some(request.password).filter(|it| !has_none && !it.is_empty());
     let add = |password| RoleChange::AddUser { name, password };
@@ -171,11 +162,7 @@ pub(super) fn user_change_password(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthUserChangePasswordRequest = decode(message)?;
     let name = request.name;
     let set = |password| RoleChange::Password { name, password };
-    change_with_password(
-        caller,
-        (Some(request.password), &request.hashed_password),
-        set,
-    )
+    change_with_password(caller, (Some(request.password), &request.hashed_password), set)
 }
 
 pub(super) fn user_delete(caller: Caller, message: Bytes) -> Started {
@@ -196,10 +183,7 @@ pub(super) fn user_revoke_role(caller: Caller, message: Bytes) -> Started {
 pub(super) fn user_get(caller: Caller, message: Bytes) -> Started {
     let pb::AuthNameRequest { name } = decode(message)?;
     list(caller, move |header, mut all| {
-        let roles = all
-            .users
-            .remove(&name)
-            .ok_or_else(|| absent(&all, refusal::NO_USER))?;
+        let roles = all.users.remove(&name).ok_or_else(|| absent(&all, refusal::NO_USER))?;
         let roles = Vec::from_iter(roles);
         Ok(pb::AuthRolesResponse { header, roles })
     })
@@ -226,10 +210,7 @@ pub(super) fn role_delete(caller: Caller, message: Bytes) -> Started {
 pub(super) fn role_get(caller: Caller, message: Bytes) -> Started {
     let pb::AuthRoleRequest { role } = decode(message)?;
     list(caller, move |header, mut all| {
-        let mut grants = all
-            .roles
-            .remove(&role)
-            .ok_or_else(|| absent(&all, refusal::NO_ROLE))?;
+        let mut grants = all.roles.remove(&role).ok_or_else(|| absent(&all, refusal::NO_ROLE))?;
         if role == ROOT {
             grants = [(Bytes::new(), Right::Write)].into();
         }
@@ -261,9 +242,7 @@ pub(super) fn role_grant_permission(caller: Caller, message: Bytes) -> Started {
         Ok(pb::PermissionType::Read) => Right::Read,
         Ok(pb::PermissionType::ReadWrite) => Right::Write,
         _ => {
-            return Err(invalid(
-                "the right to write includes reading: grant readwrite",
-            ));
+            return Err(invalid("the right to write includes reading: grant readwrite"));
         }
     };
     let why = "a permission covers a prefix, and not a single key or another range. KEY --prefix \

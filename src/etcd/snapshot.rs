@@ -32,10 +32,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
     allowed.or(Err(status::PERMISSION_DENIED))?;
     if caller.server.frontend.is_removed() {
         // etcdctl would retry `Unavailable` for ever.
-        return Err(status::other(
-            Code::FailedPrecondition,
-            status::REMOVED.message,
-        ));
+        return Err(status::other(Code::FailedPrecondition, status::REMOVED.message));
     }
     let permits = caller.admit(|it| &it.reads, 0)?;
     let start = move |caller: Caller, revision| {
@@ -56,9 +53,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
         // etcdctl would retry `Unavailable` for ever.
         Err(_) if !caller.server.has_leader() => {
             let why = "raftkv: a snapshot needs a leader. Without one, run kvnode backup";
-            caller
-                .sink
-                .finish(status::other(Code::FailedPrecondition, why.to_string()));
+            caller.sink.finish(status::other(Code::FailedPrecondition, why.to_string()));
         }
         Err(status) => caller.sink.finish(status),
     });
@@ -68,20 +63,13 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
 /// Sends a snapshot that includes `revision`.
 fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
     let node = || (caller.server.context.look)().status;
-    wait(
-        caller,
-        || (node().applied >= revision).then_some(()),
-        || false,
-    )?;
+    wait(caller, || (node().applied >= revision).then_some(()), || false)?;
     let Answer::Snapshot { up_to, .. } = ask(caller, Ask::Snapshot)? else {
         return Err(status::unexpected());
     };
     let taken = |node: client::Status| Some(node.snapshot_index).filter(|it| *it >= up_to);
     let snapshot = wait(caller, || taken(node()), || node().snapshot_pending)?;
-    let (header, mut hash) = (
-        Some(caller.server.headers.at(snapshot)),
-        Context::new(&SHA256),
-    );
+    let (header, mut hash) = (Some(caller.server.headers.at(snapshot)), Context::new(&SHA256));
     let send = |blob: Bytes, remaining_bytes| {
         caller.sink.send(encode(&pb::SnapshotResponse {
             header: header.clone(),
@@ -92,11 +80,7 @@ fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
     };
     let mut offset = 0;
     loop {
-        wait(
-            caller,
-            || (caller.sink.queued_bytes() < MAX_UNREAD).then_some(()),
-            || false,
-        )?;
+        wait(caller, || (caller.sink.queued_bytes() < MAX_UNREAD).then_some(()), || false)?;
         let Answer::Piece { bytes, length } = ask(caller, Ask::Fetch { snapshot, offset })? else {
             return Err(status::unexpected());
         };
@@ -140,10 +124,7 @@ fn ask(caller: &Caller, ask: Ask) -> Result<Answer, Status> {
     let reply = ReplyTo::function(move |answer, _| _ = sender.try_send(answer));
     let user = caller.principal.user();
     let reply = reply.made_for(user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User));
-    let (frontend, forwarder) = (
-        &caller.server.frontend,
-        caller.server.frontend.forwarder.clone(),
-    );
+    let (frontend, forwarder) = (&caller.server.frontend, caller.server.frontend.forwarder.clone());
     frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply));
     match wait(caller, || answers.recv_timeout(10 * POLL).ok(), || false)? {
         Answer::Denied(_) => Err(status::PERMISSION_DENIED),

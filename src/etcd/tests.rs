@@ -53,10 +53,7 @@ pub(super) struct FrontEnd {
 impl FrontEnd {
     pub fn new(requires_login: bool) -> Self {
         let node = FakeNode::new();
-        let context = NodeContext {
-            requires_login,
-            ..node.context()
-        };
+        let context = NodeContext { requires_login, ..node.context() };
         let frontend = Frontend::without_thread(context, Box::new(Duration::default));
         Self {
             node,
@@ -68,9 +65,7 @@ impl FrontEnd {
     /// Begins a call, which reaches the store with the next [`run`](Self::run).
     pub fn begin(&self, path: &str, request: &impl Message) -> (OpenCall, Receiver<Answer>) {
         let (sink, answer) = bounded::<Answer>(1);
-        let mut call = self
-            .server
-            .open(path, self.credentials.clone(), Arc::new(sink));
+        let mut call = self.server.open(path, self.credentials.clone(), Arc::new(sink));
         call.message(encode(request));
         (call, answer)
     }
@@ -91,20 +86,14 @@ impl FrontEnd {
     }
 
     pub fn put(&mut self, key: &'static str, len: usize) -> Result<(), Status> {
-        let request = pb::PutRequest {
-            key: key.into(),
-            value: vec![0; len].into(),
-            ..Default::default()
-        };
+        let request =
+            pb::PutRequest { key: key.into(), value: vec![0; len].into(), ..Default::default() };
         self.call("/etcdserverpb.KV/Put", &request)
     }
 
     fn keys(&mut self) -> Result<Vec<Bytes>, Status> {
-        let request = pb::RangeRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            ..Default::default()
-        };
+        let request =
+            pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let response: pb::RangeResponse = self.call("/etcdserverpb.KV/Range", &request)?;
         Ok(response.kvs.into_iter().map(|it| it.key).collect())
     }
@@ -113,9 +102,7 @@ impl FrontEnd {
         let mut front = Self::new(false);
         for id in [1, 2] {
             let request = pb::LeaseGrantRequest { id, ttl: 60 };
-            front
-                .call::<()>("/etcdserverpb.Lease/LeaseGrant", &request)
-                .unwrap();
+            front.call::<()>("/etcdserverpb.Lease/LeaseGrant", &request).unwrap();
         }
         front
     }
@@ -151,18 +138,11 @@ fn a_lock_has_one_holder_and_a_cancelled_call_removes_only_its_own_claim() {
 fn a_waiter_whose_lease_has_ended_does_not_get_the_lock() {
     let mut front = FrontEnd::with_leases();
     let (_holder, waiter) = (front.lock(1), front.lock(2));
-    let revoke = |id| {
-        front.begin(
-            "/etcdserverpb.Lease/LeaseRevoke",
-            &pb::LeaseRevokeRequest { id },
-        )
-    };
+    let revoke =
+        |id| front.begin("/etcdserverpb.Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id });
     let _calls = [1, 2].map(revoke);
     front.run();
-    assert_eq!(
-        waiter.1.try_recv().unwrap().unwrap_err().message,
-        "mutex: session is expired"
-    );
+    assert_eq!(waiter.1.try_recv().unwrap().unwrap_err().message, "mutex: session is expired");
 }
 
 #[test]
@@ -170,35 +150,20 @@ fn only_the_current_leader_of_an_election_can_proclaim_and_resign() {
     let front = &mut FrontEnd::with_leases();
     let path = |method| format!("/v3electionpb.Election/{method}");
     let campaign = |front: &mut FrontEnd| {
-        let request = pb::CampaignRequest {
-            name: "e".into(),
-            lease: 1,
-            value: "v".into(),
-        };
+        let request = pb::CampaignRequest { name: "e".into(), lease: 1, value: "v".into() };
         let response: pb::CampaignResponse = front.call(&path("Campaign"), &request).unwrap();
         response.leader.unwrap()
     };
     let proclaims_and_resigns = |front: &mut FrontEnd, key: &pb::LeaderKey| {
         let leader = Some(key.clone());
-        let request = pb::ProclaimRequest {
-            leader: leader.clone(),
-            value: "w".into(),
-        };
+        let request = pb::ProclaimRequest { leader: leader.clone(), value: "w".into() };
         let proclaimed = front.call::<()>(&path("Proclaim"), &request);
-        front
-            .call::<()>(&path("Resign"), &pb::ResignRequest { leader })
-            .unwrap();
+        front.call::<()>(&path("Resign"), &pb::ResignRequest { leader }).unwrap();
         proclaimed.is_ok()
     };
     let old = campaign(front);
     assert!(proclaims_and_resigns(front, &old));
-    assert!(!proclaims_and_resigns(
-        front,
-        &pb::LeaderKey {
-            rev: 0,
-            ..old.clone()
-        }
-    ));
+    assert!(!proclaims_and_resigns(front, &pb::LeaderKey { rev: 0, ..old.clone() }));
     let new = campaign(front);
     assert!(!proclaims_and_resigns(front, &old));
     assert!(proclaims_and_resigns(front, &new));
@@ -255,10 +220,7 @@ impl FrontEnd {
 }
 
 fn range_of(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.into(), ..Default::default() }
 }
 
 #[test]
@@ -269,10 +231,7 @@ fn a_burst_of_large_reads_waits_and_is_served() {
     let closed = gate.lock();
     let calls = [(); 600].map(|()| front.begin("/etcdserverpb.KV/Range", &range_of("k")));
     front.run();
-    assert!(
-        calls.iter().all(|(_, it)| it.is_empty()),
-        "a read was refused"
-    );
+    assert!(calls.iter().all(|(_, it)| it.is_empty()), "a read was refused");
     drop(closed);
     for (_call, answer) in calls {
         assert!(answer.recv().unwrap().unwrap().len() > 300_000);
@@ -320,10 +279,7 @@ fn reads_wait_until_their_client_has_read_a_large_reply() {
     });
     // The large read of another client passes them.
     (front.call::<()>("/etcdserverpb.KV/Range", &range_of("large"))).unwrap();
-    assert!(
-        calls.iter().all(|(_, it)| it.is_empty()),
-        "a read did not wait"
-    );
+    assert!(calls.iter().all(|(_, it)| it.is_empty()), "a read did not wait");
     unread.store(0, Ordering::SeqCst);
     for (_call, answer) in calls {
         assert!(answer.recv().unwrap().unwrap().len() > 20_000);
@@ -335,27 +291,9 @@ fn reads_wait_until_their_client_has_read_a_large_reply() {
 fn a_write_in_doubt_is_reported_as_timed_out() {
     let waited = Duration::ZERO;
     for (error, expected) in [
-        (
-            Error::Unknown {
-                asked: Vec::new(),
-                waited,
-            },
-            status::TIMED_OUT,
-        ),
-        (
-            Error::SessionExpired {
-                asked: Vec::new(),
-                session: 1,
-            },
-            status::TIMED_OUT,
-        ),
-        (
-            Error::Unavailable {
-                asked: Vec::new(),
-                waited,
-            },
-            status::NO_LEADER,
-        ),
+        (Error::Unknown { asked: Vec::new(), waited }, status::TIMED_OUT),
+        (Error::SessionExpired { asked: Vec::new(), session: 1 }, status::TIMED_OUT),
+        (Error::Unavailable { asked: Vec::new(), waited }, status::NO_LEADER),
     ] {
         assert_eq!(status::status_of_error(&error), expected);
     }

@@ -96,17 +96,10 @@ pub(super) fn verify<'a>(
     let (head, signature) = bytes[..len.ok()?].split_at_checked(HEAD)?;
     let (id, rest) = head.split_first_chunk()?;
     let (expires_s, key) = rest.split_first_chunk()?;
-    let (user, expires_s) = (
-        find(u64::from_le_bytes(*id))?,
-        u64::from_le_bytes(*expires_s),
-    );
+    let (user, expires_s) = (find(u64::from_le_bytes(*id))?, u64::from_le_bytes(*expires_s));
     let verifier = UnparsedPublicKey::new(&ED25519, key);
     verifier.verify(&message(head, user), signature).ok()?;
-    (now_s < expires_s).then_some(Signed {
-        user,
-        expires_s,
-        key: key.try_into().ok()?,
-    })
+    (now_s < expires_s).then_some(Signed { user, expires_s, key: key.try_into().ok()? })
 }
 
 #[cfg(test)]
@@ -114,12 +107,7 @@ mod tests {
     use super::*;
 
     pub(super) fn user(hash: &str) -> User {
-        User {
-            id: 7,
-            name: "ann".into(),
-            password: hash.into(),
-            grants: Vec::new(),
-        }
+        User { id: 7, name: "ann".into(), password: hash.into(), grants: Vec::new() }
     }
 
     fn is_valid(token: &str, user: &User, now_s: u64) -> bool {

@@ -157,24 +157,20 @@ impl Frontend {
         then: impl FnOnce(Verdict) + Send + 'static,
     ) {
         let frontend = self.clone();
-        self.log_in(
-            client.clone(),
-            login.clone(),
-            move |verdict| match verdict {
-                Ok(who) if who.is_provisional() => {
-                    frontend.confirm(Scope::Login, client, who, Some(login), then)
-                }
-                verdict => then(verdict),
-            },
-        );
+        self.log_in(client.clone(), login.clone(), move |verdict| match verdict {
+            Ok(who) if who.is_provisional() => {
+                frontend.confirm(Scope::Login, client, who, Some(login), then)
+            }
+            verdict => then(verdict),
+        });
     }
 }
 
 fn unless_provisional(verdict: Verdict) -> Verdict {
     match verdict {
-        Ok(who) if who.is_provisional() => Err(LoginError::NotNow(
-            "the login cannot be confirmed now".into(),
-        )),
+        Ok(who) if who.is_provisional() => {
+            Err(LoginError::NotNow("the login cannot be confirmed now".into()))
+        }
         verdict => verdict,
     }
 }

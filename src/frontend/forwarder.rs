@@ -107,12 +107,7 @@ impl Forwarder {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
-            dispatcher: Mutex::new(Policy::dispatcher(
-                routes,
-                0,
-                REQUEST_TIMEOUT,
-                ATTEMPT_TIMEOUT,
-            )),
+            dispatcher: Mutex::new(Policy::dispatcher(routes, 0, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)),
             policy: Mutex::default(),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
@@ -148,10 +143,7 @@ impl Forwarder {
         then: impl FnOnce(Result<Reply, Error>, &mut Replies) + Send + 'static,
     ) {
         let now = self.now();
-        let pending = Pending {
-            has_left,
-            then: Box::new(then),
-        };
+        let pending = Pending { has_left, then: Box::new(then) };
         let mut dispatcher = self.dispatcher.lock();
         match request {
             _ if self.is_stopping.load(Ordering::SeqCst) => {}
@@ -294,15 +286,7 @@ impl Forwarder {
     pub fn ask_node(&self, ask: Ask, node: &mut dyn Service, reply: ReplyTo) {
         let timeout_ms = REQUEST_TIMEOUT.as_millis() as u32;
         let (id, known) = (0, 0);
-        node.request(
-            Request {
-                id,
-                timeout_ms,
-                known,
-                ask,
-            },
-            reply,
-        );
+        node.request(Request { id, timeout_ms, known, ask }, reply);
     }
 
     pub fn now(&self) -> Duration {
@@ -355,21 +339,12 @@ impl Forwarder {
                 let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
                 let is_large = matches!(&attempt.ask, Ask::Submit(it) if it.len() > LARGE_REQUEST);
                 let ask = (attempt.ask, Fence::known(attempt.known));
-                multiplexer.ask(
-                    is_large.into(),
-                    target,
-                    attempt.errand,
-                    ask,
-                    attempt.timeout,
-                );
+                multiplexer.ask(is_large.into(), target, attempt.errand, ask, attempt.timeout);
             }
             let dispatcher = self.dispatcher.lock();
             let (check_at, due) = (self.policy.lock().due(&dispatcher), dispatcher.due());
             drop(dispatcher);
-            multiplexer.wait(
-                due.map_or(check_at, |it| it.min(check_at)),
-                &mut completions,
-            )?;
+            multiplexer.wait(due.map_or(check_at, |it| it.min(check_at)), &mut completions)?;
             let now = multiplexer.now();
             let leader = (now >= check_at).then(|| self.leader());
             let mut dispatcher = self.dispatcher.lock();
@@ -384,9 +359,7 @@ impl Forwarder {
             for completion in completions.drain(..) {
                 let of = (completion.tag, completion.server);
                 let result = fence.check(completion.server, completion.result);
-                Policy::heard(completion.at, &mut dispatcher, of, result, || {
-                    self.has_leader()
-                });
+                Policy::heard(completion.at, &mut dispatcher, of, result, || self.has_leader());
             }
             drop(dispatcher);
             self.drain_and_wake(&mut replies);

@@ -73,10 +73,7 @@ impl Driver {
             return read.finish(result);
         }
         // The wait starts again, or a long first attempt would end a half-closed client's read.
-        let second = Self {
-            began: self.forwarder.now(),
-            ..self.clone()
-        };
+        let second = Self { began: self.forwarder.now(), ..self.clone() };
         // Held until the reply is encoded, which takes as much memory as the read.
         let _whole = second.workers.whole_budget();
         // The previous holder of the budget may have just filled this client's buffer.

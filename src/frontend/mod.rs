@@ -72,11 +72,7 @@ impl Frontend {
     /// A layer without the `forward` thread, which reaches only its own node. For tests.
     pub fn without_thread(context: NodeContext, clock: Clock) -> io::Result<Arc<Self>> {
         // Nothing waits on this waker: the caller polls.
-        Self::new(
-            context,
-            clock,
-            Waker::new(Poll::new()?.registry(), Token(0))?,
-        )
+        Self::new(context, clock, Waker::new(Poll::new()?.registry(), Token(0))?)
     }
 
     fn new(context: NodeContext, clock: Clock, waker: Waker) -> io::Result<Arc<Self>> {

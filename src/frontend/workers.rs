@@ -57,9 +57,7 @@ impl State {
     /// A user leaves one thread of each kind to the others.
     fn may_start(&self, user: User, kind: Kind) -> bool {
         let alike = (self.running.iter()).filter(|it| it.kind == kind);
-        let own = alike
-            .clone()
-            .filter(|it| it.user.is_some() && it.user == user);
+        let own = alike.clone().filter(|it| it.user.is_some() && it.user == user);
         alike.count() < MAX_THREADS && own.count() < MAX_THREADS - 1
     }
 
@@ -74,10 +72,7 @@ impl State {
         self.queues[owner.kind as usize].edit(owner.user, |clients| {
             match clients.iter_mut().find(|it| it.owner == owner) {
                 Some(queue) => queue.work.push_back(work),
-                None => clients.push_back(Queue {
-                    owner,
-                    work: [work].into(),
-                }),
+                None => clients.push_back(Queue { owner, work: [work].into() }),
             }
         });
     }
@@ -141,10 +136,7 @@ impl Workers {
         }
         state.running.push(owner);
         drop(state);
-        let (shared, thread) = (
-            self.state.clone(),
-            thread::Builder::new().name("large".into()),
-        );
+        let (shared, thread) = (self.state.clone(), thread::Builder::new().name("large".into()));
         match thread.spawn(move || run(&shared, owner, Box::new(work))) {
             Ok(thread) => {
                 let mut threads = self.threads.lock();
@@ -199,11 +191,7 @@ mod tests {
         let (closed, (sender, finished)) = (gate.lock(), mpsc::sync_channel(7));
         let has_to_wait = |user, kind| {
             let (gate, sender) = (gate.clone(), sender.clone());
-            let owner = Owner {
-                user: Some(user),
-                client: None,
-                kind,
-            };
+            let owner = Owner { user: Some(user), client: None, kind };
             workers.submit(owner, move || {
                 drop(gate.lock());
                 sender.send(()).unwrap();

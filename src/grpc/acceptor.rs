@@ -24,10 +24,7 @@ pub(crate) fn acceptor(
     limits: Limits,
     new_service: impl Fn(&ConnectionHandle) -> Box<dyn Service> + Send + Sync + 'static,
 ) -> Box<dyn ProtocolServer> {
-    Box::new(Acceptor {
-        limits: Arc::new(limits),
-        new_service,
-    })
+    Box::new(Acceptor { limits: Arc::new(limits), new_service })
 }
 
 impl<F: Fn(&ConnectionHandle) -> Box<dyn Service> + Send> ProtocolServer for Acceptor<F> {

@@ -80,10 +80,7 @@ struct Call {
 impl<S: Read + Write> Connection<S> {
     pub fn new(socket: S) -> Self {
         let mut out = frame::PREFACE.to_vec();
-        let settings = [
-            (setting::ENABLE_PUSH, 0),
-            (setting::INITIAL_WINDOW_SIZE, WINDOW),
-        ];
+        let settings = [(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, WINDOW)];
         frame::put_settings(&mut out, &settings);
         frame::put_window_update(&mut out, 0, WINDOW - DEFAULT_WINDOW);
         Self {
@@ -104,10 +101,7 @@ impl<S: Read + Write> Connection<S> {
     pub fn start(&mut self, headers: &[(&str, &str)], request: Bytes, max_bytes: usize) {
         let stream = self.next_stream;
         self.next_stream += 2;
-        self.call = Call {
-            stream,
-            ..Call::default()
-        };
+        self.call = Call { stream, ..Call::default() };
         self.call.limits.max_message = max_bytes;
         self.call.request.push([request, Bytes::new()]);
         let mut block = Vec::new();
@@ -121,9 +115,7 @@ impl<S: Read + Write> Connection<S> {
         let mut frame_kind = kind::HEADERS;
         while let Some(piece) = pieces.next() {
             let flags = pieces.peek().map_or(flag::END_HEADERS, |_| 0);
-            frame::put(&mut self.out, frame_kind, flags, stream, |out| {
-                out.extend(piece)
-            });
+            frame::put(&mut self.out, frame_kind, flags, stream, |out| out.extend(piece));
             frame_kind = kind::CONTINUATION;
         }
     }
@@ -161,26 +153,16 @@ impl<S: Read + Write> Connection<S> {
 
     /// Sends the waiting frames, and as much of the request as the server's windows allow.
     fn send(&mut self) -> io::Result<()> {
-        let Call {
-            stream,
-            request,
-            stays_open,
-            credit,
-            ..
-        } = &mut self.call;
+        let Call { stream, request, stays_open, credit, .. } = &mut self.call;
         loop {
             let room = self.window.min(self.initial_window + *credit);
-            let len = request
-                .unsent()
-                .min(room.clamp(0, MAX_PAYLOAD as i64) as usize);
+            let len = request.unsent().min(room.clamp(0, MAX_PAYLOAD as i64) as usize);
             if len == 0 {
                 return self.socket.write_all(&std::mem::take(&mut self.out));
             }
             let is_last = len == request.unsent() && !*stays_open;
             let flags = if is_last { flag::END_STREAM } else { 0 };
-            frame::put(&mut self.out, kind::DATA, flags, *stream, |out| {
-                request.write(len, out)
-            });
+            frame::put(&mut self.out, kind::DATA, flags, *stream, |out| request.write(len, out));
             self.window -= len as i64;
             *credit -= len as i64;
         }

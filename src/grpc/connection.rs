@@ -36,8 +36,7 @@ impl Connection {
         // The link owns the handle, so a strong reference would form a cycle.
         let weak = Arc::downgrade(&link);
         link.conn.keep_while_idle(move || {
-            weak.upgrade()
-                .is_some_and(|it| it.state.lock().session.is_idle())
+            weak.upgrade().is_some_and(|it| it.state.lock().session.is_idle())
         });
         Self {
             link,

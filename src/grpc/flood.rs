@@ -17,10 +17,7 @@ pub struct FloodGuard {
 
 impl FloodGuard {
     pub fn new(now: Instant) -> Self {
-        Self {
-            count: 0,
-            since: now,
-        }
+        Self { count: 0, since: now }
     }
 
     /// Counts the work of this many frames.

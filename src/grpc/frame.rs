@@ -82,12 +82,7 @@ impl<'a> Frame<'a> {
         if len > MAX_PAYLOAD {
             return Err(Violation(Reason::FrameSize, "a frame is too large"));
         }
-        Ok(rest.get(..len).map(|payload| Self {
-            kind,
-            flags,
-            stream: u31(stream),
-            payload,
-        }))
+        Ok(rest.get(..len).map(|payload| Self { kind, flags, stream: u31(stream), payload }))
     }
 
     pub fn has(&self, flag: u8) -> bool {

@@ -58,10 +58,7 @@ impl Decompression {
     pub fn new(message: Bytes, limit: usize) -> Self {
         Self {
             compressed_len: message.len(),
-            decoder: MultiGzDecoder::new(Input {
-                rest: message,
-                allowed: 0,
-            }),
+            decoder: MultiGzDecoder::new(Input { rest: message, allowed: 0 }),
             plain: Vec::new(),
             limit,
             spent: Duration::ZERO,
@@ -121,12 +118,8 @@ mod tests {
     /// Also returns the number of steps.
     fn in_single_steps(message: Vec<u8>) -> (Result<Bytes, Status>, usize) {
         let mut decompression = Decompression::new(message.into(), 1 << 20);
-        let step = |steps| {
-            Some((
-                decompression.advance(Instant::now(), &Limits::default())?,
-                steps,
-            ))
-        };
+        let step =
+            |steps| Some((decompression.advance(Instant::now(), &Limits::default())?, steps));
         (1..).find_map(step).unwrap()
     }
 
@@ -162,11 +155,7 @@ mod tests {
         for len in 200..300 {
             let message = [compressed(&text[..len]), compressed(&text[len..])].concat();
             assert_eq!(in_single_steps(message.clone()).0.unwrap(), text);
-            assert!(
-                in_single_steps(message[..message.len() - 1].into())
-                    .0
-                    .is_err()
-            );
+            assert!(in_single_steps(message[..message.len() - 1].into()).0.is_err());
         }
     }
 }

@@ -25,12 +25,7 @@ pub struct Decoder {
 
 impl Decoder {
     pub fn new() -> Self {
-        Self {
-            table: VecDeque::new(),
-            size: 0,
-            capacity: MAX_TABLE,
-            literal: Vec::new(),
-        }
+        Self { table: VecDeque::new(), size: 0, capacity: MAX_TABLE, literal: Vec::new() }
     }
 
     /// Passes each name and value to `field`, and returns the size of the list. Gives up beyond

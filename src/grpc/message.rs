@@ -109,10 +109,7 @@ pub struct Outbox {
 
 impl Outbox {
     pub fn plain() -> Self {
-        Self {
-            is_plain: true,
-            ..Self::default()
-        }
+        Self { is_plain: true, ..Self::default() }
     }
 
     fn prefix_len(&self) -> usize {

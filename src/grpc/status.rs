@@ -33,10 +33,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub const OK: Self = Self {
-        code: Code::Ok,
-        message: Cow::Borrowed(""),
-    };
+    pub const OK: Self = Self { code: Code::Ok, message: Cow::Borrowed("") };
 
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
         let message = message.into();

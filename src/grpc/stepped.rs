@@ -40,11 +40,7 @@ impl Default for Http2Session {
             ..Limits::default()
         };
         let now = Instant::now();
-        Self {
-            session: Session::new(Arc::new(limits), now),
-            now,
-            input: Vec::new(),
-        }
+        Self { session: Session::new(Arc::new(limits), now), now, input: Vec::new() }
     }
 }
 

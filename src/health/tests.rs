@@ -53,10 +53,7 @@ fn empty(id: NodeId, voters: u64) -> Status {
     for voter in 1..=voters {
         status = status.with(&format!("{}{voter}", gauges::VOTER), 0);
     }
-    status
-        .with(gauge::LINEAGE, 0)
-        .with(gauges::DIRECTORY, 200 + id)
-        .with(gauges::ADMITTED, 0)
+    status.with(gauge::LINEAGE, 0).with(gauges::DIRECTORY, 200 + id).with(gauges::ADMITTED, 0)
 }
 
 /// An empty node that has learned that its cluster exists.
@@ -167,10 +164,7 @@ fn a_cluster_with_a_leader_and_a_quorum_is_available() {
 
 #[test]
 fn a_lost_majority_names_the_only_copy_and_kvnode_recover() {
-    let says = [
-        "node 2 holds the only copy",
-        "stop node 2, run kvnode recover",
-    ];
+    let says = ["node 2 holds the only copy", "stop node 2, run kvnode recover"];
     let mut restarted = survivor(2, 3);
     (restarted.commit, restarted.applied) = (0, 0);
     let mut joiners = [outsider(1, 3), outsider(3, 3)];
@@ -186,10 +180,7 @@ fn a_lost_majority_names_the_only_copy_and_kvnode_recover() {
         (survivor(2, 3), joiners),
         (before_the_first_commit, [empty(1, 3), empty(3, 3)]),
         (once_restored, [empty(1, 3), empty(3, 3)]),
-        (
-            survivor(2, 3).of_0_3_0(),
-            [1, 3].map(|id| empty(id, 3).of_0_3_0()),
-        ),
+        (survivor(2, 3).of_0_3_0(), [1, 3].map(|id| empty(id, 3).of_0_3_0())),
     ] {
         let health = check(&[first, survivor, third], State::LostMajority, &says);
         assert!(health.is_only_copy() && !health.has_quorum());
@@ -202,11 +193,7 @@ fn a_majority_is_lost_with_two_of_three_or_four_three_of_five_and_four_of_seven(
     for (voters, fatal) in [(2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
         for (lost, state) in [(fatal - 1, State::NoLeader), (fatal, State::LostMajority)] {
             let node = |id| {
-                if id <= lost {
-                    empty(id, voters)
-                } else {
-                    survivor(id, voters)
-                }
+                if id <= lost { empty(id, voters) } else { survivor(id, voters) }
             };
             check(&(1..=voters).map(node).collect::<Vec<_>>(), state, &[]);
         }
@@ -226,19 +213,13 @@ fn the_survivor_has_the_highest_last_term_and_not_the_longest_log() {
         "the longest log was chosen"
     );
     // Only one of them has applied the offset of an earlier restore.
-    statuses[4] = survivor(2, 5)
-        .ending_at(5, 1039)
-        .with(gauge::INDEX_OFFSET, 1000);
+    statuses[4] = survivor(2, 5).ending_at(5, 1039).with(gauge::INDEX_OFFSET, 1000);
     check(&statuses, State::LostMajority, &says);
     statuses[4] = survivor(2, 5).of_0_3_0();
     let says = ["only nodes 1 and 2 can hold a copy", "kvnode inspect"];
     assert_eq!(check(&statuses, State::LostMajority, &says).survivor, None);
     // The node that is down may have acknowledged more.
-    let says = [
-        "newest reachable copy",
-        "stop nodes 1 and 2",
-        "kvnode inspect",
-    ];
+    let says = ["newest reachable copy", "stop nodes 1 and 2", "kvnode inspect"];
     let health = check(&statuses[..4], State::LostMajority, &says);
     assert!(!health.is_only_copy());
     assert_eq!(health.recover_from(), None);
@@ -283,17 +264,9 @@ fn kvnode_recover_is_not_advised_where_no_data_is_lost() {
         // A rolling upgrade restarts the leader.
         (vec![old(2), survivor(3, 3)], State::NoLeader, "wait"),
         // A leader of 0.3.0 has just checked its quorum.
-        (
-            vec![leader(3, &[1]), follower(2, 3), follower(3, 3)],
-            State::Available,
-            "leader 1",
-        ),
+        (vec![leader(3, &[1]), follower(2, 3), follower(3, 3)], State::Available, "leader 1"),
         // A backup was restored on one node of a cluster that has its data.
-        (
-            vec![restored(1, 9), survivor(2, 3), survivor(3, 3)],
-            State::NoLeader,
-            "wait",
-        ),
+        (vec![restored(1, 9), survivor(2, 3), survivor(3, 3)], State::NoLeader, "wait"),
     ] {
         let advice = check(&statuses, state, &[says]).advice();
         assert!(!advice.is_some_and(|it| it.contains("kvnode")), "{says}");
@@ -327,11 +300,7 @@ fn a_directory_that_is_being_rebuilt_does_not_vote() {
 
 #[test]
 fn nodes_that_are_down_or_damaged_are_not_called_lost() {
-    let says = [
-        "start nodes 2 and 3",
-        "Only if",
-        "stop node 1, run kvnode recover",
-    ];
+    let says = ["start nodes 2 and 3", "Only if", "stop node 1, run kvnode recover"];
     let health = check(&[survivor(1, 3)], State::NoQuorum, &says);
     assert_eq!((health.recover_from(), health.spare), (None, -1));
     // Also a founder that was absent during bootstrap, plus another failure.
@@ -341,17 +310,10 @@ fn nodes_that_are_down_or_damaged_are_not_called_lost() {
 
 #[test]
 fn without_a_reachable_survivor_the_advice_is_its_directory_or_a_backup() {
-    let says = [
-        "only node 1 can hold a copy",
-        "stop node 1, run kvnode recover",
-    ];
+    let says = ["only node 1 can hold a copy", "stop node 1, run kvnode recover"];
     check(&[outsider(2, 3), empty(3, 3)], State::LostMajority, &says);
     let says = ["no node holds a copy", "kvnode restore"];
-    check(
-        &[1, 2, 3].map(|id| outsider(id, 3)),
-        State::LostMajority,
-        &says,
-    );
+    check(&[1, 2, 3].map(|id| outsider(id, 3)), State::LostMajority, &says);
     // These two cannot know whether the cluster is new.
     let says = ["start node 1", "keep the data of node 1", "kvnode recover"];
     check(&[empty(2, 3), empty(3, 3)], State::Bootstrapping, &says);
@@ -365,11 +327,7 @@ fn without_a_reachable_survivor_the_advice_is_its_directory_or_a_backup() {
 fn a_new_or_restored_cluster_has_lost_nothing() {
     check(&[1, 2, 3].map(|id| empty(id, 3)), State::NoLeader, &[]);
     check(&[1, 2, 3].map(|id| restored(id, 9)), State::NoLeader, &[]);
-    check(
-        &[1, 2].map(|id| restored(id, 9)),
-        State::Bootstrapping,
-        &["start node 3"],
-    );
+    check(&[1, 2].map(|id| restored(id, 9)), State::Bootstrapping, &["start node 3"]);
     // The followers answered just before the first entry reached them.
     let statuses = [leader(3, &[1, 2, 3]), empty(2, 3), empty(3, 3)];
     assert!(!check(&statuses, State::NoQuorum, &[]).state.is_data_loss());
@@ -395,15 +353,9 @@ fn founders_with_different_origins_must_be_restored_again() {
 
 #[test]
 fn four_empty_founders_of_five_found_a_cluster_beside_the_only_copy() {
-    let mut statuses = vec![
-        leader(5, &[1, 2, 3, 4]),
-        survivor(5, 5).with(gauge::LINEAGE, 8),
-    ];
+    let mut statuses = vec![leader(5, &[1, 2, 3, 4]), survivor(5, 5).with(gauge::LINEAGE, 8)];
     statuses.extend([2, 3, 4].map(|id| follower(id, 5)));
-    let says = [
-        "node 5 holds the only copy",
-        "stop node 5, run kvnode recover",
-    ];
+    let says = ["node 5 holds the only copy", "stop node 5, run kvnode recover"];
     let health = check(&statuses, State::Refounded, &says);
     assert_eq!(health.recover_from(), Some(5));
     // A restore or a recovery replaces the old cluster on purpose.
@@ -437,11 +389,7 @@ fn joint_consensus_needs_the_old_and_the_new_majority() {
         let status = survivor(id, 5).with(&old(1), 101);
         status.with(&old(2), 102).with(&old(3), 103)
     };
-    check(
-        &[1, 4, 5].map(joint),
-        State::NoQuorum,
-        &["start nodes 2 and 3"],
-    );
+    check(&[1, 4, 5].map(joint), State::NoQuorum, &["start nodes 2 and 3"]);
     let statuses = [joint(1), empty(2, 3), empty(3, 3), joint(4), joint(5)];
     check(&statuses, State::LostMajority, &["newest copy"]);
 }
@@ -461,11 +409,7 @@ fn full_or_hung_disks_of_a_majority_block_writes() {
     let mut hung = follower(3, 3);
     hung.disk.write_ms = 60_000;
     let statuses = [leader(3, &[1, 2, 3]), follower(2, 3).with_full_disk(), hung];
-    check(
-        &statuses,
-        State::DisksBlocked,
-        &["nodes 2 and 3", "free disk space"],
-    );
+    check(&statuses, State::DisksBlocked, &["nodes 2 and 3", "free disk space"]);
     let statuses = [1, 2, 3].map(|id| survivor(id, 3).with_full_disk());
     check(&statuses, State::DisksBlocked, &["free disk space"]);
 }
@@ -477,11 +421,7 @@ fn a_client_that_empty_nodes_refuse_uses_the_survivors_verdict() {
     check(std::slice::from_ref(&alone), State::LostMajority, &says);
     assert_eq!(assess(&[&alone], Observer::Node).state, State::NoQuorum);
     // The directories are back, and the verdict is outdated.
-    check(
-        &[alone, survivor(2, 3), survivor(3, 3)],
-        State::NoLeader,
-        &[],
-    );
+    check(&[alone, survivor(2, 3), survivor(3, 3)], State::NoLeader, &[]);
 }
 
 #[test]

@@ -24,10 +24,7 @@ impl Health {
             State::Unknown => "no node that knows the members answers".into(),
             _ if voters == 0 => leader,
             State::LostMajority if lost.is_empty() => {
-                format!(
-                    "the majority is lost in a membership change: {}",
-                    self.copy()
-                )
+                format!("the majority is lost in a membership change: {}", self.copy())
             }
             State::LostMajority => format!("the majority is lost: {}, and {}", loss(), self.copy()),
             State::Refounded => format!(
@@ -36,10 +33,7 @@ impl Health {
             ),
             State::NoQuorum if !lost.is_empty() => format!("{count}; {}: no quorum", loss()),
             State::NoQuorum => {
-                format!(
-                    "{count}; a quorum needs {}: start the others",
-                    voters / 2 + 1
-                )
+                format!("{count}; a quorum needs {}: start the others", voters / 2 + 1)
             }
             State::Bootstrapping => {
                 format!("{count}; a new cluster needs all its initial members: start the others")

@@ -142,10 +142,7 @@ impl Reports<'_> {
         let voters = self.sets.iter().flat_map(|set| set.keys());
         let ids = members.chain(voters).chain(self.by_id.keys());
         let mut ids: BTreeSet<NodeId> = ids.copied().collect();
-        let member = |id| Member {
-            is_voter: self.is_voter(id),
-            condition: self.condition(id),
-        };
+        let member = |id| Member { is_voter: self.is_voter(id), condition: self.condition(id) };
         let state = self.state();
         if state == State::Refounded {
             // A member of the earlier cluster that is down may have a newer log.
@@ -314,8 +311,7 @@ impl Reports<'_> {
 
     /// Whether the node has proof that the leader belongs to a second bootstrap.
     fn rejects_leader(&self, status: &Status) -> bool {
-        self.leader()
-            .is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id))
+        self.leader().is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id))
     }
 
     fn are_founders_unequal(&self) -> bool {

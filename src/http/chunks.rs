@@ -65,11 +65,7 @@ mod tests {
         let text = b"3;x=y\r\nabc\r\nA\r\n0123456789\r\n0\r\nsum: 1\r\n\r\nGET /";
         let (mut chunks, len) = (Chunks::default(), text.len() - 5);
         for arrived in 0..len {
-            assert_eq!(
-                chunks.decode(&text[..arrived], MAX_BODY),
-                Ok(None),
-                "{arrived}"
-            );
+            assert_eq!(chunks.decode(&text[..arrived], MAX_BODY), Ok(None), "{arrived}");
         }
         assert_eq!(chunks.decode(text, MAX_BODY), Ok(Some(len)));
         assert_eq!(chunks.body, b"abc0123456789");
@@ -77,12 +73,8 @@ mod tests {
 
     #[test]
     fn invalid_and_unbounded_chunk_framing_is_refused() {
-        let status = |text: &str| {
-            Chunks::default()
-                .decode(text.as_bytes(), MAX_BODY)
-                .unwrap_err()
-                .status
-        };
+        let status =
+            |text: &str| Chunks::default().decode(text.as_bytes(), MAX_BODY).unwrap_err().status;
         let long_line = format!("1;{}", "x".repeat(MAX_HEAD));
         for text in ["\r\n\r\n", "x\r\n", "1\r\nab\r\n", "-1\r\n", &long_line] {
             assert_eq!(status(text), Status::BadRequest, "{text}");

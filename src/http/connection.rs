@@ -136,10 +136,7 @@ impl ConnectionHandler for Connection {
                 input.expect_len(head.len + len);
                 return self.await_body(&head, len);
             }
-            None => match self
-                .chunks
-                .decode(received, request::max_body(head.request.method))
-            {
+            None => match self.chunks.decode(received, request::max_body(head.request.method)) {
                 Ok(Some(len)) => {
                     input.take(head.len + len);
                     std::mem::take(&mut self.chunks).body.into()
@@ -157,11 +154,7 @@ impl ConnectionHandler for Connection {
             || is_watch(&head.request.path)
             || self.is_etcd_call && !head.request.accepts_chunks
             || lacks_credentials(self.worker.context(), &head.request);
-        let request = Request {
-            body,
-            is_last: self.has_ended,
-            ..head.request
-        };
+        let request = Request { body, is_last: self.has_ended, ..head.request };
         let (conn, stream) = (self.conn.clone(), None);
         let output = Output { conn, stream };
         (self.worker).route(Exchange::new(output, &self.is_authenticated, request));

@@ -52,12 +52,7 @@ pub(crate) struct Responder {
 
 impl Responder {
     pub(super) fn new(exchange: Exchange, place: Option<Arc<()>>) -> Self {
-        Self {
-            replies: Replies::new(),
-            exchange,
-            is_streaming: false,
-            _place: place,
-        }
+        Self { replies: Replies::new(), exchange, is_streaming: false, _place: place }
     }
 
     pub fn output(&self) -> &Output {
@@ -117,9 +112,7 @@ impl Responder {
     /// A 401 gets no challenge, since a browser's Basic credentials are of no use here.
     fn queue(&mut self, response: Response) {
         let response = response.with_cors(self.exchange.allowed_origin.as_deref());
-        let Exchange {
-            output, request, ..
-        } = &self.exchange;
+        let Exchange { output, request, .. } = &self.exchange;
         output.queue_response(&response, request, &mut self.replies);
     }
 }

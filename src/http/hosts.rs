@@ -31,10 +31,7 @@ pub fn is_known(asked: &str, context: &NodeContext, overview: &Overview) -> bool
     let settings = context.names.iter().map(String::as_str);
     let mut names = members.chain(settings).chain([host(&context.address)]);
     names.any(|name| name.eq_ignore_ascii_case(&asked))
-        || uname()
-            .nodename()
-            .to_bytes()
-            .eq_ignore_ascii_case(asked.as_bytes())
+        || uname().nodename().to_bytes().eq_ignore_ascii_case(asked.as_bytes())
 }
 
 /// The error text for an unknown host.

@@ -35,10 +35,8 @@ impl KeyRequest {
     /// response would hold up the thread that applies the log.
     pub fn send(self, worker: &Arc<Worker>, request: StoreRequest) {
         let writes = matches!(request, StoreRequest::Write(..));
-        let is_wrapped = matches!(
-            request,
-            StoreRequest::Read(Some(_), _) | StoreRequest::Write(Some(_), _)
-        );
+        let is_wrapped =
+            matches!(request, StoreRequest::Read(Some(_), _) | StoreRequest::Write(Some(_), _));
         let outgoing = match request {
             StoreRequest::Read(None, query) => Outgoing::Native(RequestKind::Read(query)),
             StoreRequest::Write(None, op) => Outgoing::Native(RequestKind::Write(op)),
@@ -47,11 +45,7 @@ impl KeyRequest {
             StoreRequest::Redis(query) => Outgoing::Query(query),
         };
         let (frontend, worker) = (&worker.frontend, worker.clone());
-        let sent = Sent {
-            writes,
-            is_wrapped,
-            at: frontend.forwarder.now(),
-        };
+        let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now() };
         let output = self.exchange.output.clone();
         let has_left = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
         (frontend.forwarder).request_for(

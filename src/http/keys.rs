@@ -91,17 +91,12 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
     let is_preview = parameter(request, "preview").is_some();
     let step = match request.method {
         _ if writes && is_preview => return Err("preview is for GET only".into()),
-        Method::Put => Step::Put {
-            key: key.clone(),
-            value: request.body.clone(),
-            life: life(request)?,
-        },
+        Method::Put => {
+            Step::Put { key: key.clone(), value: request.body.clone(), life: life(request)? }
+        }
         Method::Patch => match life(request)? {
             Life::AsBefore => return Err("PATCH needs ttl=DURATION, ttl=none or lease=ID".into()),
-            life => Step::Expire {
-                key: key.clone(),
-                life,
-            },
+            life => Step::Expire { key: key.clone(), life },
         },
         Method::Delete => Step::Delete { key: key.clone() },
         _ if is_preview => {
@@ -131,10 +126,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
 }
 
 pub fn reading(database: u8, step: Step) -> StoreRequest {
-    let transaction = Transaction {
-        then: vec![step],
-        ..Transaction::default()
-    };
+    let transaction = Transaction { then: vec![step], ..Transaction::default() };
     let database = Database::other_than_0(database);
     StoreRequest::Read(database, Query::Transact(transaction))
 }
@@ -156,33 +148,21 @@ fn life(request: &Request) -> Result<Life, String> {
             Some(ttl) if ttl.as_millis() > 0 => Ok(Life::For(ttl.as_millis() as u64)),
             _ => Err("ttl must be a positive duration: seconds, or 500ms, 10m, 1h30m, 7d".into()),
         },
-        [None, Some(id)] => id
-            .parse()
-            .map(Life::Lease)
-            .map_err(|_| "lease must be an ID".into()),
+        [None, Some(id)] => id.parse().map(Life::Lease).map_err(|_| "lease must be an ID".into()),
         [Some(_), Some(_)] => Err("ttl and lease cannot be used together".into()),
     }
 }
 
 /// The preconditions from `If-Match`, `If-None-Match` and `if_ttl_ms`.
 fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> {
-    let there = |is| Condition {
-        key: key.clone(),
-        is,
-        test: Test::Version(0),
-    };
+    let there = |is| Condition { key: key.clone(), is, test: Test::Version(0) };
     let mut all = Vec::new();
     match request.if_match.as_deref() {
         None => {}
         Some("*") => all.push(there(Comparison::NotEqual)),
         Some(tags) => {
-            let revision = |tag: &str| {
-                tag.trim()
-                    .strip_prefix('"')?
-                    .strip_suffix('"')?
-                    .parse()
-                    .ok()
-            };
+            let revision =
+                |tag: &str| tag.trim().strip_prefix('"')?.strip_suffix('"')?.parse().ok();
             let revisions: Option<Vec<u64>> = tags.split(',').map(revision).collect();
             // A key's revision only rises, so of its ETags only the highest can be current.
             let revision = revisions.and_then(|all| all.into_iter().max());
@@ -196,11 +176,7 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
         Some(_) => return Err("If-None-Match must be * (the key must not exist)".into()),
     }
     // A change of the expiry keeps the key's revision, so the ETag does not show it.
-    let left = |is, ms| Condition {
-        key: key.clone(),
-        is,
-        test: Test::TimeLeft(ms),
-    };
+    let left = |is, ms| Condition { key: key.clone(), is, test: Test::TimeLeft(ms) };
     match text_parameter(request, "if_ttl_ms").as_deref() {
         None => {}
         Some("none") => all.push(left(Comparison::Equal, u64::MAX)),
@@ -221,11 +197,7 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
 
 /// Builds the response to a get or a change from the store's result.
 pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
-    let Transacted {
-        revision,
-        held,
-        outcomes,
-    } = match result {
+    let Transacted { revision, held, outcomes } = match result {
         Ok(Reply::Transacted(done)) => done,
         Ok(other) => return unexpected(&other),
         Err(error) => return failed(&error),

@@ -167,9 +167,7 @@ impl Listing {
         let keys = self.records.iter().enumerate().map(|(place, record)| {
             self.entry(record, previews.get(place).and_then(Option::as_ref))
         });
-        let next = self
-            .has_more
-            .then(|| self.url(&self.prefix, self.last.as_ref()));
+        let next = self.has_more.then(|| self.url(&self.prefix, self.last.as_ref()));
         let mut page = json!({"keys": keys.collect::<Value>(), "next": next});
         if !self.delimiters.is_empty() {
             let entry = |it: &Bytes| json!({"prefix": shown(it), "path": self.url(it, None)});

@@ -96,30 +96,20 @@ impl Members {
             thread::Builder::new().name("status".into()).spawn(move || {
                 let result = connections.fetch(&address, request);
                 if let Some(worker) = worker.upgrade() {
-                    worker.queue(Job::Fetched(Box::new(Fetched {
-                        request,
-                        connections,
-                        result,
-                    })));
+                    worker.queue(Job::Fetched(Box::new(Fetched { request, connections, result })));
                 }
             })
         });
         if let Err(error) = started {
             return exchange.respond(unavailable(request.id, &error.to_string()));
         }
-        let running = Fetch::Running {
-            until: now + TIMEOUT,
-            clients: vec![exchange],
-        };
+        let running = Fetch::Running { until: now + TIMEOUT, clients: vec![exchange] };
         self.0.insert(request, running);
     }
 
     pub fn finish(&mut self, now: Duration, fetched: Fetched) {
         let id = fetched.request.id;
-        let idle = Fetch::Idle {
-            until: now + IDLE,
-            connections: Box::new(fetched.connections),
-        };
+        let idle = Fetch::Idle { until: now + IDLE, connections: Box::new(fetched.connections) };
         let Some(Fetch::Running { clients, .. }) = self.0.insert(fetched.request, idle) else {
             return;
         };
@@ -187,10 +177,7 @@ impl Connections {
         let cluster = &context.cluster;
         let of_node =
             || Multiplexer::of_node(cluster.clone(), &context.address, context.tls.clone());
-        Ok(Self {
-            as_node: of_node()?,
-            anonymous: of_node()?.calling_as(Caller::Client),
-        })
+        Ok(Self { as_node: of_node()?, anonymous: of_node()?.calling_as(Caller::Client) })
     }
 
     fn fetch(&mut self, address: &str, request: StatusRequest) -> Result<Bytes, Failure> {
@@ -201,11 +188,7 @@ impl Connections {
             return Ok(reply.slice(MAGIC.len()..));
         }
         // A node of 0.5.0, or one without the HTTP front end, has only the native reports.
-        let link = if request.is_anonymous {
-            &mut self.anonymous
-        } else {
-            &mut self.as_node
-        };
+        let link = if request.is_anonymous { &mut self.anonymous } else { &mut self.as_node };
         let status = call(link, address, Ask::Status)?;
         match (status, call(link, address, Ask::Members)?) {
             (Answer::Status(status), Answer::Members(report)) if status.id == request.id => {
@@ -222,8 +205,7 @@ fn call(link: &mut Multiplexer, address: &str, ask: Ask) -> Result<Answer, Failu
     let failed = |error: io::Error| Failure::Unavailable(error.to_string());
     let mut completions = Vec::new();
     // Drops the connection if the member has closed it since the last call.
-    link.wait(Duration::ZERO, &mut completions)
-        .map_err(failed)?;
+    link.wait(Duration::ZERO, &mut completions).map_err(failed)?;
     link.ask(0, (0, address), 0, (ask, 0), TIMEOUT);
     loop {
         link.wait(Duration::MAX, &mut completions).map_err(failed)?;

@@ -132,9 +132,7 @@ impl Page {
             };
             for (bound, below) in buckets.cumulative() {
                 let bound = bound as f64 / unit;
-                self.line(&format_args!(
-                    "{name}_bucket{{{own}le=\"{bound}\"}} {below}"
-                ));
+                self.line(&format_args!("{name}_bucket{{{own}le=\"{bound}\"}} {below}"));
             }
             let (sum, count) = (buckets.sum() as f64 / unit, buckets.count());
             self.line(&format_args!(
@@ -157,37 +155,21 @@ impl Page {
             "raftkv_build_info{{version={version},cluster={cluster},id={id}}} 1"
         ));
         let uptime = status.uptime_ms as f64 / MS;
-        self.one(
-            "raftkv_uptime_seconds",
-            "How long the node has been running.",
-            uptime,
-        );
+        self.one("raftkv_uptime_seconds", "How long the node has been running.", uptime);
     }
 
     fn raft(&mut self, overview: &Overview) {
         let (status, totals) = (&overview.status, &overview.totals);
         let is_leader = u8::from(status.role == RoleName::Leader);
         let has_leader = u8::from(status.leader.is_some());
-        self.one(
-            "raftkv_is_leader",
-            "1 if this node is the leader.",
-            is_leader,
-        );
-        self.one(
-            "raftkv_has_leader",
-            "1 if this node knows a leader.",
-            has_leader,
-        );
+        self.one("raftkv_is_leader", "1 if this node is the leader.", is_leader);
+        self.one("raftkv_has_leader", "1 if this node knows a leader.", has_leader);
         self.one(
             "raftkv_leader_changes_total",
             "Leader changes seen by this node.",
             totals.leader_changes,
         );
-        self.one(
-            "raftkv_elections_total",
-            "Elections started by this node.",
-            totals.elections,
-        );
+        self.one("raftkv_elections_total", "Elections started by this node.", totals.elections);
         self.one("raftkv_term", "The term of this node.", status.term);
         self.one("raftkv_last_index", "Last log index.", status.last_index);
         let help = "Last log index synced to this node's disk.";
@@ -206,11 +188,7 @@ impl Page {
         let help = "After a majority lost its data, the id of the node with the only or the newest \
                     copy; else 0.";
         let id = health.recover_from().unwrap_or(0);
-        let (only, newest) = if health.is_only_copy() {
-            (id, 0)
-        } else {
-            (0, id)
-        };
+        let (only, newest) = if health.is_only_copy() { (id, 0) } else { (0, id) };
         let copies = [("only", only), ("newest", newest)];
         self.each(("raftkv_recover_from_node", "copy", help), copies);
     }
@@ -292,11 +270,7 @@ impl Page {
         let help = "Client connections, across all protocols.";
         self.one("raftkv_clients", help, overview.clients);
         let limit = overview.status.gauge(gauge::MAX_CLIENTS).unwrap_or(0);
-        self.one(
-            "raftkv_max_clients",
-            "The limit on client connections.",
-            limit,
-        );
+        self.one("raftkv_max_clients", "The limit on client connections.", limit);
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
             ("raftkv_stage_duration_seconds", "stage", help),
@@ -375,11 +349,7 @@ impl Page {
         let age = status.snapshot_age_ms as f64 / MS;
         self.one("raftkv_snapshot_age_seconds", help, age);
         let help = "1 if a snapshot is being written.";
-        self.one(
-            "raftkv_snapshot_pending",
-            help,
-            u8::from(status.snapshot_pending),
-        );
+        self.one("raftkv_snapshot_pending", help, u8::from(status.snapshot_pending));
     }
 
     fn backups(&mut self, overview: &Overview) {
@@ -395,29 +365,13 @@ impl Page {
         let failures = status.gauge(gauge::BACKUP_FAILURES);
         self.optional("raftkv_backup_failures_total", help, failures);
         let help = "The time that the log archive covers without a gap; absent without an archive.";
-        self.optional(
-            "raftkv_archive_window_seconds",
-            help,
-            seconds(gauge::ARCHIVE_WINDOW_MS),
-        );
+        self.optional("raftkv_archive_window_seconds", help, seconds(gauge::ARCHIVE_WINDOW_MS));
         let help = "The time since the log archive last held all that this node has committed.";
-        self.optional(
-            "raftkv_archive_lag_seconds",
-            help,
-            seconds(gauge::ARCHIVE_LAG_MS),
-        );
+        self.optional("raftkv_archive_lag_seconds", help, seconds(gauge::ARCHIVE_LAG_MS));
         let help = "Parts of the log that are missing from the archive.";
-        self.optional(
-            "raftkv_archive_gaps",
-            help,
-            status.gauge(gauge::ARCHIVE_GAPS),
-        );
+        self.optional("raftkv_archive_gaps", help, status.gauge(gauge::ARCHIVE_GAPS));
         let help = "The size of the archived log.";
-        self.optional(
-            "raftkv_archive_bytes",
-            help,
-            status.gauge(gauge::ARCHIVE_BYTES),
-        );
+        self.optional("raftkv_archive_bytes", help, status.gauge(gauge::ARCHIVE_BYTES));
     }
 
     fn store(&mut self, overview: &Overview) {
@@ -461,34 +415,20 @@ impl Page {
 }
 
 fn kind_of(name: &str) -> &'static str {
-    if name.ends_with("_total") {
-        "counter"
-    } else {
-        "gauge"
-    }
+    if name.ends_with("_total") { "counter" } else { "gauge" }
 }
 
-type DatabaseMetric = (
-    &'static str,
-    &'static str,
-    fn(&DatabaseUsage) -> Option<u64>,
-);
+type DatabaseMetric = (&'static str, &'static str, fn(&DatabaseUsage) -> Option<u64>);
 
 /// The name, help text and value of each metric of a database.
 const DATABASE_METRICS: &[DatabaseMetric] = &[
-    ("raftkv_database_keys", "Keys in a database.", |it| {
-        Some(it.keys)
-    }),
+    ("raftkv_database_keys", "Keys in a database.", |it| Some(it.keys)),
     (
         "raftkv_database_used_bytes",
         "What a database counts against its quota, or the shared one.",
         |it| Some(it.used),
     ),
-    (
-        "raftkv_database_quota_bytes",
-        "A database's own quota.",
-        |it| it.quota,
-    ),
+    ("raftkv_database_quota_bytes", "A database's own quota.", |it| it.quota),
     (
         "raftkv_database_evictable_percent",
         "The share of a database's keys that its eviction policy can remove.",
@@ -503,21 +443,13 @@ const DATABASE_METRICS: &[DatabaseMetric] = &[
 
 /// The status gauge, metric name and help text of each store metric.
 const GAUGES: &[(&str, &str, &str)] = &[
-    (
-        "bytes",
-        "raftkv_store_bytes",
-        "The size of all keys and values.",
-    ),
+    ("bytes", "raftkv_store_bytes", "The size of all keys and values."),
     (
         "used_bytes",
         "raftkv_quota_used_bytes",
         "What counts against the memory quota: keys, values and their overhead.",
     ),
-    (
-        "quota_bytes",
-        "raftkv_quota_bytes",
-        "The memory quota; 0 if there is none.",
-    ),
+    ("quota_bytes", "raftkv_quota_bytes", "The memory quota; 0 if there is none."),
     (
         "eviction_threshold_bytes",
         "raftkv_eviction_threshold_bytes",
@@ -528,11 +460,7 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_quota_evictable_percent",
         "The share of keys that eviction can remove, in the databases without their own quota.",
     ),
-    (
-        "evicted_keys",
-        "raftkv_evicted_keys_total",
-        "Keys that the cluster's policy has evicted.",
-    ),
+    ("evicted_keys", "raftkv_evicted_keys_total", "Keys that the cluster's policy has evicted."),
     (
         "memory_limit_bytes",
         "raftkv_memory_limit_bytes",
@@ -553,28 +481,12 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_disk_reserve_bytes",
         "Disk space kept free for snapshots and deletes.",
     ),
-    (
-        "disk_low",
-        "raftkv_disk_low",
-        "1 if only that reserve is left, even after compaction.",
-    ),
+    ("disk_low", "raftkv_disk_low", "1 if only that reserve is left, even after compaction."),
     ("sessions", "raftkv_sessions", "Open client sessions."),
-    (
-        "reply_bytes",
-        "raftkv_session_reply_bytes",
-        "Size of the replies cached for deduplication.",
-    ),
-    (
-        "duplicates",
-        "raftkv_session_duplicates_total",
-        "Retried writes that were deduplicated.",
-    ),
+    ("reply_bytes", "raftkv_session_reply_bytes", "Size of the replies cached for deduplication."),
+    ("duplicates", "raftkv_session_duplicates_total", "Retried writes that were deduplicated."),
     ("leases", "raftkv_leases", "Leases."),
-    (
-        "change_bytes",
-        "raftkv_history_bytes",
-        "Size of the watch history.",
-    ),
+    ("change_bytes", "raftkv_history_bytes", "Size of the watch history."),
     (
         "history_limit_bytes",
         "raftkv_history_limit_bytes",

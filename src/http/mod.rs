@@ -115,11 +115,7 @@ impl ProtocolServer for Acceptor {
         match first.iter().position(|byte| *byte == b'\n') {
             Some(end) => {
                 let mut words = first[..end].split(|byte| *byte == b' ');
-                Some(
-                    words
-                        .nth(2)
-                        .is_some_and(|third| third.starts_with(b"HTTP/")),
-                )
+                Some(words.nth(2).is_some_and(|third| third.starts_with(b"HTTP/")))
             }
             None => (first.len() > MAX_HEAD).then_some(false),
         }
@@ -156,12 +152,7 @@ impl ProtocolServer for Acceptor {
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {
-        let _ = self
-            .worker
-            .frontend
-            .forwarder
-            .dial_address
-            .set(dial_address);
+        let _ = self.worker.frontend.forwarder.dial_address.set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

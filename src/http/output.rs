@@ -39,10 +39,9 @@ impl Output {
     pub(super) fn queue(&self, pieces: &[&[u8]], replies: &mut Replies) {
         match &self.stream {
             Some(stream) => stream.send_joined([pieces.concat().into(), Bytes::new()], replies),
-            None => self.conn.queue(
-                |out| pieces.iter().for_each(|it| out.extend_from_slice(it)),
-                replies,
-            ),
+            None => self
+                .conn
+                .queue(|out| pieces.iter().for_each(|it| out.extend_from_slice(it)), replies),
         }
     }
 

@@ -134,10 +134,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
             _ => !connection.contains("keep-alive"),
         },
         accepts_chunks: head.version == Some(1),
-        host: authority
-            .map(str::to_string)
-            .or_else(|| text("host"))
-            .unwrap_or_default(),
+        host: authority.map(str::to_string).or_else(|| text("host")).unwrap_or_default(),
         origin: text("origin"),
         is_from_page: text("x-requested-with").is_some(),
         login: text("authorization").and_then(|text| login(&text)),
@@ -245,11 +242,7 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
     const LENGTH: &str = "content-length";
     const ENCODING: &str = "transfer-encoding";
     let refuse = |status, why: &str| Err(Response::text(status, format!("{why}\n")));
-    let is_framing = |name: &str| {
-        [LENGTH, ENCODING]
-            .iter()
-            .any(|it| name.eq_ignore_ascii_case(it))
-    };
+    let is_framing = |name: &str| [LENGTH, ENCODING].iter().any(|it| name.eq_ignore_ascii_case(it));
     // A proxy might use the other of two length headers, which allows request smuggling.
     if headers.iter().filter(|it| is_framing(it.name)).count() > 1 {
         let why = "duplicate Content-Length or Transfer-Encoding";
@@ -292,16 +285,11 @@ fn token(text: &str) -> Option<String> {
 fn login(text: &str) -> Option<Login> {
     let (kind, proof) = text.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(proof.trim());
-    let decoded = decoded
-        .ok()
-        .filter(|_| kind.eq_ignore_ascii_case("basic"))?;
+    let decoded = decoded.ok().filter(|_| kind.eq_ignore_ascii_case("basic"))?;
     let text = String::from_utf8(decoded).ok()?;
     let (user, password) = text.split_once(':')?;
     // An empty password would be taken for a verified client certificate.
-    (!password.is_empty()).then(|| Login {
-        user: user.to_string(),
-        password: password.to_string(),
-    })
+    (!password.is_empty()).then(|| Login { user: user.to_string(), password: password.to_string() })
 }
 
 /// Basic authentication ends the name at the first colon, but a name may have colons too. Splits
@@ -361,22 +349,13 @@ mod tests {
     #[test]
     fn unsupported_requests_are_refused_with_their_own_status() {
         assert_eq!(refused("POST / HTTP/1.1\r\n\r\n"), Status::MethodNotAllowed);
-        assert_eq!(
-            refused("GET / HTTP/2.0\r\n\r\n"),
-            Status::VersionNotSupported
-        );
-        assert_eq!(
-            refused("GET / HTTP/1.1\r\nno colon\r\n\r\n"),
-            Status::BadRequest
-        );
+        assert_eq!(refused("GET / HTTP/2.0\r\n\r\n"), Status::VersionNotSupported);
+        assert_eq!(refused("GET / HTTP/1.1\r\nno colon\r\n\r\n"), Status::BadRequest);
         let with_body = "GET / HTTP/1.1\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(refused(with_body), Status::BadRequest);
         let long = format!("GET /{} HTTP/1.1\r\n", "a".repeat(MAX_HEAD));
         assert_eq!(refused(&long), Status::HeadersTooLarge);
-        let many = format!(
-            "GET / HTTP/1.1\r\n{}\r\n",
-            "a: b\r\n".repeat(MAX_HEADERS + 1)
-        );
+        let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(MAX_HEADERS + 1));
         assert_eq!(refused(&many), Status::HeadersTooLarge);
     }
 
@@ -388,32 +367,17 @@ mod tests {
         assert_eq!((head.body, head.expects_continue), (Some(3), true));
         let cases = [
             ("", Status::LengthRequired),
-            (
-                "transfer-encoding: gzip, chunked\r\n",
-                Status::NotImplemented,
-            ),
-            (
-                "transfer-encoding: chunked\r\ncontent-length: 3\r\n",
-                Status::BadRequest,
-            ),
+            ("transfer-encoding: gzip, chunked\r\n", Status::NotImplemented),
+            ("transfer-encoding: chunked\r\ncontent-length: 3\r\n", Status::BadRequest),
             ("content-length: +3\r\n", Status::BadRequest),
-            (
-                "content-length: 3\r\nContent-Length: 4\r\n",
-                Status::BadRequest,
-            ),
+            ("content-length: 3\r\nContent-Length: 4\r\n", Status::BadRequest),
             ("content-length: 1048577\r\n", Status::ContentTooLarge),
-            (
-                "content-length: 99999999999999999999999\r\n",
-                Status::ContentTooLarge,
-            ),
+            ("content-length: 99999999999999999999999\r\n", Status::ContentTooLarge),
         ];
         for (headers, status) in cases {
             assert_eq!(refused(&put(headers)), status, "{headers}");
         }
-        assert_eq!(
-            refused("PUT /status HTTP/1.1\r\n\r\n"),
-            Status::MethodNotAllowed
-        );
+        assert_eq!(refused("PUT /status HTTP/1.1\r\n\r\n"), Status::MethodNotAllowed);
         let with_body = "DELETE /keys/k HTTP/1.1\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(refused(with_body), Status::BadRequest);
     }
@@ -425,17 +389,10 @@ mod tests {
         assert_eq!(head("").body, Some(0));
         assert_eq!(head("content-length: 3\r\n").body, Some(3));
         assert_eq!(head("transfer-encoding: chunked\r\n").body, None);
-        assert!(
-            head("Grpc-Metadata-Hasleader: true\r\n")
-                .request
-                .requires_leader
-        );
+        assert!(head("Grpc-Metadata-Hasleader: true\r\n").request.requires_leader);
         let large = post("content-length: 12582913\r\n");
         assert_eq!(refused(&large), Status::ContentTooLarge);
-        for text in [
-            "POST /v3x/kv HTTP/1.1\r\n\r\n",
-            "PUT /v3/kv/put HTTP/1.1\r\n\r\n",
-        ] {
+        for text in ["POST /v3x/kv HTTP/1.1\r\n\r\n", "PUT /v3/kv/put HTTP/1.1\r\n\r\n"] {
             assert_eq!(refused(text), Status::MethodNotAllowed);
         }
     }

@@ -79,13 +79,7 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
 impl Response {
     /// `kind` is the media type.
     pub fn new(status: Status, kind: &'static str, body: impl Into<Bytes>) -> Self {
-        Self {
-            status,
-            kind,
-            body: body.into(),
-            headers: Vec::new(),
-            is_endless: false,
-        }
+        Self { status, kind, body: body.into(), headers: Vec::new(), is_endless: false }
     }
 
     pub fn text(status: Status, body: impl Into<Bytes>) -> Self {
@@ -99,10 +93,7 @@ impl Response {
 
     /// Makes this the head of a stream.
     pub fn endless(self) -> Self {
-        Self {
-            is_endless: true,
-            ..self
-        }
+        Self { is_endless: true, ..self }
     }
 
     /// Adds a header. Control characters and bytes beyond ASCII are percent-encoded.
@@ -117,10 +108,7 @@ impl Response {
         match allowed_origin {
             Some(allowed_origin) => self
                 .with("access-control-allow-origin", allowed_origin)
-                .with(
-                    "access-control-expose-headers",
-                    "etag, kv-version, kv-ttl-ms, kv-lease",
-                ),
+                .with("access-control-expose-headers", "etag, kv-version, kv-ttl-ms, kv-lease"),
             None => self,
         }
     }
@@ -160,11 +148,7 @@ impl Response {
 
     /// Encodes the response in HTTP/1.1, without the body for `HEAD`.
     pub fn bytes(&self, is_head: bool, is_last: bool) -> Vec<u8> {
-        let mut text = format!(
-            "HTTP/1.1 {} {}\r\n",
-            self.status as u16,
-            self.status.reason()
-        );
+        let mut text = format!("HTTP/1.1 {} {}\r\n", self.status as u16, self.status.reason());
         for (name, value) in self.fields() {
             text.extend([name, ": ", &value, "\r\n"]);
         }
@@ -188,10 +172,7 @@ mod tests {
     fn a_head_response_has_the_content_length_of_the_omitted_body() {
         let response = Response::text(Status::MethodNotAllowed, "nö\n").with("allow", "GET");
         let whole = String::from_utf8(response.bytes(false, true)).unwrap();
-        assert!(
-            whole.starts_with("HTTP/1.1 405 Method Not Allowed\r\n"),
-            "{whole}"
-        );
+        assert!(whole.starts_with("HTTP/1.1 405 Method Not Allowed\r\n"), "{whole}");
         assert!(whole.contains("\r\ncontent-length: 4\r\n") && whole.ends_with("\r\n\r\nnö\n"));
         assert!(whole.contains("\r\nallow: GET") && whole.contains("\r\nconnection: close"));
         let head = String::from_utf8(response.bytes(true, false)).unwrap();

@@ -111,10 +111,7 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
 
 /// The client's user and permissions. Both are null while authentication is off.
 pub fn user(users: &Users, principal: Principal, request: &Request) -> Value {
-    if principal
-        .user()
-        .is_some_and(|id| ConnectionIdentity::User(id).is_provisional())
-    {
+    if principal.user().is_some_and(|id| ConnectionIdentity::User(id).is_provisional()) {
         let name = request.login.as_ref().map(|login| &login.user);
         return json!({"user": name, "grants": []});
     }

@@ -65,10 +65,7 @@ impl Requests {
 
     pub fn open(&mut self, call: Call, head: &Head) {
         let parsed = match self.worker.context().admin {
-            Some(_) => Err(Response::text(
-                Status::Misdirected,
-                format!("{NO_OPERATORS}\n"),
-            )),
+            Some(_) => Err(Response::text(Status::Misdirected, format!("{NO_OPERATORS}\n"))),
             None => parse(head),
         };
         let (request, len) = match parsed {
@@ -77,11 +74,7 @@ impl Requests {
                 return refuse(&call, head.http_method.as_deref() == Some("HEAD"), &refusal);
             }
         };
-        let most = len.unwrap_or(if request.method == Method::Put {
-            usize::MAX
-        } else {
-            0
-        });
+        let most = len.unwrap_or(if request.method == Method::Put { usize::MAX } else { 0 });
         let refusal = refusal_without_credentials(self.worker.context(), &request, most);
         match refusal.filter(|_| most > MAX_ANONYMOUS_BODY) {
             Some(refusal) => refuse(&call, false, &refusal),
@@ -93,10 +86,7 @@ impl Requests {
         let Some((call, request, len)) = self.awaiting_body.remove(&id) else {
             return;
         };
-        let (is_head, most) = (
-            request.method == Method::Head,
-            request::max_body(request.method),
-        );
+        let (is_head, most) = (request.method == Method::Head, request::max_body(request.method));
         if len.is_some_and(|len| len != body.len()) {
             let why = "the body does not have its Content-Length\n";
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
@@ -170,9 +160,6 @@ fn parse(head: &Head) -> Result<(Request, Option<usize>), Response> {
     text.extend_from_slice(b"\r\n");
     let malformed = || Response::text(Status::BadRequest, "malformed request\n");
     let parsed = request::parse(&text)?.ok_or_else(malformed)?;
-    let request = Request {
-        accepts_chunks: false,
-        ..parsed.request
-    };
+    let request = Request { accepts_chunks: false, ..parsed.request };
     Ok((request, parsed.body.filter(|_| has_length)))
 }

@@ -7,11 +7,7 @@ use super::request::Request;
 use crate::kv::redis::request::DATABASES;
 
 /// The bytes that are percent-encoded in a URL, including slashes.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 pub struct Target {
     pub database: u8,

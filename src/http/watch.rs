@@ -122,10 +122,7 @@ impl Streams {
         let stream = Stream {
             exchange,
             principal,
-            watch: Watch {
-                limit_bytes: PAGE,
-                ..watch
-            },
+            watch: Watch { limit_bytes: PAGE, ..watch },
             failing_since: None,
             is_ahead: false,
         };
@@ -152,38 +149,18 @@ impl Streams {
 
     /// Adds a stream to a poll that covers its position, and sends one if there is none.
     fn join_poll(&mut self, id: usize, worker: &Arc<Worker>) {
-        let Stream {
-            principal,
-            watch,
-            is_ahead,
-            ..
-        } = &self.open[&id];
-        let request = |from| {
-            principal.with_header(
-                &Watch {
-                    from,
-                    ..watch.clone()
-                }
-                .to_bytes(),
-            )
-        };
+        let Stream { principal, watch, is_ahead, .. } = &self.open[&id];
+        let request = |from| principal.with_header(&Watch { from, ..watch.clone() }.to_bytes());
         let key = (request(Position::before(0)), watch.from);
         // Changes can be filtered by revision only.
         let may_filter = !is_ahead && watch.from.skip == 0;
-        let earliest = if may_filter {
-            Position::before(0)
-        } else {
-            watch.from
-        };
+        let earliest = if may_filter { Position::before(0) } else { watch.from };
         let covering = self.tags.range((key.0.clone(), earliest)..=key.clone());
-        let tag = covering
-            .map(|(_, tag)| *tag)
-            .next_back()
-            .unwrap_or_else(|| {
-                self.last_id += 1;
-                send_poll(worker, self.last_id, request(watch.from));
-                self.last_id
-            });
+        let tag = covering.map(|(_, tag)| *tag).next_back().unwrap_or_else(|| {
+            self.last_id += 1;
+            send_poll(worker, self.last_id, request(watch.from));
+            self.last_id
+        });
         let (_, streams) = self.polls.entry(tag).or_insert_with(|| {
             self.tags.insert(key.clone(), tag);
             (key, Vec::new())
@@ -256,8 +233,7 @@ impl Streams {
             (self.leader_checked_at, self.leaderless_since) =
                 (Some(now), (!has_leader).then_some(since));
         }
-        self.leaderless_since
-            .is_some_and(|since| now >= since + MAX_LEADERLESS)
+        self.leaderless_since.is_some_and(|since| now >= since + MAX_LEADERLESS)
     }
 
     /// Sends each of these streams the changes from its position on.

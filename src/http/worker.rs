@@ -94,11 +94,8 @@ impl Worker {
         mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let context = &frontend.context;
-        let multiplexer = Multiplexer::of_node(
-            context.cluster.clone(),
-            &context.address,
-            context.tls.clone(),
-        )?;
+        let multiplexer =
+            Multiplexer::of_node(context.cluster.clone(), &context.address, context.tls.clone())?;
         let worker = Arc::new(Self {
             frontend,
             has_gateway: gateway.is_some(),
@@ -151,10 +148,7 @@ impl Worker {
 
     /// Verifies the request's credentials, and submits it again with the verdict.
     fn log_in(self: &Arc<Self>, login: Login, route: Route, mut exchange: Exchange) {
-        let (worker, client) = (
-            self.clone(),
-            Client::Connection(exchange.output.conn.clone()),
-        );
+        let (worker, client) = (self.clone(), Client::Connection(exchange.output.conn.clone()));
         let then = move |verdict: Verdict| {
             // Set before the event loop resumes the connection and gives it a slot.
             (exchange.is_authenticated).fetch_or(verdict.is_ok(), Ordering::SeqCst);
@@ -233,9 +227,7 @@ impl Worker {
                     metrics: None,
                     status: None,
                 };
-                inbox
-                    .into_iter()
-                    .for_each(|(it, exchange)| batch.authorize(it, exchange));
+                inbox.into_iter().for_each(|(it, exchange)| batch.authorize(it, exchange));
                 let ready = batch.ready;
                 if !ready.is_empty() {
                     last += 1;
@@ -278,14 +270,9 @@ impl Worker {
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
         let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
-        let query = Query::Get {
-            key: Bytes::from_static(b"readyz"),
-        };
-        let principal = if (self.context().users)().is_empty() {
-            Principal::Nobody
-        } else {
-            Principal::Node
-        };
+        let query = Query::Get { key: Bytes::from_static(b"readyz") };
+        let principal =
+            if (self.context().users)().is_empty() { Principal::Nobody } else { Principal::Node };
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
         multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
     }
@@ -385,16 +372,11 @@ impl Batch<'_> {
                     .get_or_insert_with(|| status::json(context, overview).to_string().into()),
             ),
             Route::User => json(
-                &status::user(&(context.users)(), principal, &exchange.request)
-                    .to_string()
-                    .into(),
+                &status::user(&(context.users)(), principal, &exchange.request).to_string().into(),
             ),
             Route::Preflight => Response::text(Status::NoContent, "")
                 .with("access-control-allow-methods", "GET, PUT, PATCH, DELETE")
-                .with(
-                    "access-control-allow-headers",
-                    "authorization, if-match, if-none-match",
-                )
+                .with("access-control-allow-headers", "authorization, if-match, if-none-match")
                 .with("access-control-max-age", 600),
             Route::Keys => return self.forward(principal, exchange),
             Route::Gateway => return self.pass_to_gateway(exchange),
@@ -408,13 +390,9 @@ impl Batch<'_> {
             let why = format!("node {id} is not a member: /status lists the members");
             return exchange.refuse(Status::NotFound, &why);
         };
-        let request = StatusRequest {
-            id,
-            is_anonymous: principal == Principal::Nobody,
-        };
+        let request = StatusRequest { id, is_anonymous: principal == Principal::Nobody };
         let address = self.worker.dialled(address);
-        self.members
-            .ask(self.worker, self.now, request, address, exchange);
+        self.members.ask(self.worker, self.now, request, address, exchange);
     }
 
     fn pass_to_gateway(&mut self, mut exchange: Exchange) {
@@ -433,11 +411,7 @@ impl Batch<'_> {
     fn forward(&mut self, principal: Principal, exchange: Exchange) {
         match keys::translate(&exchange.request) {
             Ok((op, request)) => {
-                let key_request = KeyRequest {
-                    exchange,
-                    op,
-                    principal,
-                };
+                let key_request = KeyRequest { exchange, op, principal };
                 key_request.send(self.worker, request);
             }
             Err(why) => exchange.refuse(Status::BadRequest, &why),
@@ -478,11 +452,8 @@ fn respond_to_probes(
             all += &format!("[-] log: {why}\n");
             is_ready = false;
         }
-        let (status, word) = if is_ready {
-            (Status::Ok, "ready\n")
-        } else {
-            (Status::Unavailable, "not ready\n")
-        };
+        let (status, word) =
+            if is_ready { (Status::Ok, "ready\n") } else { (Status::Unavailable, "not ready\n") };
         let text = if verbosity == Verbosity::All || verbosity == Verbosity::OnFailure && !is_ready
         {
             format!("{all}{word}")

@@ -41,10 +41,7 @@ mod api;
 pub(crate) mod collection;
 pub(crate) mod data;
 pub(crate) mod describe;
-#[cfg_attr(
-    not(feature = "cli"),
-    allow(dead_code, reason = "parts serve only the front end")
-)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "parts serve only the front end"))]
 #[doc(hidden)]
 pub(crate) mod etcd;
 pub(crate) mod history;

@@ -70,22 +70,14 @@ impl Archived {
 
     /// The addresses of the members in the newest backup.
     pub fn addresses(&self) -> Vec<&str> {
-        let members = self
-            .newest()
-            .info
-            .meta
-            .configuration
-            .configuration
-            .members();
+        let members = self.newest().info.meta.configuration.configuration.members();
         members.iter().map(|it| it.address.as_str()).collect()
     }
 
     /// Whether the files' names promise the state before this entry.
     pub fn has_state_before(&self, index: Index) -> bool {
         let windows = Self::windows(self.archive.bases().iter(), &self.archive.spans());
-        windows
-            .iter()
-            .any(|it| it.contains(&index.saturating_sub(1)))
+        windows.iter().any(|it| it.contains(&index.saturating_sub(1)))
     }
 
     /// The entries after which the state can be rebuilt from these backups and entries.
@@ -111,10 +103,7 @@ impl Archived {
         if cut.is_none() && self.archive.may_end_later {
             let (damage, next) = (self.archive.damage().join("; "), end + 1);
             let advice = format!("To go on without that directory, use --before-index {next}");
-            return Err((
-                Exit::Folder,
-                format!("{damage}. {advice}. Nothing was changed"),
-            ));
+            return Err((Exit::Folder, format!("{damage}. {advice}. Nothing was changed")));
         }
         let last = cut.map_or(end, |index| index.saturating_sub(1));
         let logged = self.archive.spans();
@@ -203,12 +192,7 @@ impl Archived {
         }
         let (path, count) = (base.path.display(), last - base.index());
         let report = format!("made from  {path} and {count} archived entries\n");
-        Ok(Replayed {
-            base,
-            state,
-            meta,
-            report,
-        })
+        Ok(Replayed { base, state, meta, report })
     }
 
     /// Verifies all files, and shows to which points they can restore.
@@ -221,15 +205,9 @@ impl Archived {
         line("members", self.addresses().join(", "));
         let (mut intact, mut damage) = (Vec::new(), Vec::new());
         for base in bases {
-            let path = base
-                .path
-                .strip_prefix(&self.directory)
-                .unwrap_or(&base.path);
+            let path = base.path.strip_prefix(&self.directory).unwrap_or(&base.path);
             let (path, index, bytes) = (path.display(), base.index(), base.info.bytes);
-            line(
-                "backup",
-                format!("{path}: up to entry {index}, {bytes} bytes"),
-            );
+            line("backup", format!("{path}: up to entry {index}, {bytes} bytes"));
             match base.verify() {
                 Ok(()) => intact.push(base),
                 Err(error) => damage.push(error.to_string()),
@@ -268,10 +246,7 @@ impl Archived {
             if let Some(next) = next {
                 line("gap", format!("entries {next} to {}", window.start() - 1));
             }
-            line(
-                "window",
-                format!("from {} to {}", point(window.start()), point(window.end())),
-            );
+            line("window", format!("from {} to {}", point(window.start()), point(window.end())));
             next = Some(window.end() + 1);
         }
         if let Some(next) = next.filter(|next| *next <= self.archive.last()) {

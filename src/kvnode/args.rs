@@ -62,20 +62,10 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_ID", value_parser = id)]
     pub id: NodeId,
     /// Initial members of a new cluster, including this node. Must be the same on all nodes.
-    #[arg(
-        long,
-        env = "RAFTKV_MEMBERS",
-        value_name = "ID=HOST:PORT,...",
-        conflicts_with = "join"
-    )]
+    #[arg(long, env = "RAFTKV_MEMBERS", value_name = "ID=HOST:PORT,...", conflicts_with = "join")]
     pub cluster: Option<String>,
     /// Join an existing cluster through these nodes.
-    #[arg(
-        long,
-        env = "RAFTKV_JOIN",
-        value_name = "HOST:PORT,...",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub join: Vec<String>,
     /// With --join: replicate the log as a non-voting learner.
     #[arg(long, env = "RAFTKV_LEARNER")]
@@ -88,12 +78,7 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
     pub data: std::path::PathBuf,
     /// Cluster name. Nodes and clients that give another name are refused.
-    #[arg(
-        long,
-        env = "RAFTKV_CLUSTER_NAME",
-        default_value = "raftkv",
-        value_name = "NAME"
-    )]
+    #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
     pub cluster_name: String,
     /// Listen address, if it differs from the advertised address.
     #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
@@ -107,12 +92,7 @@ pub(super) struct Args {
     pub metrics_listen: Option<String>,
     /// Extra names to accept in the HTTP Host header, such as a load balancer's. IP addresses, this
     /// machine's name and the members' names are always accepted.
-    #[arg(
-        long,
-        env = "RAFTKV_HTTP_HOST",
-        value_name = "HOST,...",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "RAFTKV_HTTP_HOST", value_name = "HOST,...", value_delimiter = ',')]
     pub http_host: Vec<String>,
     /// Address advertised to peers and clients, if it differs from --cluster and --listen.
     #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT")]
@@ -347,12 +327,8 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
 /// Reduces URLs to `HOST:PORT`, and checks the result.
 fn clean_addresses(args: &mut Args) -> Result<(), String> {
     args.join = input::addresses(&args.join);
-    let single = [
-        &mut args.listen,
-        &mut args.admin_listen,
-        &mut args.metrics_listen,
-        &mut args.address,
-    ];
+    let single =
+        [&mut args.listen, &mut args.admin_listen, &mut args.metrics_listen, &mut args.address];
     for address in single.into_iter().flatten() {
         *address = input::address(address).to_string();
     }
@@ -403,9 +379,7 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
 
 fn script_millis(text: &str) -> Result<u64, String> {
     let (limit, most) = (millis(text)?, Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64);
-    (limit <= most)
-        .then_some(limit)
-        .ok_or(format!("a script may run for at most {most} ms"))
+    (limit <= most).then_some(limit).ok_or(format!("a script may run for at most {most} ms"))
 }
 
 #[cfg(test)]

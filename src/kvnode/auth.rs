@@ -73,10 +73,7 @@ impl AuthArgs {
         let begin = |password: String| {
             let password = hash(&password);
             let password = password.map_err(|why| format!("the administrator's password: {why}"));
-            Ok::<_, String>(Command::Begin {
-                name: ADMIN.into(),
-                password: password?,
-            })
+            Ok::<_, String>(Command::Begin { name: ADMIN.into(), password: password? })
         };
         password.map(begin).transpose()
     }
@@ -97,10 +94,7 @@ impl AuthArgs {
         } else {
             return None;
         };
-        Some(Danger {
-            what: what.into(),
-            ends_with_users: are_nodes_known,
-        })
+        Some(Danger { what: what.into(), ends_with_users: are_nodes_known })
     }
 
     pub fn is_insecure(&self) -> bool {
@@ -140,9 +134,7 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
         if !node.with_raft(leads) {
             // A follower must return as soon as it has users: `reset_admin` runs next, and would
             // not notice a password that was changed during this wait.
-            node.wait_until(Duration::MAX, |it| {
-                leads(it) || it.applied_index() > applied
-            });
+            node.wait_until(Duration::MAX, |it| leads(it) || it.applied_index() > applied);
             continue;
         }
         match node.start(begin.to_bytes(), TIMEOUT) {
@@ -152,10 +144,7 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
         }
     }
     if let Some(admin) = users().named(ADMIN) {
-        log::info!(
-            "this cluster has users; the first administrator is \"{}\"",
-            admin.name
-        );
+        log::info!("this cluster has users; the first administrator is \"{}\"", admin.name);
     }
 }
 
@@ -171,9 +160,7 @@ pub(super) fn reset_admin(node: &Handle<Kv>, begin: &Command) {
     let admin = || node.with_machine(StateMachine::users).named(name).cloned();
     let (began, mut before) = (Instant::now(), None);
     while !node.is_stopping() {
-        let leads = node.wait_until(Duration::from_millis(100), |it| {
-            it.role() == RoleName::Leader
-        });
+        let leads = node.wait_until(Duration::from_millis(100), |it| it.role() == RoleName::Leader);
         if began.elapsed() > RESET_TIME || before.as_ref().is_some_and(|it| *it != admin()) {
             return log::info!("this node will not reset the password of \"{name}\"");
         }
@@ -218,21 +205,11 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
     let (right, prefix) = (Right::Admin, Default::default());
     let grant = Grant { right, prefix };
     let changes = match node.with_machine(StateMachine::users).named(&name) {
-        None => vec![Change::Add {
-            name,
-            password,
-            grants: vec![grant],
-        }],
+        None => vec![Change::Add { name, password, grants: vec![grant] }],
         Some(user) => {
             let lacks_right = !user.grants.contains(&grant);
-            let grant = lacks_right.then(|| Change::Grant {
-                name: name.clone(),
-                grant,
-            });
-            [Change::Password { name, password }]
-                .into_iter()
-                .chain(grant)
-                .collect()
+            let grant = lacks_right.then(|| Change::Grant { name: name.clone(), grant });
+            [Change::Password { name, password }].into_iter().chain(grant).collect()
         }
     };
     let mut replies = (1..).zip(changes).map(|(seq, change)| {
@@ -243,9 +220,7 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
             op: Op::ChangeUsers(change),
         })
     });
-    replies
-        .find(|it| *it != Some(Reply::Done))
-        .unwrap_or(Some(Reply::Done))
+    replies.find(|it| *it != Some(Reply::Done)).unwrap_or(Some(Reply::Done))
 }
 
 // The name must be one that the store takes.

@@ -57,9 +57,7 @@ pub(super) fn with_defaults(mut command: Command, listen: Option<&str>) -> Resul
         ("address", &address),
         ("redis_outage_errors", "standalone"),
     ] {
-        command = command.mut_arg(id, |arg| {
-            arg.default_value(value.to_string()).required(false)
-        });
+        command = command.mut_arg(id, |arg| arg.default_value(value.to_string()).required(false));
     }
     Ok(command)
 }
@@ -108,14 +106,8 @@ pub(super) fn announce(node: &Handle<Kv>, config: &Config) {
     let address = config.address.as_deref().unwrap_or(LISTEN);
     // Clients follow the address in the log, which an earlier start may have set to another port.
     // The change does nothing if the address is current, and only a leader accepts it.
-    let change = ChangeRequest::Move {
-        id: config.id,
-        address: address.to_string(),
-    };
-    let ask = Ask::Change {
-        change,
-        force: false,
-    };
+    let change = ChangeRequest::Move { id: config.id, address: address.to_string() };
+    let ask = Ask::Change { change, force: false };
     let is_applied = |index| {
         let status = node.status();
         status.applied >= status.commit.max(index)

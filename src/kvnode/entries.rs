@@ -145,10 +145,7 @@ impl<'a> Log<'a> {
     ) -> Result<(), StorageError> {
         let (machine, mut clock) = match self {
             Self::Node(_, reader, clock) => (&reader.identity().machine, clock.clone()),
-            Self::Archived(it) => (
-                &it.archive.bases()[0].identity.machine,
-                WallClock::default(),
-            ),
+            Self::Archived(it) => (&it.archive.bases()[0].identity.machine, WallClock::default()),
         };
         let (store, mut names, mut next) = (Kv::of_identity(machine), None, 0);
         let mut term = 0;
@@ -170,19 +167,13 @@ impl<'a> Log<'a> {
             let common = names.and_then(|it| it.unix_ms(At { index, time_ms }));
             let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
             let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
-            visit(Listed {
-                entry,
-                time,
-                names,
-                starts_term,
-            })
+            visit(Listed { entry, time, names, starts_term })
         };
         match self {
             Self::Node(_, reader, _) => reader.for_each(visit),
             Self::Archived(it) => {
                 let base = it.archive.bases().iter().rfind(|base| base.index() <= from);
-                it.archive
-                    .for_each(base.map_or(0, |base| base.index()), visit);
+                it.archive.for_each(base.map_or(0, |base| base.index()), visit);
                 Ok(())
             }
         }
@@ -191,11 +182,7 @@ impl<'a> Log<'a> {
 
 impl Listed<'_> {
     pub fn point(&self) -> Option<Point> {
-        Some(Point {
-            index: self.entry.id.index,
-            time: self.time?,
-            cluster_ms: self.entry.time_ms,
-        })
+        Some(Point { index: self.entry.id.index, time: self.time?, cluster_ms: self.entry.time_ms })
     }
 
     fn time(&self) -> String {
@@ -224,10 +211,7 @@ impl Listed<'_> {
     /// The entry in one line.
     pub fn summary(&self) -> String {
         let (index, time, user) = (self.entry.id.index, self.time(), self.user());
-        format!(
-            "entry {index}, time {time}, user {user}: {}",
-            self.command()
-        )
+        format!("entry {index}, time {time}, user {user}: {}", self.command())
     }
 
     /// Prints the selected commands. Returns whether there were any.
@@ -268,22 +252,16 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
     let listed = log.for_each(from, |listed| {
         let index = listed.entry.id.index;
         first.get_or_insert(index);
-        if let Some(next) = next
-            .replace(index + 1)
-            .filter(|it| *it < index && index > from && *it <= to)
+        if let Some(next) =
+            next.replace(index + 1).filter(|it| *it < index && index > from && *it <= to)
         {
-            eprintln!(
-                "kvnode: warning: entries {next} to {} are missing",
-                index - 1
-            );
+            eprintln!("kvnode: warning: entries {next} to {} are missing", index - 1);
         }
         if index > to || printed.is_err() {
             return ControlFlow::Break(());
         }
         if index >= from && selection.admits(&listed) {
-            printed = listed
-                .print(selection, &mut out)
-                .map(|any| is_empty &= !any);
+            printed = listed.print(selection, &mut out).map(|any| is_empty &= !any);
         }
         ControlFlow::Continue(())
     });
@@ -295,10 +273,7 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
     }
     listed.map_err(failed)?;
     if let Log::Archived(it) = log {
-        it.archive
-            .damage()
-            .iter()
-            .for_each(|damage| eprintln!("kvnode: warning: {damage}"));
+        it.archive.damage().iter().for_each(|damage| eprintln!("kvnode: warning: {damage}"));
     }
     if selection.key.is_some() {
         eprintln!("kvnode: note: --key compares only the first key of each command");

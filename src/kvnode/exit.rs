@@ -63,19 +63,10 @@ pub(super) fn failed(error: StorageError) -> (Exit, String) {
             (exit, format!("there is no {}{what}", path.display()))
         }
         // These come from a pipe, for which the advice to restart the node is wrong.
-        StorageError::Io {
-            path,
-            operation,
-            source,
-        } if matches!(
-            source.kind(),
-            io::ErrorKind::BrokenPipe | io::ErrorKind::Other
-        ) =>
+        StorageError::Io { path, operation, source }
+            if matches!(source.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::Other) =>
         {
-            (
-                Exit::Failed,
-                format!("cannot {operation} {}: {source}", path.display()),
-            )
+            (Exit::Failed, format!("cannot {operation} {}: {source}", path.display()))
         }
         _ => (of_storage(&error), error.to_string()),
     }

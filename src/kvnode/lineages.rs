@@ -33,10 +33,7 @@ impl Lineages {
     /// Opens a backup directory, or the lineage of this archive directory. `None` for any other
     /// path.
     pub fn open(path: &Path) -> Option<Self> {
-        let real = path
-            .canonicalize()
-            .ok()
-            .filter(|it| !it.join("identity").exists())?;
+        let real = path.canonicalize().ok().filter(|it| !it.join("identity").exists())?;
         let wanted = Lineage::of_archive(&real);
         let directory = wanted.as_ref().and(real.parent()).unwrap_or(path);
         let mut all = Vec::new();
@@ -46,17 +43,8 @@ impl Lineages {
             }
             let archived = Archived::open(directory, &lineage);
             let newest = archived.as_ref().ok().map(|it| &it.newest().path);
-            let path = lineage
-                .archives
-                .first()
-                .or(newest)
-                .or(lineage.backups.last())?
-                .clone();
-            all.push(Candidate {
-                number,
-                path,
-                archived,
-            });
+            let path = lineage.archives.first().or(newest).or(lineage.backups.last())?.clone();
+            all.push(Candidate { number, path, archived });
         }
         let directory = directory.into();
         (!all.is_empty()).then_some(Self { directory, all })
@@ -98,9 +86,7 @@ impl Lineages {
             let archived = candidate.archived.as_ref().ok()?;
             places.push((archived, stop.place_in(archived)?));
         }
-        let position = places
-            .iter()
-            .position(|(_, it)| matches!(it, Place::Entry(_)))?;
+        let position = places.iter().position(|(_, it)| matches!(it, Place::Entry(_)))?;
         let (holder, _) = places.remove(position);
         // Each restore raises the offset of the revisions, so it orders the lineages by age.
         let offset = |it: &Archived| context_of(it.newest()).map(|context| context.offset);
@@ -108,10 +94,7 @@ impl Lineages {
         let is_excluded = |(other, place): &(&Archived, Place)| {
             let is_namesake = other.newest().identity.cluster == holder.newest().identity.cluster;
             // A cluster whose log ends earlier may have been idle, unless another had its address.
-            let was_replaced = other
-                .addresses()
-                .iter()
-                .any(|it| holder.addresses().contains(it));
+            let was_replaced = other.addresses().iter().any(|it| holder.addresses().contains(it));
             match place {
                 // An older cluster may have had the point in files that have expired.
                 Place::BeforeStart => is_namesake && offset(other) >= Some(holder_offset),
@@ -145,11 +128,7 @@ impl Lineages {
         }
         let mut worst = Exit::Stopped;
         for candidate in self.all {
-            say(&format!(
-                "lineage    {}: {}\n",
-                candidate.number,
-                candidate.path.display()
-            ));
+            say(&format!("lineage    {}: {}\n", candidate.number, candidate.path.display()));
             let done = candidate.archived.and_then(|it| it.inspect());
             let exit = done.unwrap_or_else(|(exit, message)| {
                 say(&format!("damage     {message}\n"));
@@ -174,11 +153,7 @@ fn summary(archived: &Archived, stop: &StopPoint) -> String {
         text += &format!(", from {} to {}", first.time, last.time);
     }
     let info = &archived.newest().info;
-    text += &format!(
-        "; last backup {}, {} bytes",
-        UnixMs(info.created_ms),
-        info.bytes
-    );
+    text += &format!("; last backup {}, {} bytes", UnixMs(info.created_ms), info.bytes);
     if matches!(stop.place_in(archived), Some(Place::Entry(_))) {
         text += "; has that point";
     }

@@ -107,9 +107,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     log::logger().flush();
     let exit = ended.unwrap_or_else(|(exit, message)| {
         // The message may quote another node.
-        let lines = message
-            .lines()
-            .map(|line| format!("{}\n", logging::Escaped(line)));
+        let lines = message.lines().map(|line| format!("{}\n", logging::Escaped(line)));
         let message: String = lines.collect();
         let _ = stderr::Stderr.write_all(format!("kvnode: {message}").as_bytes());
         exit
@@ -145,22 +143,14 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     if !await_own_names(&config, &mut signals) {
         return Ok(Exit::Stopped);
     }
-    let store = Kv::new(limits)
-        .with_verify_interval(interval)
-        .with_script_time_limit(script_time);
+    let store = Kv::new(limits).with_verify_interval(interval).with_script_time_limit(script_time);
     let store = store.with_memory_limit(memory);
     let front_ends = FrontEnds {
         start: &|context| front_ends::start(context, &options),
         metrics_listen: options.metrics_listen.as_deref(),
         is_dev,
     };
-    let node = Node::start_serving(
-        config.clone(),
-        store,
-        max_clients,
-        Some(front_ends),
-        open_disk,
-    );
+    let node = Node::start_serving(config.clone(), store, max_clients, Some(front_ends), open_disk);
     let node = Arc::new(node.map_err(explain)?);
     let backups = schedule.map(|it| it.start(node.clone())).transpose();
     let backups =
@@ -181,10 +171,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
 
 /// The host names to listen on that do not resolve, with the reason.
 fn unresolved(config: &Config) -> Option<String> {
-    let mut addresses = config
-        .listens_at(None)
-        .into_iter()
-        .chain(config.admin_listen.clone());
+    let mut addresses = config.listens_at(None).into_iter().chain(config.admin_listen.clone());
     addresses.find_map(|address| {
         let error = address.to_socket_addrs().err()?;
         Some(format!("{address} does not resolve ({error})"))
@@ -219,10 +206,7 @@ fn restart() -> (Exit, String) {
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let error = std::process::Command::new(program).args(args).exec();
-    (
-        Exit::Failed,
-        format!("cannot restart: {error}. Start the node again to rebuild it"),
-    )
+    (Exit::Failed, format!("cannot restart: {error}. Start the node again to rebuild it"))
 }
 
 /// `--check-config`.
@@ -233,14 +217,9 @@ fn check_config(args: Args) -> Exit {
     if let Ok(Some(schedule)) = &schedule {
         schedule.warn_if_unusable();
     }
-    let checked = schedule
-        .and_then(|_| args.auth.first_administrator())
-        .and_then(|_| configured(args));
-    if let Some(why) = checked
-        .as_ref()
-        .ok()
-        .and_then(|(config, _)| unresolved(config))
-    {
+    let checked =
+        schedule.and_then(|_| args.auth.first_administrator()).and_then(|_| configured(args));
+    if let Some(why) = checked.as_ref().ok().and_then(|(config, _)| unresolved(config)) {
         log::warn!("this node's address {why}: it would wait until it does");
     }
     stderr::drain();

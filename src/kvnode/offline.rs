@@ -77,12 +77,7 @@ pub enum Command {
         #[arg(long, env = "RAFTKV_MEMBERS", value_name = "ID=HOST:PORT,...")]
         cluster: String,
         /// The new cluster's name. One that differs from the old cluster's keeps the two apart.
-        #[arg(
-            long,
-            env = "RAFTKV_CLUSTER_NAME",
-            default_value = "raftkv",
-            value_name = "NAME"
-        )]
+        #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
         cluster_name: String,
         #[command(flatten)]
         stop: StopPoint,
@@ -128,20 +123,12 @@ pub fn run(command: Command) -> Exit {
     let done = match command {
         Command::Inspect { folder, selection } => run_inspect(&folder, &selection),
         Command::Backup { folder, file, stop } => run_backup(&folder, &file, &stop),
-        Command::Restore {
-            file,
-            data,
-            id,
-            cluster,
-            cluster_name,
-            stop,
-        } => run_restore((&file, &stop), &data, id, &cluster, &cluster_name),
-        Command::Recover {
-            folders,
-            address,
-            yes,
-            stop,
-        } => recover::recover(&folders, address, yes, &stop),
+        Command::Restore { file, data, id, cluster, cluster_name, stop } => {
+            run_restore((&file, &stop), &data, id, &cluster, &cluster_name)
+        }
+        Command::Recover { folders, address, yes, stop } => {
+            recover::recover(&folders, address, yes, &stop)
+        }
     };
     done.unwrap_or_else(|(exit, message)| {
         eprintln!("kvnode: {message}");
@@ -173,17 +160,12 @@ fn is_one_backup(path: &Path) -> Result<bool, (Exit, String)> {
 
 fn has_no_log(file: &Path) -> (Exit, String) {
     let advice = "Name the directory of the scheduled backups, which has the log archive";
-    (
-        Exit::Usage,
-        format!("{} is a file, and holds no log. {advice}", file.display()),
-    )
+    (Exit::Usage, format!("{} is a file, and holds no log. {advice}", file.display()))
 }
 
 fn inspect_backup(file: &Path) -> Done {
     let text = open_verified(file, |identity, state| {
-        let Identity {
-            cluster, machine, ..
-        } = identity;
+        let Identity { cluster, machine, .. } = identity;
         let info = Described(state.info());
         let written = UnixMs(state.info().created_ms);
         let mut text = format!(
@@ -302,10 +284,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     if let Some(index) = stop {
         report(file, &describe_cut(folder, index, end));
     }
-    report(
-        file,
-        &format!("known to be committed: up to entry {committed}\n"),
-    );
+    report(file, &format!("known to be committed: up to entry {committed}\n"));
     if committed < last {
         report(
             file,
@@ -331,19 +310,8 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
 fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done {
     let replayed = archived.replay(stop)?;
     let write = |out: &mut dyn io::Write| Kv::write_snapshot(&replayed.state.snapshot(), out);
-    let info = replayed
-        .base
-        .write_later(file, replayed.meta.clone(), write)
-        .map_err(failed)?;
-    report(
-        file,
-        &format!(
-            "{}: {}\n{}",
-            file.display(),
-            Described(&info),
-            replayed.report
-        ),
-    );
+    let info = replayed.base.write_later(file, replayed.meta.clone(), write).map_err(failed)?;
+    report(file, &format!("{}: {}\n{}", file.display(), Described(&info), replayed.report));
     Ok(Exit::Stopped)
 }
 
@@ -381,9 +349,7 @@ fn run_restore(
                 machine: replayed.base.identity.machine.clone(),
             };
             let state = replayed.state.snapshot();
-            restore_state(data, &identity, replayed.meta, |out| {
-                Kv::write_snapshot(&state, out)
-            })
+            restore_state(data, &identity, replayed.meta, |out| Kv::write_snapshot(&state, out))
         }
         None if from.is_dir() => {
             let advice = "Name a backup file, or the --backup-dir of a node. From a data \
@@ -398,14 +364,10 @@ fn run_restore(
     };
     let info = restored.map_err(failed)?;
     let (path, info) = (data.display(), Described(&info));
-    say(&format!(
-        "{path}: node {id} of cluster {name:?}, from the {info}\n"
-    ));
+    say(&format!("{path}: node {id} of cluster {name:?}, from the {info}\n"));
     if let Some(origin) = origin_of(Arc::new(ReadOnlyDisk::new(data))).map_err(failed)? {
         let checksum = origin.checksum;
-        say(&format!(
-            "origin {checksum:08x}: it must be the same on every node\n"
-        ));
+        say(&format!("origin {checksum:08x}: it must be the same on every node\n"));
     }
     note_root_owner(data);
     Ok(Exit::Stopped)
@@ -438,10 +400,7 @@ impl Display for Described<'_> {
         let voters = meta.configuration.configuration.voters();
         let voters: Vec<_> = voters.map(|voter| voter.id.to_string()).collect();
         let voters = voters.join(", ");
-        write!(
-            f,
-            "snapshot up to entry {index} of term {term}, {bytes} bytes, members {voters}"
-        )
+        write!(f, "snapshot up to entry {index} of term {term}, {bytes} bytes, members {voters}")
     }
 }
 
@@ -487,10 +446,7 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
         describe_command(command, out)?;
     }
     if Kv::of_identity(&identity.machine).is_none() {
-        writeln!(
-            out,
-            "note       kvnode cannot check the commands of this state machine"
-        )?;
+        writeln!(out, "note       kvnode cannot check the commands of this state machine")?;
     }
     for note in &inspection.notes {
         writeln!(out, "note       {note}")?;
@@ -500,10 +456,9 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     }
     match (inspection.damage.len(), inspection.inadmissible.len()) {
         (0, 0) => writeln!(out, "sound: all checksums hold"),
-        (0, count) => writeln!(
-            out,
-            "unusable: all checksums hold, but {count} commands cannot be executed"
-        ),
+        (0, count) => {
+            writeln!(out, "unusable: all checksums hold, but {count} commands cannot be executed")
+        }
         (1, _) => writeln!(out, "damaged: see above"),
         (count, _) => writeln!(out, "damaged in {count} places: see above"),
     }
@@ -517,10 +472,7 @@ fn describe_history(
 ) -> fmt::Result {
     if let Ok(Some(origin)) = origin_of(disk.clone()) {
         let (checksum, index) = (origin.checksum, origin.index);
-        writeln!(
-            out,
-            "origin     {checksum:08x}, restored or recovered at entry {index}"
-        )?;
+        writeln!(out, "origin     {checksum:08x}, restored or recovered at entry {index}")?;
     }
     if let Ok(Some(quarantined)) = quarantine_of(disk.clone()) {
         writeln!(out, "quarantine {quarantined}")?;
@@ -534,11 +486,7 @@ fn describe_history(
         )?;
     }
     // A directory on which no node starts may still be the best one to recover or back up.
-    let readable = || {
-        StoredState::read_abridged(disk.clone(), 0)
-            .ok()
-            .map(|it| it.last())
-    };
+    let readable = || StoredState::read_abridged(disk.clone(), 0).ok().map(|it| it.last());
     if let Some(last) = inspection.start.map(|(_, last)| last).or_else(readable) {
         writeln!(out, "last entry term {}, index {}", last.term, last.index)?;
     }
@@ -551,10 +499,7 @@ fn describe_start(inspection: &Inspection, out: &mut String) -> fmt::Result {
     match start.filter(|_| inspection.inadmissible.is_empty()) {
         Some((base, last)) if base.index > 0 => {
             let (base, last) = (base.index, last.index);
-            writeln!(
-                out,
-                "start      from the snapshot up to {base}, the log up to {last}"
-            )
+            writeln!(out, "start      from the snapshot up to {base}, the log up to {last}")
         }
         Some((_, last)) => writeln!(out, "start      from the log up to {}", last.index),
         None => writeln!(out, "start      the node would not start"),

@@ -26,15 +26,10 @@ pub(super) fn recover(
     }
     let (folder, mut survivor) = choose(folders)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
-    let stop = stop
-        .index(folder)
-        .map_err(|it| with_archive_hint(folder, it))?;
+    let stop = stop.index(folder).map_err(|it| with_archive_hint(folder, it))?;
     let end = survivor.last().index;
     if let Some(index) = stop {
-        survivor
-            .stop_before(index)
-            .map_err(failed)
-            .map_err(|it| with_archive_hint(folder, it))?;
+        survivor.stop_before(index).map_err(failed).map_err(|it| with_archive_hint(folder, it))?;
     }
     let store = Kv::of_identity(&survivor.identity().machine);
     let state = store.map(|empty| offline::state_of(&survivor, empty));
@@ -123,9 +118,7 @@ fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, 
     let finished = finish_recovery(folder).map_err(failed)?;
     if finished {
         let folder = folder.display();
-        say(&format!(
-            "{folder}: finished a recovery that was interrupted\n"
-        ));
+        say(&format!("{folder}: finished a recovery that was interrupted\n"));
     }
     Ok(finished)
 }
@@ -173,10 +166,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> Stri
     };
     line("node", format!("{id} of cluster {:?}", identity.cluster));
     line("members", members(survivor.members().as_ref(), id));
-    line(
-        "log",
-        format!("up to entry {} of term {}", last.index, last.term),
-    );
+    line("log", format!("up to entry {} of term {}", last.index, last.term));
     let certain = survivor.snapshot().map_or(0, |info| info.meta.last.index);
     line(
         "committed",
@@ -213,11 +203,7 @@ fn members(known: Option<&LoggedConfiguration>, id: NodeId) -> String {
         return "not known: none are in the log".into();
     };
     let name = |member: &Member| {
-        if member.id == id {
-            format!("{} (this one)", member.id)
-        } else {
-            member.id.to_string()
-        }
+        if member.id == id { format!("{} (this one)", member.id) } else { member.id.to_string() }
     };
     let names: Vec<String> = known.configuration.contacts().map(name).collect();
     names.join(", ")
@@ -250,17 +236,11 @@ mod tests {
         };
         let disk = Arc::new(RealDisk::open(folder).unwrap());
         let (mut storage, _) = Storage::open(disk, &identity, Options::default()).unwrap();
-        let entry = Entry {
-            id: EntryId { term: 1, index: 1 },
-            time_ms: 0,
-            payload: Payload::Empty,
-        };
+        let entry =
+            Entry { id: EntryId { term: 1, index: 1 }, time_ms: 0, payload: Payload::Empty };
         let write = Write {
             id: 1,
-            hard_state: Some(HardState {
-                term: 1,
-                vote: None,
-            }),
+            hard_state: Some(HardState { term: 1, vote: None }),
             restart: None,
             entries: vec![entry],
         };

@@ -60,11 +60,7 @@ pub(super) fn read() -> Result<Action, String> {
     if is_dev {
         args.auth.admin_password = None;
     }
-    Ok(if args.check_config {
-        Action::Check(args)
-    } else {
-        Action::Run(args)
-    })
+    Ok(if args.check_config { Action::Check(args) } else { Action::Run(args) })
 }
 
 /// Accepts 1, 0, yes, no, on and off in the environment variable of a boolean option, and treats an
@@ -181,10 +177,7 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
 fn printed(command: &Command, matches: &ArgMatches) -> String {
     let mut out = String::from("# Settings of a node, for kvnode --config FILE.\n");
     for option in settings(command) {
-        let (id, name) = (
-            option.get_id().as_str(),
-            option.get_long().unwrap_or_default(),
-        );
+        let (id, name) = (option.get_id().as_str(), option.get_long().unwrap_or_default());
         out.push('\n');
         let help = option.get_help().map(ToString::to_string);
         for line in wrapped(&help.unwrap_or_default()) {
@@ -217,14 +210,9 @@ fn defaults(id: &str) -> Vec<String> {
     let command = Args::command();
     let option = command.get_arguments().find(|arg| arg.get_id() == id);
     let defaults = option.into_iter().flat_map(Arg::get_default_values);
-    let defaults: Vec<String> = defaults
-        .map(|value| value.to_string_lossy().into_owned())
-        .collect();
-    if option.is_some_and(takes_no_value) {
-        vec!["false".to_string()]
-    } else {
-        defaults
-    }
+    let defaults: Vec<String> =
+        defaults.map(|value| value.to_string_lossy().into_owned()).collect();
+    if option.is_some_and(takes_no_value) { vec!["false".to_string()] } else { defaults }
 }
 
 /// What the help text has in the place of a value, such as `HOST:PORT`.

@@ -31,11 +31,7 @@ struct Queue {
     dropped: u64,
 }
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue {
-    bytes: Vec::new(),
-    is_writing: false,
-    dropped: 0,
-});
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { bytes: Vec::new(), is_writing: false, dropped: 0 });
 static QUEUED: Condvar = Condvar::new();
 static WRITTEN: Condvar = Condvar::new();
 

@@ -135,15 +135,8 @@ pub(super) fn context_of(base: &Base) -> Option<LogContext> {
 /// The last entry of a backup, by the cluster's clock. The archive may begin only after it.
 fn last_point(base: &Base) -> Option<Point> {
     let context = context_of(base)?;
-    let at = At {
-        index: base.index(),
-        time_ms: base.info.meta.time_ms,
-    };
-    Some(Point {
-        index: at.index,
-        time: UnixMs(context.unix_ms(at)?),
-        cluster_ms: at.time_ms,
-    })
+    let at = At { index: base.index(), time_ms: base.info.meta.time_ms };
+    Some(Point { index: at.index, time: UnixMs(context.unix_ms(at)?), cluster_ms: at.time_ms })
 }
 
 /// The first entry at or after `time`. Fails unless the commands before it are known to be earlier.

@@ -80,9 +80,7 @@ fn notify_abstract(_: &[NotifyState<'_>]) -> Option<std::io::Result<()>> {
 /// Whether a node that started with a log up to `logged` is ready, and its status line.
 fn readiness(raft: &Raft, logged: Index) -> (bool, String) {
     // A leader may have replaced the end of that log by fewer entries.
-    let left = logged
-        .min(raft.last().index)
-        .saturating_sub(raft.applied_index());
+    let left = logged.min(raft.last().index).saturating_sub(raft.applied_index());
     match raft.leader() {
         Some(_) if left > 0 => (false, format!("replays its log: {left} entries left")),
         leader => (leader.is_some(), described(raft)),
@@ -109,19 +107,9 @@ mod tests {
     #[test]
     fn a_follower_is_not_ready_while_entries_from_before_its_start_are_unapplied() {
         let config = Config::new(1, Configuration::of_voters(1..=3), 1);
-        let entry = Entry {
-            id: EntryId { term: 1, index: 1 },
-            time_ms: 0,
-            payload: Payload::Empty,
-        };
-        let mut raft = Raft::new(
-            config,
-            HardState {
-                term: 1,
-                vote: None,
-            },
-            vec![entry],
-        );
+        let entry =
+            Entry { id: EntryId { term: 1, index: 1 }, time_ms: 0, payload: Payload::Empty };
+        let mut raft = Raft::new(config, HardState { term: 1, vote: None }, vec![entry]);
         assert!(!readiness(&raft, 0).0);
         raft.step(Envelope {
             from: 2,
@@ -129,17 +117,9 @@ mod tests {
             to: 1,
             to_folder: Some(1),
             term: 1,
-            message: Message::Heartbeat {
-                commit: 0,
-                matched_by_all: 0,
-                round: 0,
-                time_ms: 0,
-            },
+            message: Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
         });
-        assert_eq!(
-            readiness(&raft, 5),
-            (false, "replays its log: 1 entries left".into())
-        );
+        assert_eq!(readiness(&raft, 5), (false, "replays its log: 1 entries left".into()));
         assert!(readiness(&raft, 0).0);
     }
 }

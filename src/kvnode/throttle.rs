@@ -72,12 +72,7 @@ impl Throttle {
 
 impl Repeats {
     fn new(since: Instant) -> Self {
-        Self {
-            since,
-            written: 0,
-            suppressed: 0,
-            first: None,
-        }
+        Self { since, written: 0, suppressed: 0, first: None }
     }
 }
 
@@ -97,19 +92,14 @@ impl Throttled {
     pub fn report_suppressed(&self, now: Option<Instant>) {
         let suppressed = self.throttle.lock().take_suppressed(now);
         for (warning, more) in suppressed {
-            let Warning {
-                level,
-                target,
-                text,
-            } = warning;
+            let Warning { level, target, text } = warning;
             let mut record = Record::builder();
             record.level(level).target(&target);
             let more = match more {
                 0 => String::new(),
                 more => format!(" (and {more} more like this within {WINDOW:?})"),
             };
-            self.inner
-                .log(&record.args(format_args!("{text}{more}")).build());
+            self.inner.log(&record.args(format_args!("{text}{more}")).build());
         }
     }
 }
@@ -152,11 +142,7 @@ mod tests {
     fn repeated_warnings_from_one_call_site_are_suppressed_and_counted() {
         let mut throttle = Throttle::default();
         let start = Instant::now();
-        let warning = |text: String| Warning {
-            level: Level::Warn,
-            target: "here".into(),
-            text,
-        };
+        let warning = |text: String| Warning { level: Level::Warn, target: "here".into(), text };
         let site = |line| (Some("file.rs"), Some(line));
         let mut admitted = 0;
         for number in 0..1000 {
@@ -177,11 +163,7 @@ mod tests {
     #[test]
     fn suppressed_lines_are_reported_at_exit() {
         let mut throttle = Throttle::default();
-        let warning = || Warning {
-            level: Level::Error,
-            target: String::new(),
-            text: "x".into(),
-        };
+        let warning = || Warning { level: Level::Error, target: String::new(), text: "x".into() };
         for _ in 0..=BURST {
             throttle.admits((None, None), Instant::now(), warning);
         }

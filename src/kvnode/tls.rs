@@ -53,7 +53,7 @@ impl TlsArgs {
         let min_version = match &*self.tls_min_version {
             "1.2" if self.tls_cert.is_none() => {
                 return Err(
-                    "--tls-min-version 1.2 requires --tls-cert, --tls-key and --tls-ca".into(),
+                    "--tls-min-version 1.2 requires --tls-cert, --tls-key and --tls-ca".into()
                 );
             }
             "1.2" => MinVersion::Tls12,
@@ -61,7 +61,7 @@ impl TlsArgs {
         };
         if self.tls_common_name_users && self.tls_cert.is_none() {
             return Err(
-                "--tls-common-name-users requires --tls-cert, --tls-key and --tls-ca".into(),
+                "--tls-common-name-users requires --tls-cert, --tls-key and --tls-ca".into()
             );
         }
         if let Some(path) = self.cluster_secret_file {

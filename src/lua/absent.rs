@@ -7,10 +7,7 @@ use super::{Host, Input, Program, Registered, Script, Value};
 pub enum Prepared {}
 
 pub fn prepare(program: Program<'_>, _: Duration) -> Result<Prepared, Value> {
-    let (Program::Script(script)
-    | Program::Function {
-        library: script, ..
-    }) = program;
+    let (Program::Script(script) | Program::Function { library: script, .. }) = program;
     Err(Value::error(format!(
         "ERR cannot run script {}: built without the feature lua",
         script.name

@@ -38,11 +38,7 @@ struct Waiting {
 impl Waiting {
     fn begin(allowed: Duration) -> Self {
         let cpu_time = clock_gettime(ClockId::ThreadCPUTime).try_into();
-        Self {
-            since: Instant::now(),
-            cpu_time: cpu_time.unwrap_or_default(),
-            allowed,
-        }
+        Self { since: Instant::now(), cpu_time: cpu_time.unwrap_or_default(), allowed }
     }
 }
 
@@ -55,9 +51,7 @@ pub(super) fn is_late(overdue: Duration) -> bool {
     {
         let mut now = Waiting::begin(before.allowed);
         let used = now.cpu_time.saturating_sub(before.cpu_time);
-        let waited = (now.since - before.since)
-            .saturating_sub(used)
-            .min(now.allowed);
+        let waited = (now.since - before.since).saturating_sub(used).min(now.allowed);
         now.allowed -= waited;
         WAITING.set(Some(now));
         extend_time(waited);
@@ -81,9 +75,7 @@ pub struct TimeBudget {
 impl TimeBudget {
     pub fn new(time_limit: Duration) -> Self {
         EXTENSION.take();
-        WAITING.set(Some(Waiting::begin(
-            MAX_WALL_TIME.saturating_sub(time_limit),
-        )));
+        WAITING.set(Some(Waiting::begin(MAX_WALL_TIME.saturating_sub(time_limit))));
         Self {
             time_limit,
             compile_limit: COMPILE_TIME,
@@ -106,11 +98,7 @@ impl TimeBudget {
 
     /// Runs the code of a library, and returns its functions. The error is a reply.
     pub fn register(&mut self, library: Script<'_>) -> Result<Vec<Registered>, Value> {
-        let prepared = self.prepare(Program::Function {
-            library,
-            name: "",
-            user: None,
-        })?;
+        let prepared = self.prepare(Program::Function { library, name: "", user: None })?;
         let began = Instant::now();
         let result = prepared.register(library, self.time_left());
         self.running += began.elapsed();
@@ -128,10 +116,7 @@ impl TimeBudget {
         let elapsed = began.elapsed();
         self.compiling += elapsed;
         // Waiting for the compiler has its own limit.
-        WAITING.set(WAITING.get().map(|it| Waiting {
-            since: it.since + elapsed,
-            ..it
-        }));
+        WAITING.set(WAITING.get().map(|it| Waiting { since: it.since + elapsed, ..it }));
         result
     }
 

@@ -72,9 +72,7 @@ pub fn with_words(
             }
         }
         if bytes.len() > MAX_OUTPUT {
-            return Err(format!(
-                "ERR a command of the script exceeds {MAX_OUTPUT} bytes"
-            ));
+            return Err(format!("ERR a command of the script exceeds {MAX_OUTPUT} bytes"));
         }
         ends.push(bytes.len());
     }
@@ -84,9 +82,7 @@ pub fn with_words(
         ));
     }
     let mut start = 0;
-    let words = ends
-        .iter()
-        .map(|&end| &bytes[std::mem::replace(&mut start, end)..end]);
+    let words = ends.iter().map(|&end| &bytes[std::mem::replace(&mut start, end)..end]);
     host(&words.collect::<Vec<_>>())
 }
 
@@ -96,23 +92,15 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
     let is_new = run.version.get() == Version::Three;
     let convert = |value| to_lua(lua, value, run);
     let tagged = |tag: &str, value: mlua::Value| {
-        lua.create_table_from([(tag, value)])
-            .map(mlua::Value::Table)
+        lua.create_table_from([(tag, value)]).map(mlua::Value::Table)
     };
     let list = |items: Vec<Value>| {
         let table = lua.create_table_with_capacity(items.len(), 0)?;
-        items
-            .into_iter()
-            .try_for_each(|item| table.raw_push(convert(item)?))?;
+        items.into_iter().try_for_each(|item| table.raw_push(convert(item)?))?;
         Ok(mlua::Value::Table(table))
     };
     let nested = |pairs: Vec<(Value, Value)>| {
-        list(
-            pairs
-                .into_iter()
-                .map(|(a, b)| Value::Array(vec![a, b]))
-                .collect(),
-        )
+        list(pairs.into_iter().map(|(a, b)| Value::Array(vec![a, b])).collect())
     };
     let keyed = |tag, pairs: &mut dyn Iterator<Item = (Value, Value)>| {
         let table = lua.create_table()?;
@@ -134,10 +122,9 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
         Value::Text(text) | Value::BigNumber(text) => text.into_lua(lua),
         Value::Null | Value::NullArray if is_new => Ok(mlua::Value::Nil),
         Value::Null | Value::NullArray => Ok(mlua::Value::Boolean(false)),
-        Value::Set(items) if is_new => keyed(
-            "set",
-            &mut items.into_iter().map(|it| (it, Value::Bool(true))),
-        ),
+        Value::Set(items) if is_new => {
+            keyed("set", &mut items.into_iter().map(|it| (it, Value::Bool(true))))
+        }
         Value::Array(items) | Value::Set(items) | Value::Push(items) => list(items),
         Value::Map(pairs) | Value::Groups(pairs) if is_new => keyed("map", &mut pairs.into_iter()),
         Value::Pairs(pairs) if is_new => nested(pairs),
@@ -158,12 +145,7 @@ pub struct Replier<'a> {
 
 impl<'a> Replier<'a> {
     pub fn new(run: &'a Run) -> Self {
-        Self {
-            run,
-            room: MAX_OUTPUT,
-            elements: 0,
-            depth: 0,
-        }
+        Self { run, room: MAX_OUTPUT, elements: 0, depth: 0 }
     }
 
     pub fn reply(&mut self, value: &mlua::Value) -> Result<Value, String> {
@@ -226,22 +208,13 @@ impl<'a> Replier<'a> {
             return pairs.collect::<Result<_, _>>().map(Value::Map);
         }
         if let Some(set) = field(table, "set").as_table() {
-            let members = set
-                .pairs::<_, mlua::Value>()
-                .flatten()
-                .map(|(key, _)| self.reply(&key));
+            let members = set.pairs::<_, mlua::Value>().flatten().map(|(key, _)| self.reply(&key));
             return members.collect::<Result<_, _>>().map(Value::Set);
         }
         let items = (1..).map_while(|index: i64| {
-            table
-                .raw_get(index)
-                .ok()
-                .filter(|it: &mlua::Value| !it.is_nil())
+            table.raw_get(index).ok().filter(|it: &mlua::Value| !it.is_nil())
         });
-        items
-            .map(|item| self.reply(&item))
-            .collect::<Result<_, _>>()
-            .map(Value::Array)
+        items.map(|item| self.reply(&item)).collect::<Result<_, _>>().map(Value::Array)
     }
 }
 

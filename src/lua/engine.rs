@@ -182,9 +182,7 @@ fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     native.set("sha1hex", lua.create_function(sha1)?)?;
     let shared = run.clone();
     let set_version = move |_: &Lua, is_new: bool| {
-        shared
-            .version
-            .set(if is_new { Version::Three } else { Version::Two });
+        shared.version.set(if is_new { Version::Three } else { Version::Two });
         Ok(())
     };
     native.set("setresp", lua.create_function(set_version)?)?;
@@ -192,10 +190,7 @@ fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     let caught = move |_: &Lua, arguments| Ok(shared.explain(arguments));
     native.set("caught", lua.create_function(caught)?)?;
     let log = |_: &Lua, text: LuaString| {
-        log::debug!(
-            "a script logs: {}",
-            crate::resp::shown(&text.as_bytes()).escape_ascii()
-        );
+        log::debug!("a script logs: {}", crate::resp::shown(&text.as_bytes()).escape_ascii());
         Ok(())
     };
     native.set("log", lua.create_function(log)?)?;
@@ -255,10 +250,7 @@ impl Engine {
                     return Ok(library.code.clone());
                 }
                 let code = self.compile(library, true, time_limit)?;
-                let compiled = Library {
-                    code: code.clone(),
-                    instances: HashMap::new(),
-                };
+                let compiled = Library { code: code.clone(), instances: HashMap::new() };
                 self.libraries.insert(library.name.into(), compiled);
                 Ok(code)
             }
@@ -272,9 +264,7 @@ impl Engine {
         time_limit: Duration,
     ) -> Result<Function, Value> {
         if script.body.len() > MAX_SCRIPT {
-            return Err(Value::error(format!(
-                "ERR a script is limited to {MAX_SCRIPT} bytes"
-            )));
+            return Err(Value::error(format!("ERR a script is limited to {MAX_SCRIPT} bytes")));
         }
         let failed = |why: String| {
             let why = &why[..why.floor_char_boundary(MAX_ERROR)];
@@ -332,9 +322,9 @@ impl Engine {
     fn instantiate(&self, code: Function) -> mlua::Result<Result<Table, Value>> {
         Ok(match self.protect((true, code))? {
             Ok(registered) => Ok(self.lua.unpack(registered)?),
-            Err(Raised { text, .. }) => Err(Value::error(format!(
-                "ERR Error registering functions: {text}"
-            ))),
+            Err(Raised { text, .. }) => {
+                Err(Value::error(format!("ERR Error registering functions: {text}")))
+            }
         })
     }
 
@@ -372,12 +362,7 @@ impl Engine {
         program: Program<'_>,
         code: Function,
     ) -> mlua::Result<Result<Function, Value>> {
-        let Program::Function {
-            library,
-            name,
-            user,
-        } = program
-        else {
+        let Program::Function { library, name, user } = program else {
             return Ok(Ok(code));
         };
         let known = self.instances(library).get(&user).cloned();
@@ -443,9 +428,9 @@ impl Engine {
                 let reply = Replier::new(&self.run).reply(&result);
                 reply.map_err(|why| self.run.stop(why))
             }
-            Err(Raised { text, line }) => Ok(Value::error(format!(
-                "{text} script: {name}, on @{source}:{line}."
-            ))),
+            Err(Raised { text, line }) => {
+                Ok(Value::error(format!("{text} script: {name}, on @{source}:{line}.")))
+            }
         }
     }
 
@@ -470,11 +455,7 @@ struct Borrowed(Option<Box<Engine>>);
 
 impl Drop for Borrowed {
     fn drop(&mut self) {
-        ENGINE.set(
-            self.0
-                .take()
-                .filter(|it| it.lua.used_memory() <= memory_limit() / IDLE_SHARE),
-        );
+        ENGINE.set(self.0.take().filter(|it| it.lua.used_memory() <= memory_limit() / IDLE_SHARE));
     }
 }
 
@@ -486,9 +467,7 @@ pub struct Prepared {
 
 /// Compiles a script, unless the engine has it. The error is a reply.
 pub fn prepare(program: Program<'_>, time_limit: Duration) -> Result<Prepared, Value> {
-    let engine = ENGINE
-        .take()
-        .map_or_else(|| Engine::new().map(Box::new), Ok);
+    let engine = ENGINE.take().map_or_else(|| Engine::new().map(Box::new), Ok);
     let mut engine = engine.map_err(|why| Value::error(format!("ERR cannot start Lua: {why}")))?;
     let function = engine.code(program, time_limit);
     let engine = Borrowed(Some(engine));

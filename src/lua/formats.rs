@@ -71,10 +71,7 @@ impl Builder<'_> {
     fn table<E: de::Error>(self) -> Result<(Table, Self), E> {
         let depth = self.depth.checked_sub(1);
         let depth = depth.ok_or_else(|| E::custom("Found too many nested data structures"))?;
-        Ok((
-            self.lua.create_table().map_err(failed)?,
-            Self { depth, ..self },
-        ))
+        Ok((self.lua.create_table().map_err(failed)?, Self { depth, ..self }))
     }
 }
 
@@ -153,9 +150,7 @@ fn shape(run: &Run, table: &Table) -> mlua::Result<(usize, Option<usize>)> {
     table.for_each(|key: Value, _: Value| {
         run.check()?;
         let index = number(&key).filter(|index| *index >= 1.0 && index.fract() == 0.0);
-        highest = highest
-            .zip(index)
-            .map(|(highest, index)| (index as usize).max(highest));
+        highest = highest.zip(index).map(|(highest, index)| (index as usize).max(highest));
         count += 1;
         Ok(())
     })?;
@@ -165,18 +160,14 @@ fn shape(run: &Run, table: &Table) -> mlua::Result<(usize, Option<usize>)> {
 pub fn check_size(out: &[u8]) -> mlua::Result<()> {
     match out.len() {
         ..=MAX_OUTPUT => Ok(()),
-        _ => Err(Error::runtime(format!(
-            "Cannot serialise more than {MAX_OUTPUT} bytes"
-        ))),
+        _ => Err(Error::runtime(format!("Cannot serialise more than {MAX_OUTPUT} bytes"))),
     }
 }
 
 fn check_input(bytes: &[u8]) -> mlua::Result<()> {
     match bytes.len() {
         ..=MAX_INPUT => Ok(()),
-        _ => Err(Error::runtime(format!(
-            "Cannot decode more than {MAX_INPUT} bytes"
-        ))),
+        _ => Err(Error::runtime(format!("Cannot decode more than {MAX_INPUT} bytes"))),
     }
 }
 
@@ -193,10 +184,7 @@ fn json_string(run: &Run, bytes: &[u8], out: &mut Vec<u8>) -> mlua::Result<()> {
 
 fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
-        match b"\"\\/\x08\x0c\n\r\t"
-            .iter()
-            .position(|special| special == byte)
-        {
+        match b"\"\\/\x08\x0c\n\r\t".iter().position(|special| special == byte) {
             Some(place) => out.extend([b'\\', b"\"\\/bfnrt"[place]]),
             None if byte.is_ascii_control() => out.extend(format!("\\u{byte:04x}").bytes()),
             None => out.push(*byte),
@@ -206,9 +194,9 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
 
 fn json_number(number: f64, settings: JsonSettings) -> mlua::Result<String> {
     match settings.encodes_invalid_numbers {
-        0 if !number.is_finite() => Err(Error::runtime(
-            "Cannot serialise number: must not be NaN or Inf",
-        )),
+        0 if !number.is_finite() => {
+            Err(Error::runtime("Cannot serialise number: must not be NaN or Inf"))
+        }
         2 if !number.is_finite() => Ok("null".into()),
         _ => Ok(format_float(number, settings.digits)),
     }
@@ -237,17 +225,13 @@ fn json(run: &Run, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Resu
 fn json_table(run: &Run, table: &Table, depth: usize, out: &mut Vec<u8>) -> mlua::Result<()> {
     let settings = run.json.get();
     if depth > settings.encode_depth.min(MAX_DEPTH) {
-        return Err(Error::runtime(format!(
-            "Cannot serialise, excessive nesting ({depth})"
-        )));
+        return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
     }
     let (count, highest) = shape(run, table)?;
     let most = (settings.sparse_ratio.saturating_mul(count)).max(settings.sparse_length);
     let is_sparse = settings.sparse_ratio > 0 && highest.is_some_and(|highest| highest > most);
     if is_sparse && settings.converts_sparse == 0 {
-        return Err(Error::runtime(
-            "Cannot serialise table: excessively sparse array",
-        ));
+        return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
     }
     if let Some(len @ 1..) = highest.filter(|_| !is_sparse) {
         for index in 1..=len {
@@ -408,9 +392,7 @@ fn pack(run: &Run, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Resu
             (len, _) => {
                 drop(encode::write_map_len(out, len as u32));
                 table.for_each(|key, value| {
-                    [key, value]
-                        .iter()
-                        .try_for_each(|it| pack(run, it, depth + 1, out))
+                    [key, value].iter().try_for_each(|it| pack(run, it, depth + 1, out))
                 })?;
             }
         },
@@ -431,9 +413,8 @@ fn unpack(
     const MOST: usize = 8000;
     let (bytes, mut values) = (text.as_bytes(), MultiValue::new());
     check_input(&bytes)?;
-    let mut rest = bytes
-        .get(offset..)
-        .ok_or(Error::runtime("Start offset greater than input length."))?;
+    let mut rest =
+        bytes.get(offset..).ok_or(Error::runtime("Start offset greater than input length."))?;
     let _headroom = Headroom::to_decode(lua, rest)?;
     while !rest.is_empty() && values.len() < limit {
         if values.len() == MOST {
@@ -441,11 +422,7 @@ fn unpack(
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
         }
-        let builder = Builder {
-            lua,
-            run,
-            depth: MAX_DEPTH,
-        };
+        let builder = Builder { lua, run, depth: MAX_DEPTH };
         let value = builder.deserialize(&mut rmp_serde::Deserializer::new(&mut rest));
         values.push_back(value.map_err(|error| match error {
             Invalid::InvalidMarkerRead(_) | Invalid::InvalidDataRead(_) => {
@@ -455,14 +432,7 @@ fn unpack(
             _ => Error::runtime("Bad data format in input."),
         })?);
     }
-    Ok((
-        if rest.is_empty() {
-            -1
-        } else {
-            (bytes.len() - rest.len()) as i64
-        },
-        values,
-    ))
+    Ok((if rest.is_empty() { -1 } else { (bytes.len() - rest.len()) as i64 }, values))
 }
 
 pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
@@ -472,9 +442,7 @@ pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
             return Err(Error::runtime("MessagePack pack needs input."));
         }
         let mut out = Vec::with_capacity(128);
-        values
-            .iter()
-            .try_for_each(|value| pack(&shared, value, 0, &mut out))?;
+        values.iter().try_for_each(|value| pack(&shared, value, 0, &mut out))?;
         lua.create_string(out)
     };
     library.set("pack", lua.create_function(pack_all)?)?;

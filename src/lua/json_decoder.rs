@@ -44,17 +44,9 @@ struct Decoder<'a> {
 
 pub fn decode(lua: &Lua, run: &Run, text: &[u8]) -> Result<Value> {
     if matches!(text, [0, _, ..] | [_, 0, ..]) {
-        return Err(Error::runtime(
-            "JSON parser does not support UTF-16 or UTF-32",
-        ));
+        return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut decoder = Decoder {
-        lua,
-        run,
-        text,
-        start: 0,
-        next: 0,
-    };
+    let mut decoder = Decoder { lua, run, text, start: 0, next: 0 };
     let first = decoder.token()?;
     let value = decoder.value(first, 1)?;
     match decoder.token()? {
@@ -66,9 +58,7 @@ pub fn decode(lua: &Lua, run: &Run, text: &[u8]) -> Result<Value> {
 impl Decoder<'_> {
     fn expected(&self, what: &str, found: &Token) -> Error {
         let (found, place) = (found.name(), self.start + 1);
-        Error::runtime(format!(
-            "Expected {what} but found {found} at character {place}"
-        ))
+        Error::runtime(format!("Expected {what} but found {found} at character {place}"))
     }
 
     fn value(&mut self, first: Token, depth: usize) -> Result<Value> {
@@ -172,9 +162,7 @@ impl Decoder<'_> {
                     6 * character.len_utf16()
                 }
                 [b'\\', after @ ..] => {
-                    let place = b"\"\\/bfnrt"
-                        .iter()
-                        .position(|it| after.first() == Some(it));
+                    let place = b"\"\\/bfnrt".iter().position(|it| after.first() == Some(it));
                     let Some(place) = place else {
                         break "invalid escape code";
                     };
@@ -233,9 +221,7 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let exponent = str::from_utf8(text.get(len + 1..end).unwrap_or(b"0")).ok()?;
     let fraction = text[..len].iter().skip_while(|it| **it != b'.').skip(1);
     let exponent = exponent.parse::<f64>().ok()? - 4.0 * fraction.count() as f64;
-    let digits = text[..len]
-        .iter()
-        .flat_map(|it| char::from(*it).to_digit(16));
+    let digits = text[..len].iter().flat_map(|it| char::from(*it).to_digit(16));
     let mut digits = digits.skip_while(|digit| *digit == 0);
     // An integer is rounded only once, and digits beyond these cannot change the result much.
     let first = digits.by_ref().take(31);
@@ -257,9 +243,5 @@ fn mantissa_length(text: &[u8], is_digit: fn(&u8) -> bool) -> usize {
 fn exponent_length(text: &[u8], letter: u8) -> usize {
     let start = 1 + usize::from(matches!(text, [_, b'+' | b'-', ..]));
     let digits = count(text.get(start..).unwrap_or_default(), u8::is_ascii_digit);
-    if digits > 0 && text[0].eq_ignore_ascii_case(&letter) {
-        start + digits
-    } else {
-        0
-    }
+    if digits > 0 && text[0].eq_ignore_ascii_case(&letter) { start + digits } else { 0 }
 }

@@ -42,9 +42,9 @@ fn reason(text: &str, missing: Option<&str>) -> Option<String> {
             format!("attempt to perform arithmetic on a {left} value")
         }
         ["invalid", "argument", ..] => text.replacen("invalid", "bad", 1),
-        ["missing", "argument", .., "expected)"] => text
-            .replacen("missing", "bad", 1)
-            .replace("expected)", "expected, got no value)"),
+        ["missing", "argument", .., "expected)"] => {
+            text.replacen("missing", "bad", 1).replace("expected)", "expected, got no value)")
+        }
         _ => return None,
     })
 }

@@ -97,9 +97,9 @@ pub fn is_too_deep(reply: &Value) -> bool {
     match reply {
         Value::Error(text) => text == TOO_DEEP,
         Value::Array(items) | Value::Set(items) => items.iter().any(is_too_deep),
-        Value::Map(pairs) => pairs
-            .iter()
-            .any(|(key, value)| is_too_deep(key) || is_too_deep(value)),
+        Value::Map(pairs) => {
+            pairs.iter().any(|(key, value)| is_too_deep(key) || is_too_deep(value))
+        }
         _ => false,
     }
 }

@@ -12,13 +12,8 @@ pub struct Flags(pub u8);
 
 impl Flags {
     /// The order is part of the format of snapshots.
-    pub const NAMES: [&str; 5] = [
-        "no-writes",
-        "allow-oom",
-        "allow-stale",
-        "no-cluster",
-        "allow-cross-slot-keys",
-    ];
+    pub const NAMES: [&str; 5] =
+        ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
     pub fn is_read_only(self) -> bool {
         self.0 & 1 != 0

@@ -34,13 +34,7 @@ struct Format<'a> {
 
 impl<'a> Format<'a> {
     fn new(run: &'a Run, function: &'static str, rest: &'a [u8]) -> Self {
-        Self {
-            run,
-            function,
-            rest,
-            is_big_endian: false,
-            alignment: 1,
-        }
+        Self { run, function, rest, is_big_endian: false, alignment: 1 }
     }
 
     fn bad(&self, place: usize, why: &str) -> Error {
@@ -48,11 +42,7 @@ impl<'a> Format<'a> {
     }
 
     fn number(&mut self, default: usize) -> Result<usize> {
-        let len = self
-            .rest
-            .iter()
-            .take_while(|it| it.is_ascii_digit())
-            .count();
+        let len = self.rest.iter().take_while(|it| it.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(len);
         self.rest = rest;
         let add = |sum: i32, it: &u8| sum.checked_mul(10)?.checked_add((it - b'0').into());
@@ -159,9 +149,7 @@ fn pack(lua: &Lua, mut format: Format, mut values: MultiValue) -> Result<LuaStri
             let text = text.ok_or_else(|| format.bad(place, "string expected"))?;
             let bytes = text.as_bytes();
             let part = bytes.get(..if size == 0 { bytes.len() } else { size });
-            out.extend(capped(
-                part.ok_or_else(|| format.bad(place, "string too short"))?,
-            ));
+            out.extend(capped(part.ok_or_else(|| format.bad(place, "string too short"))?));
             out.extend((letter == b's').then_some(0));
             continue;
         }
@@ -230,11 +218,7 @@ fn size(mut format: Format) -> Result<f64> {
 pub fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     let (library, shared) = (lua.create_table()?, run.clone());
     let packer = move |lua: &Lua, (format, values): (LuaString, MultiValue)| {
-        pack(
-            lua,
-            Format::new(&shared, "pack", &format.as_bytes()),
-            values,
-        )
+        pack(lua, Format::new(&shared, "pack", &format.as_bytes()), values)
     };
     library.set("pack", lua.create_function(packer)?)?;
     let shared = run.clone();

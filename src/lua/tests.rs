@@ -15,10 +15,7 @@ fn budget(time_limit: Duration) -> TimeBudget {
 
 /// Runs a script whose commands are all answered with their last word.
 fn within(time_limit: Duration, body: &str) -> Result<Value, String> {
-    let script = Script {
-        name: &sha1_hex(body.as_bytes()),
-        body: body.as_bytes(),
-    };
+    let script = Script { name: &sha1_hex(body.as_bytes()), body: body.as_bytes() };
     let mut echo = |words: &[&[u8]]| Ok(Value::copied(words[words.len() - 1]));
     budget(time_limit).run(script, (&[b"key"], &[b"argument"]), &mut echo)
 }
@@ -48,10 +45,7 @@ fn endless_scripts_are_stopped_even_under_pcall() {
         let error = within(Duration::from_millis(20), body).unwrap_err();
         assert!(error.contains("time limit"), "{body}: {error}");
     }
-    assert_eq!(
-        eval("return KEYS[1] .. ARGV[1]"),
-        Ok(Value::text("keyargument"))
-    );
+    assert_eq!(eval("return KEYS[1] .. ARGV[1]"), Ok(Value::text("keyargument")));
 }
 
 #[test]
@@ -76,18 +70,9 @@ fn limits_on_memory_and_nesting_cannot_be_caught() {
     for (body, limit) in [
         ("pcall(string.rep, 'x', 500e6) return 1", "memory limit"),
         ("local s = 'x' while true do s = s .. s end", "memory limit"),
-        (
-            "local function f() return 1 + f() end pcall(f) return 1",
-            "too deeply",
-        ),
-        (
-            "local function f() string.gsub('a', 'a', f) end pcall(f) return 1",
-            "too deeply",
-        ),
-        (
-            "local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t",
-            "reply exceeds",
-        ),
+        ("local function f() return 1 + f() end pcall(f) return 1", "too deeply"),
+        ("local function f() string.gsub('a', 'a', f) end pcall(f) return 1", "too deeply"),
+        ("local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t", "reply exceeds"),
     ] {
         let error = eval(body).unwrap_err();
         assert!(error.contains(limit), "{body}: {error}");
@@ -102,20 +87,11 @@ fn the_memory_limit_is_lifted_only_for_conversions_that_cannot_reach_it() {
         let library = super::formats::cmsgpack(&lua, &Default::default()).unwrap();
         let unpack: mlua::Function = library.get("unpack").unwrap();
         // An array of empty tables, which take the most memory for their encoding.
-        let packed = [
-            &[0xdd][..],
-            &(count as u32).to_be_bytes(),
-            &vec![0x90; count],
-        ]
-        .concat();
+        let packed = [&[0xdd][..], &(count as u32).to_be_bytes(), &vec![0x90; count]].concat();
         let packed = lua.create_string(packed).unwrap();
         lua.set_memory_limit(LIMIT).unwrap();
         let result = unpack.call::<mlua::Table>(packed);
-        assert_eq!(
-            result.is_ok(),
-            count < 1 << 16,
-            "{count} tables within the limit"
-        );
+        assert_eq!(result.is_ok(), count < 1 << 16, "{count} tables within the limit");
         assert_eq!(lua.set_memory_limit(0).unwrap(), LIMIT);
     }
 }
@@ -139,10 +115,7 @@ fn nothing_outside_the_sandbox_is_reachable() {
     let names = "io debug require load loadstring loadfile dofile getfenv setfenv newproxy \
                  coroutine print collectgarbage buffer";
     for name in names.split(' ') {
-        assert!(
-            error_of(&format!("return {name}")).contains("nonexistent global"),
-            "{name}"
-        );
+        assert!(error_of(&format!("return {name}")).contains("nonexistent global"), "{name}");
     }
     for body in [
         "x = 1",
@@ -161,16 +134,9 @@ fn nothing_outside_the_sandbox_is_reachable() {
 #[test]
 fn bytecode_and_deeply_nested_source_do_not_compile() {
     let bytecode = mlua::chunk::Compiler::new().compile("return 1").unwrap();
-    let script = Script {
-        name: "bytecode",
-        body: &bytecode,
-    };
+    let script = Script { name: "bytecode", body: &bytecode };
     assert!(budget(Duration::ZERO).compile(script).is_err());
-    for body in [
-        "(".repeat(100_000),
-        "{".repeat(100_000),
-        "1<".repeat(100_000),
-    ] {
+    for body in ["(".repeat(100_000), "{".repeat(100_000), "1<".repeat(100_000)] {
         assert!(error_of(&format!("return {body}1")).contains("Error compiling"));
     }
 }
@@ -186,11 +152,5 @@ fn cyclic_and_deep_data_is_refused_by_the_encoders() {
 fn a_script_does_not_inherit_the_settings_of_another() {
     eval("redis.setresp(3) cjson.encode_max_depth(1) KEYS[1] = 'changed'").unwrap();
     let reply = eval("return {true, cjson.encode({{KEYS[1]}})}");
-    assert_eq!(
-        reply,
-        Ok(Value::Array(vec![
-            Value::Int(1),
-            Value::text("[[\"key\"]]")
-        ]))
-    );
+    assert_eq!(reply, Ok(Value::Array(vec![Value::Int(1), Value::text("[[\"key\"]]")])));
 }

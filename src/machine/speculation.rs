@@ -49,11 +49,7 @@ pub(crate) enum Progress {
 
 impl Evaluation {
     pub fn logged(commands: Vec<Bytes>, progress: Progress) -> Self {
-        Self {
-            commands,
-            reply: None,
-            progress,
-        }
+        Self { commands, reply: None, progress }
     }
 }
 

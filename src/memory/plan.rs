@@ -235,10 +235,7 @@ mod tests {
             memory.note_store(replicated::quota_before_v7(limit, replicated::HISTORY));
             for (purpose, name) in Purpose::ALL {
                 let maximum = memory.plan().maximum(purpose);
-                assert!(
-                    memory.pool(purpose).limit() >= maximum / 4 * 3,
-                    "{name} of {limit}"
-                );
+                assert!(memory.pool(purpose).limit() >= maximum / 4 * 3, "{name} of {limit}");
             }
         }
     }

@@ -79,10 +79,7 @@ pub(crate) struct PoolUsage {
 
 impl Memory {
     pub fn new(plan: Plan) -> Arc<Self> {
-        Arc::new(Self {
-            plan,
-            ..Self::default()
-        })
+        Arc::new(Self { plan, ..Self::default() })
     }
 
     pub fn plan(&self) -> Plan {
@@ -208,12 +205,8 @@ impl Usage {
     }
 
     fn add(&mut self, pool: &Pool, user: Option<UserId>, amount: usize) -> Claim {
-        let claim = Claim {
-            pool: pool.clone(),
-            user,
-            is_oversized: false,
-            amount: AtomicUsize::new(0),
-        };
+        let claim =
+            Claim { pool: pool.clone(), user, is_oversized: false, amount: AtomicUsize::new(0) };
         self.claims += 1;
         self.resize(&claim, amount);
         claim
@@ -223,11 +216,7 @@ impl Usage {
 impl Pool {
     /// A pool outside the plan: one of slots, or of one connection's part of another pool.
     pub fn fixed(maximum: usize) -> Self {
-        Self(Arc::new(Mutex::new(Usage {
-            maximum,
-            max_claims: usize::MAX,
-            ..Usage::default()
-        })))
+        Self(Arc::new(Mutex::new(Usage { maximum, max_claims: usize::MAX, ..Usage::default() })))
     }
 
     /// Until a node [adopts](Memory::adopt) it, only its default maximum limits the pool.

@@ -126,9 +126,7 @@ impl Limits {
         // Under a low limit, most descriptors go to clients.
         let least = Self::default().beside_clients.min(accepted / 2);
         let surplus = accepted.saturating_sub(self.max_clients);
-        let beside_clients = self
-            .beside_clients
-            .min(least.max(accepted / 32).max(surplus));
+        let beside_clients = self.beside_clients.min(least.max(accepted / 32).max(surplus));
         Self {
             max_clients: self.max_clients.min(accepted - beside_clients),
             beside_clients,

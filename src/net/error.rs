@@ -80,20 +80,13 @@ pub(crate) enum Close {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("a {what} is malformed: {error}")]
-    Decode {
-        what: &'static str,
-        error: DecodeError,
-    },
+    Decode { what: &'static str, error: DecodeError },
     #[error("it sent no hello: {0}")]
     Hello(HelloError),
     #[error(
         "node {peer} sent a message from node {from} to node {to}, not one of its own to this node"
     )]
-    Misrouted {
-        peer: NodeId,
-        from: NodeId,
-        to: NodeId,
-    },
+    Misrouted { peer: NodeId, from: NodeId, to: NodeId },
     #[error("node {0} sent a message to a data directory that this node does not have")]
     WrongFolder(NodeId),
     #[error("it refuses this node: {0}")]

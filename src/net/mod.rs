@@ -91,9 +91,7 @@ impl Net {
     /// # Errors
     /// [`NetError`] if the port is taken, or an address is invalid.
     pub fn bind(config: Config) -> Result<Self, NetError> {
-        Ok(Self {
-            event_loop: EventLoop::bind(config)?,
-        })
+        Ok(Self { event_loop: EventLoop::bind(config)? })
     }
 
     /// The address at which this node accepts connections.

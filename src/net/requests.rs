@@ -35,16 +35,8 @@ pub(crate) enum Outcome {
 /// The labels, in the order of the variants.
 const PROTOCOLS: [&str; 4] = [NATIVE, REDIS, ETCD, HTTP];
 pub(crate) const KINDS: [&str; 2] = ["write", "read"];
-pub(crate) const OUTCOMES: [&str; 8] = [
-    "ok",
-    "denied",
-    "refused",
-    "not_leader",
-    "busy",
-    "no_space",
-    "unknown",
-    "invalid",
-];
+pub(crate) const OUTCOMES: [&str; 8] =
+    ["ok", "denied", "refused", "not_leader", "busy", "no_space", "unknown", "invalid"];
 
 /// The requests of one protocol and kind.
 #[derive(Clone, Copy, Default)]
@@ -70,13 +62,10 @@ impl Requests {
     /// Each protocol and kind, with its counts.
     #[cfg(feature = "cli")]
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Counts)> {
-        PROTOCOLS
-            .into_iter()
-            .zip(&self.0)
-            .flat_map(|(protocol, kinds)| {
-                let kinds = KINDS.into_iter().zip(kinds);
-                kinds.map(move |(kind, counts)| (protocol, kind, *counts.lock()))
-            })
+        PROTOCOLS.into_iter().zip(&self.0).flat_map(|(protocol, kinds)| {
+            let kinds = KINDS.into_iter().zip(kinds);
+            kinds.map(move |(kind, counts)| (protocol, kind, *counts.lock()))
+        })
     }
 
     /// The kind, outcome and number of the unsuccessful requests, over all protocols.

@@ -135,19 +135,11 @@ mod tests {
             let before: Vec<_> = sizes.cumulative().collect();
             sizes.note(value);
             for ((bound, count), (_, earlier)) in sizes.cumulative().zip(before) {
-                assert_eq!(
-                    count - earlier,
-                    u64::from(value <= bound),
-                    "{value} {bound}"
-                );
+                assert_eq!(count - earlier, u64::from(value <= bound), "{value} {bound}");
             }
         }
         assert_eq!(sizes.count(), 9);
-        assert_eq!(
-            sizes.sum(),
-            u64::MAX,
-            "the sum stops where it would begin anew"
-        );
+        assert_eq!(sizes.sum(), u64::MAX, "the sum stops where it would begin anew");
     }
 
     #[test]

@@ -37,11 +37,7 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     pub fn new(found: EntryId) -> Self {
-        Self {
-            found,
-            downloads: Arc::default(),
-            deletions: Mutex::default(),
-        }
+        Self { found, downloads: Arc::default(), deletions: Mutex::default() }
     }
 
     /// Pairs each record that is due with the first entry of its command.
@@ -118,8 +114,7 @@ impl Pending {
                 .with("member_address", &join.address),
             Ask::Transfer(to) => {
                 let record = by_client(shared, Event::Leader, reply).with("action", "transfer");
-                to.iter()
-                    .fold(record, |record, to| record.with("member", to))
+                to.iter().fold(record, |record, to| record.with("member", to))
             }
             // A backup begins with this request, so that is where it is denied.
             Ask::Snapshot => by_client(shared, Event::Backup, reply).with("action", "snapshot"),

@@ -63,10 +63,7 @@ pub(crate) struct Age {
 
 impl Age {
     pub fn of(measured: Duration) -> Self {
-        Self {
-            measured,
-            at: Instant::now(),
-        }
+        Self { measured, at: Instant::now() }
     }
 
     pub fn now(self) -> Duration {
@@ -113,8 +110,7 @@ impl ArchiveStatus {
 impl BackupStatus {
     /// The archive's status, unless its thread hangs and so will free no space.
     pub fn responsive_archive(self) -> Option<ArchiveStatus> {
-        self.archive
-            .filter(|it| it.reported_at.elapsed() < ARCHIVER_TIMEOUT)
+        self.archive.filter(|it| it.reported_at.elapsed() < ARCHIVER_TIMEOUT)
     }
 
     pub(super) fn gauges(self) -> Vec<(&'static str, u64)> {
@@ -123,10 +119,7 @@ impl BackupStatus {
             (gauge::BACKUP_FAILURES, self.failures),
         ];
         gauges.extend((self.earlier > 0).then_some((gauge::EARLIER_BACKUPS, self.earlier)));
-        gauges.extend(
-            self.age
-                .map(|it| (gauge::BACKUP_AGE_MS, it.now().as_millis() as u64)),
-        );
+        gauges.extend(self.age.map(|it| (gauge::BACKUP_AGE_MS, it.now().as_millis() as u64)));
         if self.are_lost || self.archive.is_some_and(|it| it.needs_backup) {
             gauges.push((gauge::BACKUP_NEEDED, 1));
         }
@@ -253,9 +246,7 @@ impl<S: StateMachine> Handle<S> {
         let files = &self.shared.files;
         let is_on_data_disk = device(directory) == device(&self.shared.config.data);
         // A snapshot in progress has already taken its part of the reserve.
-        let reserve = files
-            .reserve_bytes()
-            .saturating_sub(files.snapshots.unfinished_bytes());
+        let reserve = files.reserve_bytes().saturating_sub(files.snapshots.unfinished_bytes());
         reserve * u64::from(is_on_data_disk)
     }
 

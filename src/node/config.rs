@@ -99,11 +99,7 @@ impl Default for Timing {
 
 impl Timing {
     fn validate(&self) -> Result<(), String> {
-        let Self {
-            tick,
-            heartbeat,
-            election,
-        } = *self;
+        let Self { tick, heartbeat, election } = *self;
         if tick < Duration::from_millis(1) || heartbeat < tick {
             return Err(format!(
                 "a heartbeat every {heartbeat:?} is too often: choose at least {:?}",
@@ -269,11 +265,7 @@ mod tests {
         assert_eq!(config.dialled_members(), dialled);
         assert_eq!(config.dials(4, "d:1"), "proxy:2", "a member of later");
         let core = config.raft(1).unwrap();
-        let addresses = core
-            .founding
-            .members()
-            .iter()
-            .map(|member| &*member.address);
+        let addresses = core.founding.members().iter().map(|member| &*member.address);
         assert_eq!(addresses.collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
     }
 
@@ -282,9 +274,6 @@ mod tests {
         let mut config = Config::new(1, [(1, "a:1".to_string())], "data");
         config.reach = BTreeMap::from([(1, "proxy:1".to_string())]);
         let error = config.raft(1).unwrap_err();
-        assert!(
-            error.to_string().contains("does not dial itself"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("does not dial itself"), "{error}");
     }
 }

@@ -127,10 +127,7 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             claim = round.memory.claim_unless_short(bytes).ok();
             claim.is_some() && shared.uptime() < deadline
         };
-        let options = Options {
-            keeps_backup,
-            may_bypass_log: &mut may_bypass_log,
-        };
+        let options = Options { keeps_backup, may_bypass_log: &mut may_bypass_log };
         let evaluation = state.evaluate(round.time_ms, command, options);
         let mut evaluation = checked(shared, evaluation, command);
         let before = std::mem::replace(&mut now, shared.uptime());
@@ -148,10 +145,9 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             now = shared.uptime();
         }
         verdicts.push(match evaluation.reply {
-            Some(reply) => Verdict::Read {
-                reply: Prepared::new(reply, claim.flatten()),
-                after: result,
-            },
+            Some(reply) => {
+                Verdict::Read { reply: Prepared::new(reply, claim.flatten()), after: result }
+            }
             None => Verdict::Write(result.expect("an evaluation without a reply has a command")),
         });
         if is_last {

@@ -88,9 +88,7 @@ impl<S: StateMachine> Handle<S> {
         let (waiter, outcome) = channel();
         let ticks = self.shared.deadline(timeout);
         // The nudge: `update` wakes the log writer, which sends the entry and writes it.
-        let id = self
-            .shared
-            .update(|replica| replica.submit(command, ticks, waiter));
+        let id = self.shared.update(|replica| replica.submit(command, ticks, waiter));
         match id {
             Some(id) => Ok(Pending { id, outcome }),
             None => Err(receive(&outcome, Duration::ZERO)),
@@ -102,8 +100,7 @@ impl<S: StateMachine> Handle<S> {
         let (waiter, outcome) = channel();
         let ticks = self.shared.deadline(timeout);
         let query = query.into();
-        self.shared
-            .update_and_send(|replica| replica.query(query, ticks, waiter));
+        self.shared.update_and_send(|replica| replica.query(query, ticks, waiter));
         receive(&outcome, timeout)
     }
 
@@ -170,8 +167,7 @@ impl<S: StateMachine> Handle<S> {
         let acknowledged: Vec<Acknowledged> = acknowledged.collect();
         self.shared.stages.acknowledged(&acknowledged, sync::now());
         let messages = messages.into_iter();
-        self.shared
-            .update_and_send(|replica| messages.for_each(|message| replica.step(message)));
+        self.shared.update_and_send(|replica| messages.for_each(|message| replica.step(message)));
     }
 
     /// Requests a snapshot, after any in progress. Returns false if nothing new was applied.
@@ -207,8 +203,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Waits for a condition on the role or the applied index. Returns whether it held in time.
     pub fn wait_until(&self, timeout: Duration, mut holds: impl FnMut(&Raft) -> bool) -> bool {
-        self.shared
-            .wait_until(timeout, |replica| holds(replica.raft()))
+        self.shared.wait_until(timeout, |replica| holds(replica.raft()))
     }
 
     /// Waits until a new cluster has logged the data directories of all its voters. Only then does
@@ -226,9 +221,7 @@ impl<S: StateMachine> Handle<S> {
     /// Transfers leadership to another voter. Returns false if this node still leads at the
     /// timeout.
     pub fn resign(&self, timeout: Duration) -> bool {
-        let successor = self
-            .shared
-            .update_and_send(|replica| replica.transfer(None));
+        let successor = self.shared.update_and_send(|replica| replica.transfer(None));
         // Without a successor there is nothing to wait for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)

@@ -84,10 +84,7 @@ impl<S: StateMachine> Shared<S> {
 impl<S: StateMachine> super::Handle<S> {
     /// Lets the next run serve local reads without a quorum. Call after the threads have ended.
     pub(crate) fn record_clean_stop(&self) {
-        let stop = self.with_raft(|raft| CleanStop {
-            commit: raft.commit(),
-            last: raft.last(),
-        });
+        let stop = self.with_raft(|raft| CleanStop { commit: raft.commit(), last: raft.last() });
         if self.shared.read_floor().is_some()
             && let Some(disk) = self.shared.lifecycle.disk.get()
             && let Err(error) = stop.write(disk.clone())
@@ -110,8 +107,7 @@ impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
     }
 
     fn leaderless_time(&self) -> Duration {
-        self.upgrade()
-            .map_or(Duration::MAX, |shared| shared.replica().leaderless_time())
+        self.upgrade().map_or(Duration::MAX, |shared| shared.replica().leaderless_time())
     }
 
     fn read_floor(&self) -> Option<Index> {

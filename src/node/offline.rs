@@ -199,14 +199,12 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
         Some(given) => parse_members(&format!("{id}={given}"))
             .map_err(|message| Error::Config(format!("{SETTING}: {message}")))?
             .remove(&id),
-        None => survivor
-            .members()
-            .and_then(|it| Some(it.configuration.contact(id)?.address.clone())),
+        None => {
+            survivor.members().and_then(|it| Some(it.configuration.contact(id)?.address.clone()))
+        }
     };
     address.filter(|it| !it.is_empty()).ok_or_else(|| {
-        Error::Config(format!(
-            "the directory has no address for node {id}: set one with {SETTING}"
-        ))
+        Error::Config(format!("the directory has no address for node {id}: set one with {SETTING}"))
     })
 }
 
@@ -216,11 +214,9 @@ pub(crate) fn load<S: StateMachine>(
     snapshot: Option<SnapshotReader>,
 ) -> Result<S, Error> {
     match snapshot {
-        Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
-            error
-                .downcast()
-                .map_or_else(Error::Snapshot, Error::Storage)
-        }),
+        Some(mut reader) => empty
+            .restore(&mut reader)
+            .map_err(|error| error.downcast().map_or_else(Error::Snapshot, Error::Storage)),
         None => Ok(empty),
     }
 }

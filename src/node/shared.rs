@@ -335,9 +335,7 @@ impl<S: StateMachine> Shared<S> {
         if end == End::NoSpace && shortage.is_none() {
             return without_space(self.replica().shortage());
         }
-        answer(end, self.config.id, shortage, |id| {
-            self.membership.address_of(id)
-        })
+        answer(end, self.config.id, shortage, |id| self.membership.address_of(id))
     }
 
     /// A request's timeout in ticks, capped by the configured limit.
@@ -383,8 +381,7 @@ impl<S: StateMachine> Shared<S> {
         self.verification.wake();
         self.evaluator.wake();
         self.execution.observations.wake();
-        self.confirmations
-            .expire(self.uptime(), self.followed_leader());
+        self.confirmations.expire(self.uptime(), self.followed_leader());
         self.confirmations.wake();
         (self.env.on_stop)();
     }
@@ -469,10 +466,7 @@ impl<S: StateMachine> Shared<S> {
         let Some((number, update)) = update else {
             return;
         };
-        if !self
-            .membership
-            .publish(number, &update, self.transport(), &self.config)
-        {
+        if !self.membership.publish(number, &update, self.transport(), &self.config) {
             return;
         }
         if self.files.note_members(update.committed) {
@@ -510,16 +504,14 @@ impl<S: StateMachine> Shared<S> {
             let evidence = format!(
                 "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
             );
-            self.history
-                .quarantine(QuarantineCause::RolledBack, &evidence);
+            self.history.quarantine(QuarantineCause::RolledBack, &evidence);
         }
         // After a restart the node would not know that the entry is committed, and would drop it.
         if let Fault::CommittedEntryContradicted { leader, index } = fault {
             let evidence = format!(
                 "entry {index} is committed here, and the leader, node {leader}, has another"
             );
-            self.history
-                .quarantine(QuarantineCause::Conflict, &evidence);
+            self.history.quarantine(QuarantineCause::Conflict, &evidence);
         }
         self.stop(Some(NodeError::Fault(fault)));
     }
@@ -535,14 +527,10 @@ impl<S: StateMachine> Shared<S> {
         if raft.is_removed() {
             return Err(Stale::Removed);
         }
-        raft.leader()
-            .filter(|_| raft.hears_leader() && !raft.is_unknown_to_leader())
-            .ok_or_else(|| {
-                if self.lifecycle.knows_of_removal(raft) {
-                    Stale::Removed
-                } else {
-                    Stale::NoLeader
-                }
-            })
+        raft.leader().filter(|_| raft.hears_leader() && !raft.is_unknown_to_leader()).ok_or_else(
+            || {
+                if self.lifecycle.knows_of_removal(raft) { Stale::Removed } else { Stale::NoLeader }
+            },
+        )
     }
 }

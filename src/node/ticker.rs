@@ -126,8 +126,7 @@ impl Ticker {
         let mut threshold = None;
         while !shared.is_stopping() {
             let now = sync::now();
-            self.starvation
-                .note(now.saturating_duration_since(self.next), now);
+            self.starvation.note(now.saturating_duration_since(self.next), now);
             measure_memory(shared, &mut threshold);
             let next = self.step(shared, now);
             let wait = next.saturating_duration_since(sync::now());

@@ -29,9 +29,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Probes the address at which node `id` is expected, and calls `then` with the result. Must
     /// not block, but may call `then` at once.
     fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
-        then(Err(format!(
-            "this transport cannot probe node {id} at {address}"
-        )));
+        then(Err(format!("this transport cannot probe node {id} at {address}")));
     }
 
     /// Sends a client request to an address and waits for the answer.

@@ -33,11 +33,7 @@ pub(super) struct ClusterTime {
 impl ClusterTime {
     /// Resumes from the timestamp of the log's last entry.
     pub fn new(last_entry_ms: u64) -> Self {
-        Self {
-            time: Duration::from_millis(last_entry_ms),
-            clock: Duration::ZERO,
-            stall: None,
-        }
+        Self { time: Duration::from_millis(last_entry_ms), clock: Duration::ZERO, stall: None }
     }
 
     pub fn ms(&self) -> u64 {

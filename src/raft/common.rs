@@ -134,15 +134,9 @@ impl Common {
     /// Votes in the current term. Idempotent, so a duplicate request costs no write.
     pub fn vote_for(&mut self, candidate: MemberId) {
         let earlier = self.hard_state.vote;
-        assert!(
-            earlier.is_none_or(|vote| vote == candidate),
-            "two votes in one term"
-        );
+        assert!(earlier.is_none_or(|vote| vote == candidate), "two votes in one term");
         if earlier.is_none() {
-            self.set_hard_state(HardState {
-                vote: Some(candidate),
-                ..self.hard_state
-            });
+            self.set_hard_state(HardState { vote: Some(candidate), ..self.hard_state });
         }
     }
 
@@ -252,10 +246,7 @@ impl Common {
 
     /// Marks all writes through `id` durable and releases the messages that waited for them.
     pub fn durable(&mut self, id: WriteId) {
-        assert!(
-            self.done_write < id && id < self.next_write,
-            "write {id} was not in flight"
-        );
+        assert!(self.done_write < id && id < self.next_write, "write {id} was not in flight");
         self.done_write = id;
         self.log.written(id);
         self.outbox.release(id, self.hard_state.term);
@@ -268,15 +259,8 @@ impl Common {
 
     /// As [`append`](Self::append), with a cluster time that lies between the last entry's and now.
     pub fn append_at(&mut self, payload: Payload, time_ms: u64) -> EntryId {
-        let id = EntryId {
-            term: self.term(),
-            index: self.log.last().index + 1,
-        };
-        self.log.push(Entry {
-            id,
-            time_ms,
-            payload,
-        });
+        let id = EntryId { term: self.term(), index: self.log.last().index + 1 };
+        self.log.push(Entry { id, time_ms, payload });
         id
     }
 
@@ -315,20 +299,12 @@ impl Common {
     /// Records a change of role, term or leader, for logging only.
     pub fn report(&mut self, role: RoleName, leader: Option<NodeId>, reason: Reason) {
         let term = self.term();
-        self.events.push(Event {
-            role,
-            term,
-            leader,
-            reason,
-        });
+        self.events.push(Event { role, term, leader, reason });
     }
 
     /// This node's id and data directory.
     pub fn me(&self) -> MemberId {
-        MemberId {
-            id: self.config.id,
-            folder: self.config.folder,
-        }
+        MemberId { id: self.config.id, folder: self.config.folder }
     }
 
     /// The configuration in effect: the last one in the log, committed or not (thesis 4.1).
@@ -404,10 +380,7 @@ impl Common {
     /// its directory has the same initial configuration, but was never a member under it.
     pub fn is_member(&self, logged: &LoggedConfiguration) -> bool {
         let configuration = &logged.configuration;
-        let both = configuration
-            .members()
-            .iter()
-            .chain(configuration.outgoing());
+        let both = configuration.members().iter().chain(configuration.outgoing());
         both.into_iter().any(|member| match member.folder {
             Some(_) => configuration.seats(member, self.me()),
             None => member.id == self.id() && self.config.admitted,

@@ -23,28 +23,24 @@ impl Configuration {
         let (incoming, outgoing) = (Self::of_voters(incoming), Self::of_voters(outgoing));
         let learners = Self::of_voters(learners.into_iter().filter(|id| !incoming.contains(*id)));
         let mut members = incoming.members().to_vec();
-        members.extend(learners.members().iter().map(|member| Member {
-            role: MemberRole::Learner,
-            ..member.clone()
-        }));
+        members.extend(
+            learners
+                .members()
+                .iter()
+                .map(|member| Member { role: MemberRole::Learner, ..member.clone() }),
+        );
         Self::of(incoming.lineage(), members, outgoing.members().to_vec())
     }
 
     /// Whether the node is a voter or a learner, in either set.
     pub fn contains(&self, id: NodeId) -> bool {
-        self.members()
-            .iter()
-            .chain(self.outgoing())
-            .any(|member| member.id == id)
+        self.members().iter().chain(self.outgoing()).any(|member| member.id == id)
     }
 
     /// The number of nodes in both sets, learners included.
     pub fn len(&self) -> usize {
         let members = self.members().iter().chain(self.outgoing());
-        members
-            .map(|member| member.id)
-            .collect::<BTreeSet<_>>()
-            .len()
+        members.map(|member| member.id).collect::<BTreeSet<_>>().len()
     }
 }
 

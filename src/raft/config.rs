@@ -98,36 +98,21 @@ impl Config {
                 self.founding.is_empty() || self.founding.contact(self.id).is_some(),
                 "the cluster does not list this node's own id",
             ),
-            (
-                self.heartbeat_ticks >= 1,
-                "heartbeat_ticks must be at least 1",
-            ),
+            (self.heartbeat_ticks >= 1, "heartbeat_ticks must be at least 1"),
             (
                 self.election_ticks > 2 * self.heartbeat_ticks,
                 "election_ticks must be more than twice heartbeat_ticks, or one lost heartbeat \
                  would depose a leader",
             ),
             (self.tick_ms >= 1, "tick_ms must be at least 1"),
-            (
-                self.max_append_bytes >= 1,
-                "max_append_bytes must be at least 1",
-            ),
-            (
-                self.max_inflight_bytes >= 1,
-                "max_inflight_bytes must be at least 1",
-            ),
-            (
-                self.max_inflight_messages >= 1,
-                "max_inflight_messages must be at least 1",
-            ),
+            (self.max_append_bytes >= 1, "max_append_bytes must be at least 1"),
+            (self.max_inflight_bytes >= 1, "max_inflight_bytes must be at least 1"),
+            (self.max_inflight_messages >= 1, "max_inflight_messages must be at least 1"),
             (
                 self.snapshot_part_bytes >= 1 && self.snapshot_window_bytes >= 1,
                 "snapshot_part_bytes and snapshot_window_bytes must be at least 1",
             ),
-            (
-                self.max_uncommitted_bytes >= 1,
-                "max_uncommitted_bytes must be at least 1",
-            ),
+            (self.max_uncommitted_bytes >= 1, "max_uncommitted_bytes must be at least 1"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),

@@ -122,14 +122,10 @@ impl fmt::Display for ConfigurationEvent {
                 "node {from} addresses another data directory of this node: ignoring its \
                  messages"
             ),
-            ConfigurationEvent::InForce(LoggedConfiguration {
-                index,
-                configuration,
-            }) => write!(f, "since entry {index} the members are {configuration}"),
-            ConfigurationEvent::TakenBack(LoggedConfiguration {
-                index,
-                configuration,
-            }) => write!(
+            ConfigurationEvent::InForce(LoggedConfiguration { index, configuration }) => {
+                write!(f, "since entry {index} the members are {configuration}")
+            }
+            ConfigurationEvent::TakenBack(LoggedConfiguration { index, configuration }) => write!(
                 f,
                 "a membership change was rolled back to entry {index}: the members are \
                  {configuration}"
@@ -137,10 +133,9 @@ impl fmt::Display for ConfigurationEvent {
             ConfigurationEvent::Committed(index) => {
                 write!(f, "the members of entry {index} are committed")
             }
-            ConfigurationEvent::Round { id, round, behind } => write!(
-                f,
-                "node {id} is catching up: round {round}, {behind} entries behind"
-            ),
+            ConfigurationEvent::Round { id, round, behind } => {
+                write!(f, "node {id} is catching up: round {round}, {behind} entries behind")
+            }
             ConfigurationEvent::TooSlow { id } => {
                 write!(f, "node {id} is too slow to become a voter; retrying later")
             }

@@ -42,27 +42,18 @@ impl Extension {
     /// `None` for an ordinary Raft message.
     pub fn of(message: &Message) -> Option<Self> {
         match *message {
-            Message::HeartbeatReply {
-                round: round @ CLOCK..,
-                ..
-            } => Some(Self::ClockReport {
-                unix_us: round - CLOCK,
-            }),
-            Message::HeartbeatReply {
-                round: id @ READ_INDEX..,
-                ..
-            } => Some(Self::ReadIndexRequest { id: RequestId(id) }),
+            Message::HeartbeatReply { round: round @ CLOCK.., .. } => {
+                Some(Self::ClockReport { unix_us: round - CLOCK })
+            }
+            Message::HeartbeatReply { round: id @ READ_INDEX.., .. } => {
+                Some(Self::ReadIndexRequest { id: RequestId(id) })
+            }
             Message::Heartbeat {
                 commit,
                 matched_by_all: index,
                 round: id @ READ_INDEX..,
                 time_ms,
-            } => Some(Self::ReadIndexReply {
-                id: RequestId(id),
-                index,
-                commit,
-                time_ms,
-            }),
+            } => Some(Self::ReadIndexReply { id: RequestId(id), index, commit, time_ms }),
             _ => None,
         }
     }
@@ -72,21 +63,12 @@ impl Extension {
     pub fn into_message(self, level: u32) -> Message {
         match self {
             Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, level },
-            Self::ReadIndexReply {
-                id,
-                index,
-                commit,
-                time_ms,
-            } => Message::Heartbeat {
-                commit,
-                matched_by_all: index,
-                round: id.0,
-                time_ms,
-            },
-            Self::ClockReport { unix_us } => Message::HeartbeatReply {
-                round: CLOCK | unix_us,
-                level,
-            },
+            Self::ReadIndexReply { id, index, commit, time_ms } => {
+                Message::Heartbeat { commit, matched_by_all: index, round: id.0, time_ms }
+            }
+            Self::ClockReport { unix_us } => {
+                Message::HeartbeatReply { round: CLOCK | unix_us, level }
+            }
         }
     }
 }
@@ -99,25 +81,12 @@ mod tests {
     fn extensions_have_the_form_of_release_0_4_0() {
         let id = RequestId::new(u64::MAX - 1);
         let (round, level) = ((1 << 63) - 2, 6);
-        let reply = Extension::ReadIndexReply {
-            id,
-            index: 8,
-            commit: 7,
-            time_ms: 9,
-        };
-        let heartbeat = Message::Heartbeat {
-            commit: 7,
-            matched_by_all: 8,
-            round,
-            time_ms: 9,
-        };
+        let reply = Extension::ReadIndexReply { id, index: 8, commit: 7, time_ms: 9 };
+        let heartbeat = Message::Heartbeat { commit: 7, matched_by_all: 8, round, time_ms: 9 };
         let response = |round| Message::HeartbeatReply { round, level };
         for (extension, message) in [
             (Extension::ReadIndexRequest { id }, response(round)),
-            (
-                Extension::ClockReport { unix_us: 5 },
-                response((1 << 63) + 5),
-            ),
+            (Extension::ClockReport { unix_us: 5 }, response((1 << 63) + 5)),
             (reply, heartbeat),
         ] {
             assert_eq!(Extension::of(&message), Some(extension));

@@ -64,15 +64,11 @@ impl Common {
         let Some(leader) = leader.filter(|_| self.follower_reads.term == self.term()) else {
             return self.fail_follower_reads();
         };
-        let mut request = self
-            .follower_reads
-            .request
-            .take()
-            .unwrap_or_else(|| Request {
-                id: RequestId::new(self.random()),
-                reads: std::mem::take(&mut self.follower_reads.waiting),
-                resend_in: 0,
-            });
+        let mut request = self.follower_reads.request.take().unwrap_or_else(|| Request {
+            id: RequestId::new(self.random()),
+            reads: std::mem::take(&mut self.follower_reads.waiting),
+            resend_in: 0,
+        });
         if request.resend_in == 0 {
             request.resend_in = self.config.heartbeat_ticks;
             let message = Extension::ReadIndexRequest { id: request.id };
@@ -105,14 +101,9 @@ impl Common {
     }
 
     fn fail_follower_reads(&mut self) {
-        let next = FollowerReads {
-            term: self.term(),
-            ..FollowerReads::default()
-        };
+        let next = FollowerReads { term: self.term(), ..FollowerReads::default() };
         let old = std::mem::replace(&mut self.follower_reads, next);
         let requested = old.request.into_iter().flat_map(|it| it.reads);
-        self.reads_decided
-            .failed
-            .extend(requested.chain(old.waiting));
+        self.reads_decided.failed.extend(requested.chain(old.waiting));
     }
 }

@@ -168,10 +168,7 @@ impl Common {
         let unverified = self.founders.peers.iter().filter(|(_, it)| !it.is_done);
         let polled: BTreeSet<_> = voters.chain(unverified.map(|(peer, _)| *peer)).collect();
         for MemberId { id, folder } in polled {
-            let poll = Message::PreVote {
-                next_term: 0,
-                last: EntryId::ZERO,
-            };
+            let poll = Message::PreVote { next_term: 0, last: EntryId::ZERO };
             let folder = Some(folder);
             self.send_request(Receiver { id, folder }, poll);
         }
@@ -190,8 +187,7 @@ impl Common {
     }
 
     fn knows_other_folder(&self, peer: MemberId) -> bool {
-        self.known_folder(peer.id)
-            .is_some_and(|known| known != peer.folder)
+        self.known_folder(peer.id).is_some_and(|known| known != peer.folder)
     }
 
     fn known_folder(&self, id: NodeId) -> Option<FolderId> {

@@ -26,10 +26,7 @@ pub struct Envelope {
 
 impl Envelope {
     pub(crate) fn sender(&self) -> MemberId {
-        MemberId {
-            id: self.from,
-            folder: self.from_folder,
-        }
+        MemberId { id: self.from, folder: self.from_folder }
     }
 }
 
@@ -51,20 +48,14 @@ pub(super) struct Receiver {
 
 impl From<&Member> for Receiver {
     fn from(member: &Member) -> Self {
-        Self {
-            id: member.id,
-            folder: member.folder,
-        }
+        Self { id: member.id, folder: member.folder }
     }
 }
 
 impl From<Sender> for Receiver {
     /// A response goes to the data directory that sent the request.
     fn from(sender: Sender) -> Self {
-        Self {
-            id: sender.member.id,
-            folder: Some(sender.member.folder),
-        }
+        Self { id: sender.member.id, folder: Some(sender.member.folder) }
     }
 }
 

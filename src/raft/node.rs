@@ -91,10 +91,7 @@ impl Raft {
         }
         let mut common = Common::new(config, hard_state, snapshot, entries);
         let follower = Follower::new(&mut common, None);
-        Self {
-            common,
-            role: Role::Follower(follower),
-        }
+        Self { common, role: Role::Follower(follower) }
     }
 
     /// Admits the data directory; see [`Config::admitted`]. Entries received earlier are
@@ -169,11 +166,7 @@ impl Raft {
     pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
         let members = self.common.configuration().contacts().map(|it| it.id);
         let replaying = members.filter(|id| {
-            if *id == peer {
-                is_replaying
-            } else {
-                self.common.replaying.contains(id)
-            }
+            if *id == peer { is_replaying } else { self.common.replaying.contains(id) }
         });
         self.common.replaying = replaying.collect();
     }
@@ -194,13 +187,7 @@ impl Raft {
 
     /// Handles a message. Never panics: an invalid one is dropped or causes a [fault](Self::fault).
     pub fn step(&mut self, envelope: Envelope) {
-        let Envelope {
-            from,
-            to,
-            to_folder,
-            term,
-            ..
-        } = envelope;
+        let Envelope { from, to, to_folder, term, .. } = envelope;
         // Misrouted or corrupt. Dropping is safe: senders must tolerate message loss.
         if to != self.common.id() || from == to || term > MAX_TERM {
             return;
@@ -220,10 +207,8 @@ impl Raft {
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        let sender = Sender {
-            member: envelope.sender(),
-            names_our_folder: envelope.to_folder.is_some(),
-        };
+        let sender =
+            Sender { member: envelope.sender(), names_our_folder: envelope.to_folder.is_some() };
         let Envelope { term, message, .. } = envelope;
         self.role.receive(&mut self.common, sender, term, message);
         self.check();
@@ -430,11 +415,7 @@ impl Raft {
     /// Takes a request to read entries. Report its result to [`log_read`](Self::log_read).
     pub(crate) fn take_log_read(&mut self) -> Option<LogRead> {
         let config = &self.common.config;
-        if let Some(read) = self
-            .common
-            .log
-            .take_read(config.id, config.max_append_bytes)
-        {
+        if let Some(read) = self.common.log.take_read(config.id, config.max_append_bytes) {
             return Some(read);
         }
         match &mut self.role {
@@ -539,12 +520,7 @@ impl Raft {
         let events = std::mem::take(&mut common.events);
         let configuration_events = std::mem::take(&mut common.configuration_events);
         if let fault @ Some(_) = common.fault {
-            return Output {
-                fault,
-                events,
-                configuration_events,
-                ..Output::default()
-            };
+            return Output { fault, events, configuration_events, ..Output::default() };
         }
         let mut output = Output {
             events,
@@ -637,10 +613,7 @@ impl Raft {
     fn check(&self) {
         let common = &self.common;
         common.log.check();
-        assert!(
-            common.log.last().term <= common.term(),
-            "the log is ahead of the term"
-        );
+        assert!(common.log.last().term <= common.term(), "the log is ahead of the term");
         if let Role::Leader(leader) = &self.role {
             assert_eq!(common.vote(), Some(common.me()), "a leader without a vote");
             let last = common.log.last().index;

@@ -30,28 +30,15 @@ pub struct Capacity {
 
 impl Capacity {
     /// Only what every output carries, such as events and decided reads.
-    pub const NOTHING: Self = Self {
-        messages: false,
-        write: false,
-        parts: false,
-        install: false,
-        entry_bytes: 0,
-    };
+    pub const NOTHING: Self =
+        Self { messages: false, write: false, parts: false, install: false, entry_bytes: 0 };
 
     /// Messages only.
-    pub const MESSAGES: Self = Self {
-        messages: true,
-        ..Self::NOTHING
-    };
+    pub const MESSAGES: Self = Self { messages: true, ..Self::NOTHING };
 
     /// Everything, unbounded, for single-threaded callers.
-    pub const EVERYTHING: Self = Self {
-        messages: true,
-        write: true,
-        parts: true,
-        install: true,
-        entry_bytes: usize::MAX,
-    };
+    pub const EVERYTHING: Self =
+        Self { messages: true, write: true, parts: true, install: true, entry_bytes: usize::MAX };
 }
 
 /// Work for the caller, in field order. Each item is returned once.

@@ -193,10 +193,7 @@ impl Raft {
             folder: progress.folder,
             matched: progress.matched(),
             silent_ms: u64::from(progress.silent_ticks) * tick_ms,
-            round: progress
-                .catch_up
-                .as_ref()
-                .and_then(|catch_up| catch_up.round()),
+            round: progress.catch_up.as_ref().and_then(|catch_up| catch_up.round()),
             level: progress.level,
             is_departing: progress.departing.is_some(),
         });

@@ -23,10 +23,7 @@ impl MemberId {
     /// A member whose directory id equals its node id; see
     /// [`Configuration::of_voters`](super::Configuration::of_voters).
     pub fn plain(id: NodeId) -> Self {
-        Self {
-            id,
-            folder: id.into(),
-        }
+        Self { id, folder: id.into() }
     }
 }
 

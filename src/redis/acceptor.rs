@@ -92,13 +92,8 @@ pub(crate) fn serve(
     options: Options,
 ) -> io::Result<Box<dyn ProtocolServer>> {
     let context = &frontend.context;
-    let connect = || {
-        Multiplexer::of_node(
-            context.cluster.clone(),
-            &context.address,
-            context.tls.clone(),
-        )
-    };
+    let connect =
+        || Multiplexer::of_node(context.cluster.clone(), &context.address, context.tls.clone());
     let (feed, peers) = (connect()?, connect()?);
     let notifier = Arc::new(Notifier::new(feed.waker()?));
     if let Some(classes) = options.keyspace_events {
@@ -110,22 +105,15 @@ pub(crate) fn serve(
     server.is_always_primary = options.is_always_primary;
     let server = Arc::new(server);
     // If a thread cannot be started, dropping this stops the others.
-    let mut acceptor = Acceptor {
-        server: server.clone(),
-        threads: Vec::new(),
-    };
+    let mut acceptor = Acceptor { server: server.clone(), threads: Vec::new() };
     acceptor.threads.push(coordinator::start(&server, peers)?);
-    acceptor
-        .threads
-        .push(thread::Builder::new().name("feed".into()).spawn(move || {
-            if let Err(error) = server.notifier.run(feed, &server.router) {
-                log::error!("Redis notifications stopped: {error}");
-            }
-        })?);
+    acceptor.threads.push(thread::Builder::new().name("feed".into()).spawn(move || {
+        if let Err(error) = server.notifier.run(feed, &server.router) {
+            log::error!("Redis notifications stopped: {error}");
+        }
+    })?);
     let (server, thread) = (acceptor.server.clone(), thread::Builder::new());
-    let thread = thread
-        .name("upkeep".into())
-        .spawn(move || periodic::run(&server))?;
+    let thread = thread.name("upkeep".into()).spawn(move || periodic::run(&server))?;
     acceptor.threads.push(thread);
     Ok(Box::new(acceptor))
 }
@@ -151,9 +139,7 @@ impl ProtocolServer for Acceptor {
         let stats = &self.server.records.stats;
         stats.connections.add(1);
         conn.keep_while_idle(|| true);
-        let info = self
-            .server
-            .register(conn.counting_output(&stats.output_bytes));
+        let info = self.server.register(conn.counting_output(&stats.output_bytes));
         Box::new(Connection::new(self.server.clone(), info))
     }
 
@@ -177,12 +163,7 @@ impl ProtocolServer for Acceptor {
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {
-        let _ = self
-            .server
-            .frontend
-            .forwarder
-            .dial_address
-            .set(dial_address);
+        let _ = self.server.frontend.forwarder.dial_address.set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -71,8 +71,7 @@ impl Started {
     pub fn add(&mut self, command: Executed) {
         if !command.queued.is_empty() {
             self.queued += command.queued.len();
-            self.transactions
-                .push_back((self.commands.len(), command.queued));
+            self.transactions.push_back((self.commands.len(), command.queued));
         }
         self.commands.push(command.label);
     }
@@ -123,9 +122,7 @@ impl Account<'_> {
         let first = started.answered;
         started.answered += replies.len();
         let Some(labels) = started.commands.get(first..).filter(|it| !it.is_empty()) else {
-            return replies
-                .iter()
-                .for_each(|reply| self.records.refused(None, reply));
+            return replies.iter().for_each(|reply| self.records.refused(None, reply));
         };
         let timing = self.timing(started.commands.len() + started.queued);
         self.count(labels, replies, timing, "toplevel");
@@ -138,12 +135,7 @@ impl Account<'_> {
     /// Enters the reply to a command that needed no request.
     pub fn replied_locally(&self, command: &Executed, reply: &Value) {
         let timing = self.timing(1 + command.queued.len());
-        self.count(
-            &[command.label],
-            std::slice::from_ref(reply),
-            timing,
-            "toplevel",
-        );
+        self.count(&[command.label], std::slice::from_ref(reply), timing, "toplevel");
         self.count_queued(&command.queued, reply, timing);
     }
 
@@ -151,10 +143,7 @@ impl Account<'_> {
     fn timing(&self, count: usize) -> Timing {
         let waited_us = self.since.elapsed().as_micros() as u64;
         self.records.spikes.record(waited_us / 1000);
-        Timing {
-            waited_us,
-            share_us: waited_us / count as u64,
-        }
+        Timing { waited_us, share_us: waited_us / count as u64 }
     }
 
     /// Enters the commands of a transaction, given the reply to its `EXEC`.
@@ -164,9 +153,7 @@ impl Account<'_> {
             // The results were streamed, so errors among them are not known.
             Value::Encoded(_) => {
                 for run in queued.chunk_by(Label::eq) {
-                    self.records
-                        .stats
-                        .count_calls(run[0], run.len() as u64, false, timing);
+                    self.records.stats.count_calls(run[0], run.len() as u64, false, timing);
                 }
             }
             _ => {}
@@ -235,11 +222,7 @@ impl Account<'_> {
 
 /// The user name in `AUTH` or `HELLO`.
 fn attempted_user(args: &[Bytes]) -> String {
-    let mut login = args
-        .windows(3)
-        .filter(|it| it[0].eq_ignore_ascii_case(b"AUTH"));
-    let name = login
-        .next()
-        .map_or(DEFAULT_USER.as_bytes(), |it| shown(&it[1]));
+    let mut login = args.windows(3).filter(|it| it[0].eq_ignore_ascii_case(b"AUTH"));
+    let name = login.next().map_or(DEFAULT_USER.as_bytes(), |it| shown(&it[1]));
     name.escape_ascii().to_string()
 }

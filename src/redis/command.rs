@@ -23,11 +23,7 @@ impl Command {
     /// The store's command of this name.
     pub fn of_store(name: &[u8]) -> Option<Self> {
         let spec = store::spec(name).filter(|spec| !spec.is(INTERNAL))?;
-        Some(Self {
-            spec,
-            handler: None,
-            number: 2 * spec.place,
-        })
+        Some(Self { spec, handler: None, number: 2 * spec.place })
     }
 
     /// Identifies a call of the command in the statistics.

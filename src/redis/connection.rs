@@ -111,11 +111,7 @@ impl Connection {
         let (mut len, mut words, mut found) = (0, 0, Vec::new());
         let (budget, mut is_used_up) = (&self.client.server.word_budget, None);
         let bytes = input.bytes();
-        let most = if self.client.needs_auth() {
-            MAX_LOGIN_BACKLOG
-        } else {
-            MAX_BACKLOG
-        };
+        let most = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
         while found.len() < most && (found.is_empty() || len < MAX_BACKLOG_BYTES) {
             match self.parser.next(&bytes[len..]) {
                 // An earlier command may block, and would keep this one's admission permit.
@@ -242,11 +238,7 @@ impl Connection {
 
     fn timer(&mut self, since: Instant, args: Vec<Bytes>, others: usize) -> Timer {
         // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
-        let words = if self.may_block {
-            0
-        } else {
-            self.backlog_words
-        };
+        let words = if self.may_block { 0 } else { self.backlog_words };
         Timer {
             words: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),
@@ -288,11 +280,7 @@ impl Connection {
                     responder.send(&[value], replies);
                 });
                 let reply = reply.made_for(self.client.info.who());
-                self.client
-                    .server
-                    .frontend
-                    .forwarder
-                    .ask_node(ask, node, reply);
+                self.client.server.frontend.forwarder.ask_node(ask, node, reply);
             }
             Plan::Handoff(handoff) => handoff(responder),
             Plan::Close(value) => {
@@ -391,11 +379,8 @@ impl ConnectionHandler for Connection {
         // A backlog that waits only for the store is soon gone. Counting it would disconnect
         // clients that merely send long pipelines.
         let may_wait_long = self.may_block || !matches!(self.state, State::Ready);
-        let backlog = if may_wait_long && !self.backlog.is_empty() {
-            self.backlog_bytes
-        } else {
-            0
-        };
+        let backlog =
+            if may_wait_long && !self.backlog.is_empty() { self.backlog_bytes } else { 0 };
         queued + backlog + self.client.watched.0.lock().memory()
     }
 

@@ -30,18 +30,12 @@ impl Cursors {
     pub fn remember(&self, cursor: Issued, key: &[u8]) {
         let state = &mut *self.0.lock();
         state.bytes += key.len();
-        match state
-            .keys
-            .insert(cursor.clone(), Bytes::copy_from_slice(key))
-        {
+        match state.keys.insert(cursor.clone(), Bytes::copy_from_slice(key)) {
             Some(former) => state.bytes -= former.len(),
             None => state.order.push_back(cursor),
         }
         while state.bytes > MAX_CURSORS.0 || state.order.len() > MAX_CURSORS.1 {
-            let forgotten = state
-                .order
-                .pop_front()
-                .and_then(|oldest| state.keys.remove(&oldest));
+            let forgotten = state.order.pop_front().and_then(|oldest| state.keys.remove(&oldest));
             state.bytes -= forgotten.map_or(0, |key| key.len());
         }
     }
@@ -69,9 +63,6 @@ mod tests {
         }
         assert_eq!(cursors.key(&of(1, 0)), "");
         let state = cursors.0.lock();
-        assert_eq!(
-            (state.bytes, state.keys.len(), state.order.len()),
-            (MAX_CURSORS.0, 64, 64)
-        );
+        assert_eq!((state.bytes, state.keys.len(), state.order.len()), (MAX_CURSORS.0, 64, 64));
     }
 }

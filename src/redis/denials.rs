@@ -64,13 +64,8 @@ impl Reason {
         let (_, names) = what.split_once(' ')?;
         let name = names.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         let object = String::from_utf8_lossy(shown(name.unwrap_or(names).as_bytes()));
-        let is_channel = ["publish", "subscribe", "pubsub"]
-            .iter()
-            .any(|it| command.contains(it));
-        Some((
-            if is_channel { Self::Channel } else { Self::Key },
-            object.into(),
-        ))
+        let is_channel = ["publish", "subscribe", "pubsub"].iter().any(|it| command.contains(it));
+        Some((if is_channel { Self::Channel } else { Self::Key }, object.into()))
     }
 
     fn name(self) -> &'static str {
@@ -85,11 +80,7 @@ impl Reason {
 
 impl Default for Denials {
     fn default() -> Self {
-        Self(Mutex::new(Log {
-            entries: VecDeque::new(),
-            capacity: DEFAULT_CAPACITY,
-            next_id: 0,
-        }))
+        Self(Mutex::new(Log { entries: VecDeque::new(), capacity: DEFAULT_CAPACITY, next_id: 0 }))
     }
 }
 

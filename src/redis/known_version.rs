@@ -32,8 +32,7 @@ impl KnownVersion {
         if now_ms < self.next_check_ms.load(Ordering::Relaxed) {
             return self.last() >= version;
         }
-        self.next_check_ms
-            .store(now_ms + PERIOD_MS, Ordering::Relaxed);
+        self.next_check_ms.store(now_ms + PERIOD_MS, Ordering::Relaxed);
         self.has_reached(version, context)
     }
 

@@ -113,9 +113,7 @@ impl Parser {
         self.array.as_ref().map_or(0, |array| {
             let seen = array.words.len() + 1;
             let all = array.words.len() + array.missing;
-            (array.next_end / seen)
-                .saturating_mul(all)
-                .min(MAX_ARGUMENT.max(array.next_end))
+            (array.next_end / seen).saturating_mul(all).min(MAX_ARGUMENT.max(array.next_end))
         })
     }
 
@@ -144,21 +142,16 @@ impl Parser {
             let missing = usize::try_from(count).unwrap_or(0);
             // The count is untrusted, so allocate as arguments arrive.
             let words = Vec::with_capacity(missing.min(16));
-            self.array = Some(Array {
-                missing,
-                words,
-                at,
-                next_end: 0,
-            });
+            self.array = Some(Array { missing, words, at, next_end: 0 });
         }
         let array = self.array.as_mut().expect("the header was parsed above");
         if !array.advance(bytes)? {
             return Ok(None);
         }
-        Ok(self.array.take().map(|array| Found {
-            len: array.at,
-            words: Words::Places(array.words),
-        }))
+        Ok(self
+            .array
+            .take()
+            .map(|array| Found { len: array.at, words: Words::Places(array.words) }))
     }
 }
 
@@ -207,11 +200,7 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderErro
     let line = &bytes[start..];
     let within = &line[..line.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\r') else {
-        return if line.len() > MAX_LINE {
-            Err(HeaderError::TooLong)
-        } else {
-            Ok(None)
-        };
+        return if line.len() > MAX_LINE { Err(HeaderError::TooLong) } else { Ok(None) };
     };
     if line.len() < end + 2 {
         return Ok(None);
@@ -224,18 +213,11 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderErro
 fn line(bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
     let within = &bytes[..bytes.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\n') else {
-        return if bytes.len() > MAX_LINE {
-            Err(ProtocolError::Line)
-        } else {
-            Ok(None)
-        };
+        return if bytes.len() > MAX_LINE { Err(ProtocolError::Line) } else { Ok(None) };
     };
     let text = &bytes[..end];
     let text = text.strip_suffix(b"\r").unwrap_or(text);
-    Ok(Some(Found {
-        len: end + 1,
-        words: Words::Line(split(text).ok_or(ProtocolError::Quotes)?),
-    }))
+    Ok(Some(Found { len: end + 1, words: Words::Line(split(text).ok_or(ProtocolError::Quotes)?) }))
 }
 
 /// Splits a line like a shell. `None` if quotes are unbalanced.

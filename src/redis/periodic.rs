@@ -21,10 +21,7 @@ pub fn run(server: &Server) {
     loop {
         let left = SAMPLE_INTERVAL.saturating_sub(sampled_at.elapsed());
         let is_saving = server.saves.is_pending();
-        if !server
-            .upkeep
-            .wait(if is_saving { SAVE_INTERVAL } else { left })
-        {
+        if !server.upkeep.wait(if is_saving { SAVE_INTERVAL } else { left }) {
             return;
         }
         server.saves.poll(status);
@@ -32,9 +29,7 @@ pub fn run(server: &Server) {
         if elapsed >= SAMPLE_INTERVAL {
             sampled_at = Instant::now();
             totals = sample(server, totals, elapsed);
-            server
-                .upkeep
-                .peak_memory(status().gauge(USED_BYTES).unwrap_or(0));
+            server.upkeep.peak_memory(status().gauge(USED_BYTES).unwrap_or(0));
             busy = close_idle(server, &busy);
         }
     }
@@ -74,13 +69,10 @@ fn close_idle(server: &Server, busy: &HashMap<u64, Instant>) -> HashMap<u64, Ins
         let active_at = if is_listening || client.conn.is_held() || client.conn.queued() > 0 {
             now + SAMPLE_INTERVAL
         } else {
-            busy.get(&client.id)
-                .map_or(last_command, |at| last_command.max(*at))
+            busy.get(&client.id).map_or(last_command, |at| last_command.max(*at))
         };
         if now.saturating_duration_since(active_at) > timeout {
-            client
-                .conn
-                .cut("it was idle for longer than CONFIG SET timeout allows");
+            client.conn.cut("it was idle for longer than CONFIG SET timeout allows");
         }
         seen.insert(client.id, active_at);
     }

@@ -24,10 +24,7 @@ pub struct Part {
 impl Part {
     pub fn pipeline(steps: Vec<Step<Bytes>>) -> Self {
         let mode = Mode::Pipeline;
-        Self {
-            job: Job { mode, steps },
-            exec: ExecReply::default(),
-        }
+        Self { job: Job { mode, steps }, exec: ExecReply::default() }
     }
 }
 

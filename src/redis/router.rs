@@ -64,10 +64,7 @@ pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Sen
 /// The flags of a request, and when it was sent.
 type Sent = (Flags, Duration);
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a box would cost each request an allocation"
-)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 enum Sink {
     /// Gets the replies of a batch as they come.
     Client(Responder),
@@ -248,10 +245,7 @@ impl Task {
     fn presence(&self) -> Option<Presence> {
         let waiter = self.waiter.as_ref().map(|it| &it.conn);
         let connection = self.responder().map(Responder::connection).or(waiter)?;
-        Some(Presence {
-            connection: connection.clone(),
-            is_blocked: waiter.is_some(),
-        })
+        Some(Presence { connection: connection.clone(), is_blocked: waiter.is_some() })
     }
 
     fn has_left(&self, is_outage: bool) -> bool {
@@ -293,11 +287,7 @@ impl Router {
 
     /// The principal of the node's own requests. Without users, they need no header.
     pub fn own_principal(&self) -> Principal {
-        if (self.context.users)().is_empty() {
-            Principal::Nobody
-        } else {
-            Principal::Node
-        }
+        if (self.context.users)().is_empty() { Principal::Nobody } else { Principal::Node }
     }
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
@@ -342,13 +332,7 @@ impl Router {
                 (group.steps, group.bytes) = (group.steps + steps, group.bytes + bytes);
                 group.tasks.push(task);
             }
-            None => groups.push(Group {
-                principal,
-                needs,
-                steps,
-                bytes,
-                tasks: vec![task],
-            }),
+            None => groups.push(Group { principal, needs, steps, bytes, tasks: vec![task] }),
         }
     }
 
@@ -382,10 +366,7 @@ impl Router {
 
     /// Asks the leader for the cluster version, because this node's own may be stale.
     fn probe(self: &Arc<Self>, group: Group) {
-        let (router, query) = (
-            self.clone(),
-            request::query(&new_request(Vec::new()).encode()),
-        );
+        let (router, query) = (self.clone(), request::query(&new_request(Vec::new()).encode()));
         let sent = (group.needs, self.forwarder.now());
         self.forwarder.request_for(
             group.principal,
@@ -533,11 +514,7 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
 }
 
 pub fn new_request(jobs: Vec<Job>) -> Request {
-    Request {
-        unix_us: now_us() as u64,
-        seed: random_number() >> 32,
-        jobs,
-    }
+    Request { unix_us: now_us() as u64, seed: random_number() >> 32, jobs }
 }
 
 /// A write without commands. It brings the state's cluster time up to date, and the forwarder opens
@@ -554,11 +531,7 @@ fn revision_of(reply: &Reply) -> Result<Revision, Value> {
 
 /// The numbers of a `ONCE` write. The last [`WINDOW`] of them are deduplicated.
 pub fn numbered((session, seq): (SessionId, u64)) -> Numbers {
-    Numbers {
-        session,
-        seq,
-        lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1),
-    }
+    Numbers { session, seq, lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1) }
 }
 
 /// The reply to a job of one command.

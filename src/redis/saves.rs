@@ -83,11 +83,7 @@ impl Saves {
             self.ended(is_saved(up_to));
         }
         for (index, responder) in waiting.extract_if(.., |(index, _)| has_ended(*index)) {
-            let reply = if is_saved(index) {
-                Value::OK
-            } else {
-                Value::error(FAILED)
-            };
+            let reply = if is_saved(index) { Value::OK } else { Value::error(FAILED) };
             responder.send(&[reply], &mut replies);
         }
         if !has_ended(up_to) {
@@ -113,11 +109,7 @@ impl Saves {
     /// The Unix time of the last snapshot, in seconds. Without one, that of the node's start.
     pub fn last_save_s(&self, status: &Status) -> i64 {
         let has_snapshot = status.snapshot_index > 0;
-        let age_ms = if has_snapshot {
-            status.snapshot_age_ms
-        } else {
-            status.uptime_ms
-        };
+        let age_ms = if has_snapshot { status.snapshot_age_ms } else { status.uptime_ms };
         (now_ms() - age_ms as i64).max(self.saved_ms.load(Relaxed)) / 1000
     }
 

@@ -49,16 +49,8 @@ struct Entry {
 
 impl SlowLog {
     pub fn new(redact: Redact) -> Self {
-        let ring = Ring {
-            entries: VecDeque::new(),
-            length: LENGTH,
-            next: 0,
-        };
-        Self {
-            limit_us: AtomicI64::new(LIMIT_US),
-            ring: Mutex::new(ring),
-            redact,
-        }
+        let ring = Ring { entries: VecDeque::new(), length: LENGTH, next: 0 };
+        Self { limit_us: AtomicI64::new(LIMIT_US), ring: Mutex::new(ring), redact }
     }
 
     /// The newest `count` entries, as the reply to `SLOWLOG GET`.

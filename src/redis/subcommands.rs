@@ -16,19 +16,11 @@ pub struct Subcommand {
 }
 
 const fn any(name: &'static str, syntax: &'static str, summary: &'static str) -> Subcommand {
-    Subcommand {
-        name,
-        syntax,
-        summary,
-        is_admin: false,
-    }
+    Subcommand { name, syntax, summary, is_admin: false }
 }
 
 const fn admin(name: &'static str, syntax: &'static str, summary: &'static str) -> Subcommand {
-    Subcommand {
-        is_admin: true,
-        ..any(name, syntax, summary)
-    }
+    Subcommand { is_admin: true, ..any(name, syntax, summary) }
 }
 
 const HELP: &str = "Lists the subcommands";
@@ -173,9 +165,7 @@ fn places(spec: &Spec) -> std::ops::Range<usize> {
         return 0..0;
     }
     let start = ALL.partition_point(|it| it.parts().0 < spec.name);
-    let own = ALL[start..]
-        .iter()
-        .take_while(|it| it.parts().0 == spec.name);
+    let own = ALL[start..].iter().take_while(|it| it.parts().0 == spec.name);
     start..start + own.count()
 }
 
@@ -193,18 +183,11 @@ pub fn find(spec: &Spec, args: &[Bytes]) -> Option<&'static Subcommand> {
 /// The reply to `HELP`.
 pub fn help(spec: &Spec) -> Value {
     let command = spec.name.to_ascii_uppercase();
-    let mut lines = vec![format!(
-        "{command} <subcommand> [argument ...], with one of:"
-    )];
+    let mut lines = vec![format!("{command} <subcommand> [argument ...], with one of:")];
     for subcommand in of(spec) {
         let name = subcommand.parts().1.to_ascii_uppercase();
         lines.push(format!("{name} {}", subcommand.syntax).trim_end().into());
         lines.push(format!("    {}.", subcommand.summary));
     }
-    Value::Array(
-        lines
-            .into_iter()
-            .map(|it| Value::Simple(it.into()))
-            .collect(),
-    )
+    Value::Array(lines.into_iter().map(|it| Value::Simple(it.into())).collect())
 }

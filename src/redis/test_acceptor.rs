@@ -35,10 +35,7 @@ pub fn host_alone(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     let server = Arc::new(new_server(frontend, Arc::new(Notifier::new(waker))));
     let listeners = Mutex::new(Listeners::new(&server.notifier, &server.router));
     let threads = Vec::new();
-    Ok(Box::new(TestAcceptor {
-        acceptor: Acceptor { server, threads },
-        listeners,
-    }))
+    Ok(Box::new(TestAcceptor { acceptor: Acceptor { server, threads }, listeners }))
 }
 
 impl ProtocolServer for TestAcceptor {
@@ -59,9 +56,7 @@ impl ProtocolServer for TestAcceptor {
         super::handlers::persistence::flush(server, node);
         let has_asked = server.router.flush() | server.frontend.flush(node);
         let (listeners, replies) = (&mut *self.listeners.lock(), &mut Replies::new());
-        let has_jobs = server
-            .notifier
-            .run_jobs(listeners, replies, Default::default);
+        let has_jobs = server.notifier.run_jobs(listeners, replies, Default::default);
         listeners.blocked.unblock(|_| true, &Value::NullArray);
         listeners.blocked.advance(listeners.now, replies);
         let was_paused = server.pause.end();

@@ -40,7 +40,5 @@ pub fn error(args: &[Bytes]) -> Option<Value> {
     let name = args.first()?;
     let advice = advice(name)?;
     let name = name.escape_ascii();
-    Some(Value::error(format!(
-        "ERR unknown command '{name}', because {advice}"
-    )))
+    Some(Value::error(format!("ERR unknown command '{name}', because {advice}")))
 }

@@ -58,14 +58,7 @@ impl Packer {
 
     pub fn finish(mut self, shape: Shape) -> Value {
         let mut head = vec![shape as u8];
-        put_number(
-            &mut head,
-            if shape == Shape::Map {
-                self.strings / 2
-            } else {
-                self.strings
-            },
-        );
+        put_number(&mut head, if shape == Shape::Map { self.strings / 2 } else { self.strings });
         let start = Self::HEAD - head.len();
         self.out[start..Self::HEAD].copy_from_slice(&head);
         Value::Packed(Bytes::from(self.out).slice(start..))
@@ -141,9 +134,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the tag and the length of an array, a set or a map. Also returns its number of values.
     pub(super) fn packed_head(&mut self) -> Option<(u8, usize, usize)> {
-        let tag = self
-            .byte()
-            .filter(|tag| matches!(tag, b'*' | b'~' | b'%'))?;
+        let tag = self.byte().filter(|tag| matches!(tag, b'*' | b'~' | b'%'))?;
         let len = self.count()?;
         Some((tag, len, if tag == b'%' { 2 * len } else { len }))
     }
@@ -157,11 +148,8 @@ impl<'a> Reader<'a> {
     fn nested(&mut self, source: &Bytes, depth: usize) -> Option<Value> {
         let text = |input: &mut Self| Some(String::from_utf8_lossy(input.string()?).into_owned());
         let next = |input: &mut Self| input.nested(source, depth.checked_sub(1)?);
-        let items = |input: &mut Self| {
-            (0..input.count()?)
-                .map(|_| next(input))
-                .collect::<Option<_>>()
-        };
+        let items =
+            |input: &mut Self| (0..input.count()?).map(|_| next(input)).collect::<Option<_>>();
         let pairs = |input: &mut Self| {
             let pairs = (0..input.count()?).map(|_| Some((next(input)?, next(input)?)));
             pairs.collect::<Option<_>>()

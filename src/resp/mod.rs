@@ -14,9 +14,7 @@ pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wron
 pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 pub fn wrong_arity(command: &str) -> Value {
-    Value::error(format!(
-        "ERR wrong number of arguments for '{command}' command"
-    ))
+    Value::error(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
 /// As much of an argument as an error reply repeats.
@@ -27,9 +25,5 @@ pub fn shown(arg: &[u8]) -> &[u8] {
 /// The lowercase hex SHA-1 by which Redis names a script.
 pub fn sha1_hex(text: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
-    digest
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }

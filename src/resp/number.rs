@@ -64,10 +64,7 @@ pub fn format_float(number: f64, digits: usize) -> String {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(0);
     if (-4..digits as i64).contains(&exponent) {
-        trimmed(&format!(
-            "{number:.*}",
-            (digits as i64 - 1 - exponent) as usize
-        ))
+        trimmed(&format!("{number:.*}", (digits as i64 - 1 - exponent) as usize))
     } else {
         format!("{}e{exponent:+03}", trimmed(mantissa))
     }
@@ -91,11 +88,7 @@ pub fn format_shortest(number: f64) -> String {
         ..-6 => exponent.abs() < 4,
         _ => false,
     };
-    if is_plain {
-        number.to_string()
-    } else {
-        format!("{mantissa}e{exponent:+}")
-    }
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
 
 #[cfg(test)]

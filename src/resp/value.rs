@@ -135,11 +135,7 @@ impl Value {
     /// A map with names as keys.
     pub fn map<'a>(pairs: impl IntoIterator<Item = (&'a str, Value)>) -> Self {
         let pairs = pairs.into_iter();
-        Self::Map(
-            pairs
-                .map(|(name, value)| (Self::text(name), value))
-                .collect(),
-        )
+        Self::Map(pairs.map(|(name, value)| (Self::text(name), value)).collect())
     }
 
     /// The approximate memory that the value takes, in bytes.
@@ -258,13 +254,7 @@ fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
 fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     let bytes = text.bytes();
-    out.extend(bytes.map(|byte| {
-        if matches!(byte, b'\r' | b'\n') {
-            b' '
-        } else {
-            byte
-        }
-    }));
+    out.extend(bytes.map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
 }
 
@@ -295,11 +285,7 @@ mod tests {
             (Value::text("ab"), "$2\r\nab\r\n", "$2\r\nab\r\n"),
             (Value::Text("ab".into()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n"),
             (pair, "*2\r\n$1\r\nn\r\n:-1\r\n", "%1\r\n$1\r\nn\r\n:-1\r\n"),
-            (
-                Value::Set(vec![Value::OK]),
-                "*1\r\n+OK\r\n",
-                "~1\r\n+OK\r\n",
-            ),
+            (Value::Set(vec![Value::OK]), "*1\r\n+OK\r\n", "~1\r\n+OK\r\n"),
         ] {
             assert_eq!(written(&value, Version::Two), two);
             assert_eq!(written(&value, Version::Three), three);
@@ -309,9 +295,6 @@ mod tests {
     #[test]
     fn an_error_reply_is_one_line_regardless_of_client_input() {
         let error = Value::error("ERR unknown command 'a\r\n+OK'");
-        assert_eq!(
-            written(&error, Version::Two),
-            "-ERR unknown command 'a  +OK'\r\n"
-        );
+        assert_eq!(written(&error, Version::Two), "-ERR unknown command 'a  +OK'\r\n");
     }
 }

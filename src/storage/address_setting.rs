@@ -25,9 +25,7 @@ pub(crate) fn read(disk: Arc<dyn Disk>, name: &str) -> Option<String> {
 pub(crate) fn write(disk: Arc<dyn Disk>, name: &str, address: &str) -> Result<(), StorageError> {
     let line = format!("{address}\n");
     let folder = Folder::new(disk);
-    folder
-        .create(name, |file| file.write(line.as_bytes(), 0))
-        .map(drop)
+    folder.create(name, |file| file.write(line.as_bytes(), 0)).map(drop)
 }
 
 /// Whether the file `moving` exists. A read error counts as true, so that a disk fault cannot let a

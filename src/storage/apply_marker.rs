@@ -31,12 +31,8 @@ pub(crate) struct ApplyMark {
 }
 
 impl ApplyMark {
-    pub const NONE: Self = Self {
-        applying: EntryId::ZERO,
-        suspect: EntryId::ZERO,
-        deaths: 0,
-        is_replaying: false,
-    };
+    pub const NONE: Self =
+        Self { applying: EntryId::ZERO, suspect: EntryId::ZERO, deaths: 0, is_replaying: false };
 
     /// The mark in a data directory as the next start sees it, with the entry that was being
     /// applied as the suspect. `None` after a clean stop.
@@ -63,12 +59,7 @@ impl ApplyMark {
             let (index, term) = (next()?, next()?);
             Some(EntryId { term, index })
         };
-        Some(Self {
-            applying: id()?,
-            suspect: id()?,
-            deaths: next()?,
-            is_replaying: next()? != 0,
-        })
+        Some(Self { applying: id()?, suspect: id()?, deaths: next()?, is_replaying: next()? != 0 })
     }
 
     fn line(&self) -> String {

@@ -100,9 +100,7 @@ pub fn gather<E: From<StorageError>>(
     to: &Path,
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
-    publish(to, Owner::default(), |folder, name| {
-        gather_into(folder, name, next)
-    })
+    publish(to, Owner::default(), |folder, name| gather_into(folder, name, next))
 }
 
 /// Lets `write` create and verify a backup, which ends up in the file or the pipe `to`.
@@ -141,9 +139,7 @@ pub fn check_absent(to: &Path) -> Result<(), StorageError> {
 
 fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
     let source = open_file(from)?;
-    publish(to, Owner::of(parent(from)), |folder, name| {
-        copy_into(&source, folder, name)
-    })
+    publish(to, Owner::of(parent(from)), |folder, name| copy_into(&source, folder, name))
 }
 
 /// Writes a backup of the state that `write_state` writes.
@@ -175,11 +171,7 @@ pub(crate) fn write_backup(
 fn check_no_leftover(folder: &Folder, temp: &str) -> Result<(), StorageError> {
     if folder.list()?.iter().any(|name| name == temp) {
         let advice = "It is left from a backup that was interrupted: remove it and try again";
-        return Err(unusable(
-            &folder.path().join(temp),
-            "it already exists",
-            advice,
-        ));
+        return Err(unusable(&folder.path().join(temp), "it already exists", advice));
     }
     Ok(())
 }
@@ -261,24 +253,16 @@ pub(crate) fn open_verified<T>(
     read: impl FnOnce(&Identity, &mut SnapshotReader) -> io::Result<T>,
 ) -> Result<T, StorageError> {
     let (owner, mut reader) = open(file)?;
-    let identity = Identity {
-        cluster: owner.cluster,
-        node: 0,
-        machine: owner.machine,
-    };
+    let identity = Identity { cluster: owner.cluster, node: 0, machine: owner.machine };
     let found = read(&identity, &mut reader).map_err(|error| {
-        error
-            .downcast()
-            .unwrap_or_else(|error: io::Error| StorageError::Damaged {
-                path: file.into(),
-                offset: 0,
-                problem: format!("its state cannot be read: {error}"),
-                advice: ANOTHER_BACKUP,
-            })
+        error.downcast().unwrap_or_else(|error: io::Error| StorageError::Damaged {
+            path: file.into(),
+            offset: 0,
+            problem: format!("its state cannot be read: {error}"),
+            advice: ANOTHER_BACKUP,
+        })
     });
-    found
-        .and_then(|found| reader.verify().map(|_| found))
-        .map_err(for_backup)
+    found.and_then(|found| reader.verify().map(|_| found)).map_err(for_backup)
 }
 
 /// The name of the cluster that wrote a backup.
@@ -309,16 +293,10 @@ pub fn restore(
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
     let (owner, reader) = open(from)?;
-    let identity = Identity {
-        cluster: cluster.into(),
-        node,
-        machine: owner.machine,
-    };
+    let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
     create(folder, |to| {
         check_empty(&Folder::new(to.clone()))?;
-        in_place::replace(to, None, |new| {
-            fill(new, Options::default(), &identity, reader, members)
-        })
+        in_place::replace(to, None, |new| fill(new, Options::default(), &identity, reader, members))
     })
 }
 
@@ -373,11 +351,7 @@ fn check_empty(folder: &Folder) -> Result<(), StorageError> {
     };
     let advice = "Name the directory of the node's `data` setting, and move its files away first. \
                   Nothing was changed";
-    Err(unusable(
-        folder.path(),
-        format!("it is not empty (it holds {name:?})"),
-        advice,
-    ))
+    Err(unusable(folder.path(), format!("it is not empty (it holds {name:?})"), advice))
 }
 
 /// As [`restore`], from the backup `file` on the disk `from` onto the empty disk `to`. The new
@@ -396,14 +370,8 @@ pub fn restore_in(
 ) -> Result<SnapshotInfo, StorageError> {
     let (owner, reader) = snapshot::open_any(Folder::new(from).open(file)?).map_err(for_backup)?;
     check_empty(&Folder::new(to.clone()))?;
-    let identity = Identity {
-        cluster: cluster.into(),
-        node,
-        machine: owner.machine,
-    };
-    in_place::replace(to, None, |new| {
-        fill(new, options, &identity, reader, members)
-    })
+    let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
+    in_place::replace(to, None, |new| fill(new, options, &identity, reader, members))
 }
 
 /// Makes the files of a data directory that is restored from a snapshot; all of them are durable
@@ -437,10 +405,7 @@ fn fill_with(
     // index of an entry that the old cluster wrote after the snapshot's last entry.
     storage.write(&Write {
         id: 0,
-        hard_state: Some(HardState {
-            term: meta.last.term,
-            vote: None,
-        }),
+        hard_state: Some(HardState { term: meta.last.term, vote: None }),
         entries: Vec::new(),
         restart: None,
     })?;
@@ -468,11 +433,9 @@ pub(super) fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotRead
             None if head.starts_with(b"{\"") => {
                 unusable(path, "it is JSON, not a backup", "Use kvcli import")
             }
-            None if COMPRESSED.iter().any(|magic| head.starts_with(magic)) => unusable(
-                path,
-                "it is compressed",
-                "Decompress it into a pipe, and name the file -",
-            ),
+            None if COMPRESSED.iter().any(|magic| head.starts_with(magic)) => {
+                unusable(path, "it is compressed", "Decompress it into a pipe, and name the file -")
+            }
             None => for_backup(error),
         }
     })
@@ -510,17 +473,9 @@ fn file_name(path: &Path) -> Result<&str, StorageError> {
 /// Replaces the usual advice for a damaged snapshot, which does not apply to a backup.
 pub(super) fn for_backup(error: StorageError) -> StorageError {
     match error {
-        StorageError::Damaged {
-            path,
-            offset,
-            problem,
-            ..
-        } => StorageError::Damaged {
-            path,
-            offset,
-            problem,
-            advice: ANOTHER_BACKUP,
-        },
+        StorageError::Damaged { path, offset, problem, .. } => {
+            StorageError::Damaged { path, offset, problem, advice: ANOTHER_BACKUP }
+        }
         other => other,
     }
 }
@@ -530,11 +485,7 @@ pub(super) fn unusable(
     problem: impl Into<String>,
     advice: &'static str,
 ) -> StorageError {
-    StorageError::Unusable {
-        path: path.to_path_buf(),
-        problem: problem.into(),
-        advice,
-    }
+    StorageError::Unusable { path: path.to_path_buf(), problem: problem.into(), advice }
 }
 
 fn parent(path: &Path) -> &Path {

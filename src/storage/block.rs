@@ -84,10 +84,7 @@ pub(super) fn seal<T: Body>(magic: &[u8; 8], value: &T) -> Vec<u8> {
 /// If the encoded value does not fit into a block. All values that become blocks have a bounded
 /// size.
 pub(super) fn with_body(magic: &[u8; 8], format: u32, body: &[u8]) -> Vec<u8> {
-    assert!(
-        body.len() <= CHECKSUM - BODY,
-        "a block's body has a bounded size"
-    );
+    assert!(body.len() <= CHECKSUM - BODY, "a block's body has a bounded size");
     let mut block = Vec::with_capacity(BLOCK);
     block.extend_from_slice(magic);
     block.extend_from_slice(&format.to_le_bytes());
@@ -166,10 +163,7 @@ mod tests {
     fn wrong_block_kinds_wrong_formats_and_truncation_are_distinguished() {
         let block = seal(MAGIC, &7u64);
         assert_eq!(unseal::<u64>(b"another!", &block), Err(BlockError::Magic));
-        assert_eq!(
-            unseal::<u64>(MAGIC, &block[1..]),
-            Err(BlockError::Short(BLOCK - 1))
-        );
+        assert_eq!(unseal::<u64>(MAGIC, &block[1..]), Err(BlockError::Short(BLOCK - 1)));
         let body = unseal::<(u64, u64)>(MAGIC, &block);
         assert!(matches!(body, Err(BlockError::Body(_))), "{body:?}");
         for other in [OLDEST - 1, FORMAT + 1] {

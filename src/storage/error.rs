@@ -139,11 +139,9 @@ impl StorageError {
                 path,
                 operation: operation @ (CREATE | WRITE | ALLOCATE),
                 source,
-            } if is_lack_of_space(source.kind()) => StorageError::NoSpace {
-                path,
-                operation,
-                source,
-            },
+            } if is_lack_of_space(source.kind()) => {
+                StorageError::NoSpace { path, operation, source }
+            }
             other => other,
         }
     }
@@ -159,15 +157,9 @@ impl StorageError {
     /// Adapts the error to startup, where a full disk is not retried.
     pub(super) fn at_start(self) -> Self {
         match self {
-            StorageError::NoSpace {
-                path,
-                operation,
-                source,
-            } => StorageError::Io {
-                path,
-                operation,
-                source,
-            },
+            StorageError::NoSpace { path, operation, source } => {
+                StorageError::Io { path, operation, source }
+            }
             other => other,
         }
     }
@@ -196,13 +188,7 @@ fn space_advice(kind: io::ErrorKind) -> &'static str {
 impl StorageError {
     /// The damage and its location, without advice; `None` for other errors.
     pub fn damage(&self) -> Option<String> {
-        let Self::Damaged {
-            path,
-            offset,
-            problem,
-            ..
-        } = self
-        else {
+        let Self::Damaged { path, offset, problem, .. } = self else {
             return None;
         };
         Some(describe_damage(path, *offset, problem))
@@ -283,9 +269,5 @@ pub(super) fn at(
     operation: &'static str,
 ) -> impl FnOnce(io::Error) -> StorageError + use<> {
     let path = path.to_path_buf();
-    move |source| StorageError::Io {
-        path,
-        operation,
-        source,
-    }
+    move |source| StorageError::Io { path, operation, source }
 }

@@ -257,10 +257,7 @@ impl Inspection {
         let owner = snapshot::SnapshotOwner::from(&self.identity);
         let verified = snapshot::verify(folder, &owner, last);
         let info = self.note_damage(verified);
-        self.snapshots.push(InspectedSnapshot {
-            name: name.into(),
-            info,
-        });
+        self.snapshots.push(InspectedSnapshot { name: name.into(), info });
     }
 
     /// Checks whether all files fit together, as a start of the node does. Returns the log that the
@@ -296,9 +293,5 @@ fn refused(entry: &Entry, validator: &CommandValidator) -> Option<InspectedComma
     let Payload::Command(bytes) = &entry.payload else {
         return None;
     };
-    Some(InspectedCommand {
-        id: entry.id,
-        bytes: bytes.clone(),
-        reason: validator(bytes).err()?,
-    })
+    Some(InspectedCommand { id: entry.id, bytes: bytes.clone(), reason: validator(bytes).err()? })
 }

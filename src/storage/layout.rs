@@ -116,10 +116,7 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
     let below = below.find(|path| has(path, origin::NAME) && !has(path, members::NAME));
     let problem = match (above, below) {
         (Some(other), _) => format!("it is inside the data directory {}", other.display()),
-        (_, Some(other)) => format!(
-            "it contains the restored data directory {}",
-            other.display()
-        ),
+        (_, Some(other)) => format!("it contains the restored data directory {}", other.display()),
         (None, None) => return Ok(()),
     };
     Err(StorageError::Unusable {
@@ -176,13 +173,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let folder = Folder::new(Arc::new(RealDisk::open(directory.path()).unwrap()));
         let block = with_body(b"anything", OLDEST, b"");
-        let replace = || {
-            drop(
-                folder
-                    .create(identity::NAME, |it| it.write(&block, 0))
-                    .unwrap(),
-            )
-        };
+        let replace = || drop(folder.create(identity::NAME, |it| it.write(&block, 0)).unwrap());
         replace();
         folder.set_format(OLDEST);
         let held = HeldIdentity::default();

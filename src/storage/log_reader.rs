@@ -44,13 +44,7 @@ impl LogReader {
         let (owner, identity) = identity::look(&folder)?;
         let read = || replay::read(&folder, &owner, Abridger::after(0), Index::MAX);
         let (log, _) = (1..ATTEMPTS).fold(read(), |found, _| found.or_else(|_| read()))?;
-        Ok(Self {
-            segments: log.extents.into(),
-            outline: log.outline,
-            folder,
-            owner,
-            identity,
-        })
+        Ok(Self { segments: log.extents.into(), outline: log.outline, folder, owner, identity })
     }
 
     pub fn identity(&self) -> &Identity {

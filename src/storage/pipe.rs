@@ -64,20 +64,15 @@ impl Pipe {
     fn of(path: &Path, stream: impl AsFd, name: &str) -> Result<Option<Self>, StorageError> {
         if !names_stream(path, &stream) {
             let is_fifo = fs::metadata(path).is_ok_and(|it| it.file_type().is_fifo());
-            return Ok(is_fifo.then(|| Self {
-                name: path.display().to_string(),
-                end: End::Named(path.into()),
-            }));
+            return Ok(is_fifo
+                .then(|| Self { name: path.display().to_string(), end: End::Named(path.into()) }));
         }
         let file = duplicate(stream).map_err(at(Path::new(name), "open"))?;
         if file.is_terminal() {
             let advice = "A backup is binary: name a file, or use a pipe";
             return Err(unusable(Path::new(name), "it is a terminal", advice));
         }
-        Ok(Some(Self {
-            name: name.into(),
-            end: End::Standard(file),
-        }))
+        Ok(Some(Self { name: name.into(), end: End::Standard(file) }))
     }
 
     /// Reads the pipe to its end, or only its start if that is no backup's.
@@ -115,10 +110,7 @@ impl Pipe {
         let name = Path::new(&self.name);
         let mut output = match self.end {
             End::Standard(file) => file,
-            End::Named(path) => File::options()
-                .write(true)
-                .open(path)
-                .map_err(at(name, "open"))?,
+            End::Named(path) => File::options().write(true).open(path).map_err(at(name, "open"))?,
         };
         let disk = Temporary::new().map_err(at(name, "write to"))?;
         let written = write(&Folder::new(Arc::new(disk.clone())), &self.name)?;

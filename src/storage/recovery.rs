@@ -78,14 +78,7 @@ pub(super) fn read(
     let fit = snapshots.fit(folder, &mut replay)?;
     // Only verified here: damage must be detected before anything is changed.
     Peers::open(folder, owner)?;
-    Ok(Contents {
-        vote,
-        snapshots,
-        replay,
-        last,
-        fit,
-        origin: origin::read(folder, owner)?,
-    })
+    Ok(Contents { vote, snapshots, replay, last, fit, origin: origin::read(folder, owner)? })
 }
 
 /// Checks that the node's term is at least that of the last entry in the log or in a snapshot
@@ -147,12 +140,7 @@ pub(super) enum Fit {
 /// Looks in the directory for the newest valid snapshot, from which the node will start. Changes
 /// nothing.
 pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapshots, StorageError> {
-    let mut found = FoundSnapshots {
-        newest: None,
-        older: None,
-        bad: Vec::new(),
-        unreadable: None,
-    };
+    let mut found = FoundSnapshots { newest: None, older: None, bad: Vec::new(), unreadable: None };
     for last in snapshot::newest_first(folder)? {
         if found.newest.is_some() {
             let older = snapshot::open(folder, owner, last).ok();
@@ -162,19 +150,13 @@ pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapsh
         match snapshot::verify(folder, owner, last) {
             Ok(info) => found.newest = Some(info),
             Err(error @ StorageError::WrongFolder { .. }) => return Err(error),
-            Err(StorageError::Damaged {
-                offset, problem, ..
-            }) => found.bad.push(BadSnapshot {
+            Err(StorageError::Damaged { offset, problem, .. }) => found.bad.push(BadSnapshot {
                 last,
                 problem: format!("{problem} (at offset {offset})"),
                 is_damaged: true,
             }),
             Err(error) => {
-                found.bad.push(BadSnapshot {
-                    last,
-                    problem: error.to_string(),
-                    is_damaged: false,
-                });
+                found.bad.push(BadSnapshot { last, problem: error.to_string(), is_damaged: false });
                 found.unreadable.get_or_insert(error);
             }
         }
@@ -287,10 +269,7 @@ impl FoundSnapshots {
 
     fn describe_newest(&self) -> String {
         match &self.newest {
-            Some(info) => format!(
-                "the newest valid snapshot ends with entry {}",
-                info.meta.last
-            ),
+            Some(info) => format!("the newest valid snapshot ends with entry {}", info.meta.last),
             None => "there is no valid snapshot".into(),
         }
     }

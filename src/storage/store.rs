@@ -93,22 +93,13 @@ impl Storage {
             }
         };
         let snapshot_owner = snapshot::SnapshotOwner::from(identity);
-        let Contents {
-            vote,
-            snapshots,
-            mut replay,
-            last,
-            fit,
-            origin,
-        } = recovery::read(&folder, &owner, &snapshot_owner, abridger)?;
+        let Contents { vote, snapshots, mut replay, last, fit, origin } =
+            recovery::read(&folder, &owner, &snapshot_owner, abridger)?;
         let base = snapshots.last();
         let recovered = Recovered {
             hard_state: vote.state(),
             base,
-            notes: (vote.note().into_iter())
-                .chain(last.note())
-                .chain(snapshots.notes())
-                .collect(),
+            notes: (vote.note().into_iter()).chain(last.note()).chain(snapshots.notes()).collect(),
             snapshot: snapshots.newest.clone(),
             entries: std::mem::take(&mut replay.entries),
         };
@@ -123,8 +114,7 @@ impl Storage {
         let kept = snapshots.settle(&folder)?;
         folder.sync()?;
         if fit == Fit::Reset {
-            log.append(Some(base), &[], || ())
-                .map_err(StorageError::at_start)?;
+            log.append(Some(base), &[], || ()).map_err(StorageError::at_start)?;
         }
         let storage = Self {
             owner,

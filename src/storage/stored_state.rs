@@ -180,9 +180,7 @@ impl StoredState {
     }
 
     fn base(&self) -> EntryId {
-        self.snapshot
-            .as_ref()
-            .map_or(EntryId::ZERO, |info| info.meta.last)
+        self.snapshot.as_ref().map_or(EntryId::ZERO, |info| info.meta.last)
     }
 
     /// The index up to which the directory proves that entries are committed.

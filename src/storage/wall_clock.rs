@@ -58,17 +58,10 @@ impl WallClock {
         let parse = |line: &str| {
             let mut numbers = line.strip_suffix('\n')?.split_whitespace();
             let mut next = || numbers.next()?.parse().ok();
-            Some(Anchor {
-                term: next()?,
-                from_ms: next()?,
-                offset_ms: next()?,
-            })
+            Some(Anchor { term: next()?, from_ms: next()?, offset_ms: next()? })
         };
         let text = String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default();
-        Self {
-            anchors: text.split_inclusive('\n').filter_map(parse).collect(),
-            inferred: None,
-        }
+        Self { anchors: text.split_inclusive('\n').filter_map(parse).collect(), inferred: None }
     }
 
     pub fn write(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
@@ -99,11 +92,7 @@ impl WallClock {
         if last(&self.anchors).is_none_or(|it| offset_ms.saturating_sub(it.offset_ms) > DELAY_MS) {
             let excess = (self.anchors.len() + 1).saturating_sub(MAX_ANCHORS);
             self.anchors.drain(..excess);
-            self.anchors.push(Anchor {
-                term,
-                from_ms,
-                offset_ms,
-            });
+            self.anchors.push(Anchor { term, from_ms, offset_ms });
             is_changed = true;
         }
         is_changed
@@ -115,23 +104,14 @@ impl WallClock {
     pub fn time_of(&mut self, entry: &Entry, sent_ms: Option<u64>) -> Option<UnixMs> {
         let (term, from_ms) = (entry.id.term, entry.time_ms);
         if let Some(offset_ms) = sent_ms.and_then(|sent| sent.checked_sub(from_ms)) {
-            self.inferred = Some(Anchor {
-                term,
-                from_ms,
-                offset_ms,
-            });
+            self.inferred = Some(Anchor { term, from_ms, offset_ms });
         }
         let start = self.anchors.partition_point(|it| it.term < term);
-        let mut of_term = self.anchors[start..]
-            .iter()
-            .take_while(|it| it.term == term);
+        let mut of_term = self.anchors[start..].iter().take_while(|it| it.term == term);
         let first = of_term.next();
         let anchor = of_term.filter(|it| it.from_ms <= from_ms).last().or(first);
         let anchor = anchor.or(self.inferred.as_ref().filter(|it| it.term == term))?;
-        Some(UnixMs::near(
-            from_ms.saturating_add(anchor.offset_ms),
-            sent_ms,
-        ))
+        Some(UnixMs::near(from_ms.saturating_add(anchor.offset_ms), sent_ms))
     }
 }
 
@@ -163,11 +143,7 @@ mod tests {
     use crate::raft::{EntryId, Payload};
 
     fn time(clock: &mut WallClock, term: Term, time_ms: u64, sent: Option<u64>) -> Option<u64> {
-        let entry = Entry {
-            id: EntryId { term, index: 1 },
-            time_ms,
-            payload: Payload::Empty,
-        };
+        let entry = Entry { id: EntryId { term, index: 1 }, time_ms, payload: Payload::Empty };
         clock.time_of(&entry, sent).map(|time| time.0)
     }
 

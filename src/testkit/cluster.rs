@@ -272,10 +272,7 @@ impl<S: StateMachine> Cluster<S> {
     /// If the leader rejects the change permanently.
     pub fn change(&self, change: &ChangeRequest) -> Index {
         let force = false;
-        let ask = Ask::Change {
-            change: change.clone(),
-            force,
-        };
+        let ask = Ask::Change { change: change.clone(), force };
         self.wait_for("the leader to change the members", |cluster| {
             match cluster.node(cluster.leader()?).ask(&ask, TIMEOUT) {
                 Answer::Changed { index, .. } => Some(index),
@@ -330,11 +327,7 @@ impl<S: StateMachine> Cluster<S> {
     pub fn partition(&self, groups: &[&[NodeId]]) {
         self.set_links(|from, to| {
             let together = |group: &&[NodeId]| group.contains(&from) && group.contains(&to);
-            if groups.iter().any(together) {
-                Link::default()
-            } else {
-                Link::CUT
-            }
+            if groups.iter().any(together) { Link::default() } else { Link::CUT }
         });
     }
 
@@ -416,10 +409,7 @@ impl<S: StateMachine> Cluster<S> {
         let target = commits.max().unwrap_or(0);
         self.wait_for("all nodes to apply the same log", |cluster| {
             let before = cluster.applied();
-            let digests = cluster
-                .up()
-                .into_iter()
-                .map(|node| node.with_machine(S::digest));
+            let digests = cluster.up().into_iter().map(|node| node.with_machine(S::digest));
             let digests: BTreeSet<u64> = digests.collect();
             // All digests belong to one index only if no node has applied anything since `before`.
             let settled = before.len() == 1 && before.first() >= Some(&target);

@@ -41,22 +41,14 @@ struct HookedFile {
 impl HookedDisk {
     /// Calls `hook` before each access to a file of `disk`.
     pub fn new(disk: SimDisk, hook: impl Fn(&str, Access) + Send + Sync + 'static) -> Self {
-        Self {
-            disk,
-            hook: Arc::new(hook),
-            lean: false,
-            clock: None,
-        }
+        Self { disk, hook: Arc::new(hook), lean: false, clock: None }
     }
 
     /// A disk whose Unix time in milliseconds comes from `clock`. A node reads the time of day from
     /// its disk.
     #[cfg(feature = "unstable")]
     pub fn with_clock(disk: SimDisk, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self {
-            clock: Some(Box::new(clock)),
-            ..Self::new(disk, |_, _| {})
-        }
+        Self { clock: Some(Box::new(clock)), ..Self::new(disk, |_, _| {}) }
     }
 
     /// Skips preallocation, which would dominate a test that starts thousands of nodes.
@@ -142,10 +134,6 @@ impl DiskFile for HookedFile {
     }
 
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
-        if self.lean {
-            Ok(())
-        } else {
-            self.file.allocate(from, to)
-        }
+        if self.lean { Ok(()) } else { self.file.allocate(from, to) }
     }
 }

@@ -67,9 +67,5 @@ pub use transport::{ClientLink, Unreliable, address};
 /// A size or a number of repetitions: `short` in `scripts/test.sh` without arguments, else `full`.
 #[cfg(feature = "unstable")]
 pub fn scaled<T>(short: T, full: T) -> T {
-    if std::env::var_os("RAFTKV_SHORT").is_some() {
-        short
-    } else {
-        full
-    }
+    if std::env::var_os("RAFTKV_SHORT").is_some() { short } else { full }
 }

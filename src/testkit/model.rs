@@ -122,8 +122,7 @@ impl Model {
             Until::Time(end) => Some(end),
             Until::Deleted | Until::Lease(_) => None,
         });
-        keys.chain(self.leases.values().map(|lease| lease.ends_ms))
-            .min()
+        keys.chain(self.leases.values().map(|lease| lease.ends_ms)).min()
     }
 
     /// Removes all expired keys and leases.
@@ -159,11 +158,7 @@ impl Model {
             }
             Op::Append { key, value } => Reply::Appended(self.append(at, key, value)),
             Op::Delete { key } => Reply::Deleted(self.remove(at, key, Changed::Deleted)),
-            Op::Cas {
-                key,
-                expected,
-                value,
-            } => {
+            Op::Cas { key, expected, value } => {
                 let present = value_of(self, key);
                 if present != *expected {
                     return Reply::Swapped(Err(present));
@@ -231,11 +226,7 @@ impl Model {
 
     fn transact(&mut self, at: At, transaction: &Transaction) -> Reply {
         let held = transaction.conditions.iter().all(|it| self.holds(at, it));
-        let steps = if held {
-            &transaction.then
-        } else {
-            &transaction.otherwise
-        };
+        let steps = if held { &transaction.then } else { &transaction.otherwise };
         let before = (self.keys.clone(), self.leases.clone(), self.changes.len());
         let mut outcomes = Vec::new();
         for (number, step) in (1..).zip(steps) {
@@ -254,11 +245,7 @@ impl Model {
                 }
             }
         }
-        Reply::Transacted(Transacted {
-            revision: at.index,
-            held,
-            outcomes,
-        })
+        Reply::Transacted(Transacted { revision: at.index, held, outcomes })
     }
 
     fn page(
@@ -268,18 +255,10 @@ impl Model {
         limit: u32,
         keys_only: bool,
     ) -> Outcome {
-        let all = self
-            .keys
-            .iter()
-            .filter(|(key, _)| in_range(key, start, end));
-        let mut records: Vec<_> = all
-            .map(|(key, record)| (key.clone(), told(at, record, keys_only)))
-            .collect();
-        let limit = if limit == 0 {
-            usize::MAX
-        } else {
-            limit as usize
-        };
+        let all = self.keys.iter().filter(|(key, _)| in_range(key, start, end));
+        let mut records: Vec<_> =
+            all.map(|(key, record)| (key.clone(), told(at, record, keys_only))).collect();
+        let limit = if limit == 0 { usize::MAX } else { limit as usize };
         let next = records.get(limit).map(|(key, _)| key.clone());
         records.truncate(limit);
         Outcome::Records { records, next }
@@ -308,9 +287,7 @@ impl Model {
             format!("{whole}{part:0<PLACES$}").parse().ok()
         };
         let present = self.keys.get(key).map_or(&b"0"[..], |it| &it.value);
-        let units = units(present)
-            .filter(|_| !present.is_empty())
-            .zip(units(amount));
+        let units = units(present).filter(|_| !present.is_empty()).zip(units(amount));
         let (present, amount) = units.ok_or(Failure::NotADecimal)?;
         let sum = present + amount;
         let digits = format!("{:0>18}", sum.unsigned_abs());
@@ -417,12 +394,9 @@ impl Model {
             Step::Get { key } => {
                 Outcome::Found(self.keys.get(key).map(|record| told(at, record, false)))
             }
-            Step::Range {
-                start,
-                end,
-                limit,
-                keys_only,
-            } => self.page(at, (start, end), *limit, *keys_only),
+            Step::Range { start, end, limit, keys_only } => {
+                self.page(at, (start, end), *limit, *keys_only)
+            }
             Step::Put { key, value, life } => {
                 let until = self.until(at, *life, key)?;
                 Outcome::Put(self.set(at, key, value.clone(), until))
@@ -436,10 +410,7 @@ impl Model {
                 for key in &keys {
                     self.remove(at, key, Changed::Deleted);
                 }
-                Outcome::DeletedRange {
-                    deleted: keys.len() as u64,
-                    more: false,
-                }
+                Outcome::DeletedRange { deleted: keys.len() as u64, more: false }
             }
             Step::Expire { key, life } => {
                 let until = self.until(at, *life, key)?;
@@ -524,11 +495,7 @@ fn in_range(key: &Bytes, start: &Bytes, end: &Option<Bytes>) -> bool {
 
 fn told(at: At, record: &Record, keys_only: bool) -> Versioned {
     Versioned {
-        value: if keys_only {
-            Bytes::new()
-        } else {
-            record.value.clone()
-        },
+        value: if keys_only { Bytes::new() } else { record.value.clone() },
         version: record.version,
         created: record.created,
         modified: record.modified,

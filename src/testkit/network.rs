@@ -236,11 +236,7 @@ impl State {
     /// The messages that are due, each with the function that delivers it.
     fn take_due(&mut self, now: Instant) -> Vec<(Deliver, Envelope)> {
         let mut due = Vec::new();
-        while self
-            .in_flight
-            .peek()
-            .is_some_and(|Reverse(first)| first.at <= now)
-        {
+        while self.in_flight.peek().is_some_and(|Reverse(first)| first.at <= now) {
             let Some(Reverse(Due { envelope, .. })) = self.in_flight.pop() else {
                 break;
             };

@@ -23,11 +23,7 @@ pub(super) struct PeerTransport<S: StateMachine> {
 
 impl<S: StateMachine> PeerTransport<S> {
     pub fn new(from: NodeId, network: &Network, nodes: &Nodes<S>) -> Self {
-        Self {
-            from,
-            network: network.clone(),
-            nodes: Arc::downgrade(nodes),
-        }
+        Self { from, network: network.clone(), nodes: Arc::downgrade(nodes) }
     }
 
     fn node_at(&self, at: &str) -> Result<Arc<Handle<S>>, String> {
@@ -35,9 +31,7 @@ impl<S: StateMachine> PeerTransport<S> {
         let nodes = nodes.ok_or_else(|| "the cluster has ended".to_string())?;
         let nodes = nodes.read();
         let host = |address: &str| address.split(':').next().map(str::to_string);
-        let found = nodes
-            .iter()
-            .find(|(id, _)| host(&address(**id)) == host(at));
+        let found = nodes.iter().find(|(id, _)| host(&address(**id)) == host(at));
         let reached = found.filter(|(to, _)| {
             let passes = |from, to| from == to || !self.network.is_cut(from, to);
             passes(self.from, **to) && passes(**to, self.from)

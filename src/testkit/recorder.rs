@@ -33,10 +33,7 @@ struct Entries {
 impl Journal {
     /// A replica without a history, which is compared with this journal.
     pub fn machine(&self) -> Recorder {
-        Recorder {
-            journal: self.clone(),
-            executed: Vec::new(),
-        }
+        Recorder { journal: self.clone(), executed: Vec::new() }
     }
 
     /// All commands that were executed so far, in order.
@@ -131,10 +128,7 @@ impl StateMachine for Recorder {
         for (place, executed) in executed.iter().enumerate() {
             self.journal.note(place, executed);
         }
-        Ok(Self {
-            journal: self.journal.clone(),
-            executed,
-        })
+        Ok(Self { journal: self.journal.clone(), executed })
     }
 
     fn digest(&self) -> u64 {

@@ -73,11 +73,7 @@ impl RedisNode {
     pub fn at_cluster_version(limits: Limits, level: u32) -> io::Result<Self> {
         let leader = Leader::new(limits, level);
         let host = host_alone(leader.context())?;
-        Ok(Self {
-            host,
-            clients: Vec::new(),
-            leader,
-        })
+        Ok(Self { host, clients: Vec::new(), leader })
     }
 
     /// Raises the script time limit to its maximum. The limit is in real time, so the default can
@@ -175,13 +171,7 @@ impl RedisNode {
 impl Leader {
     fn new(limits: Limits, level: u32) -> Self {
         let kv = Kv::new(limits);
-        let mut leader = Self {
-            gate: kv.gate(),
-            kv,
-            now_ms: 0,
-            log: Vec::new(),
-            asked: 0,
-        };
+        let mut leader = Self { gate: kv.gate(), kv, now_ms: 0, log: Vec::new(), asked: 0 };
 
         leader.execute(Command::Raise { level }.to_bytes());
         leader
@@ -213,10 +203,7 @@ impl Leader {
         if is_too_new && Kv::raise(level).as_ref() != Some(&command) {
             return Answer::Invalid("this command needs a higher cluster version".into());
         }
-        let at = At {
-            index: self.log.len() as u64 + 1,
-            time_ms: self.now_ms,
-        };
+        let at = At { index: self.log.len() as u64 + 1, time_ms: self.now_ms };
         let commands = match Kv::needs_evaluation(&command) {
             true => self.kv.evaluate_in_parts(at, &command),
             false => vec![command],

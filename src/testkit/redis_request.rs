@@ -41,11 +41,7 @@ impl RedisRequest {
     }
 
     fn of(job: Job) -> Option<Self> {
-        let request = Request {
-            unix_us: 0,
-            seed: 0,
-            jobs: vec![job],
-        };
+        let request = Request { unix_us: 0, seed: 0, jobs: vec![job] };
         Some(Self {
             is_write: request.traits()?.are(WRITE),
             body: request.encode().into(),
@@ -58,10 +54,7 @@ impl RedisRequest {
     #[cfg(feature = "unstable")]
     #[must_use]
     pub fn as_sole_copy(&self) -> Self {
-        Self {
-            is_sole: request::Traits(self.body[0]).are(table::SCRIPT),
-            ..self.clone()
-        }
+        Self { is_sole: request::Traits(self.body[0]).are(table::SCRIPT), ..self.clone() }
     }
 
     /// Whether a command has that mark. The network may delay such a command, but not repeat it.
@@ -77,11 +70,7 @@ impl RedisRequest {
 
     /// The command for the state machine. It acknowledges the session's earlier replies.
     pub fn command(&self, session: SessionId, seq: u64) -> Bytes {
-        let numbers = Numbers {
-            session,
-            seq,
-            lowest_unanswered: seq,
-        };
+        let numbers = Numbers { session, seq, lowest_unanswered: seq };
         if self.is_sole {
             return numbers.sole_copy(&self.body);
         }

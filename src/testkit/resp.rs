@@ -89,11 +89,7 @@ impl Element {
             "%" => children = Some(2 * count()?),
             _ => return Err(invalid()),
         }
-        Ok(Self {
-            line,
-            string,
-            children,
-        })
+        Ok(Self { line, string, children })
     }
 
     /// The content of a string, or else the line without its type byte.

@@ -14,11 +14,7 @@ use crate::users::Principal;
 
 /// The command for an etcd request. It acknowledges the session's earlier replies.
 pub fn etcd_command(request: &Request, session: SessionId, seq: u64) -> Bytes {
-    let numbers = Numbers {
-        session,
-        seq,
-        lowest_unanswered: seq,
-    };
+    let numbers = Numbers { session, seq, lowest_unanswered: seq };
     etcd::request::command(numbers, &request.encode())
 }
 

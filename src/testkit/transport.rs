@@ -55,10 +55,7 @@ impl<S: StateMachine> Transport for InProcess<S> {
             Answer::Unknown(Doubt::ShuttingDown) => {
                 Err(CallError::Lost(format!("{server} went down")))
             }
-            answer => Ok(Answered {
-                answer,
-                members: node.members_after(known),
-            }),
+            answer => Ok(Answered { answer, members: node.members_after(known) }),
         }
     }
 }
@@ -85,11 +82,7 @@ pub struct Unreliable {
 impl Unreliable {
     /// Wraps another transport. The same seed draws the same faults.
     pub fn new(inner: Arc<dyn Transport>, link: ClientLink, seed: u64) -> Self {
-        Self {
-            inner,
-            link,
-            random: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
-        }
+        Self { inner, link, random: Mutex::new(ChaCha8Rng::seed_from_u64(seed)) }
     }
 
     /// Draws the delay of a request, and whether the request and the answer get lost.

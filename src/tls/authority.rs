@@ -19,9 +19,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const DAYS: [u32; 2] = [3650, 730];
 
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
-const BEFORE_SEED: [u8; 16] = [
-    0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
-];
+const BEFORE_SEED: [u8; 16] =
+    [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A certificate and its private key, both as PEM.
 #[derive(Clone)]
@@ -80,10 +79,7 @@ impl Authority {
     /// If the system has no random numbers.
     pub fn pair(&self) -> Result<Pair, String> {
         let certificate = own_params().self_signed(self.0.key()).map_err(message)?;
-        Ok(Pair {
-            certificate: certificate.pem(),
-            key: self.0.key().serialize_pem(),
-        })
+        Ok(Pair { certificate: certificate.pem(), key: self.0.key().serialize_pem() })
     }
 
     /// Issues a node certificate for these host names and IP addresses.
@@ -134,20 +130,15 @@ impl Authority {
     pub(super) fn issue(&self, params: &CertificateParams) -> Result<Pair, String> {
         let key = new_key()?;
         let certificate = params.signed_by(&key, &self.0).map_err(message)?;
-        Ok(Pair {
-            certificate: certificate.pem(),
-            key: key.serialize_pem(),
-        })
+        Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 
 /// A node is a server, and a client of the other nodes.
 fn node_params(hosts: &[String]) -> Result<CertificateParams, String> {
     let mut params = CertificateParams::new(hosts).map_err(message)?;
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(params)
 }
 

@@ -19,9 +19,7 @@ pub(super) fn elements(der: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// The fields that the issuer has signed, from the serial number on.
 pub(super) fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut signed = elements(elements(certificate)?.first()?)?;
-    let tag = yasna::parse_der(signed.first()?, |it| it.read_tagged_der())
-        .ok()?
-        .tag();
+    let tag = yasna::parse_der(signed.first()?, |it| it.read_tagged_der()).ok()?.tag();
     let has_version = tag == Tag::context(0);
     Some(signed.split_off(usize::from(has_version)))
 }

@@ -273,9 +273,7 @@ impl Credentials {
                 "no certificate can name the user \"{name}\" without --tls-common-name-users"
             ));
         } else if session.shown().is_empty() {
-            return Err(format!(
-                "user \"{name}\" gives no password, and shows no certificate"
-            ));
+            return Err(format!("user \"{name}\" gives no password, and shows no certificate"));
         }
         let named = Self::find_user(session, [name].into_iter()).map(drop);
         named.ok_or_else(|| format!("the certificate is not for the user \"{name}\""))
@@ -430,14 +428,8 @@ pub(super) fn server(
     min_version: MinVersion,
 ) -> Result<ServerConfig, Error> {
     let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let callers = if asks_clients {
-        callers
-    } else {
-        callers.allow_unauthenticated()
-    };
-    let callers = callers
-        .build()
-        .map_err(|error| Error::General(error.to_string()))?;
+    let callers = if asks_clients { callers } else { callers.allow_unauthenticated() };
+    let callers = callers.build().map_err(|error| Error::General(error.to_string()))?;
     let config = ServerConfig::builder_with_provider(provider.clone());
     let config = match min_version {
         MinVersion::Tls12 => config.with_protocol_versions(&[&TLS13, &TLS12])?,
@@ -469,11 +461,7 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String>
     }
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
     let key = key.map_err(|error| unusable(path, &error))?;
-    if provider()
-        .key_provider
-        .load_private_key(key.clone_key())
-        .is_err()
-    {
+    if provider().key_provider.load_private_key(key.clone_key()).is_err() {
         let why = "the key type is not supported: use ECDSA P-256 or P-384, Ed25519, or RSA with \
                    2048 to 4096 bits";
         return Err(unusable(path, &why));
@@ -485,11 +473,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let text = pem_text(path)?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let all = read.map_err(|error| unusable(path, &error))?;
-    if all.is_empty() {
-        Err(unusable(path, &"there is no certificate in it"))
-    } else {
-        Ok(all)
-    }
+    if all.is_empty() { Err(unusable(path, &"there is no certificate in it")) } else { Ok(all) }
 }
 
 /// The host of an address, as certificates name it.

@@ -51,16 +51,9 @@ fn certificate(why: &CertificateError) -> String {
         why if is_of_another_authority(why) => {
             format!("the certificate is signed by an {UNTRUSTED}")
         }
-        NotValidForNameContext {
-            expected,
-            presented,
-        } => {
+        NotValidForNameContext { expected, presented } => {
             let named: Vec<_> = presented.iter().map(|name| named(name)).collect();
-            let named = if named.is_empty() {
-                "no host".to_string()
-            } else {
-                named.join(", ")
-            };
+            let named = if named.is_empty() { "no host".to_string() } else { named.join(", ") };
             let expected = expected.to_str();
             format!("{WRONG_NAME}: it names {named}, and not {expected}")
         }
@@ -82,9 +75,7 @@ pub(super) fn is_of_another_authority(why: &CertificateError) -> bool {
 
 /// A name as the library prints it, such as `DnsName("a.example")`, without its kind.
 fn named(name: &str) -> &str {
-    let inner = name
-        .split_once('(')
-        .and_then(|(_, rest)| rest.strip_suffix(')'));
+    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')
 }
 

@@ -53,9 +53,7 @@ pub(crate) fn renew(authority: &Authority, path: &Path) -> Result<String, String
     let der = signed_again(authority, certificate).ok_or("it cannot be signed again")?;
     let lines = Vec::from_iter(der.chunks(48).map(|it| BASE64_STANDARD.encode(it)));
     let body = lines.join("\n");
-    Ok(format!(
-        "-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n"
-    ))
+    Ok(format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n"))
 }
 
 fn is_signed_by(authority: &Authority, certificate: &[u8]) -> Option<bool> {
@@ -63,11 +61,7 @@ fn is_signed_by(authority: &Authority, certificate: &[u8]) -> Option<bool> {
     let (signature, _) = yasna::parse_der(parts.get(2)?, |it| it.read_bitvec_bytes()).ok()?;
     let key = authority.key().public_key_raw();
     let algorithms = provider().signature_verification_algorithms.all;
-    Some(
-        algorithms
-            .iter()
-            .any(|it| it.verify_signature(key, &parts[0], &signature).is_ok()),
-    )
+    Some(algorithms.iter().any(|it| it.verify_signature(key, &parts[0], &signature).is_ok()))
 }
 
 fn signed_again(authority: &Authority, certificate: &[u8]) -> Option<Vec<u8>> {

@@ -85,10 +85,7 @@ impl Session {
         if !self.connection.is_handshaking() {
             let end = self.plain.len().min(self.sealed + PIECE);
             // Without a limit it takes everything.
-            let _ = self
-                .connection
-                .writer()
-                .write_all(&self.plain[self.sealed..end]);
+            let _ = self.connection.writer().write_all(&self.plain[self.sealed..end]);
             self.sealed = end;
             // So each byte is moved at most once, on average.
             if self.sealed >= self.plain.len() / 2 {
@@ -117,10 +114,8 @@ impl Session {
             let taken = self.connection.read_tls(&mut received);
             taken.map_err(|error| error.to_string())?;
             let state = self.connection.process_new_packets();
-            self.has_refused_certificate = matches!(
-                state,
-                Err(Error::InvalidCertificate(_) | Error::NoCertificatesPresented)
-            );
+            self.has_refused_certificate =
+                matches!(state, Err(Error::InvalidCertificate(_) | Error::NoCertificatesPresented));
             let state = state.map_err(|error| (self.explains)(&error))?;
             self.unanswered = None;
             is_end = state.peer_has_closed();

@@ -29,12 +29,7 @@ impl Stream {
     /// A socket with this session on it. Its handshake continues with each [`write`](Write) and
     /// [`read`](Read).
     pub fn new(socket: TcpStream, session: Option<Session>) -> Self {
-        let tls = session.map(|session| {
-            Mutex::new(TlsState {
-                session,
-                read: Vec::new(),
-            })
-        });
+        let tls = session.map(|session| Mutex::new(TlsState { session, read: Vec::new() }));
         Self { socket, tls }
     }
 

@@ -24,10 +24,8 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     pub(crate) fn new() -> Self {
-        let certificates = Self {
-            folder: tempfile::tempdir().unwrap(),
-            authority: Authority::make().unwrap(),
-        };
+        let certificates =
+            Self { folder: tempfile::tempdir().unwrap(), authority: Authority::make().unwrap() };
         let own = certificates.authority.pair().unwrap();
         fs::write(certificates.path("ca"), own.certificate).unwrap();
         certificates
@@ -47,28 +45,19 @@ impl Certificates {
 
     /// The settings of a client that believes this authority and has no certificate.
     pub(crate) fn settings(&self) -> Settings {
-        Settings {
-            authority: self.path("ca"),
-            ..Settings::default()
-        }
+        Settings { authority: self.path("ca"), ..Settings::default() }
     }
 
     /// A node that is reached by this name.
     pub(crate) fn node(&self, host: &str) -> Settings {
         let pair = self.authority.node(&[host.to_string()]).unwrap();
-        Settings {
-            own: Some(self.write(host, &pair)),
-            ..self.settings()
-        }
+        Settings { own: Some(self.write(host, &pair)), ..self.settings() }
     }
 
     /// A client that shows a certificate.
     pub(crate) fn client(&self) -> Settings {
         let pair = self.authority.client("somebody").unwrap();
-        Settings {
-            own: Some(self.write("somebody", &pair)),
-            ..self.settings()
-        }
+        Settings { own: Some(self.write("somebody", &pair)), ..self.settings() }
     }
 }
 
@@ -85,11 +74,7 @@ struct Line {
 
 impl Line {
     fn new(client: Session, server: Session) -> Self {
-        Self {
-            sides: [client, server],
-            on_the_way: Default::default(),
-            heard: Default::default(),
-        }
+        Self { sides: [client, server], on_the_way: Default::default(), heard: Default::default() }
     }
 
     /// Lets each side send what it has, and brings it at most `len` bytes. Returns whether anything
@@ -221,17 +206,9 @@ fn refusal(certificates: &Certificates, params: &CertificateParams) -> String {
     let chain = certificates_in(&path);
     let key = rustls::pki_types::pem::PemObject::from_pem_file(key).unwrap();
     let mut roots = RootCertStore::empty();
-    roots
-        .add(certificates_in(&certificates.path("ca"))[0].clone())
-        .unwrap();
-    let config = server(
-        &provider(),
-        &Arc::new(roots),
-        (chain, key),
-        false,
-        Default::default(),
-    )
-    .unwrap();
+    roots.add(certificates_in(&certificates.path("ca"))[0].clone()).unwrap();
+    let config =
+        server(&provider(), &Arc::new(roots), (chain, key), false, Default::default()).unwrap();
     let server = Session::answer(Arc::new(config)).unwrap();
     let client = read(certificates.settings());
     let mut line = Line::new(call(&client, "node:1"), server);
@@ -274,21 +251,12 @@ fn each_certificate_error_has_its_own_message() {
 #[test]
 fn a_client_is_told_what_is_wrong_with_its_certificate() {
     let (certificates, others) = (Certificates::new(), Certificates::new());
-    let strict = Settings {
-        asks_clients: true,
-        ..certificates.node("node")
-    };
+    let strict = Settings { asks_clients: true, ..certificates.node("node") };
     let strict = read(strict);
-    let foreign = Settings {
-        authority: certificates.path("ca"),
-        ..others.client()
-    };
+    let foreign = Settings { authority: certificates.path("ca"), ..others.client() };
     let refused = [
         (foreign, "does not accept this side's certificate"),
-        (
-            certificates.settings(),
-            "wants a certificate from this side",
-        ),
+        (certificates.settings(), "wants a certificate from this side"),
     ];
     for (settings, says) in refused {
         let client = call(&read(settings), "node:1");
@@ -307,11 +275,8 @@ fn a_client_is_told_what_is_wrong_with_its_certificate() {
 #[test]
 fn generated_keys_use_a_fast_signature_algorithm() {
     let authority = Authority::make().unwrap();
-    let pairs = [
-        authority.pair(),
-        authority.node(&["node".to_string()]),
-        authority.client("somebody"),
-    ];
+    let pairs =
+        [authority.pair(), authority.node(&["node".to_string()]), authority.client("somebody")];
     for pair in pairs {
         let key = rcgen::KeyPair::from_pem(&pair.unwrap().key).unwrap();
         assert!(key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256));
@@ -333,10 +298,7 @@ fn only_a_certificate_for_the_node_address_authenticates_a_node() {
     let certificates = Certificates::new();
     let node = read(certificates.node("node"));
     let shown = |settings: Settings, address: &str| {
-        let mut line = Line::new(
-            call(&read(settings), "node:1"),
-            node.answer(&[], false).unwrap(),
-        );
+        let mut line = Line::new(call(&read(settings), "node:1"), node.answer(&[], false).unwrap());
         line.settle().unwrap();
         node.check_server(&line.sides[1], address)
     };
@@ -344,11 +306,7 @@ fn only_a_certificate_for_the_node_address_authenticates_a_node() {
     let refused = [
         (certificates.node("other"), "third:7001", "for another name"),
         (certificates.client(), "somebody:7001", "wrong key usage"),
-        (
-            certificates.settings(),
-            "other:7001",
-            "shows no certificate",
-        ),
+        (certificates.settings(), "other:7001", "shows no certificate"),
     ];
     for (settings, address, says) in refused {
         let why = shown(settings, address).expect_err(says);
@@ -365,10 +323,7 @@ fn unusable_certificate_files_are_named_and_change_nothing() {
     let good = fs::read(&certificate).unwrap();
     let (other, _) = certificates.node("other").own.unwrap();
     let cases = [
-        (
-            fs::read(other).unwrap(),
-            "does not belong to the certificate",
-        ),
+        (fs::read(other).unwrap(), "does not belong to the certificate"),
         (b"nonsense".to_vec(), "there is no certificate in it"),
     ];
     for (bytes, says) in cases {
@@ -388,19 +343,13 @@ fn unusable_certificate_files_are_named_and_change_nothing() {
 #[test]
 fn a_plaintext_server_is_dialled_without_tls_for_a_while_if_allowed() {
     let certificates = Certificates::new();
-    let changing = Settings {
-        is_optional: true,
-        ..certificates.node("node")
-    };
+    let changing = Settings { is_optional: true, ..certificates.node("node") };
     let (changing, strict) = (read(changing), read(certificates.node("node")));
     drop(call(&strict, "node:1"));
     assert!(strict.call("node:1").unwrap().is_some());
     drop(call(&changing, "node:1"));
     assert!(changing.call("node:1").unwrap().is_none());
-    let mut line = Line::new(
-        call(&changing, "node:2"),
-        strict.answer(&[], false).unwrap(),
-    );
+    let mut line = Line::new(call(&changing, "node:2"), strict.answer(&[], false).unwrap());
     line.settle().unwrap();
     drop(line);
     assert!(changing.call("node:2").unwrap().is_some(), "it speaks TLS");

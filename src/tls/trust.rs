@@ -82,27 +82,19 @@ impl Trust {
     /// and as a client's.
     #[cfg(feature = "cli")]
     pub fn check_node(&self, name: Option<ServerName<'_>>) -> Result<(), Error> {
-        let (own, intermediates) = self
-            .own
-            .split_first()
-            .ok_or(Error::NoCertificatesPresented)?;
+        let (own, intermediates) = self.own.split_first().ok_or(Error::NoCertificatesPresented)?;
         let (now, wanted) = (UnixTime::now(), name.as_ref().unwrap_or(&*NO_HOST));
         match (self.verifier).verify_server_cert(own, intermediates, wanted, &[], now) {
             Err(Error::InvalidCertificate(why)) if name.is_none() && is_other_name(&why) => {}
             Err(other) => return Err(other),
             Ok(_) => {}
         }
-        self.clients
-            .verify_client_cert(own, intermediates, now)
-            .map(drop)
+        self.clients.verify_client_cert(own, intermediates, now).map(drop)
     }
 
     /// Whether this program's certificate is for `name`.
     pub fn names(&self, name: &ServerName<'_>) -> bool {
-        let own = self
-            .own
-            .first()
-            .and_then(|it| ParsedCertificate::try_from(it).ok());
+        let own = self.own.first().and_then(|it| ParsedCertificate::try_from(it).ok());
         own.is_some_and(|own| verify_server_name(&own, name).is_ok())
     }
 
@@ -114,10 +106,7 @@ impl Trust {
         let has_ended = |issuer| {
             use CertificateError::{Expired, ExpiredContext};
             let verified = (self.verifier).verify_server_cert(issuer, &[], &NO_HOST, &[], time);
-            matches!(
-                verified,
-                Err(Error::InvalidCertificate(Expired | ExpiredContext { .. }))
-            )
+            matches!(verified, Err(Error::InvalidCertificate(Expired | ExpiredContext { .. })))
         };
         self.fault(at).is_some() || !self.issuers.is_empty() && self.issuers.iter().all(has_ended)
     }
@@ -145,9 +134,7 @@ impl Trust {
     fn fault(&self, at: u64) -> Option<Error> {
         let (own, intermediates) = self.own.split_first()?;
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
-        let verified = self
-            .verifier
-            .verify_server_cert(own, intermediates, &NO_HOST, &[], at);
+        let verified = self.verifier.verify_server_cert(own, intermediates, &NO_HOST, &[], at);
         verified.err().filter(|error| {
             // A client certificate has no host name and no server usage.
             use CertificateError::{InvalidPurpose, InvalidPurposeContext};
@@ -190,9 +177,7 @@ impl ServerCertVerifier for Trust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self
-            .verifier
-            .verify_server_cert(shown, intermediates, name, ocsp, now);
+        let verified = self.verifier.verify_server_cert(shown, intermediates, name, ocsp, now);
         match &verified {
             // The name is checked last, so all other checks have passed.
             Err(Error::InvalidCertificate(why))

@@ -109,10 +109,7 @@ impl Users {
         {
             return Err("the ids of the users are out of order, or too large".into());
         }
-        let all = Self(Arc::new(Table {
-            users,
-            ..Table::default()
-        }));
+        let all = Self(Arc::new(Table { users, ..Table::default() }));
         let mut names = BTreeSet::new();
         for user in all.iter() {
             user.check()?;
@@ -141,7 +138,7 @@ impl Users {
             check(&changed)?;
             if changed.is_empty() {
                 return Err(
-                    "the last user stays: without users everybody could do everything".into(),
+                    "the last user stays: without users everybody could do everything".into()
                 );
             }
             *self = changed;
@@ -194,11 +191,7 @@ impl Users {
 
     fn make(&mut self, index: UserId, change: &Change) -> Result<(), String> {
         match change {
-            Change::Add {
-                name,
-                password,
-                grants,
-            } => self.add(index, name, password, grants),
+            Change::Add { name, password, grants } => self.add(index, name, password, grants),
             Change::Password { name, password } => {
                 self.with(name, |user| user.password.clone_from(password))
             }
@@ -245,12 +238,7 @@ impl Users {
         let mut grants = grants.to_vec();
         grants.sort();
         grants.dedup();
-        let user = User {
-            id,
-            name: name.into(),
-            password: password.into(),
-            grants,
-        };
+        let user = User { id, name: name.into(), password: password.into(), grants };
         user.check()?;
         self.forget_roles_of(name);
         Arc::make_mut(&mut self.0).users.push(user);
@@ -293,11 +281,7 @@ impl User {
             return Err(format!("a user can have at most {MAX_GRANTS} rights"));
         }
         let wrong = self.grants.iter().find(|grant| {
-            let most = if grant.right == Right::Admin {
-                0
-            } else {
-                MAX_PREFIX
-            };
+            let most = if grant.right == Right::Admin { 0 } else { MAX_PREFIX };
             grant.prefix.len() > most && !grant.is_backup()
         });
         match wrong {

@@ -70,9 +70,7 @@ impl Channels<'_> {
 /// Whether clients take a message on this channel for the node's. No grant in a single database
 /// covers it: a forged `+switch-master` would redirect the clients of other applications.
 fn is_reserved(channel: &[u8]) -> bool {
-    NOTIFICATIONS
-        .iter()
-        .any(|it| channel.starts_with(it.as_bytes()))
+    NOTIFICATIONS.iter().any(|it| channel.starts_with(it.as_bytes()))
         || ANNOUNCEMENTS.iter().any(|it| channel == it.as_bytes())
 }
 
@@ -107,17 +105,12 @@ impl Users {
             let place = database.filter(|_| !is_reserved(channel));
             self.allow_in(place, principal, right, Range::one(channel))?;
         }
-        Ok(Origin {
-            database,
-            is_cluster_wide,
-        })
+        Ok(Origin { database, is_cluster_wide })
     }
 
     /// Whether a subscriber of the channel gets a message.
     pub(crate) fn hears(&self, subscriber: Subscriber, channel: &[u8], origin: Origin) -> bool {
-        let shared = origin
-            .database
-            .filter(|it| subscriber.databases & (1 << *it) != 0);
+        let shared = origin.database.filter(|it| subscriber.databases & (1 << *it) != 0);
         let place = shared.filter(|_| !is_reserved(channel));
         let covers = |prefix: &[u8]| channel.starts_with(prefix);
         (shared.is_some() || origin.is_cluster_wide)
@@ -133,25 +126,18 @@ impl Users {
     ) -> Result<(), String> {
         self.authorize(principal, |user| {
             let may_read = |place: Option<u8>, names: Channels<'_>| {
-                self.has_prefix(place, principal, Right::Read, |it| {
-                    names.after(it).is_some()
-                })
+                self.has_prefix(place, principal, Right::Read, |it| names.after(it).is_some())
             };
             let is_notified = |number: u8| {
                 let starts = NOTIFICATIONS_IN[usize::from(number)].each_ref();
                 let [keys, events] = starts.map(|it| channels.after(it.as_bytes()));
-                let any_key = Channels {
-                    start: b"",
-                    is_prefix: true,
-                };
+                let any_key = Channels { start: b"", is_prefix: true };
                 let keys = events.map(|_| any_key).or(keys);
                 keys.is_some_and(|keys| may_read(Some(number), keys))
             };
             let place = (self.is_v8() && !is_reserved(channels.start)).then_some(database);
             if may_read(place, channels)
-                || ANNOUNCEMENTS
-                    .iter()
-                    .any(|it| channels.include(it.as_bytes()))
+                || ANNOUNCEMENTS.iter().any(|it| channels.include(it.as_bytes()))
                 || (0..DATABASES).any(is_notified)
             {
                 return Ok(());
@@ -164,10 +150,7 @@ impl Users {
                 None => ": that needs a grant for all databases, or cluster version 8".into(),
             };
             let name = shortened(channels.start);
-            Err(format!(
-                "user \"{}\" may not read \"{name}{star}\"{place}",
-                user.name
-            ))
+            Err(format!("user \"{}\" may not read \"{name}{star}\"{place}", user.name))
         })
     }
 }

@@ -103,11 +103,8 @@ impl Users {
         change.check_in(database)?;
         let (mut changed, name) = (self.clone(), change.name());
         if let Change::Add { password, .. } = change {
-            let bare = Change::Add {
-                name: name.into(),
-                password: password.clone(),
-                grants: Vec::new(),
-            };
+            let bare =
+                Change::Add { name: name.into(), password: password.clone(), grants: Vec::new() };
             changed.change(index, principal, &bare)?;
         }
         let id = changed.0.users[changed.place(name)?].id;
@@ -148,9 +145,7 @@ impl Users {
     ) -> Result<(), String> {
         grants.iter().try_for_each(DatabaseGrant::check)?;
         if grants.len() > MAX_GRANTS {
-            return Err(format!(
-                "a user can have at most {MAX_GRANTS} rights in single databases"
-            ));
+            return Err(format!("a user can have at most {MAX_GRANTS} rights in single databases"));
         }
         if self.get(user).is_none() || !grants.is_sorted_by(|one, next| one < next) {
             return Err("the rights in single databases are malformed".into());

@@ -180,9 +180,7 @@ impl Users {
     /// hashes are replaced by `set`.
     pub fn told(&self, principal: Principal) -> Vec<User> {
         let has_full_access = self.allow_all(principal).is_ok();
-        let told = self
-            .iter()
-            .filter(|user| has_full_access || principal.user() == Some(user.id));
+        let told = self.iter().filter(|user| has_full_access || principal.user() == Some(user.id));
         let without_hash = |user: &User| User {
             password: if user.password.is_empty() { "" } else { "set" }.into(),
             ..user.clone()
@@ -233,10 +231,7 @@ impl Users {
                 Some(number) => format!(" in database {number}"),
                 None => ": that needs a grant for all databases".into(),
             };
-            Err(format!(
-                "user \"{}\" may not {right} {names}{place}",
-                user.name
-            ))
+            Err(format!("user \"{}\" may not {right} {names}{place}", user.name))
         })
     }
 
@@ -262,9 +257,7 @@ impl Users {
                 return Ok(());
             }
             let name = &user.name;
-            Err(format!(
-                "user \"{name}\" is no administrator, and lacks the backup permission"
-            ))
+            Err(format!("user \"{name}\" is no administrator, and lacks the backup permission"))
         })
     }
 
@@ -288,9 +281,7 @@ impl Users {
                 return Ok(());
             }
             let name = &user.name;
-            Err(format!(
-                "user \"{name}\" may write no key of database {database}"
-            ))
+            Err(format!("user \"{name}\" may write no key of database {database}"))
         })
     }
 

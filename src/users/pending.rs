@@ -51,10 +51,7 @@ pub(crate) struct PendingChanges {
 
 impl PendingChanges {
     pub fn after(users: Users) -> Self {
-        Self {
-            users,
-            ..Self::default()
-        }
+        Self { users, ..Self::default() }
     }
 
     /// The applied users.

@@ -16,10 +16,7 @@ pub struct Range<'a> {
 
 impl<'a> Range<'a> {
     /// All keys.
-    pub const ALL: Range<'static> = Range {
-        start: b"",
-        end: None,
-    };
+    pub const ALL: Range<'static> = Range { start: b"", end: None };
 
     /// Creates the range `start..end`.
     pub fn new(start: &'a [u8], end: Option<&'a [u8]>) -> Self {
@@ -88,10 +85,7 @@ mod tests {
             let chosen = (0..keys.len()).filter(|bit| subset >> bit & 1 == 1);
             let map: BTreeMap<Bytes, &str> = chosen.map(|at| (keys[at].into(), keys[at])).collect();
             for key in keys.iter().chain(&["abab", "c"]) {
-                let expected = map
-                    .iter()
-                    .rev()
-                    .filter(|(_, prefix)| key.starts_with(**prefix));
+                let expected = map.iter().rev().filter(|(_, prefix)| key.starts_with(**prefix));
                 assert!(at_prefixes(&map, key.as_bytes()).eq(expected), "{key}");
             }
         }

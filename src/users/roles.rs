@@ -143,11 +143,7 @@ impl RoleChange {
             Self::Grant { grant, .. } if grant.right == Right::Admin => {
                 Err(format!("only the role {ROOT} makes an administrator"))
             }
-            Self::Grant {
-                grant: Grant { prefix, .. },
-                ..
-            }
-            | Self::Revoke { prefix, .. }
+            Self::Grant { grant: Grant { prefix, .. }, .. } | Self::Revoke { prefix, .. }
                 if prefix.len() > MAX_PREFIX =>
             {
                 Err(format!("a prefix has at most {MAX_PREFIX} bytes"))
@@ -165,13 +161,9 @@ impl Roles {
     /// The grants that a user has through roles.
     fn grants_of(&self, name: &str) -> BTreeSet<DatabaseGrant> {
         let held = self.held.get(name).into_iter().flatten();
-        let roles = held
-            .filter(|it| *it != ROOT)
-            .flat_map(|it| self.roles.get(it));
-        let grants = roles.flatten().map(|(prefix, right)| Grant {
-            right: *right,
-            prefix: prefix.clone(),
-        });
+        let roles = held.filter(|it| *it != ROOT).flat_map(|it| self.roles.get(it));
+        let grants =
+            roles.flatten().map(|(prefix, right)| Grant { right: *right, prefix: prefix.clone() });
         (grants.map(|grant| DatabaseGrant { database: 0, grant })).collect()
     }
 
@@ -252,9 +244,7 @@ impl Users {
     pub(crate) fn restore_roles(&mut self, roles: Roles, last: UserId) -> Result<(), String> {
         let ids = BTreeSet::from_iter(roles.inactive.values().map(|(id, _)| *id));
         let are_ids_valid = ids.len() == roles.inactive.len()
-            && ids
-                .iter()
-                .all(|id| (1..=last).contains(id) && self.is_empty());
+            && ids.iter().all(|id| (1..=last).contains(id) && self.is_empty());
         if !are_ids_valid {
             return Err("the inactive users are malformed".into());
         }
@@ -345,11 +335,9 @@ impl Users {
         let native = match change.clone() {
             RoleChange::Enable => return Ok(()),
             RoleChange::Disable => {
-                return Err(
-                    "authentication cannot be disabled: that would open all databases \
+                return Err("authentication cannot be disabled: that would open all databases \
                             and all protocols to everybody"
-                        .into(),
-                );
+                    .into());
             }
             RoleChange::RemoveUser { .. } if name == ROOT => Err(refusal::ROOT_IS_NEEDED),
             RoleChange::RemoveRole { .. } if is_root_role => Err(refusal::ROOT_IS_NEEDED),
@@ -365,11 +353,7 @@ impl Users {
             RoleChange::Password { password, .. } => Ok(Change::Password { name, password }),
             RoleChange::AddUser { password, .. } => {
                 let grants = Vec::new();
-                let add = Change::Add {
-                    name,
-                    password,
-                    grants,
-                };
+                let add = Change::Add { name, password, grants };
                 self.change(index, Principal::Node, &add)?;
                 // The empty list keeps the user out of the other databases.
                 return self.set_database_grants(index, Vec::new());
@@ -420,11 +404,7 @@ impl Users {
         let users = BTreeMap::from_iter(users);
         let mut roles = all.roles.clone();
         roles.retain(|role, _| is_complete || users.values().any(|it| it.contains(role)));
-        RoleListing {
-            is_complete,
-            users,
-            roles,
-        }
+        RoleListing { is_complete, users, roles }
     }
 }
 

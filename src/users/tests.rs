@@ -11,11 +11,7 @@ fn grant(right: Right, prefix: &str) -> Grant {
 fn with(grants: &[Grant]) -> Users {
     let mut users = Users::default();
     users.begin(ADMIN, "admin", "hash").unwrap();
-    let add = Change::Add {
-        name: "ann".into(),
-        password: "hash".into(),
-        grants: grants.to_vec(),
-    };
+    let add = Change::Add { name: "ann".into(), password: "hash".into(), grants: grants.to_vec() };
     users.change(8, Principal::User(ADMIN), &add).unwrap();
     users
 }
@@ -30,10 +26,7 @@ fn refusal(users: &mut Users, by: Principal, change: Change) -> String {
 #[test]
 fn anonymous_clients_have_full_access_only_until_the_first_user_exists() {
     let mut users = Users::default();
-    assert_eq!(
-        users.allow(Principal::Nobody, Right::Write, Range::ALL),
-        Ok(())
-    );
+    assert_eq!(users.allow(Principal::Nobody, Right::Write, Range::ALL), Ok(()));
     assert_eq!(users.allow_all(Principal::Nobody), Ok(()));
     users.begin(ADMIN, "admin", "hash").unwrap();
     for judged in [
@@ -43,10 +36,7 @@ fn anonymous_clients_have_full_access_only_until_the_first_user_exists() {
     ] {
         assert_eq!(judged, Err(LOG_IN.to_string()));
     }
-    assert_eq!(
-        users.allow(Principal::User(ADMIN), Right::Write, Range::ALL),
-        Ok(())
-    );
+    assert_eq!(users.allow(Principal::User(ADMIN), Right::Write, Range::ALL), Ok(()));
 }
 
 #[test]
@@ -112,26 +102,14 @@ fn a_range_is_allowed_only_if_every_key_in_it_is() {
 #[test]
 fn a_non_administrator_can_change_only_their_own_password() {
     let mut users = with(&[grant(Right::Write, "")]);
-    let password = |name: &str| Change::Password {
-        name: name.into(),
-        password: "new".into(),
-    };
+    let password = |name: &str| Change::Password { name: name.into(), password: "new".into() };
     let own = grant(Right::Admin, "");
-    let grant = Change::Grant {
-        name: "ann".into(),
-        grant: own,
-    };
-    for change in [
-        password("admin"),
-        grant,
-        Change::Remove { name: "ann".into() },
-    ] {
+    let grant = Change::Grant { name: "ann".into(), grant: own };
+    for change in [password("admin"), grant, Change::Remove { name: "ann".into() }] {
         let refusal = refusal(&mut users, Principal::User(8), change);
         assert!(refusal.contains("is no administrator"), "{refusal}");
     }
-    users
-        .change(9, Principal::User(8), &password("ann"))
-        .unwrap();
+    users.change(9, Principal::User(8), &password("ann")).unwrap();
     assert_eq!(users.get(8).unwrap().password, "new");
 }
 
@@ -139,14 +117,9 @@ fn a_non_administrator_can_change_only_their_own_password() {
 fn there_is_always_an_administrator() {
     let mut users = with(&[grant(Right::Read, "")]);
     let by = Principal::User(ADMIN);
-    let remove = || Change::Remove {
-        name: "admin".into(),
-    };
+    let remove = || Change::Remove { name: "admin".into() };
     assert!(refusal(&mut users, by, remove()).contains("there must be an administrator"));
-    let revoke = Change::Revoke {
-        name: "admin".into(),
-        grant: grant(Right::Admin, ""),
-    };
+    let revoke = Change::Revoke { name: "admin".into(), grant: grant(Right::Admin, "") };
     assert!(refusal(&mut users, by, revoke).contains("there must be an administrator"));
     let ann = Change::Remove { name: "ann".into() };
     users.change(9, by, &ann).unwrap();
@@ -164,9 +137,7 @@ fn there_is_always_an_administrator() {
 fn a_recreated_user_is_a_different_user() {
     let mut users = with(&[]);
     let by = Principal::User(ADMIN);
-    users
-        .change(9, by, &Change::Remove { name: "ann".into() })
-        .unwrap();
+    users.change(9, by, &Change::Remove { name: "ann".into() }).unwrap();
     let add = Change::Add {
         name: "ann".into(),
         password: "hash".into(),
@@ -194,32 +165,18 @@ fn invalid_changes_are_refused() {
     };
     let many = |count: usize| {
         let prefixes = 0..count;
-        prefixes
-            .map(|prefix| grant(Right::Read, &prefix.to_string()))
-            .collect()
+        prefixes.map(|prefix| grant(Right::Read, &prefix.to_string())).collect()
     };
     for (change, why) in [
         (add("ann", vec![]), "there is a user \"ann\" already"),
         (add("a\nb", vec![]), "cannot be a user's name"),
         (add("(node)", vec![]), "cannot be a user's name"),
         (add("", vec![]), "cannot be a user's name"),
-        (
-            add(&"x".repeat(name::MAX_TEXT_NAME + 1), vec![]),
-            "cannot be a user's name",
-        ),
-        (
-            add("bob", vec![grant(Right::Admin, "a")]),
-            "leave the prefix out",
-        ),
+        (add(&"x".repeat(name::MAX_TEXT_NAME + 1), vec![]), "cannot be a user's name"),
+        (add("bob", vec![grant(Right::Admin, "a")]), "leave the prefix out"),
         (add("bob", many(MAX_GRANTS + 1)), "at most 64 rights"),
-        (
-            add("bob", vec![grant(Right::Read, &"x".repeat(MAX_PREFIX + 1))]),
-            "at most 1024 bytes",
-        ),
-        (
-            Change::Remove { name: "bob".into() },
-            "there is no user \"bob\"",
-        ),
+        (add("bob", vec![grant(Right::Read, &"x".repeat(MAX_PREFIX + 1))]), "at most 1024 bytes"),
+        (Change::Remove { name: "bob".into() }, "there is no user \"bob\""),
     ] {
         let refusal = refusal(&mut users, Principal::User(ADMIN), change);
         assert!(refusal.contains(why), "{refusal}");
@@ -229,32 +186,22 @@ fn invalid_changes_are_refused() {
 #[test]
 fn a_signature_round_trips() {
     let asked = Bytes::from_static(b"\x03rest");
-    for by in [
-        Principal::Nobody,
-        Principal::Node,
-        Principal::User(3),
-        Principal::NodeFor(u64::MAX),
-    ] {
+    for by in [Principal::Nobody, Principal::Node, Principal::User(3), Principal::NodeFor(u64::MAX)]
+    {
         let signed = by.with_header(&asked);
         assert_eq!(Principal::read(&signed), Ok((by, &asked[..])));
         assert_eq!(Principal::has_header(&signed), by != Principal::Nobody);
     }
     assert!(Principal::read(b"\xfa\x00\x01").is_err(), "cut short");
-    assert!(
-        Principal::read(b"\xfa\x03\x01\0\0\0\0\0\0\0").is_err(),
-        "no such kind"
-    );
+    assert!(Principal::read(b"\xfa\x03\x01\0\0\0\0\0\0\0").is_err(), "no such kind");
 }
 
 #[test]
 fn a_backup_user_is_no_administrator() {
     let mut users = Users::default();
     users.begin(1, "root", "").unwrap();
-    let add = Change::Add {
-        name: "cron".into(),
-        password: String::new(),
-        grants: vec![Grant::backup()],
-    };
+    let add =
+        Change::Add { name: "cron".into(), password: String::new(), grants: vec![Grant::backup()] };
     users.change(2, Principal::User(1), &add).unwrap();
     let cron = Principal::User(2);
     assert_eq!(users.allow_backup(cron), Ok(()));

@@ -41,9 +41,6 @@ mod tests {
         for number in (0..=MAX_TOKEN_KEYS).chain([1]) {
             users.add_token_key(key(number));
         }
-        assert_eq!(
-            users.token_keys(),
-            Vec::from_iter((1..=MAX_TOKEN_KEYS).map(key))
-        );
+        assert_eq!(users.token_keys(), Vec::from_iter((1..=MAX_TOKEN_KEYS).map(key)));
     }
 }

@@ -31,12 +31,7 @@ impl Request {
     /// slow server can still report an unknown outcome before the client gives up.
     pub(crate) fn new(id: u64, ask: Ask, known: Index, timeout: Duration) -> Self {
         let timeout_ms = (timeout * 9 / 10).as_millis().clamp(1, u32::MAX.into()) as u32;
-        Self {
-            id,
-            timeout_ms,
-            known,
-            ask,
-        }
+        Self { id, timeout_ms, known, ask }
     }
 }
 

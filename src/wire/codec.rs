@@ -164,14 +164,8 @@ mod tests {
     fn a_length_beyond_the_limit_is_refused_before_it_is_allocated() {
         let bytes = to_bytes(&u64::MAX);
         let decoded = decode::<Vec<u8>>(&bytes);
-        assert!(
-            matches!(decoded, Err(DecodeError::Malformed(_))),
-            "{decoded:?}"
-        );
+        assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{decoded:?}");
         let decoded = decode::<Vec<(u64, u64)>>(&bytes);
-        assert!(
-            matches!(decoded, Err(DecodeError::Malformed(_))),
-            "{decoded:?}"
-        );
+        assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{decoded:?}");
     }
 }

@@ -155,12 +155,6 @@ mod tests {
     #[test]
     fn a_length_over_the_limit_is_refused_from_the_header_alone() {
         let header = [0xff, 0xff, 0xff, 0x7f, 0, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(
-            split(&header, 100),
-            Err(FrameError::TooLong {
-                len: 0x7fff_ffff,
-                limit: 100
-            })
-        );
+        assert_eq!(split(&header, 100), Err(FrameError::TooLong { len: 0x7fff_ffff, limit: 100 }));
     }
 }

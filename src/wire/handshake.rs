@@ -103,9 +103,7 @@ pub struct Login {
 /// Omits the password.
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login")
-            .field("user", &self.user)
-            .finish_non_exhaustive()
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
 }
 
@@ -224,9 +222,7 @@ impl Standing {
     pub(crate) fn supersedes(&self, told: &Self) -> bool {
         let rank = |standing: &Self| match standing {
             Self::Witness | Self::Member => 0,
-            Self::Stranger {
-                configuration: 0, ..
-            } => 1,
+            Self::Stranger { configuration: 0, .. } => 1,
             Self::Stranger { known: None, .. } => 2,
             Self::Stranger { known: Some(_), .. } => 3,
         };
@@ -305,10 +301,7 @@ mod tests {
 
     #[test]
     fn a_client_stays_with_the_first_cluster_that_accepts_it() {
-        let accepted = |name: &str| Welcome::Accepted {
-            cluster: name.into(),
-            id: 1,
-        };
+        let accepted = |name: &str| Welcome::Accepted { cluster: name.into(), id: 1 };
         let mut cluster = String::new();
         let denied = Welcome::Denied("no".into()).validate(&mut cluster);
         assert_eq!(denied, Err(HandshakeError::Denied("no".into())));
@@ -319,18 +312,11 @@ mod tests {
 
     #[test]
     fn a_hello_of_another_version_is_distinguished_from_garbage() {
-        let hello = Hello {
-            version: VERSION,
-            cluster: "c".into(),
-            caller: Caller::Client,
-        };
+        let hello = Hello { version: VERSION, cluster: "c".into(), caller: Caller::Client };
         let mut bytes = codec::to_bytes(&hello).to_vec();
         assert_eq!(Hello::decode(&bytes), Ok(hello));
         bytes.truncate(1);
-        assert!(matches!(
-            Hello::decode(&bytes),
-            Err(HelloError::Malformed(_))
-        ));
+        assert!(matches!(Hello::decode(&bytes), Err(HelloError::Malformed(_))));
         bytes[0] = VERSION as u8 + 1;
         let theirs = VERSION + 1;
         assert_eq!(Hello::decode(&bytes), Err(HelloError::Version { theirs }));

@@ -14,9 +14,7 @@ pub fn fields(status: &Status) -> Map<String, Value> {
         fields.insert(name.into(), json!(number));
     }
     let gauges = status.gauges.iter();
-    let gauges: Map<_, _> = gauges
-        .map(|(name, number)| (name.clone(), json!(number)))
-        .collect();
+    let gauges: Map<_, _> = gauges.map(|(name, number)| (name.clone(), json!(number))).collect();
     fields.insert("active".into(), json!(status.active));
     fields.insert("free_bytes".into(), json!(status.disk.free_bytes));
     fields.insert("insecure".into(), json!(status.access.is_open));

@@ -21,10 +21,7 @@ impl MemberList {
     /// Whether a majority of the members has an address. A node that has moved withholds those that
     /// it has not confirmed. A client that took such a list would stop asking the nodes that serve.
     pub(crate) fn locates_majority(&self) -> bool {
-        let located = self
-            .members
-            .iter()
-            .filter(|(_, address)| !address.is_empty());
+        let located = self.members.iter().filter(|(_, address)| !address.is_empty());
         located.count() > self.members.len() / 2
     }
 }

@@ -186,10 +186,7 @@ impl Founding {
 
     /// The inverse of [`pack`](Self::pack).
     pub fn unpack(founding: u64) -> Self {
-        Self {
-            origin: (founding >> 32) as u32,
-            founders: founding & u64::from(u32::MAX),
-        }
+        Self { origin: (founding >> 32) as u32, founders: founding & u64::from(u32::MAX) }
     }
 }
 

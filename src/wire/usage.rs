@@ -32,14 +32,8 @@ pub(crate) struct DatabaseUsage {
 #[cfg(feature = "cli")]
 pub(crate) fn is_database_gauge(name: &str) -> bool {
     let rest = name.strip_prefix("db").and_then(|it| it.split_once('_'));
-    let names = [
-        USED_BYTES,
-        QUOTA_BYTES,
-        CONFIGURED_QUOTA_BYTES,
-        POLICY,
-        EVICTED_KEYS,
-        EVICTABLE_PERCENT,
-    ];
+    let names =
+        [USED_BYTES, QUOTA_BYTES, CONFIGURED_QUOTA_BYTES, POLICY, EVICTED_KEYS, EVICTABLE_PERCENT];
     rest.is_some_and(|(_, name)| names.contains(&name))
         || [SHARED_USED_BYTES, SHARED_QUOTA_BYTES].contains(&name)
 }
@@ -54,11 +48,7 @@ impl Status {
     pub(crate) fn database(&self, number: u8) -> Option<DatabaseUsage> {
         let gauge = |name: &str| self.gauge(&format!("db{number}_{name}"));
         let used = gauge(USED_BYTES)?;
-        let keys = if number == 0 {
-            self.gauge(KEYS)
-        } else {
-            gauge(KEYS)
-        };
+        let keys = if number == 0 { self.gauge(KEYS) } else { gauge(KEYS) };
         Some(DatabaseUsage {
             number,
             keys: keys.unwrap_or(0),

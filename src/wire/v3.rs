@@ -75,12 +75,7 @@ struct Hello {
 #[derive(Serialize, Deserialize)]
 enum Caller {
     Client,
-    Peer {
-        from: NodeId,
-        to: NodeId,
-        machine: String,
-        folder: FolderId,
-    },
+    Peer { from: NodeId, to: NodeId, machine: String, folder: FolderId },
 }
 
 /// Reads a hello of this version.
@@ -91,12 +86,7 @@ pub(super) fn read_hello(payload: &[u8]) -> Result<handshake::Hello, DecodeError
         cluster: hello.cluster,
         caller: match hello.caller {
             Caller::Client => handshake::Caller::Client,
-            Caller::Peer {
-                from,
-                to,
-                machine,
-                folder,
-            } => handshake::Caller::Peer(PeerHello {
+            Caller::Peer { from, to, machine, folder } => handshake::Caller::Peer(PeerHello {
                 from,
                 to,
                 machine,
@@ -150,10 +140,9 @@ pub fn welcomed(cluster: String, id: NodeId) -> PeerWelcome {
 /// directory.
 pub(super) fn welcome(welcome: &handshake::Welcome) -> handshake::Welcome {
     match welcome {
-        handshake::Welcome::Peer(peer) => handshake::Welcome::Accepted {
-            cluster: peer.cluster.clone(),
-            id: peer.id,
-        },
+        handshake::Welcome::Peer(peer) => {
+            handshake::Welcome::Accepted { cluster: peer.cluster.clone(), id: peer.id }
+        }
         handshake::Welcome::Denied(why) => handshake::Welcome::Refused(why.clone()),
         other => other.clone(),
     }
@@ -223,14 +212,7 @@ pub fn read_envelope(payload: &[u8], from_folder: FolderId) -> Result<Envelope, 
             same.3
         }
     };
-    Ok(Envelope {
-        from,
-        from_folder,
-        to,
-        to_folder: None,
-        term,
-        message,
-    })
+    Ok(Envelope { from, from_folder, to, to_folder: None, term, message })
 }
 
 /// Appends a message as a frame. Drops one with a configuration, which this version cannot encode:
@@ -239,24 +221,14 @@ pub fn read_envelope(payload: &[u8], from_folder: FolderId) -> Result<Envelope, 
 pub(super) fn put_envelope(envelope: &Envelope, out: &mut Vec<u8>) {
     let Envelope { from, to, term, .. } = *envelope;
     match &envelope.message {
-        Message::Heartbeat {
-            commit,
-            matched_by_all,
-            round,
-            ..
-        } => {
+        Message::Heartbeat { commit, matched_by_all, round, .. } => {
             let head: Head = (from, to, term, HEARTBEAT);
             frame::put(&(head, commit, matched_by_all, round), out);
         }
         Message::HeartbeatReply { round, .. } => {
             frame::put(&(from, to, term, HEARTBEAT_REPLY, round), out);
         }
-        Message::Snapshot {
-            meta,
-            bytes,
-            offset,
-            data,
-        } if meta.configuration.index == 0 => {
+        Message::Snapshot { meta, bytes, offset, data } if meta.configuration.index == 0 => {
             let configuration = &meta.configuration.configuration;
             let part = Part {
                 head: (from, to, term, SNAPSHOT),
@@ -273,9 +245,7 @@ pub(super) fn put_envelope(envelope: &Envelope, out: &mut Vec<u8>) {
         }
         Message::Snapshot { .. } => {}
         Message::Append { entries, .. }
-            if entries
-                .iter()
-                .any(|entry| matches!(entry.payload, Payload::Configuration(_))) => {}
+            if entries.iter().any(|entry| matches!(entry.payload, Payload::Configuration(_))) => {}
         same => frame::put(&(from, to, term, same), out),
     }
 }
@@ -328,11 +298,7 @@ pub fn read_response(payload: &[u8]) -> Result<Response, DecodeError> {
         _ => codec::decode::<(u64, Answer)>(payload)?.1,
     };
     let members = None;
-    Ok(Response {
-        id,
-        answer,
-        members,
-    })
+    Ok(Response { id, answer, members })
 }
 
 /// The number of the variant [`Answer::Status`], and what it holds.

@@ -25,12 +25,7 @@ impl Client {
     /// Sends a request without waiting for the response.
     pub fn post(&mut self, path: &str, body: &str) {
         let header = self.authorization.as_deref();
-        self.http.ask(
-            self.address,
-            &format!("POST /v3/{path}"),
-            header.as_slice(),
-            body,
-        );
+        self.http.ask(self.address, &format!("POST /v3/{path}"), header.as_slice(), body);
     }
 
     /// Makes a unary call, such as `kv/put`. Returns the HTTP status and the response.

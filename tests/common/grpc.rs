@@ -46,15 +46,8 @@ impl Client {
     /// An empty token is not sent.
     pub fn connect(address: SocketAddr, token: &str) -> Self {
         let mut socket = super::connect(address);
-        socket
-            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-            .unwrap();
-        let mut client = Self {
-            socket,
-            token: token.into(),
-            next_stream: 1,
-            compresses: false,
-        };
+        socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+        let mut client = Self { socket, token: token.into(), next_stream: 1, compresses: false };
         // Windows of 1 GiB for each stream and for the connection, so that no response waits.
         client.frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]);
         client.frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]);
@@ -62,10 +55,7 @@ impl Client {
     }
 
     pub fn with_gzip(self) -> Self {
-        Self {
-            compresses: true,
-            ..self
-        }
+        Self { compresses: true, ..self }
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -122,12 +112,8 @@ impl Client {
             (":path", path),
             (":authority", "localhost"),
         ];
-        let fields = fields
-            .into_iter()
-            .chain(length.map(|it| ("content-length", it)));
-        let block: Vec<u8> = fields
-            .flat_map(|(name, value)| header(name, value))
-            .collect();
+        let fields = fields.into_iter().chain(length.map(|it| ("content-length", it)));
+        let block: Vec<u8> = fields.flat_map(|(name, value)| header(name, value)).collect();
         if let Some(body) = body {
             self.frame(HEADERS, END_HEADERS, stream, &block);
             self.frame(DATA, END_STREAM, stream, body.as_bytes());

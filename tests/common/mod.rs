@@ -103,11 +103,7 @@ fn read_until_closed(socket: &mut impl Read) -> Vec<u8> {
     let mut rest = Vec::new();
     if let Err(error) = socket.read_to_end(&mut rest) {
         // Closing with unread input resets the connection.
-        assert_eq!(
-            error.kind(),
-            ErrorKind::ConnectionReset,
-            "it stays open and silent"
-        );
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "it stays open and silent");
     }
     rest
 }
@@ -119,9 +115,7 @@ pub fn in_own_process(test: &str, body: impl FnOnce()) {
         return body();
     }
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child
-        .args(["--exact", test, "--nocapture"])
-        .env(VARIABLE, "1");
+    child.args(["--exact", test, "--nocapture"]).env(VARIABLE, "1");
     let output = child.output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     println!("{text}");

@@ -14,11 +14,8 @@ use serde::de::DeserializeOwned;
 /// A client of the nodes at these addresses.
 pub fn clerk_at(addresses: Vec<String>, deadline: Duration) -> Clerk {
     let first = addresses.first().and_then(|it| it.parse().ok());
-    let options = Options {
-        deadline,
-        tls: first.and_then(super::tls::credentials),
-        ..Options::default()
-    };
+    let options =
+        Options { deadline, tls: first.and_then(super::tls::credentials), ..Options::default() };
     Clerk::with_options(addresses, options).unwrap()
 }
 
@@ -26,11 +23,7 @@ pub struct Raw(TcpStream);
 
 /// What a client says first.
 pub fn hello(cluster: &str, caller: Caller) -> Hello {
-    Hello {
-        version: VERSION,
-        cluster: cluster.to_string(),
-        caller,
-    }
+    Hello { version: VERSION, cluster: cluster.to_string(), caller }
 }
 
 /// The bytes that open a connection.
@@ -45,12 +38,7 @@ pub fn frame_of<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 pub fn request(ask: Ask) -> Request {
-    Request {
-        id: 1,
-        timeout_ms: 1500,
-        known: 0,
-        ask,
-    }
+    Request { id: 1, timeout_ms: 1500, known: 0, ask }
 }
 
 impl Raw {
@@ -76,10 +64,7 @@ impl Raw {
 
     /// Sends a request with another timeout than the short one of [`request`].
     pub fn send_within(&mut self, ask: Ask, timeout_ms: u32) {
-        self.write(&frame_of(&Request {
-            timeout_ms,
-            ..request(ask)
-        }));
+        self.write(&frame_of(&Request { timeout_ms, ..request(ask) }));
     }
 
     pub fn receive<T: DeserializeOwned>(&mut self) -> T {

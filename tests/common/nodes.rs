@@ -24,11 +24,7 @@ fn start_node(config: Config) -> Result<Handle<Kv>, StartError> {
 
 /// Starts all front ends, unless the test has chosen some.
 fn serve(config: Config, store: Kv) -> Result<Handle<Kv>, StartError> {
-    if config.hosts.is_empty() {
-        server::start(config, store)
-    } else {
-        Node::start(config, store)
-    }
+    if config.hosts.is_empty() { server::start(config, store) } else { Node::start(config, store) }
 }
 
 /// Ticks a node of a new cluster until it campaigns, so that no test waits for a long timeout.
@@ -109,10 +105,7 @@ impl<S: StateMachine> Nodes<S> {
         };
         let configs: Vec<_> = (1..=size as u64).map(config).collect();
         let nodes = Self {
-            nodes: configs
-                .iter()
-                .map(|it| start(it.clone()).unwrap())
-                .collect(),
+            nodes: configs.iter().map(|it| start(it.clone()).unwrap()).collect(),
             configs,
             _directory: directory,
         };
@@ -158,9 +151,7 @@ impl<S: StateMachine> Nodes<S> {
         // A transfer is abandoned after an election timeout, which one slow sync can exceed.
         wait_for(|| match self.leader() {
             leader if leader == place => Ok(()),
-            leader => Err(self
-                .client(leader)
-                .ask(&format!("RAFT TRANSFER {}", place + 1))),
+            leader => Err(self.client(leader).ask(&format!("RAFT TRANSFER {}", place + 1))),
         });
     }
 

@@ -62,10 +62,7 @@ impl Cluster {
     pub fn not_started(size: u64) -> Self {
         raise_file_limit();
         let (kvnode, folder) = (env!("CARGO_BIN_EXE_kvnode"), TempDir::new().unwrap());
-        Self {
-            processes: ProcessCluster::new(kvnode, folder, size).unwrap(),
-            is_bank: false,
-        }
+        Self { processes: ProcessCluster::new(kvnode, folder, size).unwrap(), is_bank: false }
     }
 
     /// As [`not_started`](Self::not_started), for the store or the bank.
@@ -171,18 +168,14 @@ impl Cluster {
     pub fn await_newest_version(&self) {
         let newest = Kv::new(Limits::default()).newest_level();
         let is_newest = |id| self.status(id).level == newest;
-        self.await_that("the newest version", || {
-            self.ids().into_iter().all(is_newest)
-        });
+        self.await_that("the newest version", || self.ids().into_iter().all(is_newest));
     }
 
     /// Waits until each node knows that the log names the members with their directories.
     pub fn settle(&self) {
         let is_full = |member: &Member| member.folder.is_some();
         for id in self.ids() {
-            self.await_members(id, |now| {
-                !now.is_founding() && now.members().iter().all(is_full)
-            });
+            self.await_members(id, |now| !now.is_founding() && now.members().iter().all(is_full));
         }
     }
 
@@ -244,11 +237,7 @@ impl Cluster {
         for id in ids {
             self.lose_data(id).unwrap();
             let mut command = kvnode();
-            command
-                .arg("restore")
-                .arg(file)
-                .arg("--data")
-                .arg(self.data(id));
+            command.arg("restore").arg(file).arg("--data").arg(self.data(id));
             command.args(["--id", &id.to_string(), "--cluster", &members]);
             let output = command.output().unwrap();
             assert!(output.status.success(), "{output:?}");
@@ -281,10 +270,7 @@ impl Cluster {
             let output = self.cli().arg("member").args(words).output().unwrap();
             // A new leader may not have heard from every follower yet.
             let is_early = text(&output.stderr).contains("voters are reachable");
-            assert!(
-                is_early || output.status.success(),
-                "member {words:?}: {output:?}"
-            );
+            assert!(is_early || output.status.success(), "member {words:?}: {output:?}");
             !is_early
         });
     }
@@ -348,12 +334,7 @@ impl Cluster {
     pub fn peak_mib(&self, id: NodeId) -> u64 {
         let status =
             std::fs::read_to_string(format!("/proc/{}/status", self.node(id).pid())).unwrap();
-        let kib = status
-            .split_once("VmHWM:")
-            .unwrap()
-            .1
-            .split_whitespace()
-            .next();
+        let kib = status.split_once("VmHWM:").unwrap().1.split_whitespace().next();
         kib.unwrap().parse::<u64>().unwrap() >> 10
     }
 }

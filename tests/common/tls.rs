@@ -34,10 +34,8 @@ impl Drop for Secured {
 
 /// What a Clerk needs for this node.
 pub fn credentials(node: SocketAddr) -> Option<Arc<Credentials>> {
-    let settings = Settings {
-        authority: AUTHORITIES.lock().get(&node)?.clone(),
-        ..Settings::default()
-    };
+    let settings =
+        Settings { authority: AUTHORITIES.lock().get(&node)?.clone(), ..Settings::default() };
     Some(Credentials::read(settings).unwrap())
 }
 

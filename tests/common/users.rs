@@ -13,21 +13,14 @@ use super::native::clerk_at;
 
 /// Hashed once for all tests, because hashing is slow by design.
 static USERS: LazyLock<[Op; 3]> = LazyLock::new(|| {
-    [
-        add("admin", Right::Admin, ""),
-        add("ann", Right::Write, "a/"),
-        add("eve", Right::Read, "a/"),
-    ]
+    [add("admin", Right::Admin, ""), add("ann", Right::Write, "a/"), add("eve", Right::Read, "a/")]
 });
 
 fn add(name: &str, right: Right, prefix: &'static str) -> Op {
     Op::ChangeUsers(Change::Add {
         name: name.into(),
         password: hash(&format!("{name}'s")).unwrap(),
-        grants: vec![Grant {
-            right,
-            prefix: prefix.into(),
-        }],
+        grants: vec![Grant { right, prefix: prefix.into() }],
     })
 }
 
@@ -38,10 +31,7 @@ pub fn add_users(node: SocketAddr) -> Clerk {
     let stranger = clerk_at(vec![server.clone()], PATIENCE);
     let added = stranger.execute(USERS[0].clone());
     assert_eq!(added, Ok(Reply::Done));
-    let login = Some(Login {
-        user: "admin".into(),
-        password: "admin's".into(),
-    });
+    let login = Some(Login { user: "admin".into(), password: "admin's".into() });
     let options = Options {
         login,
         tls: super::tls::credentials(node),

@@ -101,10 +101,7 @@ impl Node {
 
     fn at(version: u32) -> Self {
         // The history and the feed of changes have their own limit, beside the quota.
-        let limits = Limits {
-            history_bytes: 1,
-            ..Limits::default()
-        };
+        let limits = Limits { history_bytes: 1, ..Limits::default() };
         let mut node = RedisNode::at_cluster_version(limits, version).unwrap();
         let client = node.connect().unwrap();
         let mut node = Self(node, client);
@@ -124,11 +121,7 @@ impl Node {
         // The feed keeps its last block of changes, and the session its last replies. These
         // requests make both the same in every measurement.
         let long = "k".repeat(40_000);
-        for request in [
-            "DEL source",
-            &format!("SET {long} v"),
-            &format!("DEL {long}"),
-        ] {
+        for request in ["DEL source", &format!("SET {long} v"), &format!("DEL {long}")] {
             self.ask(request);
         }
         let store = self.0.store().clone();
@@ -149,13 +142,9 @@ fn every_command_that_can_add_data_has_a_recipe() {
     let covered: BTreeSet<_> = RECIPES.iter().map(last_name).collect();
     let list = node.ask("COMMAND LIST");
     let names = list.lines().filter(|it| !it.starts_with(['*', '$']));
-    let growing = names.filter(|name| {
-        node.ask(&format!("COMMAND INFO {name}"))
-            .contains("denyoom")
-    });
-    let growing: Vec<_> = growing
-        .map(|name| name.split('|').next().unwrap())
-        .collect();
+    let growing =
+        names.filter(|name| node.ask(&format!("COMMAND INFO {name}")).contains("denyoom"));
+    let growing: Vec<_> = growing.map(|name| name.split('|').next().unwrap()).collect();
     assert!(growing.contains(&"append"), "{growing:?}");
     let is_missing = |name: &&&str| !covered.contains(**name) && !INDIRECT.contains(name);
     let missing: Vec<_> = growing.iter().filter(is_missing).collect();
@@ -166,10 +155,8 @@ fn every_command_that_can_add_data_has_a_recipe() {
 fn data_takes_about_the_memory_that_the_quota_counts() {
     let (_, empty) = Node::new().measure();
     let mut wrong = Vec::new();
-    for (recipe, (keys, parts, len)) in RECIPES
-        .iter()
-        .flat_map(|it| SHAPES.map(|shape| (it, shape)))
-        .step_by(scaled(7, 1))
+    for (recipe, (keys, parts, len)) in
+        RECIPES.iter().flat_map(|it| SHAPES.map(|shape| (it, shape))).step_by(scaled(7, 1))
     {
         let (mut node, recipe) = (Node::new(), recipe.replace("{v}", &"v".repeat(len)));
         for part in 1..=parts {
@@ -181,9 +168,7 @@ fn data_takes_about_the_memory_that_the_quota_counts() {
         let (usage, memory) = node.measure();
         // The margin covers tree nodes that are not full yet.
         if memory - empty > usage + usage / 4 + (8 << 10) {
-            wrong.push(format!(
-                "{recipe:.40} in {keys} keys: {memory} bytes for {usage}"
-            ));
+            wrong.push(format!("{recipe:.40} in {keys} keys: {memory} bytes for {usage}"));
         }
     }
     assert!(wrong.is_empty(), "the quota counts too little: {wrong:#?}");
@@ -193,10 +178,7 @@ fn data_takes_about_the_memory_that_the_quota_counts() {
 /// overwrite it.
 const LAYOUTS: &[[&str; 2]] = &[
     ["XADD {k} {n} f {v}", "XDEL {k} {n}"],
-    [
-        "XGROUP CREATE {k} {n} 0 MKSTREAM;XGROUP CREATECONSUMER {k} {n} c",
-        "XGROUP DESTROY {k} {n}",
-    ],
+    ["XGROUP CREATE {k} {n} 0 MKSTREAM;XGROUP CREATECONSUMER {k} {n} c", "XGROUP DESTROY {k} {n}"],
     [
         "XADD {k} {n} f {v};XGROUP CREATE {k} g 0;XREADGROUP GROUP g c{n} STREAMS {k} >",
         "XGROUP DELCONSUMER {k} g c{n};XDEL {k} {n}",
@@ -205,10 +187,7 @@ const LAYOUTS: &[[&str; 2]] = &[
     ["RPUSH {k} {n}{v}", "LREM {k} 1 {n}{v}"],
     ["HSET {k} {n} {v}", "HDEL {k} {n}"],
     ["HSETEX {k} EX 1000 FIELDS 1 {n} {v}", "HDEL {k} {n}"],
-    [
-        "HSETEX {k} EX 1000 FIELDS 1 {n} {v}",
-        "HPERSIST {k} FIELDS 1 {n}",
-    ],
+    ["HSETEX {k} EX 1000 FIELDS 1 {n} {v}", "HPERSIST {k} FIELDS 1 {n}"],
     ["SADD {k} {n}{v}", "SREM {k} {n}{v}"],
     ["SADD {k} {n}000000000000000", "SREM {k} {n}000000000000000"],
     ["ZADD {k} {n} {n}{v}", "ZREM {k} {n}{v}"],
@@ -229,9 +208,7 @@ struct Shape {
 impl Shape {
     fn measure(self, version: u32, keys: usize) -> (i64, i64) {
         let mut node = Node::at(version);
-        let [add, remove] = self
-            .layout
-            .map(|it| it.replace("{v}", &"v".repeat(self.len)));
+        let [add, remove] = self.layout.map(|it| it.replace("{v}", &"v".repeat(self.len)));
         let added = (1..=self.parts).map(|part| (&add, part));
         let removed = (1..self.parts).filter(|part| part % self.keeps_one_in != 0);
         let steps = added.chain(removed.map(|part| (&remove, part)));
@@ -282,25 +259,11 @@ proptest! {
 #[test]
 fn a_value_just_above_a_change_of_its_layout_takes_about_its_charge() {
     let version = Kv::new(Limits::default()).newest_level();
-    let edges = [
-        (1, 16, 1),
-        (2, 513, 1),
-        (3, 350, 1),
-        (2, 4096, 1),
-        (135, 1, 1),
-        (135, 66, 10),
-    ];
+    let edges = [(1, 16, 1), (2, 513, 1), (3, 350, 1), (2, 4096, 1), (135, 1, 1), (135, 66, 10)];
     let shapes = LAYOUTS.iter().flat_map(|&layout| {
-        edges.map(|(parts, len, keeps_one_in)| Shape {
-            layout,
-            parts,
-            len,
-            keeps_one_in,
-        })
+        edges.map(|(parts, len, keeps_one_in)| Shape { layout, parts, len, keeps_one_in })
     });
-    let measured = shapes
-        .step_by(scaled(17, 1))
-        .map(|it| (it.percent_of_charge(version), it));
+    let measured = shapes.step_by(scaled(17, 1)).map(|it| (it.percent_of_charge(version), it));
     let wrong = Vec::from_iter(measured.filter(|(percent, _)| *percent > MAX_PERCENT));
     assert!(wrong.is_empty(), "in percent of the charge: {wrong:?}");
 }
@@ -309,16 +272,8 @@ fn a_value_just_above_a_change_of_its_layout_takes_about_its_charge() {
 fn fixed_costs_count_from_cluster_version_8() {
     // A new stream, and a hash that has kept its index.
     for (layout, parts) in [(LAYOUTS[0], 1), (LAYOUTS[5], 130)] {
-        let shape = Shape {
-            layout,
-            parts,
-            len: 1,
-            keeps_one_in: 1000,
-        };
+        let shape = Shape { layout, parts, len: 1, keeps_one_in: 1000 };
         let [old, new] = [7, 8].map(|version| shape.percent_of_charge(version));
-        assert!(
-            old > 200 && (70..=MAX_PERCENT).contains(&new),
-            "{shape:?}: {old}%, then {new}%"
-        );
+        assert!(old > 200 && (70..=MAX_PERCENT).contains(&new), "{shape:?}: {old}%, then {new}%");
     }
 }

@@ -23,8 +23,7 @@ use targets::{TARGETS, Target, depth};
 /// Where the inputs of a target are kept.
 fn file(target: &Target) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    root.join("fuzz/corpus")
-        .join(format!("{}.hex", target.name))
+    root.join("fuzz/corpus").join(format!("{}.hex", target.name))
 }
 
 /// The seeds, and what is kept in the repository.

@@ -101,11 +101,7 @@ impl Store {
     fn assert_defragmentation_adds_nothing(&mut self) {
         let added = allocation_counter::measure(|| while self.kv.defragment() {}).bytes_current;
         // The margin covers reference counts, and the key that separates two leaves.
-        assert!(
-            added < 6 << 10,
-            "a defragmentation adds {added} bytes: {}",
-            self.steps
-        );
+        assert!(added < 6 << 10, "a defragmentation adds {added} bytes: {}", self.steps);
     }
 }
 

@@ -35,20 +35,13 @@ fn the_admin_address_serves_its_routes_exclusively() {
         assert_eq!(get(admin, path).status, 200, "{path}");
         let refused = get(all, path);
         assert_eq!(refused.status, 421, "{path}");
-        assert!(
-            refused.text().contains("--admin-listen"),
-            "{}",
-            refused.text()
-        );
+        assert!(refused.text().contains("--admin-listen"), "{}", refused.text());
     }
     clerk(all).put("k", "v").unwrap();
     assert_eq!(redis(all, "GET k\r\n"), "$1");
     let told = redis(admin, "GET k\r\n");
     assert!(told.contains("this port serves HTTP only"), "{told}");
-    let options = Options {
-        deadline: std::time::Duration::from_secs(1),
-        ..Options::default()
-    };
+    let options = Options { deadline: std::time::Duration::from_secs(1), ..Options::default() };
     let lost = Clerk::with_options([admin.to_string()], options).unwrap();
     let error = lost.get("k").unwrap_err().to_string();
     assert!(error.contains("this port serves HTTP only"), "{error}");
@@ -93,11 +86,7 @@ fn cors_allows_the_admin_port_of_the_members() {
         let text = format!("GET /status HTTP/1.1\r\nhost: 10.0.0.1\r\norigin: {origin}\r\n\r\n");
         client.write(text.as_bytes());
         let answer = client.answer(true);
-        assert!(
-            answer
-                .text()
-                .contains(&format!("\"http_port\":{}", admin.port()))
-        );
+        assert!(answer.text().contains(&format!("\"http_port\":{}", admin.port())));
         answer.header("access-control-allow-origin").is_some()
     };
     let of_member = format!("http://{}:{}", all.ip(), admin.port());

@@ -55,9 +55,7 @@ fn a_key_in_another_database_expires() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
     assert_eq!(ask(at, "PUT /keys/k?db=2&ttl=20ms", &[], "v").status, 204);
-    wait_until("the key does not expire", || {
-        get(at, "/keys/k?db=2").status == 404
-    });
+    wait_until("the key does not expire", || get(at, "/keys/k?db=2").status == 404);
 }
 
 #[test]
@@ -185,10 +183,7 @@ fn a_folded_list_leads_to_each_key_once() {
         let keys = (0..60).map(|it| (0..=it % 4).map(|_| letter()).collect::<String>());
         let keys: BTreeSet<String> = keys.collect();
         let keys = Vec::from_iter(keys);
-        redis(
-            at,
-            &format!("SELECT {db}\r\nMSET {} v\r\n", keys.join(" v ")),
-        );
+        redis(at, &format!("SELECT {db}\r\nMSET {} v\r\n", keys.join(" v ")));
         let limit = 1 << db;
         let path = format!("/keys?db={db}&delimiters=/:&limit={limit}");
         let mut found = unfold(at, "", &path, limit);
@@ -215,26 +210,13 @@ fn a_folded_page_takes_one_read_for_each_large_prefix_and_ends_after_32() {
 fn the_ttl_of_any_type_is_set_and_removed_without_a_lost_update() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
-    let writes = [
-        "APPEND k",
-        "RPUSH k",
-        "SADD k",
-        "HSET k f",
-        "ZADD k 1",
-        "XADD k * f",
-    ];
+    let writes = ["APPEND k", "RPUSH k", "SADD k", "HSET k f", "ZADD k 1", "XADD k * f"];
     for (db, write) in [0, 5].into_iter().flat_map(|db| writes.map(|it| (db, it))) {
         let run = |command: &str| redis(at, &format!("SELECT {db}\r\n{command}\r\n"));
         let preview = || json_at(at, &format!("/keys/k?preview&db={db}"));
         let patch = |query: &str, seen: &Value| {
             let unchanged = format!("if-match: \"{}\"", seen["revision"]);
-            ask(
-                at,
-                &format!("PATCH /keys/k?db={db}&{query}"),
-                &[&unchanged],
-                "",
-            )
-            .status
+            ask(at, &format!("PATCH /keys/k?db={db}&{query}"), &[&unchanged], "").status
         };
         run(&format!("{write} a"));
         let outdated = preview();

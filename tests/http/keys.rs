@@ -9,28 +9,15 @@ use crate::common::http::{Answer, Client, ask, get};
 
 fn put(nodes: &Nodes, key: &str, condition: &str, value: &str) -> Answer {
     let condition = [condition];
-    let headers = if condition[0].is_empty() {
-        &[][..]
-    } else {
-        &condition
-    };
-    ask(
-        nodes.address(0),
-        &format!("PUT /keys/{key}"),
-        headers,
-        value,
-    )
+    let headers = if condition[0].is_empty() { &[][..] } else { &condition };
+    ask(nodes.address(0), &format!("PUT /keys/{key}"), headers, value)
 }
 
 #[test]
 fn a_conditional_write_does_not_overwrite_a_concurrent_change() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
-    assert_eq!(
-        put(&nodes, "k", "if-match: *", "0").status,
-        412,
-        "it is not there"
-    );
+    assert_eq!(put(&nodes, "k", "if-match: *", "0").status, 412, "it is not there");
     let made = put(&nodes, "k", "if-none-match: *", "1");
     assert_eq!((made.status, made.header("kv-version")), (204, Some("1")));
     assert_eq!(put(&nodes, "k", "if-none-match: *", "2").status, 412);
@@ -47,10 +34,7 @@ fn a_conditional_write_does_not_overwrite_a_concurrent_change() {
     assert_eq!(ask(at, "DELETE /keys/k", &[&condition], "").status, 412);
     assert_eq!(get(at, "/keys/k").text(), "other");
     let condition = format!("if-match: {}", refused.header("etag").unwrap());
-    assert_eq!(
-        put(&nodes, "k", &condition, "4").header("kv-version"),
-        Some("2")
-    );
+    assert_eq!(put(&nodes, "k", &condition, "4").header("kv-version"), Some("2"));
     for nonsense in ["if-match: 7", "if-match: \"x\"", "if-none-match: \"7\""] {
         assert_eq!(put(&nodes, "k", nonsense, "5").status, 400, "{nonsense}");
     }
@@ -92,16 +76,9 @@ fn keys_are_paginated_and_binary_data_round_trips() {
 fn overwriting_a_value_keeps_its_ttl() {
     let nodes = Nodes::start(1);
     let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
-    let step = Step::Put {
-        key: "k".into(),
-        value: "v".into(),
-        life: Life::For(3_600_000),
-    };
+    let step = Step::Put { key: "k".into(), value: "v".into(), life: Life::For(3_600_000) };
     let then = vec![step];
-    let done = clerk.execute(Op::Transact(Transaction {
-        then,
-        ..Transaction::default()
-    }));
+    let done = clerk.execute(Op::Transact(Transaction { then, ..Transaction::default() }));
     assert!(matches!(done, Ok(Reply::Transacted(_))), "{done:?}");
     put(&nodes, "k", "", "w");
     let left = get(nodes.address(0), "/keys/k");
@@ -114,10 +91,7 @@ fn a_value_is_never_served_as_active_content() {
     let nodes = Nodes::start(1);
     put(&nodes, "k", "", "<script>alert(1)</script>");
     let value = get(nodes.address(0), "/keys/k");
-    assert_eq!(
-        value.header("content-type"),
-        Some("text/plain; charset=utf-8")
-    );
+    assert_eq!(value.header("content-type"), Some("text/plain; charset=utf-8"));
     assert_eq!(value.header("x-content-type-options"), Some("nosniff"));
 }
 
@@ -128,33 +102,18 @@ fn cross_origin_writes_are_refused_including_the_preflight() {
     let own = [format!("http://{at}"), format!("http://{other}")];
     // A program at another port of the same machine is not the cluster's.
     let port = raftkv::testkit::free_addresses(1).unwrap()[0].port();
-    let foreign = [
-        "https://example.org",
-        "null",
-        &format!("http://127.0.0.1:{port}"),
-    ]
-    .map(String::from);
-    let all = own
-        .iter()
-        .map(|it| (it, true))
-        .chain(foreign.iter().map(|it| (it, false)));
+    let foreign =
+        ["https://example.org", "null", &format!("http://127.0.0.1:{port}")].map(String::from);
+    let all = own.iter().map(|it| (it, true)).chain(foreign.iter().map(|it| (it, false)));
     for (origin, is_own) in all {
         let header = format!("origin: {origin}");
         let before = ask(at, "OPTIONS /keys/k", &[&header], "");
         assert_eq!(before.status, if is_own { 204 } else { 403 }, "{origin}");
         let may = before.header("access-control-allow-headers");
-        assert_eq!(
-            may.is_some_and(|it| it.contains("authorization")),
-            is_own,
-            "{origin}"
-        );
+        assert_eq!(may.is_some_and(|it| it.contains("authorization")), is_own, "{origin}");
         for what in ["PUT /keys/k", "DELETE /keys/k"] {
             let answer = ask(at, what, &[&header], "x");
-            assert_eq!(
-                answer.status,
-                if is_own { 204 } else { 403 },
-                "{what} {origin}"
-            );
+            assert_eq!(answer.status, if is_own { 204 } else { 403 }, "{what} {origin}");
         }
     }
 }
@@ -217,21 +176,10 @@ fn a_put_takes_a_ttl_or_a_lease_and_needs_a_key() {
     let at = nodes.address(0);
     for (ttl, ms) in [("500", 500_000), ("1h30m", 5_400_000)] {
         assert_eq!(put(&nodes, &format!("k?ttl={ttl}"), "", "v").status, 204);
-        let left: u64 = get(at, "/keys/k")
-            .header("kv-ttl-ms")
-            .unwrap()
-            .parse()
-            .unwrap();
+        let left: u64 = get(at, "/keys/k").header("kv-ttl-ms").unwrap().parse().unwrap();
         assert!((ms - 60_000..=ms).contains(&left), "{left}");
     }
-    for target in [
-        "n?ttl=0",
-        "n?ttl",
-        "n?ttl=soon",
-        "n?lease=77",
-        "n?ttl=1&lease=1",
-        "",
-    ] {
+    for target in ["n?ttl=0", "n?ttl", "n?ttl=soon", "n?lease=77", "n?ttl=1&lease=1", ""] {
         assert_eq!(put(&nodes, target, "", "v").status, 400, "{target}");
     }
     assert_eq!(get(at, "/keys/n").status, 404);
@@ -255,26 +203,12 @@ fn standard_forms_of_requests_are_understood() {
     assert!(value.header("date").unwrap().ends_with(" GMT"));
     assert!(get(at, "/keys?prefix=a+b").text().contains("\"a b\""));
     let tags = format!("\"1\", {}", value.header("etag").unwrap());
-    let cached = || {
-        ask(
-            at,
-            "GET /keys/a%20b",
-            &[&format!("if-none-match: {tags}")],
-            "",
-        )
-        .status
-    };
+    let cached = || ask(at, "GET /keys/a%20b", &[&format!("if-none-match: {tags}")], "").status;
     assert_eq!(cached(), 304);
-    assert_eq!(
-        put(&nodes, "a%20b", &format!("if-match: {tags}"), "d").status,
-        204
-    );
+    assert_eq!(put(&nodes, "a%20b", &format!("if-match: {tags}"), "d").status, 204);
     assert_eq!(cached(), 200);
     let refused = ask(at, "POST /keys/a", &[], "");
-    assert_eq!(
-        refused.header("allow"),
-        Some("GET, HEAD, PUT, PATCH, DELETE")
-    );
+    assert_eq!(refused.header("allow"), Some("GET, HEAD, PUT, PATCH, DELETE"));
 }
 
 #[test]
@@ -292,11 +226,7 @@ fn a_partial_write_does_not_replace_the_value() {
         ("PATCH /keys/k", &[], 400),
     ];
     for (request, headers, status) in cases {
-        let body = if request.starts_with("PUT") {
-            "6789"
-        } else {
-            ""
-        };
+        let body = if request.starts_with("PUT") { "6789" } else { "" };
         let answer = ask(at, request, headers, body);
         assert_eq!(answer.status, status, "{request} {headers:?}");
     }

@@ -22,11 +22,7 @@ fn client_requests_show_in_the_leaders_metrics() {
     let nodes = Nodes::steady(3);
     let addresses = [0, 1, 2].map(|place| nodes.address(place).to_string());
     // A repeated attempt would count as another request.
-    let options = Options {
-        deadline: PATIENCE,
-        attempt_timeout: PATIENCE,
-        ..Options::default()
-    };
+    let options = Options { deadline: PATIENCE, attempt_timeout: PATIENCE, ..Options::default() };
     let clerk = Clerk::with_options(addresses, options).unwrap();
     clerk.put("colour", "green").unwrap();
     let leader = (0..3).find(|place| scrape(&nodes, *place)["raftkv_is_leader"] == 1.0);
@@ -63,9 +59,7 @@ fn client_requests_show_in_the_leaders_metrics() {
     assert_eq!(after["raftkv_members{role=\"voter\"}"], 3.0);
     assert!(after["raftkv_clients"] >= 1.0);
     assert!(after["process_resident_memory_bytes"] > 1e6);
-    let lags = after
-        .keys()
-        .filter(|name| name.starts_with("raftkv_follower_lag_entries"));
+    let lags = after.keys().filter(|name| name.starts_with("raftkv_follower_lag_entries"));
     assert_eq!(lags.count(), 2);
 }
 
@@ -74,10 +68,7 @@ fn a_snapshot_and_its_duration_show_in_the_metrics() {
     let nodes = Nodes::start(1);
     let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
     clerk.put("colour", "green").unwrap();
-    assert_eq!(
-        scrape(&nodes, 0)["raftkv_snapshot_duration_seconds_count"],
-        0.0
-    );
+    assert_eq!(scrape(&nodes, 0)["raftkv_snapshot_duration_seconds_count"], 0.0);
     assert!(nodes.nodes[0].take_snapshot(), "there is something new");
     wait_until("no snapshot", || {
         scrape(&nodes, 0)["raftkv_snapshots_total{from=\"taken\"}"] >= 1.0
@@ -94,16 +85,11 @@ fn the_metrics_docs_list_every_metric_with_its_help_text() {
     let mut rows = Vec::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
         let (name, help) = line.split_once(' ').unwrap();
-        let kind = text
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
+        let kind = text.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
         rows.push(format!("| `{name}` | {} | {help} |", kind.unwrap()));
     }
     let page = include_str!("../../docs/reference/metrics.md");
-    let listed: Vec<&str> = page
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .collect();
+    let listed: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
     assert_eq!(
         listed,
         rows,

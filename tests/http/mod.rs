@@ -26,15 +26,9 @@ fn every_node_serves_its_health_checks_status_and_page() {
         assert_eq!(get(at, "/readyz").text(), "ready\n");
         let verbose = get(at, "/readyz?verbose").text();
         assert!(verbose.contains("[+] leader: node "), "{verbose}");
-        assert!(
-            verbose.ends_with("[+] read: confirmed by a quorum\nready\n"),
-            "{verbose}"
-        );
+        assert!(verbose.ends_with("[+] read: confirmed by a quorum\nready\n"), "{verbose}");
         let page = get(at, "/");
-        assert_eq!(
-            page.header("content-type"),
-            Some("text/html; charset=utf-8")
-        );
+        assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
         let status: Value = serde_json::from_str(&get(at, "/status").text()).unwrap();
         assert_eq!(status["id"], node + 1);
         assert_eq!(status["members"].as_array().unwrap().len(), 3);
@@ -56,10 +50,7 @@ fn without_a_quorum_a_node_is_live_but_not_ready_and_gives_the_reason() {
     let refused = get(at, "/readyz");
     assert_eq!(refused.status, 503);
     let why = refused.text();
-    assert!(
-        why.contains("[-] read: ") && why.ends_with("not ready\n"),
-        "{why}"
-    );
+    assert!(why.contains("[-] read: ") && why.ends_with("not ready\n"), "{why}");
     assert_eq!(get(at, "/status").status, 200);
     assert_eq!(get(at, "/metrics").status, 200);
 }
@@ -79,10 +70,7 @@ fn pipelined_requests_are_answered_in_order() {
     // The connection goes on, and a HEAD has the length of the body, and no body.
     client.write(b"HEAD /livez HTTP/1.1\r\n\r\nGET /livez HTTP/1.1\r\nConnection: close\r\n\r\n");
     let head = client.answer(false);
-    assert_eq!(
-        (head.header("content-length"), &*head.text()),
-        (Some("3"), "")
-    );
+    assert_eq!((head.header("content-length"), &*head.text()), (Some("3"), ""));
     assert_eq!(client.answer(true).text(), "ok\n");
     assert!(client.has_ended());
 }
@@ -104,16 +92,8 @@ fn bad_requests_are_refused_with_a_message_and_the_node_keeps_serving() {
     let long = format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(9000));
     let endless = format!("GET / HTTP/1.1\r\n{}", "a: b\r\n".repeat(2000));
     let cases = [
-        (
-            "POST /status HTTP/1.1\r\ncontent-length: 4\r\n\r\nPING",
-            405,
-            "use GET",
-        ),
-        (
-            "GET /status HTTP/1.1\r\ncontent-length: 4\r\n\r\nPING",
-            400,
-            "only a PUT has a body",
-        ),
+        ("POST /status HTTP/1.1\r\ncontent-length: 4\r\n\r\nPING", 405, "use GET"),
+        ("GET /status HTTP/1.1\r\ncontent-length: 4\r\n\r\nPING", 400, "only a PUT has a body"),
         ("GET / HTTP/2.0\r\n\r\n", 505, "HTTP/1.1"),
         ("GET / HTTP/1.1\r\n: :\r\n\r\n", 400, "malformed request"),
         (&long, 431, "headers are limited to"),
@@ -135,10 +115,7 @@ fn bad_requests_are_refused_with_a_message_and_the_node_keeps_serving() {
 fn an_incomplete_request_times_out() {
     let nodes = Nodes::start(1);
     // One that never was whole, and one behind a whole request.
-    let texts = [
-        "GET /livez HT",
-        "GET /livez HTTP/1.1\r\n\r\nGET /livez HTTP/1.1\r\nhost:",
-    ];
+    let texts = ["GET /livez HT", "GET /livez HTTP/1.1\r\n\r\nGET /livez HTTP/1.1\r\nhost:"];
     let clients = texts.map(|text| {
         let mut client = Client::connect(nodes.address(0));
         client.write(text.as_bytes());

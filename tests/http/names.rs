@@ -48,11 +48,7 @@ fn ip_addresses_and_known_names_are_accepted_as_the_host_header() {
     for host in known {
         assert_eq!(ask(&nodes, "/status", host).status, 200, "{host}");
     }
-    for host in [
-        "example.org",
-        "kv1.example.org.evil.example",
-        "127.0.0.1.evil.example",
-    ] {
+    for host in ["example.org", "kv1.example.org.evil.example", "127.0.0.1.evil.example"] {
         assert_eq!(ask(&nodes, "/status", host).status, 421, "{host}");
     }
 }

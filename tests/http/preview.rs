@@ -14,37 +14,22 @@ fn a_preview_has_the_type_the_length_and_a_bounded_part() {
     let commands = format!("RPUSH q <b> \"\\xff\" {long} last\r\nSELECT 3\r\nHSET h f v\r\n");
     let mut redis = nodes.client(0);
     redis.write(commands.as_bytes());
-    assert_eq!(
-        [(); 3].map(|()| redis.answer()).concat(),
-        ":4\r\n+OK\r\n:1\r\n"
-    );
+    assert_eq!([(); 3].map(|()| redis.answer()).concat(), ":4\r\n+OK\r\n:1\r\n");
     let preview = |path| serde_json::from_str::<Value>(&get(at, path).text()).unwrap();
 
     let list = preview("/keys/q?preview&limit=3");
     let items = json!(["<b>", {"base64": "/w=="}, {"start": "€".repeat(341), "bytes": 3000}]);
-    assert_eq!(
-        (&list["type"], &list["length"]),
-        (&json!("list"), &json!(4))
-    );
+    assert_eq!((&list["type"], &list["length"]), (&json!("list"), &json!(4)));
     assert_eq!((&list["items"], &list["truncated"]), (&items, &json!(true)));
     let hash = preview("/keys/h?preview&db=3");
-    assert_eq!(
-        (&hash["items"], &hash["truncated"]),
-        (&json!([["f", "v"]]), &json!(false))
-    );
+    assert_eq!((&hash["items"], &hash["truncated"]), (&json!([["f", "v"]]), &json!(false)));
 
-    assert!(
-        get(at, "/keys/q").text().starts_with("wrong type"),
-        "the page relies on this"
-    );
+    assert!(get(at, "/keys/q").text().starts_with("wrong type"), "the page relies on this");
     assert_eq!(get(at, "/keys/h?preview").status, 404);
     assert_eq!(get(at, "/keys/h?preview&db=16").status, 400);
     assert_eq!(ask(at, "DELETE /keys/q?preview", &[], "").status, 400);
 
     add_users(&nodes);
     assert_eq!(get(at, "/keys/q?preview").status, 401);
-    assert_eq!(
-        ask(at, "GET /keys/q?preview", &[&login("eve")], "").status,
-        403
-    );
+    assert_eq!(ask(at, "GET /keys/q?preview", &[&login("eve")], "").status, 403);
 }

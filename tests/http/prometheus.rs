@@ -16,35 +16,21 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/prometheus"
 fn promtool(words: &[&str], input: &str) -> Result<String, String> {
     let mut tool = Command::new("promtool");
     tool.args(words).current_dir(FOLDER);
-    tool.stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    tool.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = tool.spawn();
     let mut tool = tool.expect("this test needs promtool: apt-get install prometheus");
-    tool.stdin
-        .take()
-        .unwrap()
-        .write_all(input.as_bytes())
-        .unwrap();
+    tool.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = tool.wait_with_output().unwrap();
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8(said).unwrap();
-    if output.status.success() {
-        Ok(said)
-    } else {
-        Err(said)
-    }
+    if output.status.success() { Ok(said) } else { Err(said) }
 }
 
 #[test]
 #[ignore = "needs promtool"]
 fn the_metrics_pass_promtool_check() {
     let nodes = Nodes::start(1);
-    promtool(
-        &["check", "metrics"],
-        &get(nodes.address(0), "/metrics").text(),
-    )
-    .unwrap();
+    promtool(&["check", "metrics"], &get(nodes.address(0), "/metrics").text()).unwrap();
 }
 
 #[test]
@@ -54,16 +40,10 @@ fn each_alert_fires_in_its_intended_situation() {
     promtool(&["test", "rules", "raftkv.rules.test.yml"], "").unwrap();
     let read = |name: &str| std::fs::read_to_string(format!("{FOLDER}/{name}")).unwrap();
     let (rules, tests) = (read("raftkv.rules.yml"), read("raftkv.rules.test.yml"));
-    for name in rules
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "))
-    {
+    for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         let situations = tests.split("  - name: ").filter(|it| it.contains(name));
         let raised = situations.filter(|it| it.contains("exp_alerts"));
-        assert!(
-            raised.count() > 0,
-            "{name} has no situation in which it is raised"
-        );
+        assert!(raised.count() > 0, "{name} has no situation in which it is raised");
     }
 }
 
@@ -82,11 +62,7 @@ fn the_dashboard_and_the_alerts_use_only_existing_metrics() {
     let read = |name: &str| std::fs::read_to_string(format!("{FOLDER}/{name}")).unwrap();
     let dashboard = read("raftkv.dashboard.json");
     serde_json::from_str::<serde_json::Value>(&dashboard).unwrap();
-    for text in [
-        dashboard,
-        read("raftkv.rules.yml"),
-        read("raftkv.rules.test.yml"),
-    ] {
+    for text in [dashboard, read("raftkv.rules.yml"), read("raftkv.rules.test.yml")] {
         let asked = names(&text);
         assert!(asked.len() > 10, "the names are found");
         let unknown: Vec<_> = asked.difference(&known).collect();
@@ -127,10 +103,7 @@ fn prometheus_logs_in_at_each_node_and_identifies_the_leader() {
         .stderr(Stdio::null())
         .spawn();
     let _running = Running(program.expect("this test needs prometheus: apt-get install it"));
-    for (question, answer) in [
-        ("sum(up)", "{} => 3 @"),
-        ("sum(raftkv_is_leader)", "{} => 1 @"),
-    ] {
+    for (question, answer) in [("sum(up)", "{} => 3 @"), ("sum(raftkv_is_leader)", "{} => 1 @")] {
         // Until it listens and has scraped all nodes, it knows less, or nothing.
         let query = ["query", "instant", &format!("http://{at}"), question];
         wait_for(|| match promtool(&query, "") {

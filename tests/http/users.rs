@@ -103,29 +103,14 @@ fn each_user_can_read_and_write_only_permitted_keys() {
         let by = |user: &str, what: &str| ask(at, what, &[&login(user)], "x");
         assert_eq!(by("ann", "PUT /keys/a/1").status, 204);
         assert_eq!(by("eve", "GET /keys/a/1").text(), "x");
-        assert_eq!(
-            json(&by("eve", "GET /keys?prefix=a/"))["keys"][0]["key"],
-            "a/1"
-        );
+        assert_eq!(json(&by("eve", "GET /keys?prefix=a/"))["keys"][0]["key"], "a/1");
         for (user, what, why) in [
-            (
-                "eve",
-                "PUT /keys/a/1",
-                "user \"eve\" may not write \"a/1\"\n",
-            ),
-            (
-                "eve",
-                "DELETE /keys/a/1",
-                "user \"eve\" may not write \"a/1\"\n",
-            ),
+            ("eve", "PUT /keys/a/1", "user \"eve\" may not write \"a/1\"\n"),
+            ("eve", "DELETE /keys/a/1", "user \"eve\" may not write \"a/1\"\n"),
             ("eve", "PATCH /keys/a/1?ttl=1", "user \"eve\" may not write"),
             ("ann", "GET /keys?delimiters=/", "user \"ann\" may not read"),
             ("ann", "GET /keys/b", "user \"ann\" may not read \"b\"\n"),
-            (
-                "ann",
-                "GET /keys",
-                "user \"ann\" may not read all names from \"\" on",
-            ),
+            ("ann", "GET /keys", "user \"ann\" may not read all names from \"\" on"),
         ] {
             let refused = by(user, what);
             assert_eq!(refused.status, 403, "{what}");

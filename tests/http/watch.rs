@@ -50,10 +50,7 @@ fn a_watch_streams_changes_and_resumes_at_another_node() {
     let (mut again, _) = watch(nodes.address(0), &path, &[]);
     assert_eq!([(); 4].map(|()| event(&mut again)), seen);
     for from in ["x", "99999"] {
-        assert_eq!(
-            get(nodes.address(0), &format!("/watch?from={from}")).status,
-            400
-        );
+        assert_eq!(get(nodes.address(0), &format!("/watch?from={from}")).status, 400);
     }
 }
 

@@ -38,9 +38,7 @@ fn oldest_segment(folder: &Path) -> Option<String> {
 fn wait_for_short_log(node: &Handle<Probe>) {
     wait_for(|| match node.status().log_bytes {
         ..MOST => Ok(()),
-        bytes => Err(format!(
-            "the log is not cut behind snapshots: it still has {bytes} bytes"
-        )),
+        bytes => Err(format!("the log is not cut behind snapshots: it still has {bytes} bytes")),
     });
 }
 
@@ -72,10 +70,7 @@ fn the_log_is_compacted_after_received_snapshots() {
     let folder = TempDir::new().expect("a folder");
     let (node, sent) = follower(Probe::new(|_| ()), disk(&folder));
     for index in 1..=2 * MANY {
-        let prev = EntryId {
-            term: u64::from(index > 1),
-            index: index - 1,
-        };
+        let prev = EntryId { term: u64::from(index > 1), index: index - 1 };
         node.deliver([from_leader(Message::Append {
             prev,
             entries: vec![entry(index, MIB)],
@@ -98,8 +93,7 @@ fn compacted_segment_files_are_removed() {
     let first = "log-00000000000000000001";
     let node = node_with_two_snapshots_of_its_own(&folder);
     wait_for_short_log(&node);
-    wait_until(
-        &format!("the log was cut, but the file {first} stays"),
-        || oldest_segment(folder.path()).is_some_and(|oldest| oldest.as_str() > first),
-    );
+    wait_until(&format!("the log was cut, but the file {first} stays"), || {
+        oldest_segment(folder.path()).is_some_and(|oldest| oldest.as_str() > first)
+    });
 }

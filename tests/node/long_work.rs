@@ -52,13 +52,7 @@ impl Held {
                 is_logged && !members.is_joint() && raft.applied_index() == raft.last().index
             })
         });
-        Self {
-            release,
-            begun,
-            has_timed_out,
-            cluster,
-            leader,
-        }
+        Self { release, begun, has_timed_out, cluster, leader }
     }
 
     fn connect(&self) -> Raw {

@@ -34,10 +34,7 @@ const LARGE: u64 = u64::MAX;
 
 impl<const QUICK: bool> Probe<QUICK> {
     pub fn with_step(step: impl Fn(At) + Send + Sync + 'static) -> Self {
-        Self {
-            step: Arc::new(step),
-            long_work: Arc::new(|| {}),
-        }
+        Self { step: Arc::new(step), long_work: Arc::new(|| {}) }
     }
 }
 
@@ -50,10 +47,7 @@ impl Probe {
 impl Probe<true> {
     /// A quick one, as the store is, whose scripts and scans call `work`.
     pub fn with_long_work(work: impl Fn() + Send + Sync + 'static) -> Self {
-        Self {
-            step: Arc::new(|_| {}),
-            long_work: Arc::new(work),
-        }
+        Self { step: Arc::new(|_| {}), long_work: Arc::new(work) }
     }
 
     /// One that says of itself that it is quick.
@@ -215,14 +209,7 @@ pub fn execute<S: StateMachine>(node: &Handle<S>, command: impl Into<Bytes>) -> 
 
 /// What node 2 sends as the leader of the first term.
 pub fn from_leader(message: Message) -> Envelope {
-    Envelope {
-        from: 2,
-        from_folder: 2,
-        to: 1,
-        to_folder: None,
-        term: 1,
-        message,
-    }
+    Envelope { from: 2, from_folder: 2, to: 1, to_folder: None, term: 1, message }
 }
 
 /// The entry at this index of the first term, with a command of so many bytes.

@@ -21,21 +21,15 @@ use crate::common::{PATIENCE, wait_until};
 
 /// The message with the whole file of a snapshot up to this index of the first term.
 pub fn snapshot_of(index: Index) -> Envelope {
-    let identity = Identity {
-        cluster: config(3).cluster,
-        node: 2,
-        machine: Probe::new(|_| ()).identity(),
-    };
+    let identity =
+        Identity { cluster: config(3).cluster, node: 2, machine: Probe::new(|_| ()).identity() };
     let disk = Arc::new(SimDisk::new(index));
     let (mut storage, _) = Storage::open(disk, &identity, Options::default()).unwrap();
     let last = EntryId { term: 1, index };
     storage
         .write(&Write {
             id: 1,
-            hard_state: Some(HardState {
-                term: 1,
-                vote: None,
-            }),
+            hard_state: Some(HardState { term: 1, vote: None }),
             entries: Vec::new(),
             restart: None,
         })
@@ -48,16 +42,8 @@ pub fn snapshot_of(index: Index) -> Envelope {
     let mut file = storage.snapshots().create(meta.clone()).unwrap();
     file.write_all(b"nothing").unwrap();
     let bytes = file.finish().unwrap().bytes;
-    let data: Bytes = storage
-        .snapshots()
-        .read_chunk(last, 0, bytes as usize)
-        .unwrap();
-    from_leader(Message::Snapshot {
-        meta,
-        bytes,
-        offset: 0,
-        data,
-    })
+    let data: Bytes = storage.snapshots().read_chunk(last, 0, bytes as usize).unwrap();
+    from_leader(Message::Snapshot { meta, bytes, offset: 0, data })
 }
 
 pub fn deliver(node: &Handle<Probe>, message: &Envelope) {
@@ -86,11 +72,7 @@ fn a_snapshot_being_installed_is_kept_despite_newer_ones() {
     drop(go);
     let up_to_date = node.wait_until(PATIENCE, |raft| raft.applied_index() == 30);
     node.shutdown();
-    assert!(
-        up_to_date,
-        "the file went while its state was to be taken over: {:?}",
-        node.wait()
-    );
+    assert!(up_to_date, "the file went while its state was to be taken over: {:?}", node.wait());
 }
 
 #[test]
@@ -101,10 +83,7 @@ fn an_installed_snapshot_is_removed_once_two_newer_ones_exist() {
     assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() == 10));
     for index in 11..=13 {
         node.deliver([from_leader(Message::Append {
-            prev: EntryId {
-                term: 1,
-                index: index - 1,
-            },
+            prev: EntryId { term: 1, index: index - 1 },
             entries: vec![entry(index, 1)],
             commit: index,
         })]);
@@ -119,9 +98,5 @@ fn an_installed_snapshot_is_removed_once_two_newer_ones_exist() {
     }
     let mut names = disk.list().unwrap();
     names.retain(|name| name.starts_with("snapshot-"));
-    assert_eq!(
-        names.len(),
-        2,
-        "snapshots beyond the newest two stay: {names:?}"
-    );
+    assert_eq!(names.len(), 2, "snapshots beyond the newest two stay: {names:?}");
 }

@@ -73,20 +73,14 @@ impl<const QUICK: bool> Node<QUICK> {
         let id = place as u64 + 1;
         let members = (1..=NODES as u64).map(|id| (id, format!("node-{id}:1")));
         let config = Config::new(id, members, "in memory");
-        let identity = Identity {
-            cluster: config.cluster.clone(),
-            node: id,
-            machine: "probe".into(),
-        };
+        let identity =
+            Identity { cluster: config.cluster.clone(), node: id, machine: "probe".into() };
         let opened = Storage::open(Arc::new(SimDisk::new(id)), &identity, Options::default());
         let env = Environment {
             transport: sockets,
             wake: Box::new(|_| {}),
             on_stop: Box::new(|| {}),
-            clock: Clock {
-                now: || NOW.get(),
-                rest: |_| {},
-            },
+            clock: Clock { now: || NOW.get(), rest: |_| {} },
             shares: Default::default(),
         };
         let machine = Probe::with_step(move |_| cluster.upgrade().unwrap().apply(place));

@@ -21,23 +21,12 @@ fn open_session(node: &Handle<Kv>) -> SessionId {
 
 #[test]
 fn a_session_expires_by_the_clock_of_a_running_leader() {
-    let limits = Limits {
-        session_ttl_ms: 300,
-        ..Limits::default()
-    };
+    let limits = Limits { session_ttl_ms: 300, ..Limits::default() };
     let node = leader(config(1), Kv::new(limits), Arc::new(SimDisk::new(1)));
     let unused = open_session(&node);
     let put = |session, seq| {
-        let op = Op::Put {
-            key: "key".into(),
-            value: "value".into(),
-        };
-        let command = Command::Execute {
-            session,
-            seq,
-            lowest_unanswered: seq,
-            op,
-        };
+        let op = Op::Put { key: "key".into(), value: "value".into() };
+        let command = Command::Execute { session, seq, lowest_unanswered: seq, op };
         execute(&node, command.to_bytes())
     };
     // Each command that is executed looks for sessions that have expired.

@@ -61,13 +61,7 @@ fn a_node_waits_for_its_name_and_is_found_when_the_name_moves() {
     leader.line("does not resolve");
     name_at(first.ip()).unwrap();
     leader.line("leader in term");
-    let join = [
-        "--learner",
-        "--join",
-        &name,
-        "--listen",
-        &learner.to_string(),
-    ];
+    let join = ["--learner", "--join", &name, "--listen", &learner.to_string()];
     let second = with_hosts(folder.path(), "2", &join);
     second.line("only programs on this machine");
     await_service(learner);
@@ -92,11 +86,7 @@ fn requests_are_forwarded_through_the_addresses_in_reach() {
         let leader = cluster.leader();
         let follower = leader % 3 + 1;
         let from_follower = || cables.iter().filter(|((from, _), _)| *from == follower);
-        let count = || {
-            from_follower()
-                .map(|(_, it)| it.counts().connections)
-                .collect::<Vec<_>>()
-        };
+        let count = || from_follower().map(|(_, it)| it.counts().connections).collect::<Vec<_>>();
         let before = count();
         await_reply(cluster.address(follower), request.0, request.1);
         assert_ne!(count(), before, "{request:?}");
@@ -114,12 +104,8 @@ fn sentinel_clients_are_notified_of_a_new_leader_and_a_dead_node() {
     // It may have changed meanwhile, which the subscriber is told as well.
     let old = cluster.leader();
     let new = (old + 1) % 3 + 1;
-    cluster.await_that("a transfer", || {
-        cluster
-            .run(&["transfer", &new.to_string()])
-            .status
-            .success()
-    });
+    cluster
+        .await_that("a transfer", || cluster.run(&["transfer", &new.to_string()]).status.success());
     let at = cluster.address(new);
     let to_new = format!(" {} {}", at.ip(), at.port());
     let message = lines.find(|line| line.starts_with("mymaster ") && line.ends_with(&to_new));
@@ -146,14 +132,7 @@ fn lists_in_options_may_have_spaces_after_their_commas() {
     client.write(b"GET /status HTTP/1.1\r\nHost: two.invalid\r\n\r\n");
     assert_eq!(client.answer(true).status, 200);
     let mut command = crate::common::processes::kvcli();
-    command.args([
-        "--timeout=60s",
-        "--cluster",
-        &cluster.addresses().join(", "),
-        "put",
-        "k",
-        "v",
-    ]);
+    command.args(["--timeout=60s", "--cluster", &cluster.addresses().join(", "), "put", "k", "v"]);
     assert!(command.output().unwrap().status.success());
 }
 
@@ -161,11 +140,9 @@ fn lists_in_options_may_have_spaces_after_their_commas() {
 fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
     let address = free_addresses(1).unwrap()[0];
     let name = super::procedures::host_name(address);
-    for (listen, warns) in [
-        (None, true),
-        (Some(address.to_string()), false),
-        (Some("localhost:0".into()), false),
-    ] {
+    for (listen, warns) in
+        [(None, true), (Some(address.to_string()), false), (Some("localhost:0".into()), false)]
+    {
         let folder = tempfile::tempdir().unwrap();
         let mut command = kvnode();
         command.current_dir(folder.path()).args([
@@ -177,10 +154,6 @@ fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
         node.line("only programs on this machine");
         node.signal("KILL").unwrap();
         let log = node.end().unwrap().lines.concat();
-        assert_eq!(
-            log.contains("loopback address") && log.contains("--listen"),
-            warns,
-            "{log}"
-        );
+        assert_eq!(log.contains("loopback address") && log.contains("--listen"), warns, "{log}");
     }
 }

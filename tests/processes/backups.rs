@@ -48,16 +48,8 @@ fn a_backup_over_the_network_has_every_write_acknowledged_before_it() {
             let after = clerk.get("count").unwrap().map_or(0, |it| parsed(&it));
             let there = said(kvcli().arg("--backup").arg(&file).args(["get", "count"]));
             let there = there.trim().parse().unwrap_or(0);
-            assert!(
-                (before..=after).contains(&there),
-                "{before} {there} {after}"
-            );
-            let all = said(
-                kvcli()
-                    .arg("--backup")
-                    .arg(&file)
-                    .args(["scan", "large/499"]),
-            );
+            assert!((before..=after).contains(&there), "{before} {there} {after}");
+            let all = said(kvcli().arg("--backup").arg(&file).args(["scan", "large/499"]));
             assert_eq!(all.trim(), format!("large/499 {value}"));
             fs::remove_file(file).unwrap();
         }
@@ -71,12 +63,7 @@ fn parsed(bytes: &[u8]) -> u64 {
 #[test]
 fn a_backup_can_be_read_and_its_keys_restored_to_the_cluster() {
     let cluster = Cluster::start(3);
-    for words in [
-        "put a 1",
-        "put b/1 x --ttl 1h",
-        "put b/2 y",
-        "lease grant 1h",
-    ] {
+    for words in ["put a 1", "put b/1 x --ttl 1h", "put b/2 y", "lease grant 1h"] {
         said(cluster.cli().args(words.split(' ')));
     }
     let lease = said(cluster.cli().args(["lease", "list"]));
@@ -107,11 +94,7 @@ fn a_backup_can_be_read_and_its_keys_restored_to_the_cluster() {
     assert_eq!(restore(&["--prefix", "b/"]), "restored=2 leased=0\n");
     let present = |words: &str| said(cluster.cli().args(words.split(' ')));
     assert_eq!(present("scan"), "a 2\nb/1 x\nb/2 y\n");
-    assert!(
-        present("ttl b/1").starts_with("35"),
-        "{}",
-        present("ttl b/1")
-    );
+    assert!(present("ttl b/1").starts_with("35"), "{}", present("ttl b/1"));
     assert_eq!(restore(&[]), "restored=3 leased=1\n");
     assert_eq!(present("scan"), "a 1\nb/1 x\nb/2 y\n");
 }
@@ -126,19 +109,11 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
     };
     for name in ["lost", "saved"] {
         let large = format!("rpush {name}:large {element} {element} {element}");
-        each(&[
-            &format!("set {name}:string old"),
-            &format!("sadd {name}:set old"),
-            &large,
-        ]);
+        each(&[&format!("set {name}:string old"), &format!("sadd {name}:set old"), &large]);
         each(&[&format!("expire {name}:set 5000")]);
     }
     let file = cluster.back_up("backup");
-    each(&[
-        "del lost:string lost:set lost:large",
-        "set saved:string new",
-        "sadd saved:set new",
-    ]);
+    each(&["del lost:string lost:set lost:large", "set saved:string new", "sadd saved:set new"]);
     each(&["lpop saved:large"]);
     // There is room for the lost list, but not for a second copy of the kept one.
     said(cluster.cli().args(["quota", "1200000"]));
@@ -146,19 +121,9 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
     let plan = "valid=3 leased=0 overwritten=0 databases=0 existing=3\n";
     assert_eq!(restore(&["--missing", "--dry-run"]), plan);
     assert_eq!(restore(&["--missing"]), "restored=3 leased=0 existing=3\n");
-    let lost = each(&[
-        "get lost:string",
-        "scard lost:set",
-        "llen lost:large",
-        "persist lost:set",
-    ]);
+    let lost = each(&["get lost:string", "scard lost:set", "llen lost:large", "persist lost:set"]);
     assert_eq!(lost, "$3 old :1 :3 :1 ");
-    let kept = each(&[
-        "get saved:string",
-        "scard saved:set",
-        "llen saved:large",
-        "dbsize",
-    ]);
+    let kept = each(&["get saved:string", "scard saved:set", "llen saved:large", "dbsize"]);
     assert_eq!(kept, "$3 new :2 :2 :6 ");
     cluster.await_that("one audit record", || {
         let log = fs::read_to_string(cluster.log(1)).unwrap();
@@ -178,11 +143,7 @@ fn a_new_cluster_is_created_from_a_network_backup() {
         let member = format!("1={}", new.address(1));
         let mut command = kvnode();
         command.arg("restore").arg(&file).arg("--data");
-        said(
-            command
-                .arg(new.data(1))
-                .args(["--id", "1", "--cluster", &member]),
-        );
+        said(command.arg(new.data(1)).args(["--id", "1", "--cluster", &member]));
     });
     assert_eq!(new.clerk().get("k"), Ok(Some("v".into())));
 }
@@ -197,22 +158,12 @@ fn a_backup_that_cannot_be_made_leaves_no_file() {
         command.args(["--timeout", "3s", "backup"]).arg(&file);
         command.args(words).output().unwrap()
     };
-    refused(
-        &backup(&cluster, &["--node", "9"]),
-        3,
-        "no answer from node 9 with all changes",
-    );
+    refused(&backup(&cluster, &["--node", "9"]), 3, "no answer from node 9 with all changes");
     let leader = cluster.leader();
     let others = cluster.ids().into_iter().filter(|id| *id != leader);
     cluster.kill(others.collect::<Vec<_>>()).unwrap();
     assert_eq!(backup(&cluster, &[]).status.code(), Some(3));
     assert!(!file.exists() && !file.with_extension("new").exists());
-    let missing = kvcli()
-        .args(["--backup", "/nowhere/backup", "get", "k"])
-        .output();
-    refused(
-        &missing.unwrap(),
-        2,
-        "cannot open /nowhere/backup: No such file",
-    );
+    let missing = kvcli().args(["--backup", "/nowhere/backup", "get", "k"]).output();
+    refused(&missing.unwrap(), 2, "cannot open /nowhere/backup: No such file");
 }

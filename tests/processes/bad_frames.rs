@@ -45,17 +45,11 @@ fn openings() -> Vec<Case> {
         (b"POST /\r\n".to_vec(), "this is not HTTP"),
         (vec![0; 100], "does not speak this protocol"),
         (MAGIC[..5].to_vec(), "in the middle of a message, after 5"),
-        (
-            good[..good.len() - 1].to_vec(),
-            "in the middle of a message",
-        ),
+        (good[..good.len() - 1].to_vec(), "in the middle of a message"),
         (after_magic(header(MAX_HELLO + 1)), "over the limit of 4096"),
         (damaged(good), "checksum"),
         (after_magic(nonsense()), "no hello"),
-        (
-            opening(&newer),
-            "version 5 of the protocol, this node version 4",
-        ),
+        (opening(&newer), "version 5 of the protocol, this node version 4"),
         (opening(&hello("blue", Caller::Client)), "not of \"blue\""),
     ]
 }
@@ -85,22 +79,10 @@ fn peer(cluster: &str, peer: PeerHello) -> Vec<u8> {
 /// id.
 fn strangers(folder: FolderId) -> Vec<Case> {
     let good = node_2(folder);
-    let twin = PeerHello {
-        from: 1,
-        ..good.clone()
-    };
-    let astray = PeerHello {
-        to: 3,
-        ..good.clone()
-    };
-    let means_another = PeerHello {
-        to_folder: Some(folder),
-        ..good.clone()
-    };
-    let other_machine = PeerHello {
-        machine: "other".into(),
-        ..good.clone()
-    };
+    let twin = PeerHello { from: 1, ..good.clone() };
+    let astray = PeerHello { to: 3, ..good.clone() };
+    let means_another = PeerHello { to_folder: Some(folder), ..good.clone() };
+    let other_machine = PeerHello { machine: "other".into(), ..good.clone() };
     let opened = peer("raftkv", good.clone());
     vec![
         (peer("blue", good), "not of \"blue\""),
@@ -133,9 +115,7 @@ fn requests() -> Vec<Case> {
 fn bad_bytes_close_only_their_connection_and_log_one_line() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, 2);
-    let folder = inspect(Arc::new(ReadOnlyDisk::new(cluster.data(2))))
-        .unwrap()
-        .folder;
+    let folder = inspect(Arc::new(ReadOnlyDisk::new(cluster.data(2)))).unwrap().folder;
     let cases = [openings(), strangers(folder), requests()].concat();
     let mut callers = Vec::new();
     for (bytes, what) in cases {
@@ -145,10 +125,7 @@ fn bad_bytes_close_only_their_connection_and_log_one_line() {
         raw.rest();
         let address = format!("{}: ", raw.address());
         let line = cluster.node(1).line(&address);
-        assert!(
-            line.contains("WARN") && line.contains(what),
-            "{what}: {line}"
-        );
+        assert!(line.contains("WARN") && line.contains(what), "{what}: {line}");
         callers.push(address);
         load.await_more(2);
     }
@@ -173,11 +150,7 @@ fn a_non_member_or_a_node_with_another_directory_is_told_so_and_does_not_count()
         let Welcome::Peer(welcome) = raw.receive() else {
             panic!("node {from} is refused");
         };
-        let Standing::Stranger {
-            configuration,
-            known,
-        } = welcome.standing
-        else {
+        let Standing::Stranger { configuration, known } = welcome.standing else {
             panic!("node {from} is a member: {welcome:?}");
         };
         assert_eq!(configuration, members.index);

@@ -40,18 +40,12 @@ fn a_benchmark_reports_as_text_json_and_svg() {
     assert!(text(&output.stdout).contains("requests/s"), "{output:?}");
     let report = fs::read(&json).unwrap();
     let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
-    assert_eq!(
-        (&report["requests"], &report["failures"]),
-        (&500.into(), &0.into())
-    );
+    assert_eq!((&report["requests"], &report["failures"]), (&500.into(), &0.into()));
     let kinds = ["put", "append", "get", "delete"].map(|kind| &report["latency_us"][kind]);
     let counts = kinds.map(|latency| latency["count"].as_u64().unwrap());
     assert_eq!(counts.iter().sum::<u64>(), 500, "{counts:?}");
     let picture = fs::read_to_string(&svg).unwrap();
-    assert!(
-        picture.starts_with("<svg") && picture.contains("p99"),
-        "{picture:.300}"
-    );
+    assert!(picture.starts_with("<svg") && picture.contains("p99"), "{picture:.300}");
 }
 
 #[test]
@@ -71,10 +65,7 @@ fn a_rate_limited_benchmark_starts_requests_on_time_and_counts_late_ones() {
     let report = run("1000000");
     let [begun, not_begun] = ["requests", "not_begun"].map(|name| report[name].as_u64().unwrap());
     assert!(not_begun > 10 * begun, "{begun} {not_begun}");
-    assert!(
-        (490_000..=500_000).contains(&(begun + not_begun)),
-        "{begun} {not_begun}"
-    );
+    assert!((490_000..=500_000).contains(&(begun + not_begun)), "{begun} {not_begun}");
 }
 
 #[test]
@@ -99,16 +90,10 @@ fn each_append_of_a_benchmark_is_executed_once_though_the_leader_dies() {
     let mut cluster = Cluster::start(3);
     let (appends, size) = (4000, 10);
     let count = appends.to_string();
-    let words = [
-        "-o", "json", "bench", "-m", "append", "-k", "1", "-v", "10", "-c", "4", "-w", "0",
-    ];
-    let bench = cluster
-        .cli()
-        .args(words)
-        .args(["-n", &count])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let words =
+        ["-o", "json", "bench", "-m", "append", "-k", "1", "-v", "10", "-c", "4", "-w", "0"];
+    let bench =
+        cluster.cli().args(words).args(["-n", &count]).stdout(Stdio::piped()).spawn().unwrap();
     let clerk = cluster.clerk();
     let value = || clerk.get("b000000000000000").unwrap().unwrap_or_default();
     while value().len() < appends * size / 8 {}
@@ -117,10 +102,7 @@ fn each_append_of_a_benchmark_is_executed_once_though_the_leader_dies() {
     let output = bench.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(
-        (&report["requests"], &report["failures"]),
-        (&appends.into(), &0.into())
-    );
+    assert_eq!((&report["requests"], &report["failures"]), (&appends.into(), &0.into()));
     assert!(report["retries"].as_u64() > Some(0), "{report}");
     assert_eq!(value().len(), appends * size);
 }

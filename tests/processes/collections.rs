@@ -50,9 +50,7 @@ fn fill(redis: &mut Redis, database: u8) {
     redis.call(&[b"RPUSH", b"list", b"a", b"", binary, b"a"]);
     redis.call(&[b"SADD", b"set", b"a", b"", binary]);
     redis.call(&[b"HSET", b"hash", binary, binary, b"f", b""]);
-    redis.call(&[
-        b"ZADD", b"zset", b"0.1", binary, b"-inf", b"low", b"1e300", b"high",
-    ]);
+    redis.call(&[b"ZADD", b"zset", b"0.1", binary, b"-inf", b"low", b"1e300", b"high"]);
     redis.call(&[b"XADD", b"stream", b"1-1", binary, binary]);
     redis.call(&[b"SET", b"empty", b""]);
     for command in [
@@ -87,27 +85,16 @@ fn fill(redis: &mut Redis, database: u8) {
 fn contents(redis: &mut Redis, database: u8) -> Vec<Vec<String>> {
     redis.run(&format!("SELECT {database}"));
     let mut all = Vec::new();
-    for (command, width) in [
-        ("KEYS *", 1),
-        ("SMEMBERS set", 1),
-        ("HGETALL hash", 2),
-        ("HGETALL wide", 2),
-    ] {
-        let mut rows: Vec<_> = redis
-            .run(command)
-            .chunks(width)
-            .map(|it| it.join("="))
-            .collect();
+    for (command, width) in
+        [("KEYS *", 1), ("SMEMBERS set", 1), ("HGETALL hash", 2), ("HGETALL wide", 2)]
+    {
+        let mut rows: Vec<_> = redis.run(command).chunks(width).map(|it| it.join("=")).collect();
         rows.sort();
         all.push(rows);
     }
     for key in all[0].clone() {
         let ttl: i64 = redis.run(&format!("TTL {key}"))[0].parse().unwrap();
-        all.push(vec![format!(
-            "{key} {} {}",
-            ttl == -1,
-            (3000..=3600).contains(&ttl)
-        )]);
+        all.push(vec![format!("{key} {} {}", ttl == -1, (3000..=3600).contains(&ttl))]);
     }
     let commands = [
         "MGET string empty",
@@ -152,19 +139,9 @@ fn every_type_and_database_is_exported_and_imported() {
     target.run("EXPIRE list 100");
     let exported = from.run(&["export"]).stdout;
     let counts = format!("={} skipped=0", 2 * KEYS);
-    check(
-        &import(&to, &["--dry-run"], &exported),
-        0,
-        &format!("valid{counts}"),
-        &[],
-    );
+    check(&import(&to, &["--dry-run"], &exported), 0, &format!("valid{counts}"), &[]);
     for _repetition in 0..2 {
-        check(
-            &import(&to, &[], &exported),
-            0,
-            &format!("imported{counts}"),
-            &[],
-        );
+        check(&import(&to, &[], &exported), 0, &format!("imported{counts}"), &[]);
         check_equal(&mut source, &mut target);
     }
     let mut of_backup = kvcli();
@@ -198,12 +175,7 @@ fn every_type_and_database_is_restored() {
     let mut target = Redis::of(&to);
     let file = from.back_up("backup");
     let file = file.to_str().unwrap();
-    check(
-        &to.run(&["restore", file, "list"]),
-        0,
-        "restored=2 leased=0",
-        &[],
-    );
+    check(&to.run(&["restore", file, "list"]), 0, "restored=2 leased=0", &[]);
     target.run("RPUSH list later");
     let summary = format!("restored={} leased=0", 2 * KEYS);
     check(&to.run(&["restore", file]), 0, &summary, &[]);
@@ -221,11 +193,7 @@ fn field_ttls_are_exported_imported_and_restored() {
     let [file, backup] = [&file, &backup].map(|path| path.to_str().unwrap());
     assert!(from.run(&["export", file]).status.success());
     let url = format!("redis://{}/0", from.clerk().servers()[0]);
-    for command in [
-        &["import", file][..],
-        &["import", &url],
-        &["restore", backup],
-    ] {
+    for command in [&["import", file][..], &["import", &url], &["restore", backup]] {
         target.run("DEL h");
         let output = to.run(command);
         assert!(output.status.success(), "{output:?}");
@@ -244,39 +212,21 @@ fn a_bad_collection_leaves_the_old_value() {
     let line = |rest: &str| format!("{{\"key\":\"k\",{rest}}}\n");
     let staged = json!(vec!["x".repeat(1000); 600]);
     let first = line(&format!(r#""type":"list","value":{staged},"more":true"#));
-    let part = |number, it: &str| {
-        line(&format!(
-            r#""type":"list","part":{number},"value":["{it}"]"#
-        ))
-    };
+    let part =
+        |number, it: &str| line(&format!(r#""type":"list","part":{number},"value":["{it}"]"#));
     for (input, error) in [
         (first.clone(), "key k: part 2 is missing before the end"),
-        (
-            first.clone() + &part(3, "x"),
-            "part 2 is missing before line 2",
-        ),
+        (first.clone() + &part(3, "x"), "part 2 is missing before line 2"),
         (first + &part(2, &"x".repeat(70_000)), "key k: an argument"),
         (part(2, "x"), "part 1 is missing before line 1"),
         (line(r#""type":"list","value":[]"#), "non-empty array"),
         (line(r#""type":"map","value":["a"]"#), "is not list, set"),
         (line(r#""value":["a"]"#), "add a type"),
         (line(r#""db":16,"value":"a""#), "line 1: db must be"),
-        (
-            line(r#""type":"hash","value":["a"]"#),
-            "expected [field, value]",
-        ),
-        (
-            line(r#""type":"hash","value":[["a","1","0"]]"#),
-            "is not a TTL",
-        ),
-        (
-            line(r#""type":"zset","value":[["a","1,5"]]"#),
-            "is not a score",
-        ),
-        (
-            line(r#""type":"stream","value":[["2-0","a","b"],["1-0","a","b"]]"#),
-            "ids must ascend",
-        ),
+        (line(r#""type":"hash","value":["a"]"#), "expected [field, value]"),
+        (line(r#""type":"hash","value":[["a","1","0"]]"#), "is not a TTL"),
+        (line(r#""type":"zset","value":[["a","1,5"]]"#), "is not a score"),
+        (line(r#""type":"stream","value":[["2-0","a","b"],["1-0","a","b"]]"#), "ids must ascend"),
     ] {
         let output = import(&cluster, &[], input.as_bytes());
         check(&output, 1, "imported=0 skipped=1", &[error]);
@@ -284,12 +234,7 @@ fn a_bad_collection_leaves_the_old_value() {
         assert_eq!(redis.run("GET k"), ["old"]);
     }
     let twice = line(r#""type":"set","value":["a"]"#) + &line(r#""value":"last""#);
-    check(
-        &import(&cluster, &[], twice.as_bytes()),
-        0,
-        "imported=2 skipped=0",
-        &[],
-    );
+    check(&import(&cluster, &[], twice.as_bytes()), 0, "imported=2 skipped=0", &[]);
     assert_eq!(redis.run("GET k"), ["last"]);
 }
 
@@ -303,10 +248,7 @@ fn a_full_store_ends_an_import_and_keeps_no_staging_key() {
     let line = line.to_string();
     assert!(import(&cluster, &[], line.as_bytes()).status.success());
     let output = import(&cluster, &[], line.as_bytes());
-    let errors = [
-        "beside its old value",
-        "0 keys were imported before the error",
-    ];
+    let errors = ["beside its old value", "0 keys were imported before the error"];
     check(&output, 1, "", &errors);
     assert_eq!(redis.run("KEYS *"), ["k"]);
 }
@@ -320,31 +262,14 @@ fn show_and_scan_report_the_type() {
     assert!(out(&["show", "string", "--db", "3"]).ends_with("\n3\n"));
     assert!(out(&["show", "stream", "-o", "table"]).starts_with("stream, length 2, no TTL\n"));
     let long: Value = serde_json::from_str(&out(&["show", "long", "-o", "json"])).unwrap();
-    assert_eq!(
-        (&long["length"], &long["truncated"]),
-        (&json!(1200), &json!(true))
-    );
-    assert_eq!(
-        long["items"][19],
-        json!({"start": "0".repeat(1024), "bytes": 2600})
-    );
+    assert_eq!((&long["length"], &long["truncated"]), (&json!(1200), &json!(true)));
+    assert_eq!(long["items"][19], json!({"start": "0".repeat(1024), "bytes": 2600}));
     assert!(long["items"][20].is_null() && long["ttl_ms"].as_u64() > Some(3_000_000));
-    check(
-        &cluster.run(&["show", "list", "--db", "1"]),
-        1,
-        "(missing)",
-        &[],
-    );
-    assert_eq!(
-        cluster.run(&["show", "list", "--db", "16"]).status.code(),
-        Some(2)
-    );
+    check(&cluster.run(&["show", "list", "--db", "1"]), 1, "(missing)", &[]);
+    assert_eq!(cluster.run(&["show", "list", "--db", "16"]).status.code(), Some(2));
 
     redis.run("SET hash2 (hash)");
-    assert_eq!(
-        out(&["scan", "--to", "i"]),
-        "empty \"\"\nhash (hash)\nhash2 \"(hash)\"\n"
-    );
+    assert_eq!(out(&["scan", "--to", "i"]), "empty \"\"\nhash (hash)\nhash2 \"(hash)\"\n");
     let listed = r#"{"items":[{"key":"list","type":"list","value":null}],"next":null}"#;
     assert_eq!(out(&["scan", "list", "-o", "json"]).trim_end(), listed);
     let mut of_backup = kvcli();
@@ -361,12 +286,7 @@ fn the_collections_of_a_running_redis_are_imported() {
     let folder = cluster.folder().join("redis");
     fs::create_dir(&folder).unwrap();
     let mut server = installed::redis("server");
-    server.args([
-        "--bind",
-        &at.ip().to_string(),
-        "--port",
-        &at.port().to_string(),
-    ]);
+    server.args(["--bind", &at.ip().to_string(), "--port", &at.port().to_string()]);
     let _server = Process::spawn(server.current_dir(folder)).unwrap();
     cluster.await_that("Redis", || TcpStream::connect(at).is_ok());
     let (mut source, mut target) = (Redis::at(at), Redis::of(&cluster));
@@ -375,18 +295,10 @@ fn the_collections_of_a_running_redis_are_imported() {
         source.run(&format!("XADD stream {number}-0 n {number}"));
     }
     source.run("XREADGROUP GROUP workers ann STREAMS stream >");
-    let (url, summary) = (
-        format!("redis://{at}/3"),
-        format!("imported={KEYS} skipped=0"),
-    );
+    let (url, summary) = (format!("redis://{at}/3"), format!("imported={KEYS} skipped=0"));
     check(&cluster.run(&["import", &url]), 0, &summary, &[]);
     assert_eq!(target.run("DBSIZE"), ["0"]);
-    check(
-        &cluster.run(&["import", &url, "--db", "0"]),
-        0,
-        &summary,
-        &[],
-    );
+    check(&cluster.run(&["import", &url, "--db", "0"]), 0, &summary, &[]);
     // Redis 7.0 prints more digits of these scores than later versions do.
     let shortest = |word: String| match word.as_str() {
         "0.10000000000000001" => "0.1".into(),

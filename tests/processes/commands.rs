@@ -27,11 +27,7 @@ const UNKNOWN: Option<i32> = Some(4);
 fn piped(cluster: &Cluster, options: &[&str]) -> Child {
     let mut command = cluster.cli();
     let streams = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    streams
-        .stderr(Stdio::piped())
-        .args(options)
-        .spawn()
-        .unwrap()
+    streams.stderr(Stdio::piped()).args(options).spawn().unwrap()
 }
 
 /// Runs `kvcli` with this standard input.
@@ -49,11 +45,7 @@ fn single_commands_answer_on_standard_output_and_by_their_exit_code() {
         (&["put", "colour", "green"], DONE, "ok\n"),
         (&["get", "colour"], DONE, "green"),
         (&["append", "colour", "ish"], DONE, "8\n"),
-        (
-            &["cas", "colour", "red", "blue"],
-            NO,
-            "(differs) greenish\n",
-        ),
+        (&["cas", "colour", "red", "blue"], NO, "(differs) greenish\n"),
         (&["cas", "colour", "greenish", "blue"], DONE, "ok\n"),
         (&["scan", "col"], DONE, "colour blue\n"),
         (&["delete", "colour"], DONE, "1\n"),
@@ -75,22 +67,13 @@ fn arbitrary_bytes_round_trip() {
     assert_eq!(output.status.code(), DONE, "{output:?}");
     let output = cluster.run(&["-o", "raw", "get", "file"]);
     assert!(output.stdout == all, "{} bytes", output.stdout.len());
-    let escaped: String = all[..256]
-        .iter()
-        .map(|byte| format!("\\x{byte:02x}"))
-        .collect();
+    let escaped: String = all[..256].iter().map(|byte| format!("\\x{byte:02x}")).collect();
     let lines = format!("put \"\\x00\\xff key\" \"{escaped}\"\nget \"\\x00\\xff key\"\n");
     let output = fed(&cluster, &["-o", "raw"], lines.as_bytes());
     assert_eq!(output.status.code(), DONE, "{output:?}");
-    assert_eq!(
-        output.stdout.iter().filter(|byte| **byte == b'\n').count(),
-        2
-    );
+    assert_eq!(output.stdout.iter().filter(|byte| **byte == b'\n').count(), 2);
     let output = fed(&cluster, &["-o", "json"], b"get \"\\x00\\xff key\"\n");
-    assert!(
-        text(&output.stdout).contains("\"base64\":\"AAECAwQF"),
-        "{output:?}"
-    );
+    assert!(text(&output.stdout).contains("\"base64\":\"AAECAwQF"), "{output:?}");
     let clerk = cluster.clerk();
     let value = clerk.get(b"\x00\xff key").unwrap().unwrap();
     assert_eq!(&value[..], &all[..256]);
@@ -108,10 +91,7 @@ fn a_pipe_has_one_answer_for_each_line_and_the_exit_code_of_the_first_failure() 
     assert_eq!(output.status.code(), USAGE);
     let errors: Vec<_> = text(&output.stderr).lines().collect();
     assert!(errors[0].starts_with("line 5: ") && errors[0].contains("frobnicate"));
-    assert!(
-        errors.last().unwrap().starts_with("calls=5 attempts="),
-        "{errors:?}"
-    );
+    assert!(errors.last().unwrap().starts_with("calls=5 attempts="), "{errors:?}");
     let output = fed(&cluster, &["--stop-on-error"], lines.as_bytes());
     assert_eq!(text(&output.stdout), "ok\n1\n(error)\n");
 }
@@ -123,19 +103,13 @@ fn oversized_input_is_refused_with_its_size_and_the_limit() {
     let output = cluster.run(&["put", &key, "value"]);
     assert_eq!(output.status.code(), NO, "{:?}", output.status);
     let error = text(&output.stderr);
-    assert!(
-        error.contains("65537") && error.contains("65536"),
-        "{error}"
-    );
+    assert!(error.contains("65537") && error.contains("65536"), "{error}");
     let file = cluster.folder().join("value");
     fs::write(&file, vec![b'v'; (8 << 20) + 1]).unwrap();
     let output = cluster.run(&["put", "key", "--file", file.to_str().unwrap()]);
     assert_eq!(output.status.code(), NO, "{output:?}");
     let error = text(&output.stderr);
-    assert!(
-        error.contains("8388609") && error.contains("8388608"),
-        "{error}"
-    );
+    assert!(error.contains("8388609") && error.contains("8388608"), "{error}");
     assert_eq!(cluster.clerk().get("key"), Ok(None));
 }
 
@@ -167,10 +141,7 @@ fn status_works_without_a_quorum_and_marks_unreachable_nodes() {
     let output = cluster.run(&["-o", "table", "status", "-v"]);
     assert_eq!(output.status.code(), DONE, "{output:?}");
     let table = text(&output.stdout);
-    assert!(
-        table.contains("leader *") && table.contains("duplicates"),
-        "{table}"
-    );
+    assert!(table.contains("leader *") && table.contains("duplicates"), "{table}");
     assert!(table.contains("3 of 3 voters answer, leader "), "{table}");
     cluster.kill([2, 3]).unwrap();
     let output = cluster.run(&["-o", "table", "status"]);
@@ -189,10 +160,7 @@ fn status_works_without_a_quorum_and_marks_unreachable_nodes() {
     let output = cluster.run(&["--timeout", "1s", "get", "key"]);
     assert_eq!(output.status.code(), UNAVAILABLE, "{output:?}");
     let error = text(&output.stderr);
-    assert!(
-        error.contains("1 of 3 servers answer, which is not a majority"),
-        "{error}"
-    );
+    assert!(error.contains("1 of 3 servers answer, which is not a majority"), "{error}");
 }
 
 #[test]
@@ -207,11 +175,7 @@ fn a_write_that_nobody_confirmed_is_reported_as_unknown() {
     commands.write_all(b"put key 1\n").unwrap();
     answers.read_line(&mut answer).unwrap();
     assert_eq!(answer, "ok\n");
-    let followers: Vec<_> = cluster
-        .ids()
-        .into_iter()
-        .filter(|id| *id != leader)
-        .collect();
+    let followers: Vec<_> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     followers.iter().for_each(|id| cluster.freeze(*id));
     commands.write_all(b"put key 2\n").unwrap();
     drop(commands);
@@ -219,9 +183,7 @@ fn a_write_that_nobody_confirmed_is_reported_as_unknown() {
     assert_eq!(output.status.code(), UNKNOWN, "{output:?}");
     let error = text(&output.stderr);
     assert!(error.contains("outcome unknown") && error.contains("only with a condition"));
-    followers
-        .iter()
-        .for_each(|id| cluster.node(*id).signal("CONT").unwrap());
+    followers.iter().for_each(|id| cluster.node(*id).signal("CONT").unwrap());
     let value = cluster.clerk().get("key").unwrap().unwrap();
     assert!(["1", "2"].contains(&text(&value)), "{value:?}");
 }
@@ -239,11 +201,7 @@ fn leadership_is_transferred_to_the_named_node_unless_it_already_leads() {
     assert_ne!(cluster.leader(), 3);
     cluster.kill([3]).unwrap();
     let mut command = cluster.cli();
-    let output = command
-        .env("RAFTKV_TIMEOUT", "2s")
-        .args(["transfer", "3"])
-        .output()
-        .unwrap();
+    let output = command.env("RAFTKV_TIMEOUT", "2s").args(["transfer", "3"]).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{output:?}");
 }
 
@@ -262,20 +220,14 @@ fn the_doctor_names_the_node_that_is_gone_and_then_the_lost_majority() {
     let output = doctor(&cluster);
     match text(&output.stdout) {
         "all is well\n" => assert_eq!(output.status.code(), DONE),
-        said => assert!(
-            !said.is_empty() && without_disk_latency(said).is_empty(),
-            "{output:?}"
-        ),
+        said => assert!(!said.is_empty() && without_disk_latency(said).is_empty(), "{output:?}"),
     }
     cluster.kill([3]).unwrap();
     cluster.leader();
     let output = doctor(&cluster);
     let said = without_disk_latency(text(&output.stdout));
     assert!(said.starts_with("danger: node 3 at "), "{said}");
-    assert!(
-        said.contains("means: no other voter may fail now"),
-        "{said}"
-    );
+    assert!(said.contains("means: no other voter may fail now"), "{said}");
     assert_eq!(output.status.code(), NO);
     cluster.kill([2]).unwrap();
     let output = doctor(&cluster);
@@ -290,22 +242,11 @@ fn a_lease_id_as_etcdctl_prints_it_never_names_another_lease() {
     let (clerk, ttl) = (cluster.clerk(), std::time::Duration::from_secs(600));
     let ids = Vec::from_iter((0..40).map(|_| clerk.grant(ttl).unwrap()));
     let printed = ids.iter().map(|id| format!("{id:016x}"));
-    let pasted = printed
-        .filter(|it| it.parse::<u64>().is_ok())
-        .max()
-        .unwrap();
-    for words in [
-        &["lease", "revoke", &pasted][..],
-        &["put", "k", "v", "--lease", &pasted],
-    ] {
+    let pasted = printed.filter(|it| it.parse::<u64>().is_ok()).max().unwrap();
+    for words in [&["lease", "revoke", &pasted][..], &["put", "k", "v", "--lease", &pasted]] {
         let output = cluster.run(words);
         assert!(text(&output.stderr).contains("is ambiguous"), "{output:?}");
     }
     assert_eq!(clerk.leases().unwrap().len(), 40);
-    assert!(
-        cluster
-            .run(&["lease", "revoke", &format!("{:016}", ids[39])])
-            .status
-            .success()
-    );
+    assert!(cluster.run(&["lease", "revoke", &format!("{:016}", ids[39])]).status.success());
 }

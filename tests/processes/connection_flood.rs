@@ -28,11 +28,7 @@ const SPAN: Duration = Duration::from_secs(4);
 /// How long the flood waits before it services its connections again. It does not wait when the
 /// table is measured; in a run of all tests it must leave CPU time for the others.
 fn pause() -> Duration {
-    if is_optimised() {
-        Duration::ZERO
-    } else {
-        Duration::from_secs(1)
-    }
+    if is_optimised() { Duration::ZERO } else { Duration::from_secs(1) }
 }
 
 /// What the flooding connections do.
@@ -123,11 +119,7 @@ fn measure(cluster: &Cluster, served: &Clerk, new: impl Fn() -> Clerk) -> Measur
         of_new.push(timed(&|| drop(new().get("k").unwrap())));
         most = most.max(memory(cluster));
     }
-    Measured {
-        served: summary(of_served),
-        new: summary(of_new),
-        memory: most,
-    }
+    Measured { served: summary(of_served), new: summary(of_new), memory: most }
 }
 
 fn print(what: &str, measured: &Measured) {
@@ -187,9 +179,7 @@ fn connections_do_not_exhaust_the_file_descriptors_that_the_log_needs() {
         clerk.put("large", vec![number; VALUE]).unwrap();
     }
     let lines = cluster.node(1).lines();
-    let lacks = lines
-        .iter()
-        .find(|line| line.contains("Too many open files"));
+    let lacks = lines.iter().find(|line| line.contains("Too many open files"));
     assert_eq!(lacks, None);
     assert!(cluster.node(1).line("serves at most").contains("ulimit -n"));
     drop(strangers);

@@ -69,18 +69,11 @@ fn a_foreign_directory_is_refused_and_left_as_it_is() {
     let cases: [(&[&str], &[&str]); 3] = [
         (
             &["--id", "2", "--cluster", &other],
-            &[
-                "it belongs to node 1, and this is node 2",
-                "another directory",
-            ],
+            &["it belongs to node 1, and this is node 2", "another directory"],
         ),
         (
             &["--id", "1", "--cluster", &own, "--cluster-name", "blue"],
-            &[
-                "cluster \"raftkv\"",
-                "cluster \"blue\"",
-                "another directory",
-            ],
+            &["cluster \"raftkv\"", "cluster \"blue\"", "another directory"],
         ),
         (
             &["--id", "1", "--cluster", &own, "--max-value-bytes", "1000"],
@@ -98,10 +91,7 @@ fn a_foreign_directory_is_refused_and_left_as_it_is() {
             assert!(sentence(&end).contains(part), "{part}: {end:#?}");
         }
     }
-    assert!(
-        contents(&cluster.data(1)) == before,
-        "the folder has changed"
-    );
+    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     still_works(&mut cluster);
 }
 
@@ -120,10 +110,7 @@ fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
     assert!(sentence(&end).contains("it has the format 4"), "{end:#?}");
     assert!(sentence(&end).contains("Run the version of kvnode that wrote it"));
-    assert!(
-        contents(&cluster.data(1)) == before,
-        "the folder has changed"
-    );
+    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
@@ -143,10 +130,7 @@ fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used<S: Subject>() {
         let expected = format!("{} is damaged at offset", path.display());
         assert!(sentence(&end).contains(&expected), "{end:#?}");
         assert!(sentence(&end).contains("restore the directory from a copy"));
-        assert!(
-            contents(&cluster.data(1)) == before,
-            "the folder has changed"
-        );
+        assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     }
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
@@ -162,10 +146,7 @@ fn a_lost_vote_file_is_not_recreated<S: Subject>() {
     let end = refusal(&mut cluster.command(1));
     assert_ne!(end.status.code(), Some(0), "{end:#?}");
     assert!(sentence(&end).contains("vote"), "{end:#?}");
-    assert!(
-        contents(&cluster.data(1)) == before,
-        "the folder has changed"
-    );
+    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
@@ -195,10 +176,7 @@ fn a_port_in_use_is_refused_and_the_directory_stays_usable() {
     let expected = format!("cannot listen on {}", cluster.address(1));
     assert!(sentence(&end).contains(&expected), "{end:#?}");
     assert!(sentence(&end).contains("choose another port"));
-    assert!(
-        contents(&cluster.data(1)) == before,
-        "the folder has changed"
-    );
+    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     drop(listener);
     still_works(&mut cluster);
 }
@@ -215,10 +193,7 @@ fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
         let end = refusal(command.arg(&data));
         assert_eq!(end.status.code(), Some(1), "{end:#?}");
         assert!(sentence(&end).contains("cannot create the data directory"));
-        assert!(
-            sentence(&end).contains("choose another directory"),
-            "{end:#?}"
-        );
+        assert!(sentence(&end).contains("choose another directory"), "{end:#?}");
     }
     assert_eq!(fs::read(&file).unwrap(), b"something");
 }
@@ -239,10 +214,7 @@ on_store_and_bank!(a_node_stops_when_its_files_are_moved_away);
 
 fn a_node_stops_when_a_copy_takes_the_place_of_its_files<S: Subject>() {
     let mut cluster = Cluster::of::<S>(1, &[]);
-    let (identity, copy) = (
-        cluster.data(1).join("identity"),
-        cluster.folder().join("copy"),
-    );
+    let (identity, copy) = (cluster.data(1).join("identity"), cluster.folder().join("copy"));
     // The node opens the file at its first check.
     cluster.await_that("the node stops", || {
         std::fs::copy(&identity, &copy).unwrap();

@@ -40,10 +40,10 @@ fn the_day_one_guide_works_as_written() {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let (network, _) = host.rsplit_once('.').unwrap();
     let here = |text: &str| text.replace("10.0.0", network).replace("7000", &port);
-    let examples = blocks(PAGE).into_iter().flatten().map(|example| Example {
-        command: here(&example.command),
-        shown: here(&example.shown),
-    });
+    let examples = blocks(PAGE)
+        .into_iter()
+        .flatten()
+        .map(|example| Example { command: here(&example.command), shown: here(&example.shown) });
     check("bash", MACHINES, &examples.collect::<Vec<_>>(), |shell| {
         shell.current_dir(folder.path());
         // Other tests load the machine. scripts/checks/tutorials.sh follows the page without this.

@@ -20,9 +20,7 @@ fn free() -> String {
 fn dev(directory: &Path, listen: &str) -> Command {
     let mut command = program("sh");
     command.args(["-c", "exec \"$0\" \"$@\" >&2", env!("CARGO_BIN_EXE_kvnode")]);
-    command
-        .args(["--dev", "--listen", listen])
-        .current_dir(directory);
+    command.args(["--dev", "--listen", listen]).current_dir(directory);
     command
 }
 
@@ -30,23 +28,14 @@ fn dev(directory: &Path, listen: &str) -> Command {
 fn ask(node: &Process, words: &[&str]) -> String {
     let line = node.line("kvcli --cluster ");
     let options = line.split_whitespace().skip(2);
-    let output = kvcli()
-        .args(options)
-        .args(["--timeout", "60s"])
-        .args(words)
-        .output()
-        .unwrap();
+    let output = kvcli().args(options).args(["--timeout", "60s"]).args(words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     text(&output.stdout).trim().to_string()
 }
 
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(directory)
-        .unwrap()
-        .map(|it| it.unwrap().path());
-    paths
-        .map(|path| (path.clone(), fs::read(path).unwrap()))
-        .collect()
+    let paths = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path());
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 #[test]
@@ -76,10 +65,7 @@ fn dev_data_survives_a_kill_and_a_change_of_port() {
 fn dev_mode_refuses_a_taken_port_and_a_directory_in_use() {
     let directory = tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let end = refusal(&mut dev(
-        directory.path(),
-        &taken.local_addr().unwrap().to_string(),
-    ));
+    let end = refusal(&mut dev(directory.path(), &taken.local_addr().unwrap().to_string()));
     assert_eq!(end.status.code(), Some(5), "{end:#?}");
     assert!(sentence(&end).contains("--listen"));
     assert!(contents(directory.path()).is_empty());
@@ -100,10 +86,7 @@ fn dev_mode_leaves_real_data_and_other_files_untouched() {
     cluster.stop(1).unwrap();
     let other = tempdir().unwrap();
     fs::write(other.path().join("notes.new"), "mine").unwrap();
-    for (data, why) in [
-        (&*cluster.data(1), "cluster \"raftkv\""),
-        (other.path(), "not empty"),
-    ] {
+    for (data, why) in [(&*cluster.data(1), "cluster \"raftkv\""), (other.path(), "not empty")] {
         let before = contents(data);
         let end = refusal(dev(data, &free()).args(["--data", "."]));
         assert_eq!(end.status.code(), Some(4), "{end:#?}");

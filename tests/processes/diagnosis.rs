@@ -97,18 +97,14 @@ fn expired_server(folder: &Path, host: &str) -> String {
 /// busy machine can make any server look silent, so the check is repeated until it holds.
 fn expect_advice(mut kvcli: Command, expected: &[(&str, &str)]) {
     kvcli.args(["--timeout", "3s", "-o", "json", "doctor"]);
-    let has_responded = expected
-        .iter()
-        .any(|it| !["start it again", "is silent"].contains(&it.1));
+    let has_responded = expected.iter().any(|it| !["start it again", "is silent"].contains(&it.1));
     wait_for(|| {
         let output = kvcli.output().unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let findings = report["findings"].as_array().into_iter().flatten();
         let findings = Vec::from_iter(findings.map(Value::to_string));
         let is_advised = expected.iter().all(|(address, remedy)| {
-            let mut about = findings
-                .iter()
-                .filter(|it| it.contains(&format!("{address} ")));
+            let mut about = findings.iter().filter(|it| it.contains(&format!("{address} ")));
             about.next().is_some_and(|it| it.contains(remedy)) && about.next().is_none()
         });
         let is_drastic = findings.iter().any(|it| {
@@ -116,9 +112,7 @@ fn expect_advice(mut kvcli: Command, expected: &[(&str, &str)]) {
             !it.contains("connection refused") && words.iter().any(|word| it.contains(word))
         });
         let is_right = is_advised && !(has_responded && is_drastic);
-        is_right
-            .then_some(())
-            .ok_or(format!("{kvcli:?}: expected {expected:?}: {output:?}"))
+        is_right.then_some(()).ok_or(format!("{kvcli:?}: expected {expected:?}: {output:?}"))
     });
 }
 
@@ -150,10 +144,7 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
     let host = mutual.address(1).ip().to_string();
     let servers = [
         (Server::Down, free[1].clone()),
-        (
-            Server::Http,
-            mock(|it| drop(it.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n"))),
-        ),
+        (Server::Http, mock(|it| drop(it.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")))),
         (Server::Plain, plain.address(1).to_string()),
         (Server::AdminPort, free[0].clone()),
         (Server::Secret, secret.address(1).to_string()),
@@ -175,9 +166,7 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
     for round in 0..scaled(1, 3) {
         for (client, flags) in clients {
             // The first round has every server, and the later ones have subsets.
-            let chosen = servers
-                .iter()
-                .filter(|_| round == 0 || random.next_u32() % 3 == 1);
+            let chosen = servers.iter().filter(|_| round == 0 || random.next_u32() % 3 == 1);
             let expected = chosen.filter_map(|(it, at)| Some((at.as_str(), remedy(*it, client)?)));
             let expected = Vec::from_iter(expected);
             if expected.is_empty() {
@@ -185,10 +174,7 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
             }
             let list = Vec::from_iter(expected.iter().map(|it| it.0)).join(",");
             let mut command = kvcli();
-            command
-                .current_dir(&folder)
-                .args(["--cluster", &list])
-                .args(flags.split_whitespace());
+            command.current_dir(&folder).args(["--cluster", &list]).args(flags.split_whitespace());
             expect_advice(command, &expected);
         }
     }
@@ -204,14 +190,7 @@ fn a_majority_that_rejects_the_client_is_not_called_down() {
         command.args(&options(&folder, "admin")[..words]);
         command
     };
-    assert!(
-        kvcli(6)
-            .args(["put", "k", "v"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    assert!(kvcli(6).args(["put", "k", "v"]).output().unwrap().status.success());
     let addresses = cluster.addresses();
     let expected = [1, 2].map(|at| (addresses[at].as_str(), "pass a client certificate"));
     expect_advice(kvcli(2), &expected);
@@ -219,13 +198,8 @@ fn a_majority_that_rejects_the_client_is_not_called_down() {
     let add = ["user", "add", "admin", "--admin", "--certificate"];
     assert!(kvcli(6).args(add).output().unwrap().status.success());
     let mut doctor = kvcli(6);
-    doctor
-        .env("RAFTKV_PASSWORD", "wrong")
-        .args(["--user", "admin", "doctor"]);
+    doctor.env("RAFTKV_PASSWORD", "wrong").args(["--user", "admin", "doctor"]);
     let output = doctor.output().unwrap();
     let said = [text(&output.stdout), text(&output.stderr)].concat();
-    assert!(
-        said.contains("password") && !said.contains("start "),
-        "{said}"
-    );
+    assert!(said.contains("password") && !said.contains("start "), "{said}");
 }

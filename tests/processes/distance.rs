@@ -20,15 +20,8 @@ fn distant() -> Quality {
 }
 
 fn as_admin() -> Options {
-    let login = Login {
-        user: "admin".into(),
-        password: "admin's".into(),
-    };
-    Options {
-        login: Some(login),
-        deadline: PATIENCE,
-        ..Options::default()
-    }
+    let login = Login { user: "admin".into(), password: "admin's".into() };
+    Options { login: Some(login), deadline: PATIENCE, ..Options::default() }
 }
 
 /// Three distant nodes with users and TLS between them, and their leader. They have just started,
@@ -80,10 +73,7 @@ fn use_http(node: SocketAddr) {
     let login = http::login("admin");
     let put = http::ask(node, "PUT /keys/http", &[&login], "far");
     assert_eq!(put.status / 100, 2, "{put:?}");
-    assert_eq!(
-        http::ask(node, "GET /keys/http", &[&login], "").text(),
-        "far"
-    );
+    assert_eq!(http::ask(node, "GET /keys/http", &[&login], "").text(), "far");
 }
 
 fn probe_readiness(node: SocketAddr) {
@@ -96,9 +86,7 @@ fn use_etcd(node: SocketAddr) {
     assert_eq!(status, 200, "{reply}");
     let token = reply["token"].as_str().unwrap();
     let put = [grpc::field(1, b"a"), grpc::field(2, b"b")].concat();
-    grpc::Client::connect(node, token)
-        .call("KV/Put", &put)
-        .unwrap();
+    grpc::Client::connect(node, token).call("KV/Put", &put).unwrap();
     let (_, reply) = gateway::Client::connect(node, token).call("kv/range", json!({"key": "YQ=="}));
     assert_eq!(reply["kvs"][0]["value"], "Yg==", "{reply}");
 }
@@ -134,30 +122,19 @@ fn distant_nodes_serve_every_protocol_and_repeat_no_write() {
         list_clients(follower, leader);
     });
     let metrics = http::ask(leader, "GET /metrics", &[&http::login("admin")], "").text();
-    assert!(
-        metrics.contains("\nraftkv_session_duplicates_total 0\n"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("\nraftkv_session_duplicates_total 0\n"), "{metrics}");
 }
 
 #[test]
 fn a_distant_client_with_tls_needs_one_connection_and_no_retry() {
     let (cluster, certificates) = super::tls::start(1, &[]);
-    super::tls::clerk(&cluster, &certificates)
-        .put("k", "near")
-        .unwrap();
+    super::tls::clerk(&cluster, &certificates).put("k", "near").unwrap();
     let cable = Cable::default();
     cable.set(distant());
     let proxy = cluster.proxy(1, &cable).unwrap();
     let address = proxy.address().to_string();
-    let settings = Settings {
-        authority: certificates.join("ca.pem"),
-        ..Settings::default()
-    };
-    let options = Options {
-        tls: Some(Credentials::read(settings).unwrap()),
-        ..Options::default()
-    };
+    let settings = Settings { authority: certificates.join("ca.pem"), ..Settings::default() };
+    let options = Options { tls: Some(Credentials::read(settings).unwrap()), ..Options::default() };
     let connect = || Clerk::with_options([&address], options.clone()).unwrap();
     assert_eq!(connect().status_of(&address).map(|it| it.id), Ok(1));
 

@@ -133,13 +133,7 @@ impl Trace {
     /// Whether this node relied on more than it had made durable, by what it said to other nodes.
     fn judge(&self, broken: &mut Vec<Broken>) {
         self.files.judge(broken);
-        for (
-            at,
-            Envelope {
-                to, term, message, ..
-            },
-        ) in &self.sent
-        {
+        for (at, Envelope { to, term, message, .. }) in &self.sent {
             let says = || format!("node {} sent {message:?} in term {term}", self.id);
             let vote_for = |to: NodeId| {
                 move |state: &HardState| {
@@ -174,9 +168,8 @@ impl Trace {
         broken: &mut Vec<Broken>,
     ) {
         let here = |stored: &&Stored<Entry>| stored.what.id.index == index && stored.written <= at;
-        let term: Option<Term> = (self.log.iter().rev())
-            .find(here)
-            .map(|stored| stored.what.id.term);
+        let term: Option<Term> =
+            (self.log.iter().rev()).find(here).map(|stored| stored.what.id.term);
         let meant = |entry: &Entry| entry.id.index == index && Some(entry.id.term) == term;
         rely(&self.log, at, meant, says, broken);
     }
@@ -188,10 +181,7 @@ impl Trace {
         });
         of_it.fold((false, false), |(durable, findable), stored| {
             let this = by(stored.durable, at);
-            (
-                durable || this,
-                findable || (this && by(stored.findable, at)),
-            )
+            (durable || this, findable || (this && by(stored.findable, at)))
         })
     }
 }
@@ -207,11 +197,7 @@ fn rely<T>(
     let durable = |stored: &&Stored<T>| fits(&stored.what) && by(stored.durable, at);
     if !all.iter().any(|stored| durable(&stored)) {
         broken.push((Rule::BytesBeforeWords, says()));
-    } else if !all
-        .iter()
-        .filter(durable)
-        .any(|stored| by(stored.findable, at))
-    {
+    } else if !all.iter().filter(durable).any(|stored| by(stored.findable, at)) {
         broken.push((Rule::NamesBeforeWords, says()));
     }
 }

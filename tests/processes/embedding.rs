@@ -101,11 +101,8 @@ fn an_embedded_node_admits_only_clients_with_a_certificate() {
     config.tls = credentials(Some(&host));
     let _node = start(config);
     let increment = |name, deadline| {
-        let options = raftkv::client::Options {
-            tls: credentials(name),
-            deadline,
-            ..Default::default()
-        };
+        let options =
+            raftkv::client::Options { tls: credentials(name), deadline, ..Default::default() };
         Client::<Counter>::with_options([address.to_string()], options)?.apply(&())
     };
     assert_eq!(increment(Some("admin"), PATIENCE), Ok(1));
@@ -208,11 +205,7 @@ fn a_recovery_can_be_repeated_before_an_entry_of_the_copied_log() {
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 22);
     cluster.kill([1]).unwrap();
-    run(
-        kvnode(),
-        cluster.folder(),
-        &format!("{recover} --before-index {next}"),
-    );
+    run(kvnode(), cluster.folder(), &format!("{recover} --before-index {next}"));
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 21);
 }
@@ -224,16 +217,9 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     let data = cluster.data(1);
     let folder = cluster.folder().to_path_buf();
     let whole = folder.join("whole");
-    let copied = kvnode()
-        .arg("backup")
-        .args([&data, &folder.join("first")])
-        .output()
-        .unwrap();
+    let copied = kvnode().arg("backup").args([&data, &folder.join("first")]).output().unwrap();
     assert_eq!(copied.status.code(), Some(1), "{copied:?}");
-    for part in [
-        "the writes after the snapshot are left out",
-        "offline::back_up",
-    ] {
+    for part in ["the writes after the snapshot are left out", "offline::back_up"] {
         assert!(text(&copied.stderr).contains(part), "{copied:?}");
     }
 
@@ -250,10 +236,7 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     std::fs::write(log, bytes).unwrap();
     let part = folder.join("part");
     let damaged = offline::back_up(&data, &part, BankMachine::default(), &options);
-    assert!(
-        matches!(damaged, Err(offline::Error::Incomplete(_))),
-        "{damaged:?}"
-    );
+    assert!(matches!(damaged, Err(offline::Error::Incomplete(_))), "{damaged:?}");
     options.allows_incomplete = true;
     offline::back_up(&data, &part, BankMachine::default(), &options).unwrap();
 
@@ -278,20 +261,11 @@ fn the_advice_for_a_command_that_panics_works() {
     let advice = crate::common::wait_for(|| {
         cluster.launch([1]).unwrap();
         let mut lines = cluster.end(1).unwrap().lines.into_iter();
-        lines
-            .find(|it| it.contains("died while applying"))
-            .ok_or("no advice")
+        lines.find(|it| it.contains("died while applying")).ok_or("no advice")
     });
-    let commands: Vec<_> = advice
-        .split('`')
-        .filter_map(|it| it.strip_prefix("kvnode "))
-        .collect();
+    let commands: Vec<_> = advice.split('`').filter_map(|it| it.strip_prefix("kvnode ")).collect();
     assert!(!run(kvnode(), cluster.folder(), commands[0]).is_empty());
-    run(
-        kvnode(),
-        cluster.folder(),
-        &format!("{} --yes", commands[1]),
-    );
+    run(kvnode(), cluster.folder(), &format!("{} --yes", commands[1]));
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 21);
 }
@@ -312,9 +286,7 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
     let old = cluster.folder_of(3, 1);
     let _node = start().unwrap();
     // Repeated transfers to the old member would keep the leader from replacing it.
-    cluster.await_members(1, |now| {
-        now.voters().any(|it| it.id == 3 && it.folder != old)
-    });
+    cluster.await_members(1, |now| now.voters().any(|it| it.id == 3 && it.folder != old));
     lead(&cluster, 3);
     assert_eq!(balance(&cluster), 21);
 }
@@ -331,10 +303,7 @@ fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
         offline::back_up(&data, file, BankMachine::default(), &options),
         offline::recover(&data, BankMachine::default(), &options),
     ] {
-        assert!(
-            matches!(result, Err(offline::Error::Incomplete(_))),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(offline::Error::Incomplete(_))), "{result:?}");
     }
     options.allows_incomplete = true;
     offline::recover(&data, BankMachine::default(), &options).unwrap();
@@ -352,22 +321,13 @@ fn damage_is_reported_as_such_while_the_program_holds_its_disk() {
     drop(start().unwrap());
     std::fs::remove_file(config.data.join("vote")).unwrap();
     let error = start().err().unwrap();
-    assert!(
-        matches!(error, StartError::Storage(StorageError::Damaged { .. })),
-        "{error}"
-    );
+    assert!(matches!(error, StartError::Storage(StorageError::Damaged { .. })), "{error}");
 }
 
 #[test]
 fn invalid_settings_are_named_as_fields() {
     let folder = tempfile::tempdir().unwrap();
     let config = Config::new(1, [], folder.path().join("1"));
-    let error = Node::start(config, BankMachine::default())
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(
-        error.contains("Config::join for kvnode's --join"),
-        "{error}"
-    );
+    let error = Node::start(config, BankMachine::default()).err().unwrap().to_string();
+    assert!(error.contains("Config::join for kvnode's --join"), "{error}");
 }

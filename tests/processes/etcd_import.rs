@@ -135,24 +135,14 @@ fn keys_are_read_in_pages_at_one_revision_and_keep_the_time_of_their_leases() {
 
     check(&import(&[]), 0, "imported=300 skipped=0", &changed);
     assert_eq!(clerk.get("k299").unwrap().unwrap(), "k299");
-    cluster.await_that("the ended lease expires", || {
-        clerk.get("k002").unwrap().is_none()
-    });
+    cluster.await_that("the ended lease expires", || clerk.get("k002").unwrap().is_none());
     let (_, lease) =
         Client::connect(cluster.address(1), "").call("lease/timetolive", json!({"ID": 1}));
     let left: u64 = lease["TTL"].as_str().unwrap().parse().unwrap();
-    assert!(
-        lease["grantedTTL"] == "7200" && (3000..=3600).contains(&left),
-        "{lease}"
-    );
+    assert!(lease["grantedTTL"] == "7200" && (3000..=3600).contains(&left), "{lease}");
 
     // Other databases have no leases.
-    check(
-        &import(&["--db", "1"]),
-        0,
-        "imported=299 skipped=0",
-        &changed,
-    );
+    check(&import(&["--db", "1"]), 0, "imported=299 skipped=0", &changed);
 
     let longer = import(&["--leased-ttl", "2h"]);
     check(&longer, 0, "imported=300 skipped=0", &changed);
@@ -325,29 +315,16 @@ fn following_etcd_applies_each_change_once_across_a_leader_change() {
         }
     }
     let (code, output) = follower.finish();
-    assert!(
-        code == 0 && output.ends_with("differing=0 equal=true\n"),
-        "{output}"
-    );
-    let (own, expected) = (
-        listing(cluster.address(cluster.leader())),
-        listing(etcd.address),
-    );
+    assert!(code == 0 && output.ends_with("differing=0 equal=true\n"), "{output}");
+    let (own, expected) = (listing(cluster.address(cluster.leader())), listing(etcd.address));
     assert!(own.1 == expected.1 && own.0 > expected.0);
 
     // The node applies the checkpoint and the later import in one batch.
     let checkpoint = |cluster: &Cluster, id| cluster.status(id).gauge("verify_index");
     cluster.run(&["--timeout", "3s", "verify"]);
-    cluster.await_that("a checkpoint", || {
-        checkpoint(&cluster, cluster.leader()) > Some(0)
-    });
+    cluster.await_that("a checkpoint", || checkpoint(&cluster, cluster.leader()) > Some(0));
     put(&mut source, "later", 0);
-    assert!(
-        cluster
-            .run(&["import", &format!("etcd://{}", etcd.address)])
-            .status
-            .success()
-    );
+    assert!(cluster.run(&["import", &format!("etcd://{}", etcd.address)]).status.success());
     cluster.restart([leader]).unwrap();
     cluster.await_that("both name the checkpoint alike", || {
         checkpoint(&cluster, leader) == checkpoint(&cluster, cluster.leader())
@@ -369,14 +346,7 @@ fn kvcli_lists_and_revokes_a_lease_with_the_highest_id() {
     let url = format!("http://{}/v3/lease/grant", cluster.address(1));
     cluster.await_that("the lease is granted", || {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sf",
-            "--noproxy",
-            "*",
-            "-d",
-            r#"{"ID":"-1","TTL":900}"#,
-            &url,
-        ]);
+        curl.args(["-sf", "--noproxy", "*", "-d", r#"{"ID":"-1","TTL":900}"#, &url]);
         curl.output().unwrap().status.success()
     });
     let ids = || Vec::from_iter(cluster.clerk().leases().unwrap().iter().map(|it| it.id));

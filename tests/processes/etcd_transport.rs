@@ -8,12 +8,8 @@ use crate::common::processes::Cluster;
 
 fn start() -> Cluster {
     let cluster = Cluster::start(1);
-    let is_served = || {
-        Client::connect(cluster.address(1), "")
-            .call("kv/put", json!({"key": "eg=="}))
-            .0
-            == 200
-    };
+    let is_served =
+        || Client::connect(cluster.address(1), "").call("kv/put", json!({"key": "eg=="})).0 == 200;
     cluster.await_that("the etcd API is served", is_served);
     cluster
 }
@@ -40,10 +36,7 @@ fn a_connection_serves_on_after_errors_and_finished_streams() {
     let (status, error) = client.call("lease/revoke", json!({"ID": 7}));
     assert_eq!((status, &error["code"]), (404, &json!(5)));
 
-    assert_eq!(
-        client.call("lease/grant", json!({"ID": 7, "TTL": 600})).0,
-        200
-    );
+    assert_eq!(client.call("lease/grant", json!({"ID": 7, "TTL": 600})).0, 200);
     assert_eq!(client.stream("lease/keepalive", r#"{"ID":7}{"ID":7}"#), 200);
     for _ in 0..2 {
         assert_eq!(client.chunk().unwrap()["result"]["TTL"], "600");
@@ -53,19 +46,14 @@ fn a_connection_serves_on_after_errors_and_finished_streams() {
     assert_eq!(client.stream("watch", "{"), 400);
     assert_eq!(client.chunk().unwrap()["error"]["grpc_code"], 3);
     assert_eq!(client.chunk(), None);
-    assert_eq!(
-        client.call("kv/range", json!({"key": "eg=="})).1["count"],
-        "1"
-    );
+    assert_eq!(client.call("kv/range", json!({"key": "eg=="})).1["count"], "1");
 }
 
 #[test]
 fn a_watch_keeps_its_order_across_lanes_and_ends_when_its_client_leaves() {
     let cluster = start();
-    let (mut watcher, mut writer) = (
-        Client::connect(cluster.address(1), ""),
-        Client::connect(cluster.address(1), ""),
-    );
+    let (mut watcher, mut writer) =
+        (Client::connect(cluster.address(1), ""), Client::connect(cluster.address(1), ""));
     watcher.stream("watch", r#"{"create_request":{"key":"YQ=="}}"#);
     assert_eq!(watcher.chunk().unwrap()["result"]["created"], true);
     let sizes = [200_000, 4, 100_000, 8, 12];

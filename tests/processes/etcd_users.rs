@@ -73,40 +73,23 @@ fn call(cluster: &Cluster, path: &str, request: Value) -> Value {
 
 /// Adds a user, and a role of the same name.
 fn add_user(cluster: &Cluster, name: &str) {
-    call(
-        cluster,
-        "auth/user/add",
-        json!({"name": name, "password": format!("{name}'s")}),
-    );
+    call(cluster, "auth/user/add", json!({"name": name, "password": format!("{name}'s")}));
     call(cluster, "auth/role/add", json!({"name": name}));
-    call(
-        cluster,
-        "auth/user/grant",
-        json!({"user": name, "role": name}),
-    );
+    call(cluster, "auth/user/grant", json!({"user": name, "role": name}));
 }
 
 fn token(cluster: &Cluster, name: &str) -> String {
     let login = json!({"name": name, "password": format!("{name}'s")});
-    call(cluster, "auth/authenticate", login)["token"]
-        .as_str()
-        .unwrap()
-        .into()
+    call(cluster, "auth/authenticate", login)["token"].as_str().unwrap().into()
 }
 
 #[test]
 fn each_call_needs_the_permission_that_etcd_demands() {
     let cluster = Cluster::start_newest(1, &[]);
-    CALLERS[1..]
-        .iter()
-        .for_each(|name| add_user(&cluster, name));
+    CALLERS[1..].iter().for_each(|name| add_user(&cluster, name));
     for (role, right) in [("reader", "READ"), ("writer", "READWRITE")] {
         let perm = json!({"permType": right, "key": "YQ==", "range_end": "Yg=="});
-        call(
-            &cluster,
-            "auth/role/grant",
-            json!({"name": role, "perm": perm}),
-        );
+        call(&cluster, "auth/role/grant", json!({"name": role, "perm": perm}));
     }
     for (lease, key) in [(1, "YQ=="), (2, "Yg==")] {
         call(&cluster, "lease/grant", json!({"ID": lease, "TTL": 6000}));
@@ -131,11 +114,7 @@ fn each_call_needs_the_permission_that_etcd_demands() {
             };
             !reply.contains("permission denied") && !reply.contains("user name is empty")
         });
-        assert_eq!(
-            first.map(|it| CALLERS[it]),
-            Some(words[0].trim_end_matches('*')),
-            "{line}"
-        );
+        assert_eq!(first.map(|it| CALLERS[it]), Some(words[0].trim_end_matches('*')), "{line}");
     }
 }
 
@@ -167,17 +146,10 @@ fn a_name_from_etcd_logs_in_on_every_protocol_and_stays_one_field() {
     root.ask("AUTH root root's");
     for (name, field) in names {
         let mut etcd = gateway::Client::connect(at, &token(&cluster, name));
-        assert_eq!(
-            etcd.call("auth/user/get", json!({"name": name})).1["roles"],
-            json!([name])
-        );
+        assert_eq!(etcd.call("auth/user/get", json!({"name": name})).1["roles"], json!([name]));
         let quoted = json!(name).to_string();
         assert!(run(&cluster, name, &["-o", "json", "user", "list"]).contains(&quoted));
-        assert!(
-            http::ask(at, "GET /user", &[&http::login(name)], "")
-                .text()
-                .contains(&quoted)
-        );
+        assert!(http::ask(at, "GET /user", &[&http::login(name)], "").text().contains(&quoted));
         let mut redis = resp::Client::connect(at);
         assert_eq!(redis.call(&["AUTH", name, &format!("{name}'s")]), "+OK\r\n");
         assert_eq!(redis.ask("ACL WHOAMI"), resp::bulk(name));

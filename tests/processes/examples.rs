@@ -29,10 +29,7 @@ fn examples(block: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     for line in block.lines() {
         if let Some(command) = line.strip_prefix("$ ") {
-            examples.push(Example {
-                command: format!("{command}\n"),
-                shown: String::new(),
-            });
+            examples.push(Example { command: format!("{command}\n"), shown: String::new() });
             continue;
         }
         let last = examples.last_mut().expect("a block begins with a command");
@@ -122,10 +119,7 @@ fn large_numbers_in_documented_output_are_wildcards_and_small_ones_are_literal()
     assert!(!fits("a\n...\nd\n", "a\nb\n"));
     let examples = examples("$ one\n> two\n1\n2\n$ three\n");
     assert_eq!(examples.len(), 2);
-    assert_eq!(
-        (&*examples[0].command, &*examples[0].shown),
-        ("one\ntwo\n", "1\n2\n")
-    );
+    assert_eq!((&*examples[0].command, &*examples[0].shown), ("one\ntwo\n", "1\n2\n"));
 }
 
 #[test]

@@ -29,11 +29,7 @@ fn followers_answer_reads_and_see_every_acknowledged_write() {
     let cluster = Cluster::steady(3, &[]);
     cluster.settle();
     // An attempt that timed out would count as a retry.
-    let options = Options {
-        deadline: PATIENCE,
-        attempt_timeout: PATIENCE,
-        ..Options::default()
-    };
+    let options = Options { deadline: PATIENCE, attempt_timeout: PATIENCE, ..Options::default() };
     let reader = Clerk::with_options(cluster.addresses(), options).unwrap();
     let reader = reader.with_follower_reads();
     let writer = cluster.clerk();

@@ -146,21 +146,10 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     let mut redis = cluster.redis(1);
     assert_eq!(redis.ask("SET kept value"), "+OK\r\n");
     for key in 0..52 {
-        assert_eq!(
-            redis.ask(&format!("SETRANGE k{key} 8000000 x")),
-            ":8000001\r\n"
-        );
+        assert_eq!(redis.ask(&format!("SETRANGE k{key} 8000000 x")), ":8000001\r\n");
     }
     cluster.kill([1]).unwrap();
-    cluster.run_under(
-        1,
-        &[
-            "sh",
-            "-c",
-            "ulimit -c 0; ulimit -d 409600; exec \"$@\"",
-            "sh",
-        ],
-    );
+    cluster.run_under(1, &["sh", "-c", "ulimit -c 0; ulimit -d 409600; exec \"$@\"", "sh"]);
     let mut run = || {
         cluster.launch([1]).unwrap();
         cluster.end(1).unwrap().lines
@@ -168,30 +157,20 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     let (first, second) = (run(), run());
     let line = report(&second).unwrap_or_else(|| panic!("{first:#?} {second:#?}"));
     let index = line.split(DIED).nth(1).unwrap().split(' ').next().unwrap();
-    for part in [
-        "(time 20",
-        "user anonymous, command setrange \"k",
-        &format!("--before-index {index}`"),
-    ] {
+    for part in
+        ["(time 20", "user anonymous, command setrange \"k", &format!("--before-index {index}`")]
+    {
         assert!(line.contains(part), "{part}: {line}");
     }
     let entry = listed(&cluster, &["--from", index, "--to", index]);
     let key = entry.split('"').nth(1).unwrap();
-    let done = offline(
-        "recover",
-        &cluster.data(1),
-        &["--yes", "--before-index", index],
-    );
+    let done = offline("recover", &cluster.data(1), &["--yes", "--before-index", index]);
     assert!(done.status.success(), "{done:?}");
     cluster.run_under(1, &[]);
     cluster.restart([1]).unwrap();
     let mut redis = cluster.redis(1);
     assert_eq!(redis.ask("EXISTS kept"), ":1\r\n");
-    assert_eq!(
-        redis.ask(&format!("EXISTS {key}")),
-        ":0\r\n",
-        "the fatal entry was applied"
-    );
+    assert_eq!(redis.ask(&format!("EXISTS {key}")), ":0\r\n", "the fatal entry was applied");
     assert_eq!(report(&cluster.node(1).lines()), None);
 }
 

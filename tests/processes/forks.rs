@@ -32,10 +32,7 @@ fn submit(cluster: &Cluster, command: &Command) -> Reply {
 
 fn recover_node_3(cluster: &mut Cluster) {
     cluster.kill([1, 2]).unwrap();
-    let output = kvnode()
-        .args(["recover", "--yes"])
-        .arg(cluster.data(3))
-        .output();
+    let output = kvnode().args(["recover", "--yes"]).arg(cluster.data(3)).output();
     assert!(output.unwrap().status.success());
     cluster.restart([3]).unwrap();
 }
@@ -70,12 +67,7 @@ fn a_session_that_the_survivor_never_saw_is_not_confused_with_a_new_one() {
     recover_node_3(&mut cluster);
     (0..session).for_each(|_| drop(submit(&cluster, &Command::OpenSession)));
     let op = Op::Delete { key: "k".into() };
-    let command = Command::Execute {
-        session,
-        seq: 1,
-        lowest_unanswered: 1,
-        op,
-    };
+    let command = Command::Execute { session, seq: 1, lowest_unanswered: 1, op };
     assert_eq!(submit(&cluster, &command), Reply::NoSession(session));
 }
 
@@ -90,10 +82,7 @@ fn a_watch_ends_at_a_restore_but_not_at_a_restart_of_the_restored_cluster() {
     let (after, clerk) = (token(&cluster), cluster.clerk());
     (0..before).for_each(|_| clerk.put("k", "v").unwrap());
     let ended = clerk.watch(Watch::key("k", before)).next_within(PATIENCE);
-    assert!(
-        matches!(ended, Err(Ended::Failed(Error::Forgotten { .. }))),
-        "{ended:?}"
-    );
+    assert!(matches!(ended, Err(Ended::Failed(Error::Forgotten { .. }))), "{ended:?}");
 
     cluster.kill([1]).unwrap();
     cluster.restart([1]).unwrap();

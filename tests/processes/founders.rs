@@ -24,14 +24,8 @@ fn founders_with_different_data_form_no_cluster_and_report_their_origins<S: Subj
         cluster.restart(1..=3).unwrap();
         let client = cluster.client_over(cluster.clerk_for(Duration::from_secs(3)));
         let put = client.put("new", "v");
-        assert_eq!(
-            put.expect_err("unequal founders serve").kind(),
-            Kind::Unavailable
-        );
-        for said in [
-            cluster.node(1).line(&format!("node 2 {others}")),
-            cluster.doctor(),
-        ] {
+        assert_eq!(put.expect_err("unequal founders serve").kind(), Kind::Unavailable);
+        for said in [cluster.node(1).line(&format!("node 2 {others}")), cluster.doctor()] {
             assert!(said.contains("node 1 was restored from backup"), "{said}");
             assert!(said.contains(&format!("node 2 {others}")), "{said}");
         }
@@ -70,9 +64,7 @@ fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_resto
     assert_eq!(cluster.client().get("lost").unwrap(), None);
     cluster.restore(&backup, [5]);
     cluster.restart([5]).unwrap();
-    cluster.await_members(5, |now| {
-        now.voters().any(|it| it.id == 5 && it.folder.is_some())
-    });
+    cluster.await_members(5, |now| now.voters().any(|it| it.id == 5 && it.folder.is_some()));
 }
 on_store_and_bank!(
     four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored
@@ -92,9 +84,7 @@ fn a_restored_founder_that_is_admitted_too_late_joins_by_itself<S: Subject>() {
     cluster.restart(1..=3).unwrap();
     cluster.node(1).line("this node must join it");
     cable.set(Quality::default());
-    cluster.await_members(2, |now| {
-        now.voters().any(|it| it.id == 1 && it.folder.is_some())
-    });
+    cluster.await_members(2, |now| now.voters().any(|it| it.id == 1 && it.folder.is_some()));
 }
 on_store_and_bank!(a_restored_founder_that_is_admitted_too_late_joins_by_itself);
 
@@ -127,8 +117,7 @@ fn four_of_five_founders_serve_logins_and_all_commands() {
     cluster.restart(1..=4).unwrap();
     for words in [&["incr", "n"][..], &["member", "remove", "5"]] {
         let mut cli = cluster.cli();
-        cli.env("RAFTKV_USER", "admin")
-            .env("RAFTKV_PASSWORD", "secret");
+        cli.env("RAFTKV_USER", "admin").env("RAFTKV_PASSWORD", "secret");
         let output = cli.args(words).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
@@ -137,15 +126,11 @@ fn four_of_five_founders_serve_logins_and_all_commands() {
 #[test]
 fn a_removed_node_is_added_again_after_a_restart() {
     let mut cluster = Cluster::start_settled(3);
-    cluster.await_that("the members are stored", || {
-        cluster.data(3).join("members").exists()
-    });
+    cluster.await_that("the members are stored", || cluster.data(3).join("members").exists());
     cluster.change(&["remove", "3"]);
     cluster.kill([3]).unwrap();
     // A leader still sends its commit index to a node that has just left.
-    cluster.await_report(cluster.leader(), |report| {
-        report.members.iter().all(|it| it.id != 3)
-    });
+    cluster.await_report(cluster.leader(), |report| report.members.iter().all(|it| it.id != 3));
     cluster.restart([3]).unwrap();
     cluster.change(&["add", &format!("3={}", cluster.address(3))]);
     cluster.kill([1]).unwrap();
@@ -155,24 +140,17 @@ fn a_removed_node_is_added_again_after_a_restart() {
 #[test]
 fn a_failed_write_of_the_members_file_is_retried() {
     let cluster = Cluster::start_settled(3);
-    let (file, obstacle) = (
-        cluster.data(1).join("members"),
-        cluster.data(1).join("members.new"),
-    );
+    let (file, obstacle) = (cluster.data(1).join("members"), cluster.data(1).join("members.new"));
     cluster.await_that("the members are stored", || {
         file.exists() && fs::create_dir(&obstacle).is_ok()
     });
     let before = fs::read(&file).unwrap();
     cluster.change(&["remove", "3"]);
     cluster.await_that("a write fails", || {
-        fs::read_to_string(cluster.log(1))
-            .unwrap()
-            .contains("cannot record the members")
+        fs::read_to_string(cluster.log(1)).unwrap().contains("cannot record the members")
     });
     // Node 1 has applied the last configuration by the time it takes part in a verification.
     assert!(cluster.run(&["verify"]).status.success());
     fs::remove_dir(&obstacle).unwrap();
-    cluster.await_that("the write is retried", || {
-        fs::read(&file).unwrap() != before
-    });
+    cluster.await_that("the write is retried", || fs::read(&file).unwrap() != before);
 }

@@ -26,10 +26,7 @@ impl Freezable {
     fn mount(image: &Path, folder: &Path) -> Option<Self> {
         File::create(image).unwrap().set_len(200 << 20).unwrap();
         let made = succeeds("mkfs.ext4", &[Path::new("-q"), image])
-            && succeeds(
-                "mount",
-                &[Path::new("-o"), Path::new("loop"), image, folder],
-            );
+            && succeeds("mount", &[Path::new("-o"), Path::new("loop"), image, folder]);
         let it = made.then(|| Self(folder.to_path_buf()))?;
         (it.freeze() && it.thaw()).then_some(it)
     }
@@ -91,10 +88,7 @@ fn freeze_the_leader<S: Subject>() {
         longest = longest.max(put());
         assert!(frozen.elapsed() < PATIENCE, "node 1 leads on");
     }
-    println!(
-        "another node led after {:?}; the slowest put took {longest:?}",
-        frozen.elapsed()
-    );
+    println!("another node led after {:?}; the slowest put took {longest:?}", frozen.elapsed());
     for _ in 0..20 {
         put();
     }

@@ -23,39 +23,28 @@ fn a_node_without_space_serves_reads_refuses_writes_and_resumes_when_it_has_spac
     let cluster = Cluster::of::<S>(1, &[]);
     // A node would raise a limit that it finds at its start.
     let pid = cluster.node(1).pid().to_string();
-    let limited = Command::new("prlimit")
-        .args(["--pid", &pid, LIMIT])
-        .status();
+    let limited = Command::new("prlimit").args(["--pid", &pid, LIMIT]).status();
     assert!(limited.unwrap().success());
     // Two puts wait for this long. The others must not, even if a sync stalls.
     let clerk = cluster.client_over(cluster.clerk_for(Duration::from_secs(8)));
     let value = vec![b'x'; 200_000];
-    let acknowledged = (0..100)
-        .take_while(|number| clerk.put(format!("key-{number}"), &value).is_ok())
-        .count();
+    let acknowledged =
+        (0..100).take_while(|number| clerk.put(format!("key-{number}"), &value).is_ok()).count();
     assert!((1..10).contains(&acknowledged), "{acknowledged}");
     let refused = clerk.put("key", "value").unwrap_err();
     assert!(matches!(refused, Error::NoSpace { .. }), "{refused}");
     let said = refused.to_string();
-    let words = [
-        "on node 1 there is no space for the log",
-        "log-0",
-        "prlimit",
-    ];
+    let words = ["on node 1 there is no space for the log", "log-0", "prlimit"];
     assert!(words.iter().all(|word| said.contains(word)), "{said}");
     let status = cluster.run(&["status"]);
-    assert!(
-        text(&status.stdout).contains("no space for the log"),
-        "{status:?}"
-    );
+    assert!(text(&status.stdout).contains("no space for the log"), "{status:?}");
     for number in 0..acknowledged {
         let kept = clerk.get(format!("key-{number}")).unwrap();
         assert_eq!(kept.as_deref(), Some(&value[..]), "{number}");
     }
 
-    let raised = Command::new("prlimit")
-        .args(["--pid", &pid, "--fsize=unlimited:unlimited"])
-        .status();
+    let raised =
+        Command::new("prlimit").args(["--pid", &pid, "--fsize=unlimited:unlimited"]).status();
     assert!(raised.unwrap().success());
     let clerk = cluster.client();
     clerk.put("key", "value").unwrap();
@@ -72,9 +61,7 @@ impl SmallDisk {
     fn mount(folder: &Path, megabytes: u64) -> Option<Self> {
         let size = format!("size={megabytes}m");
         let mut command = Command::new("mount");
-        command
-            .args(["-t", "tmpfs", "-o", &size, "raftkv-test"])
-            .arg(folder);
+        command.args(["-t", "tmpfs", "-o", &size, "raftkv-test"]).arg(folder);
         let status = command.stderr(Stdio::null()).status().ok()?;
         status.success().then(|| Self(folder.to_path_buf()))
     }
@@ -123,11 +110,7 @@ fn fill_the_leader<S: Subject>() {
         disks.extend(SmallDisk::mount(&cluster.data(id), 100));
     }
     cluster.restart(1..=3).unwrap();
-    assert_eq!(
-        disks.len(),
-        3,
-        "cannot mount a tmpfs: run this test as root"
-    );
+    assert_eq!(disks.len(), 3, "cannot mount a tmpfs: run this test as root");
     let clerk = cluster.client();
     let value = vec![b'v'; 200_000];
     for number in 0..30 {
@@ -171,9 +154,7 @@ fn fill_the_leader<S: Subject>() {
 /// Bytes that do not compress.
 fn noise(mut state: u64) -> Vec<u8> {
     let next = |_| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         ((state >> 32) as u32).to_le_bytes()
     };
     (0..64 << 10).flat_map(next).collect()
@@ -190,9 +171,7 @@ fn a_store_that_has_filled_its_disk_can_be_restarted_backed_up_and_emptied() {
     assert!(disk.is_some());
     let clerk = cluster.clerk();
     let put = |number: u64| clerk.put(format!("k{number}"), noise(number));
-    let (stored, refusal) = (0..800)
-        .find_map(|number| Some((number, put(number).err()?)))
-        .unwrap();
+    let (stored, refusal) = (0..800).find_map(|number| Some((number, put(number).err()?))).unwrap();
     assert!(refusal.is_store_full(), "{refusal}");
     assert!(stored > 120, "only {stored} values of 256 KiB fit");
     assert!(cluster.doctor().contains("only its reserve left"));
@@ -228,10 +207,7 @@ fn backups_in_a_row_work_on_a_small_full_disk() {
         assert!(clerk.delete(format!("k{number}")).unwrap());
         let file = cluster.folder().join(format!("backup-{number}"));
         let output = cluster.run(&["backup", file.to_str().unwrap()]);
-        assert!(
-            output.status.success(),
-            "no backup of a full disk: {output:?}"
-        );
+        assert!(output.status.success(), "no backup of a full disk: {output:?}");
     }
 }
 

@@ -37,9 +37,7 @@ fn await_summary(cluster: &Cluster, id: NodeId, part: &str) -> Value {
     cluster.await_that(&format!("node {id} says: {part}"), || {
         let status: Value = serde_json::from_str(&get(cluster, id, "/status")).unwrap_or_default();
         health = status["health"].clone();
-        health["summary"]
-            .as_str()
-            .is_some_and(|it| it.contains(part))
+        health["summary"].as_str().is_some_and(|it| it.contains(part))
     });
     health
 }
@@ -85,13 +83,7 @@ fn assert_only_copy(cluster: &Cluster, id: NodeId) {
     let remedy = format!("stop node {id}, run kvnode recover");
     let health = await_summary(cluster, id, &copy);
     assert!(health["advice"].as_str().unwrap().contains(&remedy));
-    for words in [
-        "doctor",
-        "-o table doctor",
-        "status",
-        "-o table status",
-        "-o json status",
-    ] {
+    for words in ["doctor", "-o table doctor", "status", "-o table status", "-o json status"] {
         let mut said = String::new();
         cluster.await_that(&format!("{words} names the only copy"), || {
             let output = run(cluster, words);
@@ -99,10 +91,7 @@ fn assert_only_copy(cluster: &Cluster, id: NodeId) {
             output.status.code() == Some(3) && said.contains(&copy)
         });
         assert!(said.contains(&remedy), "{words}: {said}");
-        assert!(
-            !said.contains("wait a") && !said.contains("member replace"),
-            "{words}: {said}"
-        );
+        assert!(!said.contains("wait a") && !said.contains("member replace"), "{words}: {said}");
     }
     let sample = format!("raftkv_recover_from_node{{copy=\"only\"}} {id}\n");
     cluster.await_that("the metrics name the only copy", || {
@@ -204,10 +193,7 @@ fn the_only_copy_is_reported_when_four_empty_founders_bootstrap_again() {
     // A change of members ends the leader's wait for the fifth founder.
     cluster.change(&["demote", "4"]);
     cluster.restart([5]).unwrap();
-    let parts = [
-        "node 5 holds the only copy",
-        "stop node 5, run kvnode recover",
-    ];
+    let parts = ["node 5 holds the only copy", "stop node 5, run kvnode recover"];
     await_doctor(&cluster, &parts, &[]);
     await_summary(&cluster, 5, "node 5 holds the only copy");
 }
@@ -223,9 +209,7 @@ fn the_only_copy_survives_a_second_bootstrap_that_has_no_lineage_yet() {
     cluster.restart([5]).unwrap();
     cluster.await_that("node 5 ignores the new leader", || {
         let lines = cluster.node(5).lines();
-        lines
-            .iter()
-            .any(|it| it.contains("founded another cluster"))
+        lines.iter().any(|it| it.contains("founded another cluster"))
     });
     let leader = cluster.members(5).leader;
     assert_eq!(leader, None, "node 5 follows a second cluster");
@@ -242,13 +226,7 @@ fn the_only_copy_survives_a_second_bootstrap_although_no_members_were_logged() {
     cluster.restart(1..=4).unwrap();
     cluster.clerk().put("owner", "first").unwrap();
     let survivor = cluster.leader();
-    assert!(
-        cluster
-            .members(survivor)
-            .configuration
-            .configuration
-            .is_founding()
-    );
+    assert!(cluster.members(survivor).configuration.configuration.is_founding());
     cluster.kill(1..=4).unwrap();
     let others: Vec<NodeId> = (1..=4).filter(|id| *id != survivor).collect();
     others.iter().for_each(|id| cluster.lose_data(*id).unwrap());
@@ -256,11 +234,7 @@ fn the_only_copy_survives_a_second_bootstrap_although_no_members_were_logged() {
     cluster.clerk().put("owner", "second").unwrap();
 
     cluster.restart([survivor]).unwrap();
-    await_doctor(
-        &cluster,
-        &[&format!("node {survivor} holds the only copy")],
-        &[],
-    );
+    await_doctor(&cluster, &[&format!("node {survivor} holds the only copy")], &[]);
     let status = cluster.status(survivor);
     assert_eq!(status.leader, None, "it follows the second cluster");
 }
@@ -343,10 +317,7 @@ fn doctor_advises_a_replacement_for_an_empty_node_that_may_not_rejoin() {
     let mut cluster = Cluster::start_with(3, &["--no-rejoin"]);
     cluster.settle();
     wipe(&mut cluster, &[3]);
-    let parts = [
-        "node 3 has lost its data, and does not vote",
-        "kvcli member replace 3",
-    ];
+    let parts = ["node 3 has lost its data, and does not vote", "kvcli member replace 3"];
     await_doctor(&cluster, &parts, &["a read through it", "kvnode recover"]);
     cluster.change(&["replace", "3"]);
     await_three_voters(&cluster);

@@ -66,10 +66,7 @@ fn without_the_cluster_the_programs_processes_end_before_the_lock_expires() {
     }
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     let error = text(&output.stderr);
-    assert!(
-        error.contains("the lock l could not be renewed, so sh was terminated"),
-        "{error}"
-    );
+    assert!(error.contains("the lock l could not be renewed, so sh was terminated"), "{error}");
     let last = fs::metadata(Path::new(trace)).unwrap().modified().unwrap();
     let went_on = last.duration_since(frozen).unwrap();
     assert!(went_on < ttl, "the program went on for {went_on:?}");
@@ -107,9 +104,7 @@ fn a_watch_reports_every_change_once_while_nodes_are_killed_in_turn() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let values = text(&output.stdout).lines();
-    let values: Vec<_> = values
-        .map(|line| line.rsplit(' ').next().unwrap())
-        .collect();
+    let values: Vec<_> = values.map(|line| line.rsplit(' ').next().unwrap()).collect();
     let expected: Vec<_> = (1..=60).map(|number| number.to_string()).collect();
     assert_eq!(values, expected);
 }

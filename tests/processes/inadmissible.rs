@@ -20,11 +20,7 @@ const BAD: &[u8] = b"\xffno command";
 const SHOWN: &str = "Its 11 bytes are \"\\xffno command\"";
 
 fn bad(id: EntryId) -> Entry {
-    Entry {
-        id,
-        time_ms: u64::MAX / 2,
-        payload: Payload::Command(BAD.into()),
-    }
+    Entry { id, time_ms: u64::MAX / 2, payload: Payload::Command(BAD.into()) }
 }
 
 pub fn inspected(folder: &Path) -> Inspection {
@@ -63,11 +59,7 @@ pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
         to: 1,
         to_folder: None,
         term: entry.id.term,
-        message: Message::Append {
-            prev,
-            commit: entry.id.index,
-            entries: vec![entry],
-        },
+        message: Message::Append { prev, commit: entry.id.index, entries: vec![entry] },
     }));
     raw
 }
@@ -89,10 +81,7 @@ fn a_node_that_receives_an_unexecutable_entry_stops_with_its_log_intact() {
         "kvnode: node 2, the leader of term 100, has sent a command that this node cannot execute, \
          at index {index}: this is not a command of the store"
     );
-    assert!(
-        said.starts_with(&found),
-        "sender and entry are not named: {said}"
-    );
+    assert!(said.starts_with(&found), "sender and entry are not named: {said}");
     assert!(said.contains("run the same version on all nodes"), "{said}");
     let panicked = end.lines.iter().find(|line| line.contains("panicked"));
     assert_eq!(panicked, None);
@@ -107,19 +96,13 @@ fn a_node_that_receives_an_unexecutable_entry_stops_with_its_log_intact() {
 fn an_unexecutable_log_entry_is_named_at_startup_and_by_inspect() {
     let cluster = stopped();
     let data = cluster.data(1);
-    let id = EntryId {
-        index: last(&data).index + 1,
-        term: 7,
-    };
+    let id = EntryId { index: last(&data).index + 1, term: 7 };
     let disk = Arc::new(RealDisk::open(&data).unwrap());
     let identity = inspected(&data).identity;
     let (mut storage, _) = Storage::open(disk, &identity, Options::default()).unwrap();
     let write = Write {
         id: 1,
-        hard_state: Some(HardState {
-            term: id.term,
-            vote: None,
-        }),
+        hard_state: Some(HardState { term: id.term, vote: None }),
         entries: vec![bad(id)],
         restart: None,
     };
@@ -145,10 +128,7 @@ fn an_unexecutable_log_entry_is_named_at_startup_and_by_inspect() {
     assert_eq!(output.status.code(), Some(4));
     let shown = text(&output.stdout);
     for part in [
-        &format!(
-            "entry      {} of term 7 cannot be executed: this is not a command",
-            id.index
-        ),
+        &format!("entry      {} of term 7 cannot be executed: this is not a command", id.index),
         SHOWN,
         "start      the node would not start",
         "unusable: all checksums hold, but 1 commands cannot be executed",

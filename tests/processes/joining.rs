@@ -64,10 +64,7 @@ fn a_wiped_founder_rejoins_after_a_restart_and_its_old_directory_stops() {
     assert!(!lost.contains("has not joined yet"), "{lost}");
     // It counts: without node 3 it is one of the two that are needed.
     cluster.kill([3]).unwrap();
-    assert_eq!(
-        cluster.clerk().get("k").unwrap().as_deref(),
-        Some(&b"v"[..])
-    );
+    assert_eq!(cluster.clerk().get("k").unwrap().as_deref(), Some(&b"v"[..]));
 
     cluster.kill([2]).unwrap();
     cluster.restart([3]).unwrap();

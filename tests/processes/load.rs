@@ -99,9 +99,7 @@ impl SharedLoad {
             number += 1;
             let result = clerk.append(key, format!("{number};"));
             result.unwrap_or_else(|error| panic!("{number} of {key}: {error}"));
-            self.acknowledged
-                .lock()
-                .push(self.round.load(Ordering::SeqCst));
+            self.acknowledged.lock().push(self.round.load(Ordering::SeqCst));
         }
         number
     }

@@ -40,11 +40,7 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     let root = checkout();
     let cluster = |line, code| expect_exit(&mut script(&root, &format!("cluster.sh {line}")), code);
     let mut run = script(&root, "run.sh --ports 7501 -- --timeout 120s");
-    let mut run = run
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut run = run.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut answers = BufReader::new(run.stdout.take().unwrap()).lines();
     let mut ask = |line| {
         writeln!(run.stdin.as_ref().unwrap(), "{line}").unwrap();
@@ -68,10 +64,7 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     let addresses = cluster("addresses", 0);
     let (address, _) = addresses.split_once(',').unwrap();
     for fact in [env!("CARGO_PKG_VERSION"), address, data.to_str().unwrap()] {
-        assert!(
-            start.contains(fact),
-            "the log does not begin with {fact}: {start}"
-        );
+        assert!(start.contains(fact), "the log does not begin with {fact}: {start}");
     }
 
     cluster("--ports 7591 start 1", 0);

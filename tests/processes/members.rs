@@ -19,9 +19,7 @@ fn voters(configuration: &Configuration) -> BTreeSet<NodeId> {
 /// Waits until a node knows that these are the voters, and no other members are left.
 fn await_voters(cluster: &Cluster, at: NodeId, ids: &[NodeId]) {
     let ids: BTreeSet<_> = ids.iter().copied().collect();
-    cluster.await_members(at, |now| {
-        voters(now) == ids && now.members().len() == ids.len()
-    });
+    cluster.await_members(at, |now| voters(now) == ids && now.members().len() == ids.len());
 }
 
 /// Starts a node on a machine of its own that joins by way of others, and waits until it votes.
@@ -168,9 +166,7 @@ fn a_node_with_the_id_of_a_live_member_is_refused_and_both_addresses_are_named()
     command.args(["--id", &twin.to_string(), "--listen", &address.to_string()]);
     command.args(["--join", &cluster.addresses().join(",")]);
     command.arg("--data").arg(cluster.folder().join("twin"));
-    let refusal = Process::spawn(&mut command)
-        .unwrap()
-        .line("stop one of the two");
+    let refusal = Process::spawn(&mut command).unwrap().line("stop one of the two");
     for place in [cluster.address(twin), address] {
         assert!(refusal.contains(&place.to_string()), "{refusal}");
     }

@@ -24,12 +24,7 @@ const MIB: u64 = 1 << 20;
 const SMALL_NODE_MIB: u64 = 260;
 
 const ALL_KEYS: &[&str] = &["allkeys-lru", "allkeys-lfu", "allkeys-random"];
-const VOLATILE: &[&str] = &[
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-];
+const VOLATILE: &[&str] = &["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"];
 
 /// The size of the values in the database that stays within its reservation.
 const PAGE: usize = 20_000;
@@ -109,8 +104,7 @@ impl Nodes {
         self.cluster.kill([id]).unwrap();
         self.cluster.restart([id]).unwrap();
         let has_caught_up = || self.cluster.status(id).applied >= applied;
-        self.cluster
-            .await_that("the node catches up", has_caught_up);
+        self.cluster.await_that("the node catches up", has_caught_up);
         self.check_peaks("a restart");
     }
 }
@@ -148,16 +142,8 @@ impl<'a> Run<'a> {
         let cache_quota = pick(&mut random, &[None, Some(cache_parts * part)]);
         let cache_policies = pick(&mut random, &[ALL_KEYS, VOLATILE]);
         for (database, bytes, policies) in [
-            (
-                steady.database,
-                Some(part),
-                &["noeviction", "allkeys-lru"][..],
-            ),
-            (
-                full.database,
-                Some((15 - cache_parts) * part),
-                &["noeviction"][..],
-            ),
+            (steady.database, Some(part), &["noeviction", "allkeys-lru"][..]),
+            (full.database, Some((15 - cache_parts) * part), &["noeviction"][..]),
             (cache.database, cache_quota, cache_policies),
         ] {
             let size = bytes.map_or("off".to_string(), |it| it.to_string());
@@ -165,16 +151,7 @@ impl<'a> Run<'a> {
             let line = format!("quota --db {database} {size} --policy {policy}");
             nodes.cli(&line).unwrap();
         }
-        Self {
-            nodes,
-            random,
-            quota,
-            steady,
-            full,
-            cache,
-            cache_quota,
-            cache_policies,
-        }
+        Self { nodes, random, quota, steady, full, cache, cache_quota, cache_policies }
     }
 
     /// The shape of most keys in a phase. Only an optimised node can be filled with small values.
@@ -204,10 +181,7 @@ impl<'a> Run<'a> {
     fn check_steady(&mut self) {
         let keys = self.steady.keys;
         let refusal = self.steady.run("SET K V;DEL K", PAGE, keys..=keys);
-        assert_eq!(
-            refusal, None,
-            "a database within its reservation is refused"
-        );
+        assert_eq!(refusal, None, "a database within its reservation is refused");
         let left = self.steady.client.ask("DBSIZE");
         assert_eq!(left, format!(":{keys}\r\n"), "a reservation is evicted");
     }
@@ -235,11 +209,7 @@ impl<'a> Run<'a> {
             let before = self.nodes.cluster.status(1);
             assert!(before.gauge("used_bytes") < Some(2 * self.quota));
             let (shape, most) = self.next_batch(main);
-            assert_eq!(
-                self.cache.add(shape, has_ttl, most),
-                None,
-                "a cache is refused"
-            );
+            assert_eq!(self.cache.add(shape, has_ttl, most), None, "a cache is refused");
             self.check_steady();
             batches -= u64::from(self.nodes.gauge(&gauge) > before.gauge(&gauge).unwrap());
         }
@@ -256,10 +226,7 @@ impl<'a> Run<'a> {
             0 => format!("quota {quota}"),
             1 => "quota auto".to_string(),
             2 => format!("quota --policy {}", pick(random, ALL_KEYS)),
-            3 => format!(
-                "quota --db {cache} --policy {}",
-                pick(random, self.cache_policies)
-            ),
+            3 => format!("quota --db {cache} --policy {}", pick(random, self.cache_policies)),
             4 => {
                 let most = self.cache_quota.unwrap_or(self.quota / 4);
                 format!("quota --db {cache} {}", most / pick(random, &[1, 2]))
@@ -281,10 +248,7 @@ impl<'a> Run<'a> {
     fn give_ttls_to_long_names(&mut self) {
         assert_eq!(self.full.client.ask("FLUSHDB"), "+OK\r\n");
         self.full = Application::connect(&self.nodes.cluster, self.full.database, 8000);
-        let shape = Shape {
-            build: "SET K V",
-            value_bytes: 1,
-        };
+        let shape = Shape { build: "SET K V", value_bytes: 1 };
         while self.full.add(shape, false, 2000).is_none() {
             assert!(self.nodes.gauge("used_bytes") < 2 * self.quota);
         }
@@ -341,25 +305,16 @@ fn a_small_store_has_small_snapshots_however_much_redis_clients_write() {
     let clerk = nodes.cluster.clerk();
     let mut pages = Application::connect(&nodes.cluster, 0, 4);
     let value_bytes = pick(&mut random, &[17_900, 66_000, 270_000]);
-    let recipe = pick(
-        &mut random,
-        &["SET K V", "SET K V;EXPIRE K 900", "DEL K;APPEND K V"],
-    );
+    let recipe = pick(&mut random, &["SET K V", "SET K V;EXPIRE K 900", "DEL K;APPEND K V"]);
     // Each round writes a megabyte, and the history may take a tenth of the memory.
     for round in 0..nodes.limit_mib / 8 {
         if round % 16 == 0 {
             clerk.put("leader", "a").unwrap();
         }
-        assert_eq!(
-            pages.run(recipe, value_bytes, 0..MIB as usize / value_bytes),
-            None
-        );
+        assert_eq!(pages.run(recipe, value_bytes, 0..MIB as usize / value_bytes), None);
     }
     let bytes = fs::metadata(nodes.cluster.back_up("small")).unwrap().len();
     // The default history takes 16 MiB.
-    assert!(
-        bytes < 20 * MIB,
-        "1 MiB of data has a snapshot of {bytes} bytes"
-    );
+    assert!(bytes < 20 * MIB, "1 MiB of data has a snapshot of {bytes} bytes");
     nodes.check_peaks("a small store");
 }

@@ -51,13 +51,7 @@ fn term(cluster: &Cluster) -> Term {
 fn corrupted_peer_traffic_closes_the_connection_and_the_cluster_continues() {
     let (cluster, cables) = cabled(3, &[]);
     let load = Load::start(&cluster, 4);
-    set_all(
-        &cables,
-        Quality {
-            corrupted_permille: 30,
-            ..Quality::default()
-        },
-    );
+    set_all(&cables, Quality { corrupted_permille: 30, ..Quality::default() });
     while counts(&cables).corrupted < 20 {
         load.await_more(10);
     }
@@ -96,11 +90,7 @@ fn writes_are_executed_once_despite_corrupted_or_lost_client_traffic() {
     });
     let proxy = proxy.expect("made before the node was started");
     let load = Load::start_at(4, &[proxy.address()]);
-    cable.set(Quality {
-        corrupted_permille: 50,
-        broken_permille: 50,
-        ..Quality::default()
-    });
+    cable.set(Quality { corrupted_permille: 50, broken_permille: 50, ..Quality::default() });
     while cable.counts().lost < 20 || cable.counts().corrupted < 20 {
         load.await_more(5);
     }
@@ -195,10 +185,7 @@ fn a_snapshot_over_a_slow_link_does_not_disrupt_the_cluster() {
     }
     cluster.node(leader).line("snapshot up to");
     set_all(&cables, Quality::default());
-    cables[&(leader, slow)].set(Quality {
-        bytes_per_second: 1 << 20,
-        ..Quality::default()
-    });
+    cables[&(leader, slow)].set(Quality { bytes_per_second: 1 << 20, ..Quality::default() });
     let load = Load::start(&cluster, 4);
     load.await_more(20);
     let before = term(&cluster);
@@ -251,10 +238,7 @@ fn doctor_names_both_ends_of_a_link_on_which_one_entry_takes_long() {
     cluster.await_newest_version();
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
-    cables[&(leader, follower)].set(Quality {
-        bytes_per_second: 50_000,
-        ..Quality::default()
-    });
+    cables[&(leader, follower)].set(Quality { bytes_per_second: 50_000, ..Quality::default() });
     cluster.clerk().put("large", vec![0; 4 << 20]).unwrap();
     let finding = format!("node {follower} still lacks entries that leader {leader} logged");
     cluster.await_that(&finding, || cluster.doctor().contains(&finding));

@@ -40,13 +40,9 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
         cluster.run_under(3, &["bash", "-c", limited]);
         (1..=3).for_each(|id| cluster.give(id, &["--election-ms", "1000"]));
     });
-    cluster.await_that("the quota", || {
-        gauge(&cluster, 1, "quota_bytes") == 112_742_891
-    });
+    cluster.await_that("the quota", || gauge(&cluster, 1, "quota_bytes") == 112_742_891);
     let grow = |key| format!("SETRANGE k{key} 8388607 x\r\n");
-    let sent: Vec<_> = (0..60)
-        .map(|key| send(&cluster, 1, grow(key).as_bytes()))
-        .collect();
+    let sent: Vec<_> = (0..60).map(|key| send(&cluster, 1, grow(key).as_bytes())).collect();
     let answers: Vec<_> = sent.into_iter().map(line).collect();
     let clerk = cluster.clerk();
     let stored = || {
@@ -64,25 +60,13 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
     }
     assert_eq!(stored(), 13);
 
-    assert!(
-        clerk
-            .put("more", vec![0; 8 * MIB])
-            .unwrap_err()
-            .is_store_full()
-    );
-    assert!(
-        cluster
-            .doctor()
-            .contains("of its memory quota of 107.5 MiB")
-    );
+    assert!(clerk.put("more", vec![0; 8 * MIB]).unwrap_err().is_store_full());
+    assert!(cluster.doctor().contains("of its memory quota of 107.5 MiB"));
 
     cluster.kill(1..=3).unwrap();
     cluster.restart(1..=3).unwrap();
     let lowered = cluster.run(&["quota", "1MiB"]);
-    assert!(
-        text(&lowered.stdout).contains("quota=1048576 automatic=112742891"),
-        "{lowered:?}"
-    );
+    assert!(text(&lowered.stdout).contains("quota=1048576 automatic=112742891"), "{lowered:?}");
     assert!(clerk.put("small", "1").unwrap_err().is_store_full());
     let put = b"PUT /keys/small HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\n1";
     let answer = line(send(&cluster, 2, put));
@@ -105,9 +89,8 @@ fn encoded(words: &[&[u8]]) -> Vec<u8> {
 /// A node whose clients' buffers may take 64 MiB together.
 fn small_node() -> Cluster {
     let cluster = Cluster::start_with(1, &["--memory-limit", "256MiB"]);
-    cluster.await_that("collections", || {
-        line(send(&cluster, 1, b"LPUSHX ready x\r\n")) == ":0\r\n"
-    });
+    cluster
+        .await_that("collections", || line(send(&cluster, 1, b"LPUSHX ready x\r\n")) == ":0\r\n");
     cluster
 }
 
@@ -181,20 +164,14 @@ fn a_large_value_crosses_a_slow_link_once_and_without_an_election() {
         clerk.put("small", "1").unwrap();
         from_leader().all(|(_, cable)| cable.counts().connections >= 2)
     });
-    let slow = Quality {
-        bytes_per_second: MIB as u64 / 2,
-        ..Quality::default()
-    };
+    let slow = Quality { bytes_per_second: MIB as u64 / 2, ..Quality::default() };
     from_leader().for_each(|(_, cable)| cable.set(slow));
     clerk.put("small", "2").unwrap();
     let before = cluster.status(leader);
     // Its attempts time out while the entry is still on its way.
     clerk.put("large", vec![7; 2 * MIB]).unwrap();
     let after = cluster.status(leader);
-    assert_eq!(
-        (after.term, after.last_index),
-        (before.term, before.last_index + 1)
-    );
+    assert_eq!((after.term, after.last_index), (before.term, before.last_index + 1));
 }
 
 #[test]
@@ -229,9 +206,7 @@ fn clients_that_do_not_read_are_disconnected_before_the_memory_is_full() {
     clerk.put("k", vec![7; 8 * MIB]).unwrap();
     let mut readers: Vec<_> = (0..30).map(|_| send(&cluster, 1, b"GET k\r\n")).collect();
     // Each has been answered or disconnected before any is read from.
-    readers
-        .iter()
-        .for_each(|reader| drop(reader.get_ref().peek(&mut [0])));
+    readers.iter().for_each(|reader| drop(reader.get_ref().peek(&mut [0])));
     let mut reply = vec![0; 8 * MIB];
     readers.retain_mut(|reader| reader.read_exact(&mut reply).is_ok());
     assert!((1..=8).contains(&readers.len()), "{}", readers.len());
@@ -250,12 +225,7 @@ fn a_restart_of_a_quiet_cluster_does_not_rewind_ttls() {
     let clerk = cluster.clerk();
     let (key, value, life) = ("k".into(), "v".into(), Life::For(TTL_MS));
     let then = vec![Step::Put { key, value, life }];
-    clerk
-        .transact(Transaction {
-            then,
-            ..Transaction::default()
-        })
-        .unwrap();
+    clerk.transact(Transaction { then, ..Transaction::default() }).unwrap();
     let written = cluster.status(1).commit;
     cluster.await_that("three seconds", || cluster.status(1).commit >= written + 3);
     cluster.kill([1]).unwrap();
@@ -306,15 +276,9 @@ fn with_an_eviction_policy_a_full_store_takes_writes_and_warns_of_nothing() {
     let answer = line(send(&cluster, 1, put.as_bytes()));
     assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
     let shown = cluster.run(&["quota"]);
-    assert!(
-        text(&shown.stdout).contains("policy=allkeys-random evicted=5"),
-        "{shown:?}"
-    );
+    assert!(text(&shown.stdout).contains("policy=allkeys-random evicted=5"), "{shown:?}");
     assert!(!cluster.doctor().contains("memory quota"));
-    assert_eq!(
-        cluster.run(&["quota", "--policy", "lru"]).status.code(),
-        Some(2)
-    );
+    assert_eq!(cluster.run(&["quota", "--policy", "lru"]).status.code(), Some(2));
 }
 
 #[test]

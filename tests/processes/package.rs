@@ -42,18 +42,9 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
     run(Command::new("dpkg-deb").args(["-x", package]).arg(&tree));
     for (file, source) in [
         ("usr/share/raftkv/kvnode.toml", "packaging/kvnode.toml"),
-        (
-            "lib/systemd/system/raftkv.service",
-            "packaging/raftkv.service",
-        ),
-        (
-            "usr/share/raftkv/raftkv.rules.yml",
-            "packaging/prometheus/raftkv.rules.yml",
-        ),
-        (
-            "usr/share/raftkv/raftkv.dashboard.json",
-            "packaging/prometheus/raftkv.dashboard.json",
-        ),
+        ("lib/systemd/system/raftkv.service", "packaging/raftkv.service"),
+        ("usr/share/raftkv/raftkv.rules.yml", "packaging/prometheus/raftkv.rules.yml"),
+        ("usr/share/raftkv/raftkv.dashboard.json", "packaging/prometheus/raftkv.dashboard.json"),
     ] {
         let installed = fs::read(tree.join(file)).unwrap_or_else(|why| panic!("{file}: {why}"));
         assert_eq!(installed, fs::read(root.join(source)).unwrap(), "{file}");

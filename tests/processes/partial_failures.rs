@@ -48,9 +48,7 @@ impl Network {
         }
         for id in 1..=3 {
             let mut command = network.on(id);
-            command
-                .arg(kvnode().get_program())
-                .args(["--insecure", "--election-ms=2000"]);
+            command.arg(kvnode().get_program()).args(["--insecure", "--election-ms=2000"]);
             command.arg("--cluster=1=10.0.0.1:7000,2=10.0.0.2:7000,3=10.0.0.3:7000");
             command.args([format!("--id={id}"), format!("--data={id}")]);
             network.nodes.push(Process::spawn(&mut command).unwrap());
@@ -78,10 +76,7 @@ impl Network {
     fn cli(&self, machine: usize) -> Command {
         let mut command = self.on(machine);
         command.arg(kvcli().get_program());
-        command.args([
-            "--cluster=10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000",
-            "--timeout=60s",
-        ]);
+        command.args(["--cluster=10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000", "--timeout=60s"]);
         command
     }
 
@@ -97,20 +92,14 @@ impl Network {
     fn await_finding(&self, finding: &str) {
         wait_for(|| {
             let output = self.ask(CLIENT, &["doctor"]);
-            text(&output.stdout)
-                .contains(finding)
-                .then_some(())
-                .ok_or(format!("{output:?}"))
+            text(&output.stdout).contains(finding).then_some(()).ok_or(format!("{output:?}"))
         });
     }
 
     /// Drops the full-size packets at a machine's port, except those that `spared` machines send.
     fn drop_large_packets(&self, machine: usize, spared: &[usize]) {
         for id in spared {
-            self.run(
-                *id,
-                "ip route replace 10.0.0.0/24 dev eth0 mtu lock 1400 advmss 1460",
-            );
+            self.run(*id, "ip route replace 10.0.0.0/24 dev eth0 mtu lock 1400 advmss 1460");
         }
         self.run(SWITCH, &format!("ip link set port{machine} mtu 1400"));
     }
@@ -118,10 +107,7 @@ impl Network {
     /// Sends the packets between two machines to a hardware address that nobody has.
     fn cut(&self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
-            self.run(
-                from,
-                &format!("ip neigh replace 10.0.0.{to} lladdr 2:0:0:0:0:1 dev eth0"),
-            );
+            self.run(from, &format!("ip neigh replace 10.0.0.{to} lladdr 2:0:0:0:0:1 dev eth0"));
         }
     }
 }

@@ -63,9 +63,7 @@ fn the_log_is_listed_with_users_and_commands_and_without_values() {
     add.args(["user", "add", "root", "--admin"]);
     let added = add.env("RAFTKV_NEW_PASSWORD", "secret-password").output();
     assert!(added.unwrap().status.success());
-    cluster.await_that("the login", || {
-        redis.ask("AUTH root secret-password") == "+OK\r\n"
-    });
+    cluster.await_that("the login", || redis.ask("AUTH root secret-password") == "+OK\r\n");
     for command in [
         "SELECT 3",
         r#"EVAL "return redis.call('SET', 'scripted', 'secret')" 0"#,
@@ -81,18 +79,10 @@ fn the_log_is_listed_with_users_and_commands_and_without_values() {
     assert!(!log.contains("secret") && !log.contains("argon"), "{log}");
     let (index, _) = find(&cluster, "flushall");
     let one = listed(&cluster, &["--to", &index, "--tail", "1"]);
-    let rest = |line: &str| {
-        line.split_whitespace()
-            .skip(3)
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
+    let rest = |line: &str| line.split_whitespace().skip(3).collect::<Vec<_>>().join(" ");
     assert_eq!(
         one.lines().skip(1).map(rest).collect::<Vec<_>>(),
-        [
-            r#""root" set "a\x1b[2J\n" in database 3"#,
-            r#""root" flushall in database 3"#
-        ]
+        [r#""root" set "a\x1b[2J\n" in database 3"#, r#""root" flushall in database 3"#]
     );
     assert_eq!(listed(&cluster, &["--from", &index, "--to", &index]), one);
     let scripted = r#"set "scripted" in database 3 by a script"#;
@@ -120,10 +110,7 @@ fn a_flushall_is_undone_from_the_older_snapshot_and_a_wrong_point_changes_nothin
     cluster.kill([1]).unwrap();
     let (data, before) = (cluster.data(1), contents(&cluster.data(1)));
     for (point, problem) in [
-        (
-            ["--before-index", "1"],
-            "the earliest point is before entry",
-        ),
+        (["--before-index", "1"], "the earliest point is before entry"),
         (["--before-index", "99999"], "it has no entry 99999"),
         (["--before-time", "2001-01-01T00:00Z"], "the earliest point"),
         (["--before-time", "2999-01-01T00:00Z"], "no entry is from"),

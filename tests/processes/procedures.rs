@@ -86,11 +86,7 @@ impl Site {
 
     fn address(&self, id: NodeId) -> String {
         let node = &self.nodes[&id];
-        if node.is_named {
-            host_name(node.socket)
-        } else {
-            node.socket.to_string()
-        }
+        if node.is_named { host_name(node.socket) } else { node.socket.to_string() }
     }
 
     fn data(&self, id: NodeId) -> PathBuf {
@@ -103,11 +99,7 @@ impl Site {
 
     fn cli(&self, words: &[&str]) -> String {
         let cluster = ALL.map(|id| self.address(id)).join(",");
-        let output = chosen(kvcli())
-            .args(["--cluster", &cluster])
-            .args(words)
-            .output()
-            .unwrap();
+        let output = chosen(kvcli()).args(["--cluster", &cluster]).args(words).output().unwrap();
         [text(&output.stdout), text(&output.stderr)].concat()
     }
 
@@ -122,10 +114,7 @@ impl Site {
         self.kill(ids);
         for &id in ids {
             let mut command = chosen(kvnode());
-            command
-                .arg(format!("--id={id}"))
-                .arg("--data")
-                .arg(self.data(id));
+            command.arg(format!("--id={id}")).arg("--data").arg(self.data(id));
             command.args(&self.nodes[&id].settings);
             self.node(id).process = Some(Process::spawn(&mut command).unwrap());
         }
@@ -136,10 +125,7 @@ impl Site {
         for &id in ids {
             self.node(id).settings = if self.nodes[&id].joins {
                 let members = others(id).map(|other| self.address(other)).join(",");
-                vec![
-                    format!("--listen={}", self.address(id)),
-                    format!("--join={members}"),
-                ]
+                vec![format!("--listen={}", self.address(id)), format!("--join={members}")]
             } else {
                 let members = ALL.map(|id| format!("{id}={}", self.address(id)));
                 vec![format!("--cluster={}", members.join(","))]
@@ -179,12 +165,8 @@ impl Site {
         self.kill(&ALL);
         others(survivor).into_iter().for_each(|id| self.wipe(id));
         let data = self.data(survivor);
-        let output = chosen(kvnode())
-            .args(["recover", "--yes"])
-            .arg(&data)
-            .args(options)
-            .output()
-            .unwrap();
+        let output =
+            chosen(kvnode()).args(["recover", "--yes"]).arg(&data).args(options).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         fs::remove_dir_all(data.with_extension("before-recover")).unwrap();
     }
@@ -227,10 +209,7 @@ impl Site {
     /// Checks all earlier writes, and adds one.
     fn write(&mut self) {
         let clerk = self.clerk();
-        assert_eq!(
-            clerk.get("log").unwrap().unwrap_or_default(),
-            self.acknowledged
-        );
+        assert_eq!(clerk.get("log").unwrap().unwrap_or_default(), self.acknowledged);
         let item = format!("{} ", self.acknowledged.len());
         clerk.append("log", &item).unwrap();
         self.acknowledged += &item;
@@ -243,10 +222,7 @@ impl Site {
         wait_for(|| {
             let report = clerk.members().map_err(|error| error.to_string())?;
             let members = &report.configuration.configuration;
-            let current = report
-                .members
-                .iter()
-                .filter(|it| it.matched == report.last_index);
+            let current = report.members.iter().filter(|it| it.matched == report.last_index);
             let is_stable = !members.is_joint() && !members.is_founding();
             if is_stable && members.voters().count() == 3 && current.count() == 2 {
                 Ok(())
@@ -260,21 +236,14 @@ impl Site {
     fn follow_doctor(&self) {
         wait_for(|| {
             let said = self.cli(&["doctor"]);
-            for id in ALL
-                .into_iter()
-                .filter(|id| said.contains(&format!("member move {id}=")))
-            {
+            for id in ALL.into_iter().filter(|id| said.contains(&format!("member move {id}="))) {
                 self.cli(&["member", "move", &format!("{id}={}", self.address(id))]);
             }
             // The speed and the free space of the disk depend on the machine.
             let is_harmless = |line: &str| {
                 line == "ok" || line.contains("slow disk") || line.contains("on disk space")
             };
-            if !said.is_empty() && said.lines().all(is_harmless) {
-                Ok(())
-            } else {
-                Err(said)
-            }
+            if !said.is_empty() && said.lines().all(is_harmless) { Ok(()) } else { Err(said) }
         });
     }
 
@@ -292,11 +261,7 @@ impl Drop for Site {
     fn drop(&mut self) {
         if thread::panicking() {
             for (id, node) in &self.nodes {
-                let lines = node
-                    .process
-                    .as_ref()
-                    .map(Process::lines)
-                    .unwrap_or_default();
+                let lines = node.process.as_ref().map(Process::lines).unwrap_or_default();
                 eprintln!("node {id}, {:?}:\n{}", node.settings, lines.join("\n"));
             }
         }

@@ -31,21 +31,11 @@ fn corrupt(cluster: &mut Cluster, id: NodeId) {
     let identity = inspected(&cluster.data(id)).identity;
     let snapshots = || {
         let disk = Arc::new(RealDisk::open(cluster.data(id)).unwrap());
-        Storage::open(disk, &identity, Options::default())
-            .unwrap()
-            .0
-            .snapshots()
+        Storage::open(disk, &identity, Options::default()).unwrap().0.snapshots()
     };
     let (meta, mut state) = (snapshots().newest().unwrap().meta, Vec::new());
-    snapshots()
-        .open(meta.last)
-        .unwrap()
-        .read_to_end(&mut state)
-        .unwrap();
-    let at = state
-        .windows(5)
-        .position(|bytes| bytes == b"right")
-        .unwrap();
+    snapshots().open(meta.last).unwrap().read_to_end(&mut state).unwrap();
+    let at = state.windows(5).position(|bytes| bytes == b"right").unwrap();
     state[at..at + 5].copy_from_slice(b"wrong");
     let name = format!("snapshot-{:020}-{}", meta.last.index, meta.last.term);
     fs::remove_file(cluster.data(id).join(name)).unwrap();
@@ -63,17 +53,12 @@ fn make_leader(cluster: &Cluster, id: NodeId) {
 }
 
 fn await_rebuilt(cluster: &Cluster, id: NodeId, former: Option<u128>) {
-    cluster.await_members(id % 3 + 1, |now| {
-        now.voters().any(|it| it.id == id && it.folder != former)
-    });
+    cluster
+        .await_members(id % 3 + 1, |now| now.voters().any(|it| it.id == id && it.folder != former));
 }
 
 fn copy_data(cluster: &Cluster, id: NodeId, to: &Path) {
-    let copied = Command::new("cp")
-        .arg("-a")
-        .arg(cluster.data(id))
-        .arg(to)
-        .status();
+    let copied = Command::new("cp").arg("-a").arg(cluster.data(id)).arg(to).status();
     assert!(copied.unwrap().success());
 }
 
@@ -98,16 +83,10 @@ fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees()
     corrupt(&mut cluster, 3);
     make_leader(&cluster, 3);
     // Node 2 has to catch up from the log later: a snapshot would copy the leader's wrong state.
-    cluster.await_report(3, |it| {
-        it.members
-            .iter()
-            .all(|member| member.matched == it.last_index)
-    });
+    cluster.await_report(3, |it| it.members.iter().all(|member| member.matched == it.last_index));
     cluster.kill([2]).unwrap();
     verify(&cluster, 1, "different");
-    cluster.await_that("doctor reports it", || {
-        cluster.doctor().contains("had different data")
-    });
+    cluster.await_that("doctor reports it", || cluster.doctor().contains("had different data"));
     assert_eq!(cluster.folder_of(3, 1), former);
     cluster.clerk().put("both", "still serve").unwrap();
 
@@ -155,10 +134,7 @@ fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
     let former = cluster.folder_of(3, 1);
     corrupt(&mut cluster, 3);
     let said = cluster.node(3).line("is set aside");
-    assert!(
-        said.contains("keeps nothing"),
-        "the wrong snapshot is kept: {said}"
-    );
+    assert!(said.contains("keeps nothing"), "the wrong snapshot is kept: {said}");
     await_rebuilt(&cluster, 3, former);
     make_leader(&cluster, 3);
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "right");
@@ -197,18 +173,13 @@ fn a_rolled_back_directory_never_votes_again<S: Subject>() {
     copy_data(&cluster, id, &copy);
     cluster.restart([id]).unwrap();
     let index = put(&cluster, "v");
-    cluster.await_report(leader, |report| {
-        report.members.iter().all(|it| it.matched >= index)
-    });
+    cluster.await_report(leader, |report| report.members.iter().all(|it| it.matched >= index));
     cluster.kill([id]).unwrap();
     cluster.lose_data(id).unwrap();
     fs::rename(&copy, cluster.data(id)).unwrap();
     cluster.launch([id]).unwrap();
     assert_eq!(cluster.end(id).unwrap().status.code(), Some(4));
-    assert!(
-        cluster.data(id).join("quarantine").exists(),
-        "nothing is recorded"
-    );
+    assert!(cluster.data(id).join("quarantine").exists(), "nothing is recorded");
 
     cluster.kill([leader]).unwrap();
     let alone = cluster.command(id).arg("--no-rejoin").output().unwrap();
@@ -270,17 +241,10 @@ fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
 
     let (data, file) = (cluster.data(1), cluster.folder().join("backup"));
-    let output = kvnode()
-        .arg("backup")
-        .args([&data, &file])
-        .output()
-        .unwrap();
+    let output = kvnode().arg("backup").args([&data, &file]).output().unwrap();
     if S::IS_BANK {
         // kvnode cannot execute the bank's log, so the errors must lead the user to the library.
-        assert!(
-            text(&output.stderr).contains("offline::back_up"),
-            "{output:?}"
-        );
+        assert!(text(&output.stderr).contains("offline::back_up"), "{output:?}");
         let mut options = offline::Options::default();
         let error = offline::back_up(&data, &file, S::empty(), &options).unwrap_err();
         assert!(error.to_string().contains("allows_incomplete"), "{error}");
@@ -314,14 +278,8 @@ fn a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again<
     let index = put(&cluster, "v");
     cluster.kill([2, 3]).unwrap();
     let prev = EntryId { term: 100, index };
-    let next = Entry {
-        id: EntryId {
-            index: index + 1,
-            ..prev
-        },
-        time_ms: 0,
-        payload: Payload::Empty,
-    };
+    let next =
+        Entry { id: EntryId { index: index + 1, ..prev }, time_ms: 0, payload: Payload::Empty };
     let _connection = append_as_node_2(&cluster, prev, next);
     let end = cluster.end(1).unwrap();
     assert_eq!(end.status.code(), Some(4), "nothing is recorded: {end:#?}");

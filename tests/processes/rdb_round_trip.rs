@@ -45,10 +45,7 @@ impl Redis {
         wait_for(|| TcpStream::connect(address));
         let mut client = Client::connect(address);
         client.wait_for("PING", "PONG");
-        Self {
-            client,
-            _process: process,
-        }
+        Self { client, _process: process }
     }
 }
 
@@ -69,15 +66,11 @@ fn has_field_ttls() -> bool {
 
 /// The reply to a command in which `#` is the key.
 fn read(client: &mut Client, line: &str, key: &[u8]) -> Words {
-    let words = line
-        .split(' ')
-        .map(|it| if it == "#" { key } else { it.as_bytes() });
+    let words = line.split(' ').map(|it| if it == "#" { key } else { it.as_bytes() });
     client.write(&encoded(&Vec::from_iter(words)));
     let reply = client.read().expect("the server has ended");
     assert!(reply[0] != b'-', "{line}: {}", text(&reply));
-    elements(&reply)
-        .map(|it| it.string.unwrap_or(it.line.into()))
-        .collect()
+    elements(&reply).map(|it| it.string.unwrap_or(it.line.into())).collect()
 }
 
 fn sorted(words: &[Vec<u8>], width: usize) -> Words {
@@ -140,11 +133,7 @@ fn assert_holds(client: &mut Client, expected: &Contents) {
     let found = contents(client);
     for key in expected.keys().chain(found.keys()) {
         let name = key.1.escape_ascii();
-        assert!(
-            found.get(key) == expected.get(key),
-            "{name} differs in database {}",
-            key.0
-        );
+        assert!(found.get(key) == expected.get(key), "{name} differs in database {}", key.0);
     }
 }
 
@@ -158,10 +147,7 @@ fn copy_payloads(from: &mut Client, to: &mut Client, all: &Contents) {
         let end = text(&read(from, "PEXPIRETIME #", key)[0][1..]).replace("-1", "0");
         let words: [&[u8]; 5] = [b"RESTORE", key, end.as_bytes(), &payload, b"ABSTTL"];
         let reply = to.call(&words);
-        assert!(
-            reply == "+OK\r\n" || reply.contains("payload version"),
-            "{reply}"
-        );
+        assert!(reply == "+OK\r\n" || reply.contains("payload version"), "{reply}");
     }
 }
 
@@ -221,26 +207,13 @@ fn generated_values_move_out_as_files_and_payloads() {
         let mut export = cluster.cli();
         if seed.is_multiple_of(2) {
             export = kvcli();
-            export
-                .arg("--backup")
-                .arg(cluster.back_up(&format!("{seed}.backup")));
+            export.arg("--backup").arg(cluster.back_up(&format!("{seed}.backup")));
         }
-        let output = export
-            .args(["export", "--format", "rdb", "--for", &server])
-            .output()
-            .unwrap();
+        let output = export.args(["export", "--format", "rdb", "--for", &server]).output().unwrap();
         let messages = text(&output.stderr);
         let skipped = all.len() - expected.len();
-        assert_eq!(
-            messages.matches("skipped key").count(),
-            skipped,
-            "{messages}"
-        );
-        assert_eq!(
-            output.status.code(),
-            Some(i32::from(skipped > 0)),
-            "{messages}"
-        );
+        assert_eq!(messages.matches("skipped key").count(), skipped, "{messages}");
+        assert_eq!(output.status.code(), Some(i32::from(skipped > 0)), "{messages}");
         let directory = tempdir().unwrap();
         fs::write(directory.path().join("dump.rdb"), &output.stdout).unwrap();
         let mut target = Redis::on(directory.path(), &[]);
@@ -266,19 +239,12 @@ fn an_export_has_the_oldest_version_that_holds_its_data() {
     for (line, header, message) in [
         ("SET k v EX 9999", "REDIS0009", "Redis 5"),
         ("XADD s * f v", "REDIS0010", "Redis 7.0"),
-        (
-            "HSETEX h EX 9999 FIELDS 1 f v",
-            "REDIS0012",
-            "field TTLs in key h",
-        ),
+        ("HSETEX h EX 9999 FIELDS 1 f v", "REDIS0012", "field TTLs in key h"),
         (disputed.as_str(), "REDIS0014", "a string in key s"),
     ] {
         node.ask(line);
         let output = cluster.run(&["export", "--format", "rdb"]);
-        assert!(
-            output.status.success() && text(&output.stderr).contains(message),
-            "{header}"
-        );
+        assert!(output.status.success() && text(&output.stderr).contains(message), "{header}");
         assert_eq!(text(&output.stdout[..9]), header);
     }
 }
@@ -289,12 +255,7 @@ fn an_export_names_leased_keys_and_libraries_that_the_file_cannot_hold() {
     let mut node = cluster.redis(1);
     node.call(&["FUNCTION", "LOAD", LIBRARY]);
     let lease = cluster.run(&["lease", "grant", "1h"]).stdout;
-    assert!(
-        cluster
-            .run(&["put", "k", "v", "--lease", text(&lease).trim()])
-            .status
-            .success()
-    );
+    assert!(cluster.run(&["put", "k", "v", "--lease", text(&lease).trim()]).status.success());
     let export = ["export", "--format", "rdb", "--for", "redis-6.2"];
     let output = cluster.run(&export);
     assert_eq!(output.status.code(), Some(1));
@@ -303,12 +264,7 @@ fn an_export_names_leased_keys_and_libraries_that_the_file_cannot_hold() {
     }
     let output = cluster.run(&[&export[..], &["--leased-ttl", "9h", "--no-libraries"]].concat());
     assert!(output.status.success(), "{output:?}");
-    check(
-        &import(&cluster, &[], &output.stdout),
-        0,
-        "imported=1 skipped=0",
-        &[],
-    );
+    check(&import(&cluster, &[], &output.stdout), 0, "imported=1 skipped=0", &[]);
     let ttl: u64 = node.ask("TTL k")[1..].trim_end().parse().unwrap();
     assert!((8 * 3600..=9 * 3600).contains(&ttl), "{ttl}");
 }
@@ -317,32 +273,13 @@ fn an_export_names_leased_keys_and_libraries_that_the_file_cannot_hold() {
 fn a_gzip_file_or_pipe_is_imported_only_if_it_is_whole() {
     let cluster = Cluster::start_newest(1, &[]);
     // Parallel compressors write several members.
-    let packed = [
-        gzip(b"REDIS0009\0\x01k"),
-        gzip(b"\x01v\xff\0\0\0\0\0\0\0\0"),
-    ]
-    .concat();
-    check(
-        &import(&cluster, &[], &packed[..packed.len() - 1]),
-        2,
-        "",
-        &["cannot read"],
-    );
+    let packed = [gzip(b"REDIS0009\0\x01k"), gzip(b"\x01v\xff\0\0\0\0\0\0\0\0")].concat();
+    check(&import(&cluster, &[], &packed[..packed.len() - 1]), 2, "", &["cannot read"]);
     assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
-    check(
-        &import(&cluster, &[], &packed),
-        0,
-        "imported=1 skipped=0",
-        &[],
-    );
+    check(&import(&cluster, &[], &packed), 0, "imported=1 skipped=0", &[]);
     let file = cluster.folder().join("dump.rdb.gz");
     fs::write(&file, packed).unwrap();
-    check(
-        &cluster.run(&["import", file.to_str().unwrap()]),
-        0,
-        "imported=1 skipped=0",
-        &[],
-    );
+    check(&cluster.run(&["import", file.to_str().unwrap()]), 0, "imported=1 skipped=0", &[]);
 }
 
 #[test]
@@ -365,10 +302,5 @@ fn each_part_of_an_append_only_file_names_a_way_that_imports_it() {
     let mut converter = Redis::on(directory.path(), &["--appendonly", "yes"]);
     converter.client.send("SHUTDOWN SAVE");
     converter.client.rest();
-    check(
-        &import_file(&directory.path().join("dump.rdb")),
-        0,
-        "imported=1 skipped=0",
-        &[],
-    );
+    check(&import_file(&directory.path().join("dump.rdb")), 0, "imported=1 skipped=0", &[]);
 }

@@ -68,10 +68,7 @@ fn a_survivor_of_three_becomes_a_single_node_cluster_with_its_data_and_grows() {
         session,
         seq: 1,
         lowest_unanswered: 1,
-        op: Op::Append {
-            key: Bytes::from("once"),
-            value: Bytes::from("x"),
-        },
+        op: Op::Append { key: Bytes::from("once"), value: Bytes::from("x") },
     };
     assert_eq!(execute(&mut raw, &append), Reply::Appended(1));
     let refused = recover(&cluster, 3, &["--yes"], "");
@@ -112,11 +109,7 @@ fn recovered_when_asked(cluster: &Cluster) {
     let done = recover(cluster, 3, &[], "yes\n");
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     let said = text(&done.stdout);
-    for part in [
-        "members    1, 2, 3 (this one)",
-        "log        up to entry",
-        "lost       what the",
-    ] {
+    for part in ["members    1, 2, 3 (this one)", "log        up to entry", "lost       what the"] {
         assert!(said.contains(part), "{part}: {said}");
     }
     assert!(contents(&beside(cluster, 3, "before-recover")) == before);
@@ -141,17 +134,12 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it<S: Subj
     clerk_of(&cluster, 3).put("key", "new").unwrap();
 
     cluster.restart([1, 2]).unwrap();
-    cluster
-        .node(1)
-        .line("node 3 lost its directory, or runs twice");
+    cluster.node(1).line("node 3 lost its directory, or runs twice");
     let own = cluster.address(1).to_string();
     let added = at(&cluster, 3, &["member", "add", &format!("1={own}")]);
     assert_eq!(added.status.code(), Some(1), "{added:?}");
     let sentence = text(&added.stderr);
-    assert!(
-        sentence.contains("give the node an empty directory"),
-        "{sentence}"
-    );
+    assert!(sentence.contains("give the node an empty directory"), "{sentence}");
     // The two are a majority of the old cluster, which does not hear of the new one.
     let old = cluster.client_over(clerk_at(vec![own], PATIENCE));
     assert_eq!(old.get("key"), Ok(Some("old".into())));
@@ -162,10 +150,7 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it<S: Subj
     let address = cluster.address(1).to_string();
     let alone = cluster.client_over(clerk_at(vec![address], Duration::from_secs(2)));
     let error = alone.put("key", "lost").unwrap_err();
-    assert!(
-        [Kind::Unavailable, Kind::Usage].contains(&error.kind()),
-        "{error}"
-    );
+    assert!([Kind::Unavailable, Kind::Usage].contains(&error.kind()), "{error}");
     assert_eq!(clerk_of(&cluster, 3).get("key"), Ok(Some("new".into())));
 }
 on_store_and_bank!(old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it);
@@ -186,14 +171,8 @@ fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is<S: Su
     let damaged = recover(&cluster, 1, &["--yes"], "");
     assert_eq!(damaged.status.code(), Some(4), "{damaged:?}");
     let sentence = text(&damaged.stderr);
-    assert!(
-        sentence.contains("choose another survivor's directory"),
-        "{sentence}"
-    );
-    assert!(
-        contents(&cluster.data(1)) == before,
-        "the folder has changed"
-    );
+    assert!(sentence.contains("choose another survivor's directory"), "{sentence}");
+    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
 }
 on_store_and_bank!(an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is);
 
@@ -230,9 +209,6 @@ fn of_several_survivors_the_most_up_to_date_one_is_recovered<S: Subject>() {
     assert!(text(&done.stderr).contains("is quarantined (rolled-back"));
     assert!(contents(&cluster.data(1)) == before, "it was only read");
     cluster.restart([2]).unwrap();
-    assert_eq!(
-        clerk_of(&cluster, 2).get("key"),
-        Ok(Some("acknowledged".into()))
-    );
+    assert_eq!(clerk_of(&cluster, 2).get("key"), Ok(Some("acknowledged".into())));
 }
 on_store_and_bank!(of_several_survivors_the_most_up_to_date_one_is_recovered);

@@ -19,10 +19,7 @@ use crate::redis::since_8::{contents, fill};
 
 /// Each server has run the commands in `keys.txt` beside these files, and then `SAVE`.
 fn file(server: &str) -> String {
-    format!(
-        "{}/tests/redis/rdb/{server}.rdb",
-        env!("CARGO_MANIFEST_DIR")
-    )
+    format!("{}/tests/redis/rdb/{server}.rdb", env!("CARGO_MANIFEST_DIR"))
 }
 
 #[test]
@@ -32,40 +29,25 @@ fn the_rdb_files_of_redis_and_valkey_are_imported() {
     fill(&mut redis);
     let expected = contents(&mut redis);
     let summary = format!("imported={} skipped=0", expected.len() + 1);
-    let servers = [
-        ("redis-6.2", 0),
-        ("redis-7.0", 0),
-        ("redis-8.8", 2),
-        ("valkey-9.1", 2),
-    ];
+    let servers = [("redis-6.2", 0), ("redis-7.0", 0), ("redis-8.8", 2), ("valkey-9.1", 2)];
     for (server, expiring_fields) in servers {
         redis.ask("FLUSHALL");
         check(&cluster.run(&["import", &file(server)]), 0, &summary, &[]);
         assert_eq!(contents(&mut redis), expected, "{server}");
         let ttls = redis.ask("HTTL fields:long FIELDS 3 a b c");
         assert_eq!(ttls.matches(":-1").count(), 3 - expiring_fields, "{server}");
-        assert_eq!(
-            text(&cluster.run(&["--db", "3", "get", "text"]).stdout),
-            "other"
-        );
+        assert_eq!(text(&cluster.run(&["--db", "3", "get", "text"]).stdout), "other");
     }
 }
 
 #[test]
 fn a_damaged_rdb_file_writes_nothing() {
-    let (cluster, mut bytes) = (
-        Cluster::start_newest(1, &[]),
-        fs::read(file("redis-7.0")).unwrap(),
-    );
+    let (cluster, mut bytes) =
+        (Cluster::start_newest(1, &[]), fs::read(file("redis-7.0")).unwrap());
     let truncated = import(&cluster, &[], &bytes[..bytes.len() - 1]);
     check(&truncated, 2, "", &["it is truncated"]);
     *bytes.last_mut().unwrap() ^= 1;
-    check(
-        &import(&cluster, &[], &bytes),
-        2,
-        "",
-        &["its checksum is wrong"],
-    );
+    check(&import(&cluster, &[], &bytes), 2, "", &["its checksum is wrong"]);
     assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
 }
 
@@ -102,12 +84,7 @@ fn a_raftkv_source_has_changed_only_if_a_client_has_written() {
     let during = |line| import_during(&from, &to, move || drop(Client::connect(source).ask(line)));
     // Like the entries that carry the time, a message is logged and changes no key.
     check(&during("PUBLISH news 1"), 0, "imported=1 skipped=0", &[]);
-    check(
-        &during("SET k new"),
-        1,
-        "imported=1 skipped=0",
-        &["the source changed"],
-    );
+    check(&during("SET k new"), 1, "imported=1 skipped=0", &["the source changed"]);
 }
 
 /// `kvcli import --follow`, with its messages in a file.
@@ -117,13 +94,8 @@ impl Follower {
     /// Returns once the copy is compared.
     pub fn start(cluster: &Cluster, url: &str) -> Self {
         let (mut command, log) = (cluster.cli(), cluster.folder().join("import.log"));
-        command
-            .args(["import", url, "--follow"])
-            .stdout(Stdio::piped());
-        let child = command
-            .stderr(fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
+        command.args(["import", url, "--follow"]).stdout(Stdio::piped());
+        let child = command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let follower = Self(child, log);
         let is_ready = || follower.messages().contains("ready to switch");
         let stat = format!("/proc/{}/stat", follower.0.id());
@@ -131,9 +103,7 @@ impl Follower {
         for seconds in 1..=60 {
             wait_for(|| {
                 let has_run = user_ticks(&fs::read_to_string(&stat).unwrap()) >= 100 * seconds;
-                (has_run || is_ready())
-                    .then_some(())
-                    .ok_or_else(|| follower.messages())
+                (has_run || is_ready()).then_some(()).ok_or_else(|| follower.messages())
             });
         }
         assert!(is_ready(), "{}", follower.messages());
@@ -148,10 +118,7 @@ impl Follower {
     pub fn finish(mut self) -> (i32, String) {
         signal(self.0.id(), "TERM").unwrap();
         let summary = io::read_to_string(self.0.stdout.take().unwrap()).unwrap();
-        (
-            self.0.wait().unwrap().code().unwrap(),
-            self.messages() + &summary,
-        )
+        (self.0.wait().unwrap().code().unwrap(), self.messages() + &summary)
     }
 }
 
@@ -166,10 +133,7 @@ impl Drop for Follower {
 fn with_worker<T>(server: &Redis, during: impl FnOnce() -> T) -> T {
     let (stop, moves) = (AtomicBool::new(false), AtomicU64::new(0));
     let mut worker = Client::connect(server.address);
-    worker.eval(
-        "for i = 1, 20000 do redis.call('rpush', 'jobs', i) end",
-        "0",
-    );
+    worker.eval("for i = 1, 20000 do redis.call('rpush', 'jobs', i) end", "0");
     thread::scope(|scope| {
         scopeguard::defer!(stop.store(true, Ordering::SeqCst));
         scope.spawn(|| {
@@ -191,18 +155,8 @@ fn an_import_says_that_its_source_has_changed() {
     let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
     let url = format!("redis://{}", server.address);
     let output = with_worker(&server, || cluster.run(&["import", &url]));
-    check(
-        &output,
-        1,
-        "imported=3 skipped=0",
-        &["the copy is inconsistent"],
-    );
-    check(
-        &cluster.run(&["import", &url]),
-        0,
-        "imported=3 skipped=0",
-        &[],
-    );
+    check(&output, 1, "imported=3 skipped=0", &["the copy is inconsistent"]);
+    check(&cluster.run(&["import", &url]), 0, "imported=3 skipped=0", &[]);
 }
 
 #[test]
@@ -214,24 +168,12 @@ fn following_redis_names_the_keys_that_differ() {
     fill(&mut source);
     let follower = Follower::start(&cluster, &format!("redis://{}", server.address));
     let mut copy = cluster.redis(1);
-    for line in [
-        "DEL text",
-        "SET extra 1",
-        "LSET list:long 3 x",
-        "EXPIRE padded 900",
-    ] {
+    for line in ["DEL text", "SET extra 1", "LSET list:long 3 x", "EXPIRE padded 900"] {
         copy.ask(line);
     }
     let (code, output) = follower.finish();
-    assert!(
-        code == 1 && output.ends_with("differing=4 equal=false\n"),
-        "{output}"
-    );
-    for line in [
-        "text is missing",
-        "extra exists only",
-        "list:long has another value",
-    ] {
+    assert!(code == 1 && output.ends_with("differing=4 equal=false\n"), "{output}");
+    for line in ["text is missing", "extra exists only", "list:long has another value"] {
         assert!(output.contains(line), "{output}");
     }
 }
@@ -258,15 +200,12 @@ fn a_refused_password_with_a_percent_sign_gets_a_hint_that_works() {
     let [source, target] = [(); 2].map(|()| Cluster::start(1));
     source.clerk().put("k", "v").unwrap();
     let mut add = source.cli();
-    add.env("RAFTKV_NEW_PASSWORD", "a%41")
-        .args(["user", "add", "ann", "--admin"]);
+    add.env("RAFTKV_NEW_PASSWORD", "a%41").args(["user", "add", "ann", "--admin"]);
     assert!(add.output().unwrap().status.success());
     target.await_newest_version();
     for (password, code, has_hint) in [("a%41", 2, true), ("b", 2, false), ("a%2541", 0, false)] {
-        let output = target.run(&[
-            "import",
-            &format!("redis://ann:{password}@{}", source.address(1)),
-        ]);
+        let output =
+            target.run(&["import", &format!("redis://ann:{password}@{}", source.address(1))]);
         let said = (output.status.code(), text(&output.stderr).contains("%25"));
         assert_eq!(said, (Some(code), has_hint), "{output:?}");
     }

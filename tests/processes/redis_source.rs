@@ -25,9 +25,7 @@ impl Source {
 
     fn counter(&mut self, name: &str) -> u64 {
         let info = self.client.ask("INFO");
-        let value = info
-            .lines()
-            .find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+        let value = info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
         value.expect(name).parse().unwrap()
     }
 }
@@ -50,18 +48,10 @@ fn keys_that_are_larger_than_the_spare_memory_are_read_without_evictions() {
         ["maxmemory-policy", "allkeys-lru"],
         ["client-output-buffer-limit", "normal 1mb 0 0"],
     ] {
-        assert_eq!(
-            source.client.call(&["CONFIG", "SET", name, value]),
-            "+OK\r\n"
-        );
+        assert_eq!(source.client.call(&["CONFIG", "SET", name, value]), "+OK\r\n");
     }
     let cluster = Cluster::start_newest(1, &[]);
-    check(
-        &cluster.run(&["import", &source.url()]),
-        0,
-        "imported=124 skipped=0",
-        &[],
-    );
+    check(&cluster.run(&["import", &source.url()]), 0, "imported=124 skipped=0", &[]);
     for line in ["STRLEN string", "LLEN list", "HLEN hash", "XLEN stream"] {
         assert_eq!(cluster.redis(1).ask(line), source.client.ask(line));
     }
@@ -99,25 +89,15 @@ fn a_dry_run_names_each_missing_right_without_a_fork() {
     source.client.ask("SET a 1");
     let cluster = Cluster::start_newest(1, &[]);
     let url = format!("redis://mover:secret@{}", source.server.address);
-    for (denied, code) in [
-        ("psync", 2),
-        ("replconf", 2),
-        ("info", 2),
-        ("scan", 2),
-        ("get", 1),
-        ("set", 0),
-    ] {
-        source
-            .client
-            .ask(&format!("ACL SETUSER mover on >secret ~* +@all -{denied}"));
+    for (denied, code) in
+        [("psync", 2), ("replconf", 2), ("info", 2), ("scan", 2), ("get", 1), ("set", 0)]
+    {
+        source.client.ask(&format!("ACL SETUSER mover on >secret ~* +@all -{denied}"));
         let output = cluster.run(&["import", &url, "--follow", "--dry-run"]);
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         let is_named = text(&output.stderr).to_lowercase().contains(denied);
         assert_eq!(is_named, code != 0, "{output:?}");
     }
-    assert_eq!(
-        (source.counter("sync_full"), source.counter("total_forks")),
-        (0, 0)
-    );
+    assert_eq!((source.counter("sync_full"), source.counter("total_forks")), (0, 0));
     assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
 }

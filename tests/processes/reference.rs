@@ -62,9 +62,7 @@ fn the_kvcli_page_has_the_help_of_every_command() {
          ```text\n{overview}\n```\n"
     );
     let (_, commands) = overview.split_once("\nCommands:\n").unwrap();
-    let lines = commands
-        .lines()
-        .map_while(|it| it.split_whitespace().next());
+    let lines = commands.lines().map_while(|it| it.split_whitespace().next());
     let sections = lines.map(|name| (name, help(&["help", name])));
     for (name, help) in sections.chain([("bench", help(&["bench", "--help"]))]) {
         write!(page, "\n## {name}\n\n```text\n{help}\n```\n").unwrap();
@@ -123,9 +121,7 @@ fn the_limits_page_has_the_figures_of_the_code() {
         ("log between snapshots", size(default("snapshot-log-bytes"))),
     ] {
         let mut rows = text.lines();
-        let line = rows
-            .find(|it| it.starts_with(&format!("| {row}")))
-            .expect(row);
+        let line = rows.find(|it| it.starts_with(&format!("| {row}"))).expect(row);
         assert!(line.contains(&format!(" {figure}")), "not {figure}: {line}");
     }
 }

@@ -19,15 +19,9 @@ pub fn shorten(folder: &Path, file: &str, name: &str, days: u64) {
         KeyPair::from_pem(&pem).unwrap()
     };
     let mut authority = CertificateParams::default();
-    authority
-        .distinguished_name
-        .push(DnType::CommonName, "raftkv authority");
+    authority.distinguished_name.push(DnType::CommonName, "raftkv authority");
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let end = if days == 0 {
-        now - DAY
-    } else {
-        now + days * DAY + DAY / 2
-    };
+    let end = if days == 0 { now - DAY } else { now + days * DAY + DAY / 2 };
     let mut params = CertificateParams::new([name.to_string()]).unwrap();
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end);
     let signed = params.signed_by(&key(file), &Issuer::new(authority, key("ca")));
@@ -37,14 +31,8 @@ pub fn shorten(folder: &Path, file: &str, name: &str, days: u64) {
 #[test]
 fn client_certificates_are_reported_before_they_expire_and_renewed_with_the_rest() {
     let (mut cluster, folder) = start(1, &["--tls-client-auth"]);
-    let tls = |words: &[&str]| {
-        kvcli()
-            .current_dir(&folder)
-            .arg("tls")
-            .args(words)
-            .output()
-            .unwrap()
-    };
+    let tls =
+        |words: &[&str]| kvcli().current_dir(&folder).arg("tls").args(words).output().unwrap();
     assert!(tls(&["init", ".", "--users", "shop"]).stderr.is_empty());
     shorten(&folder, "admin", "admin", 3);
     shorten(&folder, "user-shop", "shop", 0);
@@ -56,24 +44,14 @@ fn client_certificates_are_reported_before_they_expire_and_renewed_with_the_rest
     let mut doctor = cluster.cli();
     doctor.args(options(&folder, "admin")).arg("doctor");
     let before = doctor.output().unwrap();
-    assert!(
-        text(&before.stdout).contains("admin.pem, expires in 3 days"),
-        "{before:?}"
-    );
+    assert!(text(&before.stdout).contains("admin.pem, expires in 3 days"), "{before:?}");
 
-    let foreign = Authority::make()
-        .unwrap()
-        .client("admin")
-        .unwrap()
-        .certificate;
+    let foreign = Authority::make().unwrap().client("admin").unwrap().certificate;
     fs::write(folder.join("foreign.pem"), &foreign).unwrap();
     let renewed = tls(&["renew", "."]);
     assert_eq!(renewed.status.code(), Some(1), "{renewed:?}");
     assert!(text(&renewed.stderr).contains("another CA"), "{renewed:?}");
-    assert_eq!(
-        fs::read_to_string(folder.join("foreign.pem")).unwrap(),
-        foreign
-    );
+    assert_eq!(fs::read_to_string(folder.join("foreign.pem")).unwrap(), foreign);
     fs::remove_file(folder.join("foreign.pem")).unwrap();
     let intact = fs::read(folder.join("db4.pem")).unwrap();
     fs::write(folder.join("db4.pem"), &intact[..100]).unwrap();

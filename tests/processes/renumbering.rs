@@ -81,9 +81,7 @@ impl Site {
             command.arg(format!("--listen={}", self.addresses[&id]));
         }
         if let Some(authority) = &self.authority {
-            let pair = authority
-                .node(&[self.addresses[&id].ip().to_string()])
-                .unwrap();
+            let pair = authority.node(&[self.addresses[&id].ip().to_string()]).unwrap();
             for (kind, pem) in [("cert", pair.certificate), ("key", pair.key)] {
                 fs::write(self.folder.path().join(format!("{id}.{kind}")), pem).unwrap();
                 command.arg(format!("--tls-{kind}={id}.{kind}"));
@@ -140,9 +138,7 @@ impl Site {
             let said = text(&output.stdout);
             // The speed and the free space of the disk depend on the machine.
             let is_well = said.lines().all(|it| it == "ok" || it.contains(" disk"));
-            (is_well && !said.is_empty())
-                .then_some(())
-                .ok_or(format!("{output:?}"))
+            (is_well && !said.is_empty()).then_some(()).ok_or(format!("{output:?}"))
         });
     }
 }
@@ -215,9 +211,7 @@ fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
     wait_for(|| {
         let said = cluster.doctor();
         let is_reported = said.contains(&moved) && said.contains("kvcli member move 2=");
-        (is_reported && !said.contains("start it"))
-            .then_some(())
-            .ok_or(said)
+        (is_reported && !said.contains("start it")).then_some(()).ok_or(said)
     });
     assert_eq!(cluster.status(1).members[1], (2, moved));
 }
@@ -242,13 +236,7 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     let address = address.to_string();
     let mut command = kvnode();
     command.current_dir(cluster.folder());
-    command.args([
-        "--id=3",
-        "--data=learner",
-        "--learner",
-        "--listen",
-        &address,
-    ]);
+    command.args(["--id=3", "--data=learner", "--learner", "--listen", &address]);
     command.arg(format!("--join={}", cluster.address(2)));
     let clerk = cluster.clerk();
     let await_applied = |index| {
@@ -271,10 +259,7 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     await_applied(0);
     // The leader opens its connection for entries on demand. After the move, that handshake would
     // give node 3 the address.
-    to_learner.set(Quality {
-        refused_permille: 1000,
-        ..Quality::default()
-    });
+    to_learner.set(Quality { refused_permille: 1000, ..Quality::default() });
     cluster.change(&["move", &format!("1={}", cluster.address(1))]);
     learner.line(&format!("dialling it at {}", cluster.address(1)));
     await_applied(cluster.status(1).commit);

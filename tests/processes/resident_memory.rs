@@ -50,9 +50,7 @@ fn a_node_at_its_memory_limit_refuses_growth_until_keys_are_deleted() {
     cluster.await_that("a refusal", || {
         let refusal = std::iter::repeat_with(&mut write).find(|it| it.starts_with('-'));
         refusal.is_some_and(|it| it.starts_with("-OOM") && it.contains("resident memory of node 1"))
-            && cluster
-                .doctor()
-                .contains("of memory after a defragmentation")
+            && cluster.doctor().contains("of memory after a defragmentation")
     });
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
     client.wait_for("SET k v", "+OK");
@@ -62,10 +60,7 @@ fn a_node_at_its_memory_limit_refuses_growth_until_keys_are_deleted() {
 fn a_cache_whose_quota_exceeds_the_memory_evicts_and_no_write_is_refused() {
     let cluster = Cluster::start_newest(1, &["--memory-limit", "260MiB"]);
     let mut client = cluster.redis(1);
-    for line in [
-        "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru",
-        "SELECT 1",
-    ] {
+    for line in ["CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru", "SELECT 1"] {
         assert_eq!(client.ask(line), "+OK\r\n");
     }
     for key in 0..400 {

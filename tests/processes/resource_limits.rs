@@ -60,10 +60,7 @@ impl Limit {
         let mut ports = free_addresses(2).unwrap();
         cluster.give(1, &["--admin-listen", &ports[0].to_string()]);
         cluster.give(1, &["--metrics-listen", &ports[1].to_string()]);
-        cluster.give(
-            1,
-            &["--snapshot-log-bytes", "8MB", "--memory-limit", "4GiB"],
-        );
+        cluster.give(1, &["--snapshot-log-bytes", "8MB", "--memory-limit", "4GiB"]);
         ports.push(cluster.address(1));
         cluster.run_under(1, &["prlimit", "--core=0", &setting]);
         if cluster.restart([1]).is_err() {
@@ -76,12 +73,7 @@ impl Limit {
         let log = cluster.log(1);
         scopeguard::defer!(println!("{}", fs::read_to_string(&log).unwrap()));
         let mut client = cluster.redis(1);
-        if cluster
-            .node(1)
-            .lines()
-            .concat()
-            .contains(&format!("Raise it with `{}", self.option))
-        {
+        if cluster.node(1).lines().concat().contains(&format!("Raise it with `{}", self.option)) {
             assert_eq!(client.ask("SET small value"), "+OK\r\n");
             return Outcome::Warned;
         }
@@ -89,9 +81,7 @@ impl Limit {
             exhaust_memory(&mut client, cluster.address(1));
         }
         let addresses = ports.iter().flat_map(|port| [port; 130]);
-        let _silent: Vec<_> = addresses
-            .map(|it| TcpStream::connect(it).unwrap())
-            .collect();
+        let _silent: Vec<_> = addresses.map(|it| TcpStream::connect(it).unwrap()).collect();
         // More than one file of the log holds.
         let value = "x".repeat(4 << 20);
         for _ in 0..5 {
@@ -123,9 +113,7 @@ fn exhaust_memory(client: &mut Client, address: SocketAddr) {
         let script = "local t = {} for i = 1, 99 do t[i] = ('x'):rep(9e6 + i) end";
         assert!(client.eval(script, "0").starts_with('-'));
     });
-    wait_until("the store stays full", || {
-        client.ask("FLUSHALL") == "+OK\r\n"
-    });
+    wait_until("the store stays full", || client.ask("FLUSHALL") == "+OK\r\n");
 }
 
 #[test]

@@ -31,10 +31,7 @@ fn a_flipped_bit_in_the_log_of_a_running_node_is_found_and_repaired<S: Subject>(
     let began = Instant::now();
     let said = cluster.node(rotten).line("the scrubber found corruption");
     println!("found after {:?}: {said}", began.elapsed());
-    assert!(
-        said.contains(SEGMENT) && said.contains("at offset 4096"),
-        "{said}"
-    );
+    assert!(said.contains(SEGMENT) && said.contains("at offset 4096"), "{said}");
     cluster.node(rotten).line("this node's log is damaged");
     let damage = || clerk.clerk().status_of(&address).unwrap().disk.damage;
     while damage().is_some() {

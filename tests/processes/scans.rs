@@ -16,8 +16,7 @@ const PAGES: usize = 4;
 
 fn highest_term(clerk: &Clerk) -> Option<Term> {
     let told = clerk.status().into_iter();
-    told.filter_map(|server| Some(server.result.ok()?.term))
-        .max()
+    told.filter_map(|server| Some(server.result.ok()?.term)).max()
 }
 
 /// The thread that answers heartbeats also reads what clients ask. It must leave large answers to
@@ -25,18 +24,7 @@ fn highest_term(clerk: &Clerk) -> Option<Term> {
 #[test]
 fn many_scans_at_once_depose_no_leader_and_stop_no_writer() {
     let cluster = Cluster::steady(3, &[]);
-    let filled = cluster.run(&[
-        "bench",
-        "--prefill",
-        "-c",
-        "64",
-        "-k",
-        "5k",
-        "-n",
-        "1",
-        "-w",
-        "0",
-    ]);
+    let filled = cluster.run(&["bench", "--prefill", "-c", "64", "-k", "5k", "-n", "1", "-w", "0"]);
     assert!(filled.status.success(), "{filled:?}");
     let clerk = cluster.clerk();
     let load = Load::start(&cluster, 1);

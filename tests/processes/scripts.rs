@@ -37,9 +37,7 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
             assert!(reply.starts_with("-ERR Error compiling"), "{reply}");
         }
         let next = format!("return {}", text.len());
-        cluster.await_that("the next script", || {
-            redis.eval(&next, "0").starts_with(':')
-        });
+        cluster.await_that("the next script", || redis.eval(&next, "0").starts_with(':'));
     }
     let grown = cluster.peak_mib(1) - before;
     assert!(grown < 32, "compiling took {grown} MiB of the node");
@@ -64,18 +62,9 @@ fn scripts_compile_in_a_child_process_after_the_executable_was_replaced() {
         let child = |entry: fs::DirEntry| {
             let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
             let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
-            entry
-                .file_name()
-                .to_str()?
-                .parse()
-                .ok()
-                .filter(|_| parent == node)
+            entry.file_name().to_str()?.parse().ok().filter(|_| parent == node)
         };
-        fs::read_dir("/proc")
-            .unwrap()
-            .flatten()
-            .filter_map(child)
-            .collect()
+        fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
     };
     let first = children();
     assert_eq!(first.len(), 1, "the compiler is no process of its own");
@@ -118,10 +107,7 @@ fn under_a_limit_on_address_space_a_full_store_still_runs_the_largest_script() {
     let mut grow = |key: u32| redis.call(&["SETRANGE", &key.to_string(), "4000000", "x"]);
     let refusal = (0..100).map(&mut grow).find(|it| !it.starts_with(':'));
     assert!(refusal.unwrap().starts_with("-OOM"));
-    let reply = redis.eval(
-        "local t = {} for i = 1, 99 do t[i] = ('x'):rep(9e6 + i) end",
-        "0",
-    );
+    let reply = redis.eval("local t = {} for i = 1, 99 do t[i] = ('x'):rep(9e6 + i) end", "0");
     assert!(reply.contains("exceeds its"), "{reply}");
 
     let mut cluster = under_ulimit(1536);
@@ -139,11 +125,7 @@ fn a_small_node_gives_scripts_less_memory() {
     assert!(reply.contains("exceeds its memory limit"), "{reply}");
     let square = "local a, b = {}, {} for i = 1, 1400 do a[i], b[i] = 1, a end return b";
     let reply = redis.eval(square, "0");
-    assert!(
-        reply.contains("exceeds"),
-        "{}",
-        &reply[..reply.len().min(99)]
-    );
+    assert!(reply.contains("exceeds"), "{}", &reply[..reply.len().min(99)]);
     assert_eq!(redis.eval("return #('x'):rep(1e6)", "0"), ":1000000\r\n");
 }
 

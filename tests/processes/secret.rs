@@ -157,11 +157,7 @@ fn a_running_cluster_gets_a_secret() {
     for optional in [true, false] {
         for id in 1..=3 {
             cluster.stop(id).unwrap();
-            set(
-                &cluster,
-                id,
-                &format!("{secret}tls-optional = {optional}\n"),
-            );
+            set(&cluster, id, &format!("{secret}tls-optional = {optional}\n"));
             cluster.restart([id]).unwrap();
             cluster.clerk().put("k", "v").unwrap();
         }
@@ -180,23 +176,13 @@ fn a_secret_is_reloaded_and_never_printed() {
     secret(&cluster, "secret", "short");
     cluster.node(1).signal("HUP").unwrap();
     let line = cluster.node(1).line("remain in use");
-    assert!(
-        line.contains("urandom") && !line.contains("short:"),
-        "{line}"
-    );
-    secret(
-        &cluster,
-        "secret",
-        &format!("{SECRET}\nand another one for the time after"),
-    );
+    assert!(line.contains("urandom") && !line.contains("short:"), "{line}");
+    secret(&cluster, "secret", &format!("{SECRET}\nand another one for the time after"));
     cluster.node(1).signal("HUP").unwrap();
     cluster.node(1).line("cluster secrets were reloaded");
     let printed = cluster.command(1).arg("--print-config").output().unwrap();
     let printed = text(&printed.stdout);
-    assert!(
-        printed.contains("/secret\"") && !printed.contains(SECRET),
-        "{printed}"
-    );
+    assert!(printed.contains("/secret\"") && !printed.contains(SECRET), "{printed}");
 }
 
 #[test]

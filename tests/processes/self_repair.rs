@@ -35,9 +35,7 @@ fn used<S: Subject>() -> Cluster {
 fn put_all(cluster: &Cluster, keys: std::ops::Range<u32>) {
     let clerk = cluster.client();
     for key in keys {
-        clerk
-            .put(format!("key-{key}"), format!("value {key}"))
-            .unwrap();
+        clerk.put(format!("key-{key}"), format!("value {key}")).unwrap();
     }
 }
 
@@ -52,10 +50,7 @@ fn assert_all(cluster: &Cluster, keys: u32) {
 /// Flips a bit of the first file whose name begins so. Returns the file's name.
 fn flip(folder: &Path, (prefix, offset): &Place, bit: u8) -> String {
     let names = contents(folder).into_keys();
-    let name = names
-        .into_iter()
-        .find(|name| name.starts_with(prefix))
-        .unwrap();
+    let name = names.into_iter().find(|name| name.starts_with(prefix)).unwrap();
     let mut bytes = fs::read(folder.join(&name)).unwrap();
     bytes[*offset] ^= 1 << bit;
     fs::write(folder.join(&name), bytes).unwrap();
@@ -78,16 +73,9 @@ fn set_aside(cluster: &Cluster, id: NodeId) -> BTreeMap<PathBuf, BTreeMap<String
 /// that it has.
 #[track_caller]
 fn votes(cluster: &Cluster, id: NodeId) {
-    let inspected = kvnode()
-        .arg("inspect")
-        .arg(cluster.data(id))
-        .output()
-        .unwrap();
+    let inspected = kvnode().arg("inspect").arg(cluster.data(id)).output().unwrap();
     let lines = text(&inspected.stdout).lines();
-    let folder = lines
-        .filter_map(|line| line.strip_prefix("folder     "))
-        .next()
-        .unwrap();
+    let folder = lines.filter_map(|line| line.strip_prefix("folder     ")).next().unwrap();
     wait_for(|| {
         let output = cluster.run(&["-o", "raw", "member", "list"]);
         let listed = text(&output.stdout);
@@ -139,25 +127,17 @@ fn a_node_with_one_flipped_bit_rejoins_as_a_voter_and_nothing_is_lost<S: Subject
         keys += 5;
         // With it alone beside the leader, what was acknowledged is there: it counts.
         let leader = cluster.leader();
-        let third = cluster
-            .ids()
-            .into_iter()
-            .find(|other| *other != id && *other != leader);
+        let third = cluster.ids().into_iter().find(|other| *other != id && *other != leader);
         cluster.kill(third).unwrap();
         assert_all(&cluster, keys);
         cluster.restart(third).unwrap();
     }
-    let seed = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_nanos() as u64;
+    let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
     println!("the seed of the places is {seed}");
     let mut random = seed;
     for _ in 0..5 {
         let mut next = |below: usize| {
-            random = random
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695);
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
             (random >> 33) as usize % below
         };
         let id = 1 + next(3) as NodeId;
@@ -187,11 +167,7 @@ fn two_damaged_nodes_of_three_stay_untouched_and_give_advice<S: Subject>() {
         let end = cluster.end(id).unwrap();
         assert_eq!(end.status.code(), Some(4), "{end:#?}");
         let sentence = end.lines.last().unwrap();
-        for part in [
-            "is damaged",
-            "kvnode recover",
-            "It was not set aside: 1 of the others",
-        ] {
+        for part in ["is damaged", "kvnode recover", "It was not set aside: 1 of the others"] {
             assert!(sentence.contains(part), "{part}: {end:#?}");
         }
         assert!(set_aside(&cluster, id).is_empty());
@@ -248,14 +224,8 @@ fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed<S: Subject>(
     let end = super::settings::refusal(&mut cluster.command(3));
     let sentence = end.lines.last().unwrap();
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
-    assert!(
-        sentence.contains("node 3 is no longer a member"),
-        "{end:#?}"
-    );
-    assert!(
-        contents(&cluster.data(3)) == before,
-        "the folder has changed"
-    );
+    assert!(sentence.contains("node 3 is no longer a member"), "{end:#?}");
+    assert!(contents(&cluster.data(3)) == before, "the folder has changed");
     assert!(set_aside(&cluster, 3).is_empty());
 }
 on_store_and_bank!(self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed);

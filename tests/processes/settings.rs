@@ -29,10 +29,7 @@ fn an_invalid_cluster_list_is_refused_and_no_directory_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let cases = [
-        (
-            "2=h:1,3=h:2",
-            "lists the nodes 2, 3 but not this one, --id 1",
-        ),
+        ("2=h:1,3=h:2", "lists the nodes 2, 3 but not this one, --id 1"),
         ("1=h:1,2=h:2,1=h:3", "node 1 is listed twice"),
         ("1=h:1,2=h:1", "the address h:1 is listed twice"),
         ("1=h:1,banana", "\"banana\" is not of the form ID=HOST:PORT"),
@@ -64,31 +61,13 @@ fn a_non_loopback_listen_address_requires_authentication() {
         ("127.0.0.1:7001", &[][..], None),
         ("0.0.0.0:7001", &[], everybody),
         ("0.0.0.0:7001", &["--insecure"], None),
-        (
-            "127.0.0.1:7001",
-            &["--admin-listen", "0.0.0.0:7002"],
-            everybody,
-        ),
+        ("127.0.0.1:7001", &["--admin-listen", "0.0.0.0:7002"], everybody),
         ("0.0.0.0:7001", &secret, everybody),
         ("0.0.0.0:7001", &["--require-login"], nodes),
-        (
-            "0.0.0.0:7001",
-            &[&secret[..], &["--require-login"]].concat(),
-            None,
-        ),
-        (
-            "0.0.0.0:7001",
-            &[&secret[..], &["--require-login", "--tls-optional"]].concat(),
-            nodes,
-        ),
+        ("0.0.0.0:7001", &[&secret[..], &["--require-login"]].concat(), None),
+        ("0.0.0.0:7001", &[&secret[..], &["--require-login", "--tls-optional"]].concat(), nodes),
     ] {
-        let arguments = [
-            "--check-config",
-            "--id",
-            "1",
-            "--cluster",
-            "1=10.0.0.1:7001",
-        ];
+        let arguments = ["--check-config", "--id", "1", "--cluster", "1=10.0.0.1:7001"];
         let mut command = kvnode();
         command.args(arguments).args(["--listen", listen]);
         let end = refusal(command.args(["--data", "data"]).args(options));
@@ -128,10 +107,7 @@ fn unknown_and_missing_options_are_named() {
         (&["--frob"], "--frob"),
         (&["--id", "one"], "invalid value 'one' for '--id <ID>'"),
         (&["--id", "1"], "--data"),
-        (
-            &["--id", "1", "--cluster", "1=h:1", "--join", "h:2"],
-            "cannot be used with",
-        ),
+        (&["--id", "1", "--cluster", "1=h:1", "--join", "h:2"], "cannot be used with"),
     ];
     for (arguments, expected) in cases {
         let end = refusal(kvnode().args(arguments));
@@ -147,20 +123,11 @@ fn a_new_directory_is_not_created_until_its_purpose_is_given() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let cases: [(&[&str], &str); 5] = [
-        (
-            &["--listen", "127.0.0.1:7"],
-            "with --cluster, or name nodes",
-        ),
+        (&["--listen", "127.0.0.1:7"], "with --cluster, or name nodes"),
         (&[], "with --cluster, or name nodes"),
         (&["--join", "127.0.0.1:7"], "name it with --listen"),
         (
-            &[
-                "--join",
-                "127.0.0.1:7",
-                "--listen",
-                "0.0.0.0:7000",
-                "--insecure",
-            ],
+            &["--join", "127.0.0.1:7", "--listen", "0.0.0.0:7000", "--insecure"],
             "with --address HOST:PORT",
         ),
         (&["--join", "nowhere"], "--join: \"nowhere\" has no port"),
@@ -218,9 +185,7 @@ fn kvcli_takes_urls_and_names_its_equivalent_of_other_stores_commands() {
     let url = format!(" http://{}/ ,", cluster.address(1));
     let run = |url: &str, words: &[&str]| {
         let mut command = kvcli();
-        command
-            .current_dir(cluster.folder())
-            .args(["--endpoints", url]);
+        command.current_dir(cluster.folder()).args(["--endpoints", url]);
         command.args(words).output().unwrap()
     };
     let scanned = run(&url, &["scan", "--prefix", "a/"]);

@@ -58,18 +58,9 @@ fn an_invalid_setting_is_refused_with_its_line() {
             "id = 1\n\nhartbeat-ms = 5\n",
             "line 3: \"hartbeat-ms\" is not a setting; the settings are id,",
         ),
-        (
-            "id = 1\nconfig = \"x\"\n",
-            "line 2: \"config\" is not a setting",
-        ),
-        (
-            "id = 1\nlearner = 3\n",
-            "line 2: \"learner\" takes true or false",
-        ),
-        (
-            "id = 1.5\n",
-            "line 1: \"id\" takes an integer, a string, or a list of strings",
-        ),
+        ("id = 1\nconfig = \"x\"\n", "line 2: \"config\" is not a setting"),
+        ("id = 1\nlearner = 3\n", "line 2: \"learner\" takes true or false"),
+        ("id = 1.5\n", "line 1: \"id\" takes an integer, a string, or a list of strings"),
     ] {
         let end = end(text);
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
@@ -78,17 +69,8 @@ fn an_invalid_setting_is_refused_with_its_line() {
     let end = end("id = \n");
     assert!(end.lines[0].contains("is not valid TOML"), "{end:#?}");
     // A value that the option does not take is refused in the words of the option.
-    let end = self::refusal(
-        kvnode()
-            .arg("--config")
-            .arg(written("id = \"one\"\n").path()),
-    );
-    assert!(
-        end.lines
-            .concat()
-            .contains("invalid value 'one' for '--id <ID>'"),
-        "{end:#?}"
-    );
+    let end = self::refusal(kvnode().arg("--config").arg(written("id = \"one\"\n").path()));
+    assert!(end.lines.concat().contains("invalid value 'one' for '--id <ID>'"), "{end:#?}");
 }
 
 #[test]
@@ -98,12 +80,7 @@ fn settings_are_checked_without_a_node() {
     let check = |text: &str| {
         let text = format!("id = 1\ndata = {data:?}\n{text}");
         let file = written(&text);
-        refusal(
-            kvnode()
-                .arg("--check-config")
-                .arg("--config")
-                .arg(file.path()),
-        )
+        refusal(kvnode().arg("--check-config").arg("--config").arg(file.path()))
     };
     let good = check("cluster = [\"1=127.0.0.1:7001\", \"2=127.0.0.1:7002\"]\n");
     assert_eq!(good.status.code(), Some(0), "{good:#?}");
@@ -111,10 +88,7 @@ fn settings_are_checked_without_a_node() {
     assert_eq!(bad.status.code(), Some(2), "{bad:#?}");
     assert!(sentence(&bad).contains("election timeout"), "{bad:#?}");
     let both = check("cluster = \"1=127.0.0.1:7001\"\njoin = [\"127.0.0.1:7002\"]\n");
-    assert!(
-        sentence(&both).contains("cannot be used together"),
-        "{both:#?}"
-    );
+    assert!(sentence(&both).contains("cannot be used together"), "{both:#?}");
     assert!(!data.exists());
 }
 
@@ -151,18 +125,9 @@ fn the_json_log_has_one_object_per_line() {
 #[test]
 fn sizes_durations_and_booleans_accept_common_notations() {
     let file = written("history-bytes = \"32MiB\"\nscrub = \"7d\"\nelection-ms = \"1.5s\"\n");
-    let variables = [
-        ("RAFTKV_INSECURE", "1"),
-        ("RAFTKV_LEARNER", ""),
-        ("RAFTKV_NO_REJOIN", "0"),
-    ];
+    let variables = [("RAFTKV_INSECURE", "1"), ("RAFTKV_LEARNER", ""), ("RAFTKV_NO_REJOIN", "0")];
     let text = printed(file.path(), &[], &variables);
-    for line in [
-        "insecure = true",
-        "# learner = false",
-        "no-rejoin = false",
-        "scrub = \"7d\"",
-    ] {
+    for line in ["insecure = true", "# learner = false", "no-rejoin = false", "scrub = \"7d\""] {
         assert!(text.lines().any(|it| it == line), "{line}: {text}");
     }
 }
@@ -174,31 +139,14 @@ fn the_config_check_refuses_what_startup_would_refuse() {
     fs::write(&utf_16, b"\xff\xfea\0b\0").unwrap();
     for (options, expected) in [
         (["--admin-password-file", "missing"], "cannot read missing"),
-        (
-            ["--admin-password-file", utf_16.to_str().unwrap()],
-            "UTF-16",
-        ),
+        (["--admin-password-file", utf_16.to_str().unwrap()], "UTF-16"),
         (["--listen", "7001"], "cannot listen on"),
-        (
-            ["--admin-listen", "http://127.0.0.1:7001/"],
-            "choose another port",
-        ),
+        (["--admin-listen", "http://127.0.0.1:7001/"], "choose another port"),
         (["--heartbeat-ms", "1m30s"], "a heartbeat every 90s"),
     ] {
         let mut command = kvnode();
-        command.args([
-            "--check-config",
-            "--id",
-            "1",
-            "--cluster",
-            "1=http://127.0.0.1:7001,",
-        ]);
-        let end = refusal(
-            command
-                .args(options)
-                .arg("--data")
-                .arg(folder.path().join("data")),
-        );
+        command.args(["--check-config", "--id", "1", "--cluster", "1=http://127.0.0.1:7001,"]);
+        let end = refusal(command.args(options).arg("--data").arg(folder.path().join("data")));
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
         assert!(sentence(&end).contains(expected), "{end:#?}");
     }

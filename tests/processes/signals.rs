@@ -36,10 +36,7 @@ impl Counter {
             let floor = self.acknowledged.load(Ordering::SeqCst);
             let value = number(clerk.get("counter").unwrap());
             let ceiling = self.started.load(Ordering::SeqCst);
-            assert!(
-                (floor..=ceiling).contains(&value),
-                "{floor} {value} {ceiling}"
-            );
+            assert!((floor..=ceiling).contains(&value), "{floor} {value} {ceiling}");
             reads += 1;
         }
         reads
@@ -72,8 +69,7 @@ fn a_leader_that_was_frozen_wakes_up_without_a_stale_answer() {
         let floor = counter.acknowledged.load(Ordering::SeqCst);
         let key = "counter".into();
         let query = Query::Get { key }.to_bytes();
-        raw.iter_mut()
-            .for_each(|raw| raw.send(Ask::Query(query.clone())));
+        raw.iter_mut().for_each(|raw| raw.send(Ask::Query(query.clone())));
         cluster.node(leader).signal("CONT").unwrap();
         for raw in &mut raw {
             match raw.receive::<Response>().answer {
@@ -110,9 +106,7 @@ fn a_stopping_leader_transfers_leadership_first_without_client_errors() {
     let asked = cluster.ids().into_iter().filter(|id| *id != leader);
     let took_over = asked.filter(|id| {
         let lines = cluster.node(*id).lines();
-        lines
-            .iter()
-            .any(|line| line.contains("asked this node to take over"))
+        lines.iter().any(|line| line.contains("asked this node to take over"))
     });
     assert_eq!(took_over.count(), 1, "{:#?}", end.lines);
     expected.check_no_stall();

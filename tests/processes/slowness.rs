@@ -20,10 +20,7 @@ fn a_slow_disk_and_the_requests_that_wait_for_it_are_named_with_their_times() {
         let delay = "inject=fdatasync,fsync:delay_exit=20000";
         let calls = "trace=fdatasync,fsync";
         let strace = ["strace", "-D", "-f", "-qq", "-o", "/dev/null"];
-        cluster.run_under(
-            1,
-            &[&strace[..], &["-e", calls, "-e", delay, "--"]].concat(),
-        );
+        cluster.run_under(1, &[&strace[..], &["-e", calls, "-e", delay, "--"]].concat());
     });
     let put = cluster.run(&["put", "user:17", "secret"]);
     assert_eq!(text(&put.stdout), "ok\n", "{put:?}");

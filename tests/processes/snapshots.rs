@@ -59,9 +59,7 @@ fn offline(command: &str, words: &[&Path]) -> Output {
 
 fn restore(cluster: &Cluster, id: u64, file: &Path, data: &Path) -> Output {
     let ids = cluster.ids().into_iter();
-    let members: Vec<_> = ids
-        .map(|id| format!("{id}={}", cluster.address(id)))
-        .collect();
+    let members: Vec<_> = ids.map(|id| format!("{id}={}", cluster.address(id))).collect();
     let mut command = kvnode();
     command.arg("restore").arg(file).arg("--data").arg(data);
     command.args(["--id", &id.to_string(), "--cluster", &members.join(",")]);
@@ -89,17 +87,10 @@ fn a_requested_snapshot_is_taken_and_shown_in_the_status() {
     assert_eq!(text(&before.stdout).matches("snapshot_index=0 ").count(), 3);
     let taken = cluster.run(&["-o", "raw", "snapshot"]);
     assert_eq!(taken.status.code(), Some(0), "{taken:?}");
-    assert_eq!(
-        text(&taken.stdout).matches(" new=true").count(),
-        3,
-        "{taken:?}"
-    );
+    assert_eq!(text(&taken.stdout).matches(" new=true").count(), 3, "{taken:?}");
     assert_eq!(text(&taken.stderr), "", "no bar where there is no terminal");
     let after = cluster.run(&["-o", "raw", "status"]);
-    assert!(
-        !text(&after.stdout).contains("snapshot_index=0 "),
-        "{after:?}"
-    );
+    assert!(!text(&after.stdout).contains("snapshot_index=0 "), "{after:?}");
     let table = cluster.run(&["-o", "table", "status", "-v"]);
     let mut rows = text(&table.stdout).lines();
     let ages = rows.find(|row| row.starts_with("│ snapshot age ")).unwrap();
@@ -118,10 +109,7 @@ fn waiting_for_a_snapshot_at_a_terminal_shows_a_progress_bar() {
     let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
     let line = format!("{} snapshot", words.join(" "));
     let mut terminal = Command::new("script");
-    terminal
-        .args(["-qec", &line, "/dev/null"])
-        .env("TERM", "xterm")
-        .stdin(Stdio::null());
+    terminal.args(["-qec", &line, "/dev/null"]).env("TERM", "xterm").stdin(Stdio::null());
     let output = terminal.output().unwrap();
     let seen = text(&output.stdout);
     assert!(output.status.success(), "{seen}");
@@ -138,10 +126,7 @@ fn a_snapshot_is_taken_automatically_once_at_the_configured_log_size() {
     // Nothing is written between these two.
     assert!(word(cluster.run(&["-o", "raw", "snapshot", "1"])).contains("id=1 "));
     let again = word(cluster.run(&["-o", "table", "snapshot", "1"]));
-    assert!(
-        again.starts_with("node 1: nothing new since the snapshot up to "),
-        "{again}"
-    );
+    assert!(again.starts_with("node 1: nothing new since the snapshot up to "), "{again}");
 }
 
 #[test]
@@ -154,10 +139,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_with_the_same_state() {
     let file = old.folder().join("backup");
     let output = offline("backup", &[&old.data(leader), &file]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert!(
-        text(&output.stdout).contains("members 1, 2, 3"),
-        "{output:?}"
-    );
+    assert!(text(&output.stdout).contains("members 1, 2, 3"), "{output:?}");
 
     let mut new = Cluster::start_as(5, |new| {
         for id in new.ids() {
@@ -182,18 +164,12 @@ fn neither_a_backup_nor_a_restore_replaces_anything() {
     let copy = fs::read(&file).unwrap();
     let output = offline("backup", &[&data, &file]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(
-        text(&output.stderr).contains("it already exists"),
-        "{output:?}"
-    );
+    assert!(text(&output.stderr).contains("it already exists"), "{output:?}");
     fs::create_dir(&used).unwrap();
     fs::write(used.join("notes"), "mine").unwrap();
     let output = restore(&cluster, 1, &file, &used);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(
-        text(&output.stderr).contains("it is not empty"),
-        "{output:?}"
-    );
+    assert!(text(&output.stderr).contains("it is not empty"), "{output:?}");
     assert_eq!(contents(&used).len(), 1);
     assert_eq!(fs::read(&file).unwrap(), copy);
 }
@@ -219,10 +195,7 @@ fn damaged_input_creates_neither_a_restored_directory_nor_a_backup() {
     damage(&file_named(&data, "log-"), 4096 + 40);
     let output = offline("backup", &[&data, &other]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(
-        text(&output.stderr).contains("it holds no valid snapshot"),
-        "{output:?}"
-    );
+    assert!(text(&output.stderr).contains("it holds no valid snapshot"), "{output:?}");
     assert!(!other.exists());
 }
 
@@ -261,10 +234,7 @@ fn inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing<S: Subjec
     let damage = shown.lines().filter(|line| line.starts_with("damage "));
     let damage: Vec<_> = damage.collect();
     for part in ["vote", "log-00000000000000000001 is damaged", "snapshot-"] {
-        assert!(
-            damage.iter().any(|line| line.contains(part)),
-            "{part}: {shown}"
-        );
+        assert!(damage.iter().any(|line| line.contains(part)), "{part}: {shown}");
     }
     assert!(shown.contains("the node would not start"), "{shown}");
     assert!(contents(&data) == before, "a file was changed");
@@ -289,10 +259,7 @@ fn inspecting_something_that_is_not_a_data_directory_fails() {
     }
     assert!(!missing.exists());
     // An option of the node in the environment does not get in the way.
-    let output = kvnode()
-        .env("RAFTKV_ID", "x")
-        .args(["inspect", "--help"])
-        .output();
+    let output = kvnode().env("RAFTKV_ID", "x").args(["inspect", "--help"]).output();
     assert_eq!(output.unwrap().status.code(), Some(0));
 }
 
@@ -300,10 +267,8 @@ fn inspecting_something_that_is_not_a_data_directory_fails() {
 fn a_node_that_has_applied_nothing_has_nothing_to_take_a_snapshot_of() {
     let folder = tempfile::tempdir().unwrap();
     let addresses = free_addresses(3).unwrap();
-    let members: Vec<_> = (1..)
-        .zip(&addresses)
-        .map(|(id, address)| format!("{id}={address}"))
-        .collect();
+    let members: Vec<_> =
+        (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
     let mut command = kvnode();
     command.args(["--id", "1", "--cluster", &members.join(","), "--data"]);
     let node = Process::spawn(command.arg(folder.path())).unwrap();

@@ -42,9 +42,7 @@ fn a_node_sends_ready_watchdog_and_stopping_notifications_to_its_supervisor() {
     }
     // A process that stands still is not alive, and does not say that it is.
     node.signal("STOP").unwrap();
-    socket
-        .set_read_timeout(Some(Duration::from_millis(300)))
-        .unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let mut buffer = [0; 4096];
     while socket.recv(&mut buffer).is_ok() {}
     node.signal("CONT").unwrap();

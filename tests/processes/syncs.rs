@@ -128,16 +128,11 @@ fn the_log_uses_new_files_and_drops_old_ones_only_after_directory_syncs() {
     let to = |what: &str| {
         let changes = nodes[0].changes().iter();
         let names = changes.filter_map(|change| change.to.as_ref());
-        names
-            .filter(|to| to.contains(what) && !to.ends_with(".new"))
-            .count()
+        names.filter(|to| to.contains(what) && !to.ends_with(".new")).count()
     };
     assert!(to("/snapshot-") >= 2 && to("/log-") >= 2);
     let no_names = broken_without(&cluster, &texts, "fsync");
-    assert!(
-        no_names.contains(&Rule::NamesBeforeRemovals),
-        "{no_names:?}"
-    );
+    assert!(no_names.contains(&Rule::NamesBeforeRemovals), "{no_names:?}");
     let no_bytes = broken_without(&cluster, &texts, "fdatasync");
     assert!(no_bytes.contains(&Rule::BytesBeforeNames), "{no_bytes:?}");
 }

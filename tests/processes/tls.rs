@@ -22,10 +22,8 @@ use crate::common::processes::{Cluster, kvcli, kvnode, text};
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
     let folder = cluster.folder().join(name);
     let host = cluster.address(1).ip().to_string();
-    let made = kvcli()
-        .args(["tls", "init", folder.to_str().unwrap(), "--hosts", &host])
-        .output()
-        .unwrap();
+    let made =
+        kvcli().args(["tls", "init", folder.to_str().unwrap(), "--hosts", &host]).output().unwrap();
     assert!(made.status.success(), "{made:?}");
     for end in [".pem", "-key.pem"] {
         let file = |name: &str| folder.join(format!("{name}{end}"));
@@ -66,10 +64,7 @@ pub fn start_as(size: u64, more: &[&str], prepare: fn(&mut Cluster)) -> (Cluster
 
 /// A client of such a cluster.
 pub fn clerk(cluster: &Cluster, folder: &Path) -> Clerk {
-    let settings = Settings {
-        authority: folder.join("ca.pem"),
-        ..Settings::default()
-    };
+    let settings = Settings { authority: folder.join("ca.pem"), ..Settings::default() };
     let options = Options {
         deadline: PATIENCE,
         tls: Some(Credentials::read(settings).unwrap()),
@@ -93,11 +88,7 @@ fn tool(words: &[&str], authority: &Path) -> Output {
 fn a_cluster_with_generated_certificates_serves_only_tls_clients() {
     let (cluster, folder) = start(3, &[]);
     let authority = folder.join("ca.pem");
-    let put = run(cluster
-        .cli()
-        .arg("--tls-ca")
-        .arg(&authority)
-        .args(["put", "k", "v"]));
+    let put = run(cluster.cli().arg("--tls-ca").arg(&authority).args(["put", "k", "v"]));
     assert_eq!(text(&put.stdout), "ok\n", "{put:?}");
     // Whichever node is asked: those that do not lead ask the leader, in TLS, too.
     for id in cluster.ids() {
@@ -118,31 +109,16 @@ fn a_cluster_with_generated_certificates_serves_only_tls_clients() {
     let url = format!("http://{address}/livez");
     let plain = run(Command::new("curl").args(["-sS", "-w", " %{http_code}", &url]));
     let said = text(&plain.stdout);
-    assert!(
-        said.contains("https://") && said.ends_with(" 421"),
-        "{plain:?}"
-    );
-    let greet = [
-        "openssl",
-        "s_client",
-        "-connect",
-        &address,
-        "-verify_return_error",
-    ];
+    assert!(said.contains("https://") && said.ends_with(" 421"), "{plain:?}");
+    let greet = ["openssl", "s_client", "-connect", &address, "-verify_return_error"];
     let verified = tool(&[&greet[..], &["-CAfile"]].concat(), &authority);
     let said = text(&verified.stdout).to_string();
-    assert!(
-        said.contains("TLSv1.3") && said.contains("Verify return code: 0"),
-        "{said}"
-    );
+    assert!(said.contains("TLSv1.3") && said.contains("Verify return code: 0"), "{said}");
     let older = tool(&[&greet[..], &["-tls1_2", "-CAfile"]].concat(), &authority);
     assert!(!older.status.success(), "{older:?}");
     let plain = run(cluster.cli().env("RAFTKV_TIMEOUT", "1s").args(["get", "k"]));
     assert_eq!(plain.status.code(), Some(3));
-    assert!(
-        text(&plain.stderr).contains("encrypted connections only"),
-        "{plain:?}"
-    );
+    assert!(text(&plain.stderr).contains("encrypted connections only"), "{plain:?}");
 }
 
 /// Sends `bytes` over TLS 1.2 with the node's own certificate, and returns the first response.
@@ -159,9 +135,7 @@ fn ask_in_tls12(cluster: &Cluster, folder: &Path, bytes: &[u8]) -> std::io::Resu
     let config = rustls::ClientConfig::builder_with_provider(provider.into());
     let config = config.with_protocol_versions(&[&rustls::version::TLS12]);
     let config = config.unwrap().with_root_certificates(roots);
-    let config = config
-        .with_client_auth_cert(vec![certificate("node.pem")], key)
-        .unwrap();
+    let config = config.with_client_auth_cert(vec![certificate("node.pem")], key).unwrap();
     let address = cluster.address(1);
     let session = rustls::ClientConnection::new(config.into(), address.ip().into()).unwrap();
     let socket = std::net::TcpStream::connect(address)?;
@@ -178,17 +152,11 @@ fn tls_12_is_for_clients_only_and_off_by_default() {
     assert!(ask_in_tls12(&cluster, &folder, b"PING\r\n").is_err());
 
     let (cluster, folder) = start(1, &["--tls-min-version", "1.2"]);
-    assert_eq!(
-        ask_in_tls12(&cluster, &folder, b"PING\r\n").unwrap(),
-        "+PONG\r\n"
-    );
+    assert_eq!(ask_in_tls12(&cluster, &folder, b"PING\r\n").unwrap(), "+PONG\r\n");
     let address = cluster.address(1).to_string();
     let node = opening(&hello("raftkv", Caller::Node { address }));
     let response = ask_in_tls12(&cluster, &folder, &node).unwrap();
-    assert!(
-        response.contains("TLS 1.2"),
-        "a node may use TLS 1.2: {response:?}"
-    );
+    assert!(response.contains("TLS 1.2"), "a node may use TLS 1.2: {response:?}");
 }
 
 #[test]
@@ -198,10 +166,7 @@ fn the_minimum_version_is_a_number_in_the_config_file_and_needs_certificates() {
     let settings = "id = 1\ncluster = '1=127.0.0.1:1'\ndata = 'data'\ntls-min-version = 1.2\n";
     fs::write(&file, settings).unwrap();
     let checked = run(kvnode().arg("--check-config").arg("--config").arg(&file));
-    assert!(
-        text(&checked.stderr).contains("1.2 requires --tls-cert"),
-        "{checked:?}"
-    );
+    assert!(text(&checked.stderr).contains("1.2 requires --tls-cert"), "{checked:?}");
 }
 
 #[test]
@@ -209,10 +174,7 @@ fn with_client_auth_a_client_needs_a_certificate() {
     let (cluster, folder) = start(1, &["--tls-client-auth"]);
     let put = |options: &[String], timeout: &str| {
         let mut command = cluster.cli();
-        run(command
-            .env("RAFTKV_TIMEOUT", timeout)
-            .args(options)
-            .args(["put", "k", "v"]))
+        run(command.env("RAFTKV_TIMEOUT", timeout).args(options).args(["put", "k", "v"]))
     };
     let admin = put(&options(&folder, "admin"), "60s");
     assert_eq!(text(&admin.stdout), "ok\n", "{admin:?}");
@@ -277,10 +239,8 @@ fn a_signal_reloads_certificates_and_invalid_ones_are_ignored() {
 fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
     let (mut cluster, folder) = start(1, &[]);
     // An attempt that times out on a busy machine would be in doubt too.
-    let options = Options {
-        attempt_timeout: PATIENCE,
-        ..clerk(&cluster, &folder).options().clone()
-    };
+    let options =
+        Options { attempt_timeout: PATIENCE, ..clerk(&cluster, &folder).options().clone() };
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
     clerk.put("k", "1").unwrap();
     let used = Instant::now();
@@ -363,16 +323,8 @@ fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
     let install = |authority: &Authority, pair: Pair| {
         // With byte-order marks, as an editor on Windows saves them.
         let ca = authority.pair().unwrap().certificate;
-        for (name, text) in [
-            ("ca", ca),
-            ("node", pair.certificate),
-            ("node-key", pair.key),
-        ] {
-            fs::write(
-                folder.join(format!("{name}.pem")),
-                format!("\u{feff}{text}"),
-            )
-            .unwrap();
+        for (name, text) in [("ca", ca), ("node", pair.certificate), ("node-key", pair.key)] {
+            fs::write(folder.join(format!("{name}.pem")), format!("\u{feff}{text}")).unwrap();
         }
     };
     let authority = Authority::make().unwrap();
@@ -384,24 +336,13 @@ fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
     let list = format!("1={host}:1,2={host}:2");
     let check = || {
         let mut command = kvnode();
-        command.args([
-            "--check-config",
-            "--id",
-            "1",
-            "--cluster",
-            &list,
-            "--data",
-            "unused",
-        ]);
+        command.args(["--check-config", "--id", "1", "--cluster", &list, "--data", "unused"]);
         run(command.args(options(&folder, "node")))
     };
     assert!(text(&check().stderr).contains("wrong key usage"));
     assert_eq!(check().status.code(), Some(2));
 
-    install(
-        &authority,
-        authority.node(std::slice::from_ref(&host)).unwrap(),
-    );
+    install(&authority, authority.node(std::slice::from_ref(&host)).unwrap());
     node.line("were reloaded");
     clerk(&cluster, &folder).put("k", "w").unwrap();
     assert!(check().status.success());
@@ -416,11 +357,8 @@ fn init_warns_of_each_name_that_a_kept_certificate_lacks() {
     let folder = tempfile::tempdir().unwrap();
     let warnings = |hosts| {
         let mut init = crate::common::processes::kvcli();
-        let output = init
-            .args(["tls", "init", "--hosts", hosts])
-            .arg(folder.path())
-            .output()
-            .unwrap();
+        let output =
+            init.args(["tls", "init", "--hosts", hosts]).arg(folder.path()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };

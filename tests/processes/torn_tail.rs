@@ -39,25 +39,14 @@ struct Crash {
 
 fn crashes(last: &Range<usize>) -> Vec<Crash> {
     let sector = |number: usize| (last.start / SECTOR + number) * SECTOR;
-    let crash = |what, lost| Crash {
-        what,
-        lost,
-        cut_at: Some(last.start),
-    };
+    let crash = |what, lost| Crash { what, lost, cut_at: Some(last.start) };
     vec![
         crash("all but the first sector", sector(1)..last.end),
         crash("the second half", sector(5)..last.end),
         crash("a sector in the middle", sector(4)..sector(5)),
         crash("the first sector", last.start..sector(1)),
-        crash(
-            "all sectors but the first and the last",
-            sector(1)..sector(8),
-        ),
-        Crash {
-            what: "everything",
-            lost: last.clone(),
-            cut_at: None,
-        },
+        crash("all sectors but the first and the last", sector(1)..sector(8)),
+        Crash { what: "everything", lost: last.clone(), cut_at: None },
     ]
 }
 
@@ -70,9 +59,7 @@ fn write_all(folder: &Path, files: &[Vec<u8>]) {
 /// The cuts that node 1 has reported since it started.
 fn cuts(cluster: &Cluster) -> Vec<String> {
     let lines = cluster.node(1).lines().into_iter();
-    lines
-        .filter(|line| line.contains("cut a torn tail"))
-        .collect()
+    lines.filter(|line| line.contains("cut a torn tail")).collect()
 }
 
 /// Starts on what the crash left, and checks that only the last write is gone.
@@ -82,10 +69,7 @@ fn recovers(cluster: &mut Cluster, what: &str, cut: Option<&str>, last: &[u8]) {
     let lines = cuts(cluster);
     assert_eq!(lines.len(), usize::from(cut.is_some()), "{what}: {lines:?}");
     for (line, cut) in lines.iter().zip(cut) {
-        assert!(
-            line.contains("WARN") && line.contains(cut),
-            "{what}: {line}"
-        );
+        assert!(line.contains("WARN") && line.contains(cut), "{what}: {line}");
     }
     assert_eq!(clerk.get("kept"), Ok(Some("kept".into())), "{what}");
     assert_eq!(clerk.get("last").unwrap().as_deref(), Some(last), "{what}");
@@ -129,10 +113,7 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
     let sector = files[2][last.start + SECTOR..][..SECTOR].to_vec();
     files[2][last.end + SECTOR..][..SECTOR].copy_from_slice(&sector);
     write_all(&folder, &files);
-    let cut = format!(
-        "cut a torn tail of 1024 bytes at {}",
-        folder.join(SEGMENT).display()
-    );
+    let cut = format!("cut a torn tail of 1024 bytes at {}", folder.join(SEGMENT).display());
     recovers(&mut cluster, "a beginning", Some(&cut), &new);
 }
 on_store_and_bank!(a_write_torn_by_a_crash_is_truncated_with_a_warning);

@@ -43,10 +43,7 @@ fn any_one_node_is_enough_for_a_client() {
         assert!(is_whole, "{status}");
     }
     let leader = cluster.clerk().status().into_iter();
-    let leader = leader
-        .filter_map(|it| it.result.ok()?.leader)
-        .next()
-        .unwrap();
+    let leader = leader.filter_map(|it| it.result.ok()?.leader).next().unwrap();
     let clerk = clerk_at(vec![cluster.address(leader % 3 + 1).to_string()], PATIENCE);
     assert_eq!(clerk.add("n", 1).unwrap(), 1);
     cluster.kill([leader]).unwrap();
@@ -56,10 +53,7 @@ fn any_one_node_is_enough_for_a_client() {
     let last = leader % 3 + 1;
     cluster.kill([last % 3 + 1]).unwrap();
     cluster.await_that("an error that counts the node once", || {
-        let output = cluster
-            .cli_by(&[last])
-            .args(["-t", "1s", "get", "n"])
-            .output();
+        let output = cluster.cli_by(&[last]).args(["-t", "1s", "get", "n"]).output();
         let error = String::from_utf8(output.unwrap().stderr).unwrap();
         error.contains("servers answer") && error.contains(" 1 of ")
     });
@@ -98,9 +92,7 @@ fn an_open_client_uses_a_tunnel_only_while_it_cannot_dial_the_leader() {
     let [to_leader, _second, _third] = [1, 2, 3].map(expose);
     let clerk = clerk_at(members.iter().map(|it| it.1.clone()).collect(), PATIENCE);
     let clients_of_followers = || -> u64 {
-        let statuses = members[1..]
-            .iter()
-            .map(|it| wait_for(|| clerk.status_of(&it.1)));
+        let statuses = members[1..].iter().map(|it| wait_for(|| clerk.status_of(&it.1)));
         statuses.map(|it| it.gauge("clients").unwrap()).sum()
     };
     assert_eq!(clerk.add("n", 1).unwrap(), 1);
@@ -131,11 +123,8 @@ fn a_tunnel_leads_only_to_members_and_carries_only_the_native_protocol() {
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     other.set_nonblocking(true).unwrap();
     let (member, other_address) = (cluster.address(2), other.local_addr().unwrap());
-    let refused: [(_, &[u8]); 3] = [
-        (other_address, &MAGIC),
-        (member, b"SET k v\r\n"),
-        (member, b"raftkv\0T"),
-    ];
+    let refused: [(_, &[u8]); 3] =
+        [(other_address, &MAGIC), (member, b"SET k v\r\n"), (member, b"raftkv\0T")];
     for (target, first) in refused {
         let mut bytes = b"raftkv\0T".to_vec();
         frame::put_with(&mut bytes, |out| out.extend(target.to_string().bytes()));

@@ -66,23 +66,14 @@ fn the_first_user_is_an_administrator_and_ends_anonymous_access() {
     assert_done(&cluster.run(&["put", "a/1", "before"]));
     let listed = cluster.run(&["-o", "table", "user", "list"]);
     assert!(text(&listed.stdout).contains("anonymous clients have full access"));
-    assert_no(
-        &add(&cluster, "root", &["--write", ""]),
-        "the first one must be an administrator",
-    );
-    assert_no(
-        &add(&cluster, "root", &["--admin", "--certificate"]),
-        "locked out",
-    );
+    assert_no(&add(&cluster, "root", &["--write", ""]), "the first one must be an administrator");
+    assert_no(&add(&cluster, "root", &["--admin", "--certificate"]), "locked out");
     let added = add(&cluster, "root", &["--admin"]);
     assert_done(&added);
     assert!(text(&added.stderr).contains("all clients must now log in"));
     for words in ["get a/1", "put a/1 x", "status", "user list", "member list"] {
         let words: Vec<_> = words.split(' ').collect();
-        assert_no(
-            &cluster.run(&words),
-            "log in first: only users are served here",
-        );
+        assert_no(&cluster.run(&words), "log in first: only users are served here");
     }
     assert_eq!(text(&run(&cluster, "root", "get a/1").stdout), "before");
     assert_done(&add(&cluster, "ann", &[]));
@@ -106,12 +97,7 @@ fn user_rights_are_enforced_whichever_node_is_asked_first() {
             let denied = by(cluster, id, &["watch", "--prefix", "b/"]);
             assert_no(&denied, "may not read");
         }
-        for words in [
-            "transfer",
-            "snapshot",
-            "user remove root",
-            "member remove 1",
-        ] {
+        for words in ["transfer", "snapshot", "user remove root", "member remove 1"] {
             assert_no(&run(cluster, "ann", words), "is no administrator");
         }
         let listed = run(cluster, "ann", "user list");
@@ -195,11 +181,7 @@ fn a_backup_of_a_cluster_with_users_is_read_and_restored() {
     let get = cluster.run(&["--backup", file, "get", "a/1"]);
     assert_eq!(text(&get.stdout), "x", "{get:?}");
     assert_done(&run(&cluster, "root", "delete a/1"));
-    assert_done(&run(
-        &cluster,
-        "ann",
-        &format!("restore {file} --prefix a/"),
-    ));
+    assert_done(&run(&cluster, "ann", &format!("restore {file} --prefix a/")));
     assert_eq!(text(&run(&cluster, "ann", "get a/1").stdout), "x");
 }
 
@@ -219,9 +201,7 @@ fn a_wrong_password_is_reported_quickly_and_never_printed() {
         "watch a/1 --from 1",
     ] {
         let mut command = cluster.cli();
-        command
-            .env("RAFTKV_USER", "ann")
-            .env("RAFTKV_PASSWORD", "guessed");
+        command.env("RAFTKV_USER", "ann").env("RAFTKV_PASSWORD", "guessed");
         let begun = Instant::now();
         let output = command.args(words.split(' ')).output().unwrap();
         let took = begun.elapsed();
@@ -281,20 +261,14 @@ fn passwords_are_prompted_for_at_a_terminal() {
 #[test]
 fn a_program_that_kvcli_runs_is_logged_in_as_well() {
     let cluster = start(1);
-    let program = format!(
-        "{} put a/1 \"by $RAFTKV_USER\"",
-        env!("CARGO_BIN_EXE_kvcli")
-    );
+    let program = format!("{} put a/1 \"by $RAFTKV_USER\"", env!("CARGO_BIN_EXE_kvcli"));
     // A lock is made of keys.
     assert_done(&run(&cluster, "root", "user grant ann write lock/a/"));
     let mut command = as_user(cluster.cli(), "ann");
     command.args(["lock", "a", "--", "sh", "-c", &program]);
     assert_done(&command.output().unwrap());
     let options = Options {
-        login: Some(raftkv::client::Login {
-            user: "ann".into(),
-            password: "ann's".into(),
-        }),
+        login: Some(raftkv::client::Login { user: "ann".into(), password: "ann's".into() }),
         ..Options::default()
     };
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();

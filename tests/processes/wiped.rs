@@ -98,10 +98,7 @@ fn an_admitted_node_votes_after_a_restart_without_contacting_all_peers<S: Subjec
     cluster.client().put("k", "v").unwrap();
     cluster.kill([1, 2, 3]).unwrap();
     cluster.restart([1, 2]).unwrap();
-    assert_eq!(
-        cluster.client().get("k").unwrap().as_deref(),
-        Some(&b"v"[..])
-    );
+    assert_eq!(cluster.client().get("k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 on_store_and_bank!(an_admitted_node_votes_after_a_restart_without_contacting_all_peers);
 
@@ -110,10 +107,7 @@ on_store_and_bank!(an_admitted_node_votes_after_a_restart_without_contacting_all
 /// leader failed, then the two nodes that were down and the new node 5, whose first directory none
 /// of them has met, could elect a leader that lacks the write.
 fn a_directory_with_too_few_witnesses_does_not_count_for_a_write<S: Subject>() {
-    let refusing = Quality {
-        refused_permille: 1000,
-        ..Quality::default()
-    };
+    let refusing = Quality { refused_permille: 1000, ..Quality::default() };
     let mut cluster = Cluster::prepare::<S>(5);
     let cables = cluster.link_all().unwrap();
     (1..=4).for_each(|to| cables[&(5, to)].set(refusing));
@@ -145,9 +139,6 @@ fn a_directory_with_too_few_witnesses_does_not_count_for_a_write<S: Subject>() {
     assert_eq!(before.as_deref(), Some(&b"value"[..]));
     let kept = clerk.get("kept").unwrap().is_some();
     assert!(kept || !acknowledged, "an acknowledged write is gone");
-    assert!(
-        !acknowledged,
-        "a majority counted a folder that one other knew"
-    );
+    assert!(!acknowledged, "a majority counted a folder that one other knew");
 }
 on_store_and_bank!(a_directory_with_too_few_witnesses_does_not_count_for_a_write);

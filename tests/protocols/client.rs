@@ -20,13 +20,8 @@ pub enum Protocol {
     Gateway,
 }
 
-pub const PROTOCOLS: [Protocol; 5] = [
-    Protocol::Native,
-    Protocol::Redis,
-    Protocol::Http,
-    Protocol::Grpc,
-    Protocol::Gateway,
-];
+pub const PROTOCOLS: [Protocol; 5] =
+    [Protocol::Native, Protocol::Redis, Protocol::Http, Protocol::Grpc, Protocol::Gateway];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -92,11 +87,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(node: SocketAddr, credential: Credential) -> Self {
-        Self {
-            node,
-            credential,
-            deadline: PATIENCE,
-        }
+        Self { node, credential, deadline: PATIENCE }
     }
 
     pub fn clerk(&self) -> Clerk {

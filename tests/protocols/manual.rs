@@ -31,10 +31,7 @@ fn command(text: &str) -> &'static str {
 impl Manual {
     /// Creates the certificates and the administrator's password. All nodes share one host.
     pub fn new() -> Self {
-        let manual = Self {
-            directory: TempDir::new().unwrap(),
-            secured: Mutex::default(),
-        };
+        let manual = Self { directory: TempDir::new().unwrap(), secured: Mutex::default() };
         let host = free_addresses(1).unwrap()[0].ip().to_string();
         manual.run(&[
             &command("kvcli tls init").replace("10.0.0.1", &host),
@@ -106,9 +103,6 @@ impl Manual {
 
     pub fn login(&self, user: &str) -> Login {
         let password = fs::read_to_string(self.file(&format!("{user}-password"))).unwrap();
-        Login {
-            user: user.into(),
-            password: password.trim().into(),
-        }
+        Login { user: user.into(), password: password.trim().into() }
     }
 }

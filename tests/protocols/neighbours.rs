@@ -26,10 +26,7 @@ struct Pause {
 
 impl Pause {
     const fn new() -> Self {
-        Self {
-            reached: AtomicUsize::new(0),
-            is_over: AtomicBool::new(false),
-        }
+        Self { reached: AtomicUsize::new(0), is_over: AtomicBool::new(false) }
     }
 
     fn hook(&self, request: &[u8]) {
@@ -214,15 +211,8 @@ fn has_committed(raft: &Raft, word: &[u8]) -> bool {
 }
 
 fn clerk_of_ann(at: SocketAddr) -> Clerk {
-    let login = Login {
-        user: "ann".into(),
-        password: "ann's".into(),
-    };
-    let options = Options {
-        login: Some(login),
-        deadline: PATIENCE,
-        ..Options::default()
-    };
+    let login = Login { user: "ann".into(), password: "ann's".into() };
+    let options = Options { login: Some(login), deadline: PATIENCE, ..Options::default() };
     Clerk::with_options([at.to_string()], options).unwrap()
 }
 
@@ -280,10 +270,8 @@ fn during_a_transaction_a_user_logs_in_and_renews_at_any_node_but_a_replaced_pas
     slow.write(b"MULTI\r\nINCR paused\r\nZINTERCARD 2 a b\r\n");
     (0..3).for_each(|_| drop(slow.answer()));
     slow.send("EXEC");
-    let change = Op::ChangeUsers(Change::Password {
-        name: "eve".into(),
-        password: "replaced".into(),
-    });
+    let change =
+        Op::ChangeUsers(Change::Password { name: "eve".into(), password: "replaced".into() });
     std::thread::scope(|scope| {
         PAUSE.during_all(3, || {
             scope.spawn(move || assert_eq!(admin.execute(change), Ok(Reply::Done)));
@@ -299,11 +287,7 @@ fn during_a_transaction_a_user_logs_in_and_renews_at_any_node_but_a_replaced_pas
         });
     });
     for mut client in outdated {
-        assert_eq!(
-            client.http.answer(true).status,
-            401,
-            "an outdated token is accepted"
-        );
+        assert_eq!(client.http.answer(true).status, 401, "an outdated token is accepted");
     }
 }
 

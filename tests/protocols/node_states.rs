@@ -89,10 +89,7 @@ impl Site {
             manual.add_application(&cluster);
         }
         let mut operator = client("admin", NODE).redis();
-        let client = Writer {
-            deadline: Duration::from_secs(2),
-            ..client("shop", NODE)
-        };
+        let client = Writer { deadline: Duration::from_secs(2), ..client("shop", NODE) };
         let site = Self {
             cluster,
             cable,
@@ -124,9 +121,7 @@ impl Site {
     }
 
     fn await_all_reads(&self, value: &str) {
-        wait_until("a read fails", || {
-            self.client.served(&READS, value) == READS
-        });
+        wait_until("a read fails", || self.client.served(&READS, value) == READS);
     }
 
     fn remove_node(&self) {
@@ -159,10 +154,7 @@ fn a_starting_node_holds_etcd_calls(mut site: Site) {
             ("lease/keepalive", json!({"ID": 7})),
             ("lease/grant", json!({"TTL": 600})),
             ("lock/lock", json!({"name": name("lock"), "lease": 7})),
-            (
-                "election/campaign",
-                json!({"name": name("vote"), "lease": 7}),
-            ),
+            ("election/campaign", json!({"name": name("vote"), "lease": 7})),
             ("election/observe", json!({"name": name("vote")})),
         ] {
             let mut call = http::Client::connect(node);
@@ -192,12 +184,7 @@ fn a_new_watch_outlasts_an_election_but_no_partition(site: Site) {
     let open = |path: &str, request: serde_json::Value| {
         let mut call = http::Client::connect(node);
         let headers = [&token, "grpc-metadata-hasleader: true"];
-        call.ask(
-            node,
-            &format!("POST /v3/{path}"),
-            &headers,
-            &request.to_string(),
-        );
+        call.ask(node, &format!("POST /v3/{path}"), &headers, &request.to_string());
         call
     };
     let watch = || open("watch", json!({"create_request": {"key": base64(KEY)}}));
@@ -255,9 +242,7 @@ fn a_removed_node_serves_none_of_its_data(mut site: Site) {
     site.check_removed();
     site.cable.set(Quality::vanishing());
     let lines = site.cluster.node(NODE).lines();
-    let is_committed = lines
-        .iter()
-        .any(|it| it.contains("] this node was removed"));
+    let is_committed = lines.iter().any(|it| it.contains("] this node was removed"));
     site.cluster.stop(NODE).unwrap();
     site.cluster.restart([NODE]).unwrap();
     if is_committed {
@@ -303,25 +288,16 @@ fn the_first_reads_of_a_new_sole_member_wait_for_its_cluster_version() {
     };
     let range = |is_serializable| {
         let request = json!({"key": base64(KEY), "serializable": is_serializable});
-        gateway::Client::connect(node, "")
-            .call("kv/range", request)
-            .1
-            .to_string()
+        gateway::Client::connect(node, "").call("kv/range", request).1.to_string()
     };
     let redis = |command| resp::Client::connect(node).ask(command);
     let reads: [(&(dyn Fn() -> String + Sync), &str); 6] = [
         (&|| range(false), "revision"),
         (&|| range(true), "revision"),
-        (
-            &|| etcd("watch", json!({"create_request": {"key": base64(KEY)}})),
-            "created",
-        ),
+        (&|| etcd("watch", json!({"create_request": {"key": base64(KEY)}})), "created"),
         (&|| redis("LLEN k"), ":0"),
         (&|| redis("PFCOUNT k"), ":0"),
-        (
-            &|| format!("{:?}", cluster.run(&["--db", "1", "get", "k"])),
-            "unix_wait_status(256)",
-        ),
+        (&|| format!("{:?}", cluster.run(&["--db", "1", "get", "k"])), "unix_wait_status(256)"),
     ];
     std::thread::scope(|scope| {
         for (read, expected) in reads {

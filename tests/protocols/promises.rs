@@ -60,9 +60,7 @@ fn as_ann(nodes: &Nodes, place: usize) -> Writer {
 
 fn change_password_of_ann(admin: &Clerk) {
     let (name, password) = ("ann".into(), hash("new").unwrap());
-    admin
-        .change_user(Change::Password { name, password })
-        .unwrap();
+    admin.change_user(Change::Password { name, password }).unwrap();
 }
 
 /// The protocols whose key with this prefix exists.
@@ -100,11 +98,7 @@ fn a_denied_key_and_a_full_quota_refuse_every_protocol_and_are_counted() {
     assert_eq!(written(&admin, "a/more/"), [""; 0]);
     // A Clerk goes to the leader itself. gRPC and the gateway are both etcd.
     for outcome in ["denied", "refused"] {
-        assert_eq!(
-            counted(&nodes, follower, outcome),
-            [0, 1, 1, 2],
-            "{outcome}"
-        );
+        assert_eq!(counted(&nodes, follower, outcome), [0, 1, 1, 2], "{outcome}");
         assert_eq!(counted(&nodes, leader, outcome), [1, 0, 0, 0], "{outcome}");
     }
     assert_eq!(counted(&nodes, follower, "ok")[2..], [1, 2]);
@@ -127,10 +121,7 @@ fn an_old_password_writes_nothing_through_a_removed_node() {
     assert_eq!(at_leader.put_all("a/late/", "v"), DENIED);
     let deadline = Duration::from_secs(2);
     let outcomes = Writer { deadline, ..writer }.put_all("a/late/", "v");
-    assert!(
-        !outcomes.contains(&Outcome::Done),
-        "an old credential works: {outcomes:?}"
-    );
+    assert!(!outcomes.contains(&Outcome::Done), "an old credential works: {outcomes:?}");
     assert_eq!(written(&admin, "a/late/"), [""; 0]);
 }
 
@@ -150,10 +141,7 @@ fn an_old_password_writes_nothing_through_a_lagging_node() {
     change_password_of_ann(&admin);
     let deadline = Duration::from_secs(2);
     let outcomes = Writer { deadline, ..writer }.put_all("a/late/", "v");
-    assert!(
-        !outcomes.contains(&Outcome::Done),
-        "an old credential works: {outcomes:?}"
-    );
+    assert!(!outcomes.contains(&Outcome::Done), "an old credential works: {outcomes:?}");
     // That error would end the watches of etcd's Go client.
     assert!(!format!("{outcomes:?}").contains("etcdserver: no leader"));
     assert_eq!(written(&admin, "a/late/"), [""; 0]);
@@ -185,25 +173,16 @@ fn every_protocol_waits_for_a_slow_commit() {
 fn an_overloaded_leader_refuses_every_protocol_without_executing_anything() {
     let manual = Manual::new();
     let (nodes, syncs) = with_disks_and(&manual, 1, |config| config.max_waiting = 1);
-    let (writer, node) = (
-        Writer::new(nodes.address(0), Credential::default()),
-        &nodes.nodes[0],
-    );
+    let (writer, node) = (Writer::new(nodes.address(0), Credential::default()), &nodes.nodes[0]);
     let clerk = clerk_at(vec![nodes.address(0).to_string()], PATIENCE);
     for protocol in PROTOCOLS {
-        assert_eq!(
-            writer.begin(protocol, "before/", "v").finish(),
-            Outcome::Done
-        );
+        assert_eq!(writer.begin(protocol, "before/", "v").finish(), Outcome::Done);
     }
     let slow = syncs[0].lock();
     let last = node.with_raft(Raft::last);
     let _waiting = node.start(Command::OpenSession.to_bytes(), PATIENCE);
     assert_ne!(node.with_raft(Raft::last), last);
-    let impatient = Writer {
-        deadline: Duration::from_secs(1),
-        ..writer
-    };
+    let impatient = Writer { deadline: Duration::from_secs(1), ..writer };
     let outcomes = impatient.put_all("refused/", "v");
     assert_eq!(outcomes, [const { Outcome::Overloaded }; 5]);
     drop(slow);
@@ -229,13 +208,8 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
     let writer = Writer::new(nodes.address(0), Credential::default());
     assert_eq!(writer.put_all("before/", "v"), DONE);
     nodes.nodes[1].shutdown();
-    wait_until("the node has a leader", || {
-        !nodes.nodes[0].with_raft(Raft::hears_leader)
-    });
-    let impatient = Writer {
-        deadline: Duration::from_millis(100),
-        ..writer.clone()
-    };
+    wait_until("the node has a leader", || !nodes.nodes[0].with_raft(Raft::hears_leader));
+    let impatient = Writer { deadline: Duration::from_millis(100), ..writer.clone() };
     // This transaction is logged in parts.
     let mut uploader = nodes.client(0);
     uploader.write(&[b"MULTI\r\n", &b"INCR large\r\n".repeat(50_001)[..]].concat());
@@ -254,17 +228,9 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
     });
     // The forwarder resends waiting writes as soon as it knows a leader. Once later writes have
     // succeeded, an abandoned write that the forwarder had kept would have been sent too.
-    wait_for(|| {
-        (writer.put_all("after/", "v") == DONE)
-            .then_some(())
-            .ok_or("no leader")
-    });
+    wait_for(|| (writer.put_all("after/", "v") == DONE).then_some(()).ok_or("no leader"));
     let clerk = clerk_at(vec![nodes.address(0).to_string()], PATIENCE);
-    assert_eq!(
-        written(&clerk, "abandoned/"),
-        [""; 0],
-        "an abandoned write was executed"
-    );
+    assert_eq!(written(&clerk, "abandoned/"), [""; 0], "an abandoned write was executed");
     assert_eq!(clerk.get("large"), Ok(None), "an upload was executed");
 }
 
@@ -297,10 +263,7 @@ fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
         |key| gateway::Client::connect(at, "").call("kv/range", json!({"key": base64(key)}));
     assert_eq!(range("k").0, 200);
     let (_, list) = range("large");
-    assert!(
-        list.to_string().contains("lags behind the leader"),
-        "{list}"
-    );
+    assert!(list.to_string().contains("lags behind the leader"), "{list}");
     let end = etcd_watch.chunk().unwrap();
     assert!(end.to_string().contains("lags behind the leader"), "{end}");
     let mut lines = std::iter::repeat_with(|| http_watch.json());

@@ -58,12 +58,7 @@ fn a_client_is_described_by_the_fields_of_redis() {
     let id = id_of(&mut client);
     let own = client.ask("CLIENT INFO");
     assert!(own.contains(" flags=N ") && own.contains(" cmd=client|info "));
-    for line in [
-        "HELLO 3",
-        "SUBSCRIBE a",
-        "PSUBSCRIBE b",
-        "CLIENT NO-EVICT ON",
-    ] {
+    for line in ["HELLO 3", "SUBSCRIBE a", "PSUBSCRIBE b", "CLIENT NO-EVICT ON"] {
         client.ask(line);
     }
     for line in ["CLIENT TRACKING ON BCAST", "WATCH a b", "MULTI", "GET a"] {

@@ -15,9 +15,7 @@ use crate::common::{Nodes, add_users, scaled, wait_until};
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
     let mut client = nodes.client(place);
     client.send(line);
-    nodes
-        .client(place)
-        .wait_for("INFO clients", &format!("blocked_clients:{blocked}\r"));
+    nodes.client(place).wait_for("INFO clients", &format!("blocked_clients:{blocked}\r"));
     client
 }
 
@@ -32,15 +30,10 @@ fn a_write_at_another_node_wakes_each_blocking_command_after_a_leader_change() {
         ("BLPOP to2 0", "LMOVE to to2 LEFT LEFT"),
         ("BZPOPMIN scores 0", "ZADD scores 1 element"),
         ("XREAD BLOCK 0 STREAMS stream $", "XADD stream * f element"),
-        (
-            "XREADGROUP GROUP g c BLOCK 0 STREAMS grouped >",
-            "XADD grouped * f element",
-        ),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS grouped >", "XADD grouped * f element"),
     ];
-    let waiters: Vec<Client> = (0..)
-        .zip(cases)
-        .map(|(n, (wait, _))| block(&nodes, n % 3, wait, n / 3 + 1))
-        .collect();
+    let waiters: Vec<Client> =
+        (0..).zip(cases).map(|(n, (wait, _))| block(&nodes, n % 3, wait, n / 3 + 1)).collect();
     nodes.change_leader();
     for (mut waiter, (wait, write)) in waiters.into_iter().zip(cases) {
         writer.ask(write);
@@ -58,37 +51,22 @@ fn each_element_is_delivered_once_while_leaders_change() {
             let mut client = nodes.client(place % 3);
             scope.spawn(move || {
                 let answers = std::iter::repeat_with(|| client.ask("BLPOP jobs 0"));
-                answers
-                    .take_while(|answer| !answer.contains("stop"))
-                    .collect::<Vec<_>>()
+                answers.take_while(|answer| !answer.contains("stop")).collect::<Vec<_>>()
             })
         };
         let consumers: Vec<_> = (0..6).map(consume).collect();
         let mut producer = nodes.client(1);
         for number in 0..ELEMENTS {
-            assert!(
-                producer
-                    .ask(&format!("RPUSH jobs job{number}"))
-                    .starts_with(':')
-            );
+            assert!(producer.ask(&format!("RPUSH jobs job{number}")).starts_with(':'));
             if number % 100 == 50 {
                 nodes.change_leader();
             }
         }
         producer.ask(&format!("RPUSH jobs{}", " stop".repeat(6)));
-        consumers
-            .into_iter()
-            .flat_map(|it| it.join().unwrap())
-            .collect()
+        consumers.into_iter().flat_map(|it| it.join().unwrap()).collect()
     });
-    assert!(
-        delivered.iter().all(|it| it.contains("\njob")),
-        "{delivered:?}"
-    );
-    assert_eq!(
-        (delivered.len(), BTreeSet::from_iter(&delivered).len()),
-        (ELEMENTS, ELEMENTS)
-    );
+    assert!(delivered.iter().all(|it| it.contains("\njob")), "{delivered:?}");
+    assert_eq!((delivered.len(), BTreeSet::from_iter(&delivered).len()), (ELEMENTS, ELEMENTS));
 }
 
 /// Commands with the keys that they wait for. A and B stand for two different lists.
@@ -140,10 +118,7 @@ fn race_waits_and_writes(nodes: &Nodes, seed: u64) {
         });
         for (keys, thread) in waiters.extract_if(.., |(_, thread)| thread.is_finished()) {
             let answer = thread.join().unwrap();
-            assert!(
-                answer.starts_with(['*', '$']) && !answer.contains("-1"),
-                "{keys}: {answer}"
-            );
+            assert!(answer.starts_with(['*', '$']) && !answer.contains("-1"), "{keys}: {answer}");
         }
         writer.ask(&format!("RPUSH {key} x"));
     }
@@ -202,20 +177,13 @@ fn a_wait_ends_at_its_timeout_or_by_client_unblock() {
 #[test]
 fn a_wait_at_a_node_that_was_idle_lasts_its_whole_timeout() {
     let nodes = Nodes::start(3);
-    for (place, line) in [
-        "BLPOP list 0.4",
-        "XREAD BLOCK 400 STREAMS stream $",
-        "BZPOPMIN set 0.4",
-    ]
-    .into_iter()
-    .enumerate()
+    for (place, line) in ["BLPOP list 0.4", "XREAD BLOCK 400 STREAMS stream $", "BZPOPMIN set 0.4"]
+        .into_iter()
+        .enumerate()
     {
         let (mut client, began) = (nodes.client(place), Instant::now());
         assert_eq!(client.ask(line), "*-1\r\n");
-        assert!(
-            began.elapsed() >= Duration::from_millis(400),
-            "{line} ends early"
-        );
+        assert!(began.elapsed() >= Duration::from_millis(400), "{line} ends early");
     }
 }
 
@@ -245,12 +213,7 @@ fn a_consumer_is_told_when_its_stream_is_deleted() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     client.ask("XGROUP CREATE stream g $ MKSTREAM");
-    let mut waiter = block(
-        &nodes,
-        0,
-        "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >",
-        1,
-    );
+    let mut waiter = block(&nodes, 0, "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >", 1);
     client.ask("DEL stream");
     assert!(waiter.answer().starts_with("-NOGROUP"));
 }
@@ -302,10 +265,7 @@ fn a_client_that_pipelines_a_push_and_a_wait_does_not_overtake_a_waiter() {
         ("BLPOP l 0", "RPUSH l VALUE"),
         ("BLMPOP 0 2 other l LEFT", "RPUSH l VALUE"),
         ("BZPOPMIN z 0", "ZADD z 1 VALUE"),
-        (
-            "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
-            "XADD s * f VALUE",
-        ),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s * f VALUE"),
     ] {
         let mut first = block(&nodes, place, wait, 1);
         let mut second = nodes.client(place);
@@ -339,10 +299,7 @@ fn a_command_behind_a_waiter_gets_the_reply_that_it_would_get_alone() {
         ("BLMOVE list to UP LEFT 0", "syntax"),
         ("BLMPOP 0 1 list LEFT COUNT 0", "-ERR count"),
         ("XREADGROUP GROUP g d BLOCK 1 STREAMS s >", "*-1"),
-        (
-            "XREADGROUP GROUP g d BLOCK 0 STREAMS s none > >",
-            "-NOGROUP",
-        ),
+        ("XREADGROUP GROUP g d BLOCK 0 STREAMS s none > >", "-NOGROUP"),
         ("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", "*0"),
     ] {
         let answer = client.ask(line);
@@ -367,10 +324,7 @@ fn a_stream_entry_is_not_offered_to_every_consumer_of_a_group() {
     assert!(per_entry < 2000, "{per_entry} bytes were logged");
     // A backlog reaches all of them, although it is one change.
     client.ask("XGROUP CREATE t g $ MKSTREAM");
-    client.eval(
-        "for i = 1, 40 do redis.call('XADD', 't', '*', 'f', 'v') end",
-        "0",
-    );
+    client.eval("for i = 1, 40 do redis.call('XADD', 't', '*', 'f', 'v') end", "0");
     client.ask("RENAME t s");
     for consumer in &mut consumers[10..] {
         assert!(consumer.answer().starts_with("*1"));
@@ -419,14 +373,9 @@ fn a_woken_pop_has_the_rights_of_its_own_user() {
 
     ann.send("BLPOP a/jobs 0");
     admin.wait_for("INFO clients", "blocked_clients:1\r");
-    let grant = Grant {
-        right: Right::Write,
-        prefix: "a/".into(),
-    };
+    let grant = Grant { right: Right::Write, prefix: "a/".into() };
     let name = "ann".into();
-    clerk
-        .execute(Op::ChangeUsers(Change::Revoke { name, grant }))
-        .unwrap();
+    clerk.execute(Op::ChangeUsers(Change::Revoke { name, grant })).unwrap();
     admin.ask("RPUSH a/jobs secret");
     assert!(ann.answer().starts_with("-NOPERM"));
     assert_eq!(admin.ask("LLEN a/jobs"), ":1\r\n");
@@ -441,18 +390,11 @@ fn a_consumer_that_waits_behind_another_is_not_idle_and_keeps_its_place() {
     let idle_ms = |admin: &mut Client| -> Vec<u64> {
         let consumers = admin.ask("XINFO CONSUMERS s g");
         let fields = consumers.split("idle\r\n:").skip(1);
-        fields
-            .map(|rest| rest.lines().next().unwrap().parse().unwrap())
-            .collect()
+        fields.map(|rest| rest.lines().next().unwrap().parse().unwrap()).collect()
     };
     wait_until("no time passes", || idle_ms(&mut admin)[0] > 20);
     let waiters = [("first", 1), ("second", 2)].map(|(name, count)| {
-        block(
-            &nodes,
-            0,
-            &format!("XREADGROUP GROUP g {name} COUNT 1 BLOCK 0 STREAMS s >"),
-            count,
-        )
+        block(&nodes, 0, &format!("XREADGROUP GROUP g {name} COUNT 1 BLOCK 0 STREAMS s >"), count)
     });
     wait_until(
         "the later consumer looks idle for longer",

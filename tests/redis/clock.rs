@@ -32,9 +32,7 @@ fn skewed(skews: [i64; 3]) -> (Nodes, [Arc<AtomicI64>; 3]) {
     };
     let cluster = Nodes::start_as(3, |_| {}, start);
     let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();
-    wait_until("no clock", || {
-        cluster.nodes.iter().all(|it| it.with_machine(has_clock))
-    });
+    wait_until("no clock", || cluster.nodes.iter().all(|it| it.with_machine(has_clock)));
     (cluster, skews)
 }
 
@@ -59,15 +57,8 @@ fn one_wrong_clock_changes_no_time_even_at_the_leader() {
         for mut client in (0..3).map(|place| cluster.client(place)) {
             let scripted =
                 cfg!(feature = "lua").then(|| client.eval("return redis.call('TIME')", "0"));
-            for time in scripted
-                .iter()
-                .chain([&client.ask("TIME")])
-                .map(|it| time_us(it))
-            {
-                assert!(
-                    (time / 1000 - now_ms()).abs() < SLACK,
-                    "TIME is not the majority's"
-                );
+            for time in scripted.iter().chain([&client.ask("TIME")]).map(|it| time_us(it)) {
+                assert!((time / 1000 - now_ms()).abs() < SLACK, "TIME is not the majority's");
                 assert!(time >= last, "the time goes back");
                 last = time;
             }
@@ -112,14 +103,8 @@ fn absolute_times_are_exact_and_the_clock_is_replicated() {
     };
     apply(&mut kv, 0, &Kv::set_unix_clock(5_000_000, false).unwrap());
     apply(&mut kv, 0, &Kv::set_unix_clock(4_000_000, false).unwrap());
-    let forged = Maintenance::Clock {
-        offset_ms: 0,
-        may_go_back: true,
-    };
-    assert!(matches!(
-        apply(&mut kv, 0, &forged.to_bytes()),
-        Reply::Denied(_)
-    ));
+    let forged = Maintenance::Clock { offset_ms: 0, may_go_back: true };
+    assert!(matches!(apply(&mut kv, 0, &forged.to_bytes()), Reply::Denied(_)));
     apply(&mut kv, 0, &raftkv::kv::Command::OpenSession.to_bytes());
     let session = kv.revision();
     let set = RedisRequest::new(0, &["SET", "key", "x", "PXAT", "5012345"]).unwrap();

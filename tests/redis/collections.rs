@@ -31,10 +31,7 @@ struct Group {
 impl Templates {
     fn read(is_before_7_4: bool) -> Self {
         let mut all = Self::default();
-        for line in TEMPLATES
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        {
+        for line in TEMPLATES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             if line.starts_with('[') {
                 all.groups.push(Group::default());
             } else if let Some(group) = all.groups.last_mut() {
@@ -45,8 +42,7 @@ impl Templates {
                 }
             } else {
                 let (name, words) = line.split_once(": ").unwrap();
-                all.words
-                    .insert(format!("<{name}>"), words.split(' ').collect());
+                all.words.insert(format!("<{name}>"), words.split(' ').collect());
             }
         }
         all
@@ -55,9 +51,7 @@ impl Templates {
     fn fill(&self, template: &str, choices: &[Index]) -> String {
         let words = template.split(' ').zip(choices);
         let words = words.map(|(word, choice)| {
-            self.words
-                .get(word)
-                .map_or(word, |it| it[choice.index(it.len())])
+            self.words.get(word).map_or(word, |it| it[choice.index(it.len())])
         });
         words.collect::<Vec<_>>().join(" ")
     }
@@ -103,11 +97,8 @@ fn collection_replies_match_redis() {
         let command = (any::<Index>(), prop::collection::vec(any::<Index>(), 12));
         let commands = prop::collection::vec(command, 1..if waits { 4 } else { 25 });
         let input = (commands, any::<bool>(), 2_u8..=3);
-        let mut runner = TestRunner::new(Config {
-            cases,
-            failure_persistence: None,
-            ..Config::default()
-        });
+        let mut runner =
+            TestRunner::new(Config { cases, failure_persistence: None, ..Config::default() });
         let last = RefCell::new(String::new());
         let compared = runner.run(&input, |(picks, in_transaction, version)| {
             let fill = |(pick, choices): &(Index, Vec<Index>)| {
@@ -139,10 +130,8 @@ fn compare(
     lines: &[String],
     version: u8,
 ) -> Result<(), String> {
-    let commands: Vec<String> = lines
-        .iter()
-        .map(|line| line.trim_start_matches('~').into())
-        .collect();
+    let commands: Vec<String> =
+        lines.iter().map(|line| line.trim_start_matches('~').into()).collect();
     let expected = answers(theirs, &commands, true, version);
     let found = answers(ours, &commands, true, version);
     for (line, (expected, found)) in lines.iter().zip(expected.iter().zip(&found)) {
@@ -169,15 +158,12 @@ fn every_data_command_is_compared_with_redis() {
         include_str!("since_8.rs"),
     ]
     .concat();
-    let words: Vec<&str> = compared
-        .split(|it: char| !it.is_ascii_uppercase() && it != '_')
-        .collect();
+    let words: Vec<&str> =
+        compared.split(|it: char| !it.is_ascii_uppercase() && it != '_').collect();
     let mut client = nodes.client(0);
     let list = client.ask("COMMAND LIST").to_ascii_uppercase();
-    let mut names: Vec<&str> = list
-        .lines()
-        .filter(|line| !line.starts_with(['*', '$']) && !line.contains('|'))
-        .collect();
+    let mut names: Vec<&str> =
+        list.lines().filter(|line| !line.starts_with(['*', '$']) && !line.contains('|')).collect();
     names.retain(|name| {
         let info = client.ask(&format!("COMMAND INFO {name}"));
         info.contains("+write\r\n") || info.contains("+readonly\r\n")

@@ -20,11 +20,7 @@ impl Store {
     fn new() -> Self {
         let kv = Kv::new(Limits::default());
         let raise = Kv::raise(kv.newest_level()).unwrap();
-        let mut store = Self {
-            kv,
-            session: 0,
-            time_ms: 0,
-        };
+        let mut store = Self { kv, session: 0, time_ms: 0 };
         store.apply(&raise);
         store.apply(&Command::OpenSession.to_bytes());
         store.session = store.kv.revision();
@@ -86,10 +82,7 @@ fn a_fork_gives_the_keys_of_every_database_a_new_revision() {
     for _ in 0..2 {
         for database in 0..16 {
             let preview = store.ask(database, "preview list 0");
-            assert!(
-                preview.contains(&revision),
-                "the fork skips database {database}"
-            );
+            assert!(preview.contains(&revision), "the fork skips database {database}");
         }
         store.reload();
     }
@@ -133,24 +126,12 @@ fn every_database_counts_against_the_quota_and_the_disk_reserve() {
         assert_eq!(store.ask(database, &format!("SET key {value}")), "+OK\r\n");
         assert!(store.kv.resources().unwrap().snapshot_bytes > value.len() as u64);
         for other in [0, 7] {
-            assert!(
-                store
-                    .ask(other, &format!("SET key {value}"))
-                    .starts_with("-OOM")
-            );
+            assert!(store.ask(other, &format!("SET key {value}")).starts_with("-OOM"));
         }
         let seq = store.kv.revision();
         // Small enough that even its estimated growth fits into an empty store.
-        let op = Op::Put {
-            key: "key".into(),
-            value: vec![0; 700_000].into(),
-        };
-        let put = Command::Execute {
-            session: store.session,
-            seq,
-            lowest_unanswered: seq,
-            op,
-        };
+        let op = Op::Put { key: "key".into(), value: vec![0; 700_000].into() };
+        let put = Command::Execute { session: store.session, seq, lowest_unanswered: seq, op };
         let is_refused = matches!(store.apply(&put.to_bytes()), Reply::Refused(_));
         assert!(is_refused, "a native write ignores database {database}");
         store.ask(0, "FLUSHALL");
@@ -159,11 +140,7 @@ fn every_database_counts_against_the_quota_and_the_disk_reserve() {
 }
 
 fn transaction(conditions: Vec<Condition>, then: Vec<Step>) -> Transaction {
-    Transaction {
-        conditions,
-        then,
-        ..Transaction::default()
-    }
+    Transaction { conditions, then, ..Transaction::default() }
 }
 
 fn put(key: &'static str, value: impl Into<Bytes>, life: Life) -> Step {
@@ -185,12 +162,7 @@ fn native_requests_have_the_same_replies_in_another_database() {
         ("nativegrow", vec![], put("b", largest, Life::UntilDeleted)),
         ("nativewrite", vec![], Step::DeleteRange { start, end }),
     ];
-    let range = Step::Range {
-        start: Bytes::new(),
-        end: None,
-        limit: 0,
-        keys_only: true,
-    };
+    let range = Step::Range { start: Bytes::new(), end: None, limit: 0, keys_only: true };
     let queries = [
         Query::Get { key: "a".into() },
         Query::Scan(Scan::all().with_limit(1)),
@@ -200,12 +172,7 @@ fn native_requests_have_the_same_replies_in_another_database() {
     for (command, conditions, step) in writes {
         let op = Op::Transact(transaction(conditions, vec![step]));
         let (encoded, seq) = (codec::to_bytes(&op), first.kv.revision());
-        let direct = Command::Execute {
-            session: first.session,
-            seq,
-            lowest_unanswered: seq,
-            op,
-        };
+        let direct = Command::Execute { session: first.session, seq, lowest_unanswered: seq, op };
         let expected = first.apply(&direct.to_bytes());
         assert_eq!(other.native(3, command, &encoded), Ok(expected));
         for query in queries.iter().map(Query::to_bytes) {

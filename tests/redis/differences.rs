@@ -66,17 +66,14 @@ fn differs(command: &str, earlier: &[String]) -> bool {
     const MIN: &str = "-9223372036854775808";
     let follows = |word| earlier.iter().any(|it| it.contains(word));
     let is_boundary = |it: &&String| ["MULTI", "EXEC", "DISCARD"].contains(&it.as_str());
-    let in_transaction = earlier
-        .iter()
-        .rfind(is_boundary)
-        .is_some_and(|it| it == "MULTI");
+    let in_transaction = earlier.iter().rfind(is_boundary).is_some_and(|it| it == "MULTI");
     let words: Vec<_> = command.split(' ').collect();
     match (server(), &words[..]) {
         // Skip adding a fraction to a 19-digit integer: raftkv returns the exact sum, while Redis
         // rounds the sum to an 80-bit float.
-        (_, ["HINCRBYFLOAT", key, field, amount]) if amount.contains('.') => [MAX, MIN]
-            .iter()
-            .any(|it| earlier.contains(&format!("HINCRBY {key} {field} {it}"))),
+        (_, ["HINCRBYFLOAT", key, field, amount]) if amount.contains('.') => {
+            [MAX, MIN].iter().any(|it| earlier.contains(&format!("HINCRBY {key} {field} {it}")))
+        }
         // Since 7.2, the index into a short list is truncated to 32 bits. raftkv refuses it.
         (server, ["LSET", _, MAX | MIN, _]) => server != Redis(7, 0),
         // The number is lowered to that of the entries that were ever added.
@@ -86,9 +83,9 @@ fn differs(command: &str, earlier: &[String]) -> bool {
         // An empty element is no number.
         (Redis(8, 8..) | Valkey(9, 1..), ["SORT", _, "DESC", ..]) => follows("''"),
         // The lag counts entries that were removed.
-        (Valkey(..), ["XINFO", "GROUPS", _]) => ["XDEL", "XSETID", "MAXLEN", "MINID"]
-            .into_iter()
-            .any(follows),
+        (Valkey(..), ["XINFO", "GROUPS", _]) => {
+            ["XDEL", "XSETID", "MAXLEN", "MINID"].into_iter().any(follows)
+        }
         // The refusal also aborts the transaction.
         (Valkey(..), ["MULTI"] | ["WATCH", ..]) => in_transaction,
         // The end is optional, and is checked after the unit.

@@ -75,10 +75,7 @@ fn keys_that_are_only_read_survive() {
     for (policy, read) in [
         ("allkeys-lru", "MGET hot0 hot1 hot2"),
         ("volatile-lfu", "MGET hot0 hot1 hot2"),
-        (
-            "volatile-lru",
-            "EVAL return\tredis.call('mget',unpack(KEYS)) 3 hot0 hot1 hot2",
-        ),
+        ("volatile-lru", "EVAL return\tredis.call('mget',unpack(KEYS)) 3 hot0 hot1 hot2"),
     ] {
         let mut node = cache(policy);
         write(&mut node, "hot", 6, "EX 100");
@@ -134,10 +131,7 @@ fn a_write_that_cannot_fit_is_refused_and_evicts_nothing() {
     write(&mut node, "volatile", 10, "EX 100");
     write(&mut node, "permanent", 200, "");
     let value = "x".repeat(50_000);
-    for command in [
-        format!("SET lock {value} NX EX 100"),
-        "SETRANGE huge 1000000 x".into(),
-    ] {
+    for command in [format!("SET lock {value} NX EX 100"), "SETRANGE huge 1000000 x".into()] {
         assert!(node.ask(&command).starts_with("-OOM"));
     }
     assert_eq!(count(&mut node, "volatile"), 10);
@@ -152,9 +146,7 @@ fn a_write_that_needs_several_steps_is_accepted_only_if_they_can_make_room() {
     let mut node = cache("volatile-random");
     node.ask("CONFIG SET maxmemory 4mb; SETRANGE permanent 2500000 x");
     // These take 1.4 MB, and are more than one write evicts.
-    let commands: Vec<_> = (0..9000)
-        .map(|it| format!("SET {it} a-value EX 100"))
-        .collect();
+    let commands: Vec<_> = (0..9000).map(|it| format!("SET {it} a-value EX 100")).collect();
     node.ask(&commands.join(";"));
     let reply = node.ask("SETRANGE large 3000000 x");
     assert!(reply.starts_with("-OOM"), "{reply}");
@@ -185,9 +177,7 @@ fn a_string_of_up_to_six_bytes_is_charged_less_however_it_came_about() {
 #[test]
 fn a_lower_quota_is_reached_in_bounded_steps() {
     let mut node = Alone::new();
-    let pairs: String = (0..3000)
-        .map(|number| format!(" {number} a-value"))
-        .collect();
+    let pairs: String = (0..3000).map(|number| format!(" {number} a-value")).collect();
     node.ask(&format!("MSET{pairs}"));
     node.ask("CONFIG SET maxmemory 64kb maxmemory-policy allkeys-random");
     let before = node.0.log().len();
@@ -200,9 +190,7 @@ fn a_lower_quota_is_reached_in_bounded_steps() {
 #[test]
 fn steps_on_the_same_state_draw_different_keys() {
     let mut node = Alone::new();
-    let pairs: String = (0..1000)
-        .map(|number| format!(" {number} a-value"))
-        .collect();
+    let pairs: String = (0..1000).map(|number| format!(" {number} a-value")).collect();
     node.ask(&format!("MSET{pairs}"));
     node.ask("CONFIG SET maxmemory 64kb maxmemory-policy allkeys-random");
     let [first, second] = [1, 2].map(|later| {
@@ -255,18 +243,9 @@ fn a_maxmemory_far_below_the_usage_refuses_scripts_as_redis_does() {
         ("return redis.call('get', 'a')", "$3\r\n123"),
         ("#!lua\nreturn 1", OOM),
         ("#!lua flags=no-writes\nreturn 1", ":1"),
-        (
-            "#!lua flags=allow-oom\nreturn redis.call('set', 'a', 12)",
-            "+OK",
-        ),
-        (
-            "#!lua flags=allow-oom\nreturn redis.call('set', 'c', 1)",
-            OOM,
-        ),
-        (
-            "redis.call('del', 'b') return redis.call('set', 'a', 1)",
-            "+OK",
-        ),
+        ("#!lua flags=allow-oom\nreturn redis.call('set', 'a', 12)", "+OK"),
+        ("#!lua flags=allow-oom\nreturn redis.call('set', 'c', 1)", OOM),
+        ("redis.call('del', 'b') return redis.call('set', 'a', 1)", "+OK"),
     ] {
         let words = ["EVAL", script, "0"].map(Vec::from);
         node.0.send(0, &encoded(&words));
@@ -292,11 +271,7 @@ fn native_writes_evict_but_never_a_leased_key() {
     for number in 0..20 {
         clerk.put(format!("page{number}"), value.clone()).unwrap();
     }
-    assert_eq!(
-        client.ask("EXISTS lock"),
-        ":1\r\n",
-        "the leased key is gone"
-    );
+    assert_eq!(client.ask("EXISTS lock"), ":1\r\n", "the leased key is gone");
     assert!(subscriber.answer().contains("\npage"));
     let put = |number| clerk.put_with(format!("leased{number}"), value.clone(), leased);
     let error = (0..20).find_map(|number| put(number).err()).unwrap();

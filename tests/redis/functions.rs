@@ -66,11 +66,7 @@ impl Session {
     }
 
     fn restore(&mut self, payload: &[u8], policy: &str) -> String {
-        let command = [
-            words("FUNCTION RESTORE"),
-            vec![payload.into(), policy.into()],
-        ]
-        .concat();
+        let command = [words("FUNCTION RESTORE"), vec![payload.into(), policy.into()]].concat();
         String::from_utf8(self.send(&encoded(&command))).unwrap()
     }
 }
@@ -85,11 +81,7 @@ fn functions_match_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
     let bad = |code: &str| format!("#!lua name=bad\n{code}");
-    let named = |rest: &str| {
-        bad(&format!(
-            "redis.register_function{{function_name='f',{rest}}}"
-        ))
-    };
+    let named = |rest: &str| bad(&format!("redis.register_function{{function_name='f',{rest}}}"));
     for code in [
         LIBRARY.into(),
         LIBRARY.into(),
@@ -111,9 +103,8 @@ fn functions_match_redis() {
         named("callback=function() end, flags={'x'}"),
         named("callback=function() end, x=1"),
     ] {
-        let [expected, found] = clients
-            .each_mut()
-            .map(|it| comparable(&load(it, "FUNCTION LOAD", &code)));
+        let [expected, found] =
+            clients.each_mut().map(|it| comparable(&load(it, "FUNCTION LOAD", &code)));
         assert_eq!(found, expected, "{code}");
     }
     let lines = "FCALL count 0, FCALL COUNT 0, FCALL put 1 k 1, FCALL_RO get 1 k, \
@@ -129,27 +120,18 @@ fn functions_match_redis() {
         FUNCTION FLUSH ASYNC, FUNCTION LIST";
     for line in lines.split(", ") {
         let [expected, found] = clients.each_mut().map(|it| comparable(&it.ask(line)));
-        assert!(
-            found == expected || line == "HELLO 3",
-            "{line}: {found}, not {expected}"
-        );
+        assert!(found == expected || line == "HELLO 3", "{line}: {found}, not {expected}");
     }
 }
 
 #[test]
 fn a_library_works_at_every_node_and_under_the_next_leader() {
     let nodes = Nodes::start(3);
-    assert_eq!(
-        load(&mut nodes.client(0), "FUNCTION LOAD", LIBRARY),
-        "$4\r\nshop\r\n"
-    );
+    assert_eq!(load(&mut nodes.client(0), "FUNCTION LOAD", LIBRARY), "$4\r\nshop\r\n");
     nodes.change_leader();
     for place in 0..3 {
         let mut client = nodes.client(place);
-        assert_eq!(
-            client.ask(&format!("FCALL put 1 k {}", 3 * place)),
-            "+OK\r\n"
-        );
+        assert_eq!(client.ask(&format!("FCALL put 1 k {}", 3 * place)), "+OK\r\n");
         assert_eq!(client.ask("FCALL_RO get 1 k"), format!("$1\r\n{place}\r\n"));
     }
 }
@@ -165,10 +147,7 @@ fn snapshots_and_digests_cover_libraries_and_loaded_scripts() {
     let session = with(LIBRARY, "SCRIPT LOAD return(1)");
     let (store, mut bytes) = (session.0.store(), Vec::new());
     Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
-    assert_eq!(
-        store.restore(&mut &bytes[..]).unwrap().digest(),
-        store.digest()
-    );
+    assert_eq!(store.restore(&mut &bytes[..]).unwrap().digest(), store.digest());
     let digest = |code, script| with(code, script).0.store().digest();
     assert_eq!(digest(LIBRARY, "SCRIPT LOAD return(1)"), store.digest());
     assert_ne!(digest(LIBRARY, "EVAL return(1) 0"), store.digest());
@@ -186,10 +165,7 @@ fn a_dump_is_restored_whole_or_not_at_all() {
     let mut damaged = payload.clone();
     damaged[100] ^= 1;
     assert!(to.restore(&damaged, "FLUSH").contains("checksum"));
-    assert!(
-        to.restore(&payload, "REPLACE")
-            .contains("Function count already")
-    );
+    assert!(to.restore(&payload, "REPLACE").contains("Function count already"));
     assert_eq!(to.dump(), before);
     assert_eq!(to.restore(&payload, "FLUSH"), "+OK\r\n");
     assert!(to.restore(&payload, "APPEND").contains("Library a already"));
@@ -221,16 +197,10 @@ fn libraries_count_against_the_quota() {
     clerk.set_quota(Quota::Bytes(1 << 20)).unwrap();
     let mut client = nodes.client(0);
     let large = |name| format!("{}--{}", library(name, name), "x".repeat(600_000));
-    assert_eq!(
-        load(&mut client, "FUNCTION LOAD", &large("a")),
-        "$1\r\na\r\n"
-    );
+    assert_eq!(load(&mut client, "FUNCTION LOAD", &large("a")), "$1\r\na\r\n");
     assert!(load(&mut client, "FUNCTION LOAD", &large("b")).starts_with("-OOM"));
     assert!(client.ask("SETRANGE k 600000 x").starts_with("-OOM"));
-    assert_eq!(
-        load(&mut client, "FUNCTION LOAD REPLACE", &large("a")),
-        "$1\r\na\r\n"
-    );
+    assert_eq!(load(&mut client, "FUNCTION LOAD REPLACE", &large("a")), "$1\r\na\r\n");
     assert_eq!(client.ask("FUNCTION DELETE a"), "+OK\r\n");
     assert_eq!(client.ask("SETRANGE k 600000 x"), ":600001\r\n");
 }
@@ -274,13 +244,7 @@ fn only_administrators_change_libraries_and_users_share_no_variables() {
     assert_eq!(ann.ask("FUNCTION LIST WITHCODE"), "*0\r\n");
     assert!(load(&mut ann, "FUNCTION LOAD", LIBRARY).starts_with("-NOPERM"));
     load(&mut admin, "FUNCTION LOAD", LIBRARY);
-    for line in [
-        "FLUSH",
-        "DELETE shop",
-        "RESTORE x FLUSH",
-        "DUMP",
-        "LIST WITHCODE",
-    ] {
+    for line in ["FLUSH", "DELETE shop", "RESTORE x FLUSH", "DUMP", "LIST WITHCODE"] {
         let reply = ann.ask(&format!("FUNCTION {line}"));
         assert!(reply.starts_with("-NOPERM"), "{line}: {reply}");
     }
@@ -288,28 +252,15 @@ fn only_administrators_change_libraries_and_users_share_no_variables() {
     assert_eq!(ann.ask("FCALL put 1 a/1 3"), "+OK\r\n");
     assert!(eve.ask("FCALL put 1 a/1 6").starts_with("-NOPERM"));
 
-    assert_eq!(
-        [0; 2].map(|_| ann.ask("FCALL count 0")),
-        [":1\r\n", ":2\r\n"]
-    );
-    assert_eq!(
-        eve.ask("FCALL count 0"),
-        ":1\r\n",
-        "the variables of another user"
-    );
+    assert_eq!([0; 2].map(|_| ann.ask("FCALL count 0")), [":1\r\n", ":2\r\n"]);
+    assert_eq!(eve.ask("FCALL count 0"), ":1\r\n", "the variables of another user");
     ann.eval("return 1", "0 secret");
     assert!(eve.ask("FCALL peek 0").contains("nonexistent global"));
 
     let check = "local may = redis.acl_check_cmd \
         return {may('SET', 'a/1', 7), may('GET', 'b'), may('FLUSHALL'), redis.call('GET', 'a/1')}";
-    assert_eq!(
-        ann.eval(check, "0"),
-        "*4\r\n:1\r\n$-1\r\n$-1\r\n$1\r\n1\r\n"
-    );
-    assert_eq!(
-        eve.eval(check, "0"),
-        "*4\r\n$-1\r\n$-1\r\n$-1\r\n$1\r\n1\r\n"
-    );
+    assert_eq!(ann.eval(check, "0"), "*4\r\n:1\r\n$-1\r\n$-1\r\n$1\r\n1\r\n");
+    assert_eq!(eve.eval(check, "0"), "*4\r\n$-1\r\n$-1\r\n$-1\r\n$1\r\n1\r\n");
 }
 
 #[test]

@@ -95,15 +95,11 @@ fn sources_need_the_right_to_read_and_destinations_the_right_to_write() {
     ] {
         let with = |from: &str, to: &str| {
             let line = line.replace(" FROM ", &format!(" {from} "));
-            line.replace(" FROM/", &format!(" {from}/"))
-                .replace(" TO", &format!(" {to}"))
+            line.replace(" FROM/", &format!(" {from}/")).replace(" TO", &format!(" {to}"))
         };
         assert!(!ann.ask(&with("a/k", "a/n")).starts_with('-'), "{line}");
         assert!(ann.ask(&with("a/k", "b")).starts_with("-NOPERM"), "{line}");
         assert!(ann.ask(&with("b", "a/n")).starts_with("-NOPERM"), "{line}");
-        assert!(
-            eve.ask(&with("a/k", "a/n")).starts_with("-NOPERM"),
-            "{line}"
-        );
+        assert!(eve.ask(&with("a/k", "a/n")).starts_with("-NOPERM"), "{line}");
     }
 }

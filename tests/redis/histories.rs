@@ -25,10 +25,7 @@ const NODES: usize = 3;
 const POPS: [(&str, Option<Duration>); 3] = [
     ("BLPOP queue 0", None),
     ("BLPOP queue 0.2", None),
-    (
-        "BLMOVE queue moved LEFT RIGHT 0",
-        Some(Duration::from_millis(150)),
-    ),
+    ("BLMOVE queue moved LEFT RIGHT 0", Some(Duration::from_millis(150))),
 ];
 /// The producers at each node.
 const PRODUCERS: usize = 2;
@@ -51,12 +48,7 @@ enum Fault {
     Transfer,
 }
 
-const FAULTS: [Fault; 4] = [
-    Fault::Isolated,
-    Fault::RepliesLost,
-    Fault::Delayed,
-    Fault::Transfer,
-];
+const FAULTS: [Fault; 4] = [Fault::Isolated, Fault::RepliesLost, Fault::Delayed, Fault::Transfer];
 
 /// The connections that one node opens to another.
 struct Link {
@@ -102,11 +94,7 @@ impl Cluster {
     }
 
     fn disturb(&self, fault: Fault, leader: usize) {
-        for link in self
-            .links
-            .iter()
-            .filter(|it| [it.from, it.to].contains(&leader))
-        {
+        for link in self.links.iter().filter(|it| [it.from, it.to].contains(&leader)) {
             match fault {
                 Fault::Isolated => link.cable.set(Quality::vanishing()),
                 Fault::Delayed => link.cable.set(Quality::waiting()),
@@ -194,9 +182,7 @@ fn run(seed: u64) {
     for place in 0..NODES {
         let address = cluster.nodes.address(place);
         for (command, timeout) in POPS {
-            workers.push(thread::spawn(move || {
-                clients::work(address, command, timeout)
-            }));
+            workers.push(thread::spawn(move || clients::work(address, command, timeout)));
         }
         for _ in 0..PRODUCERS {
             let number = producers.len();
@@ -206,24 +192,15 @@ fn run(seed: u64) {
     }
     cluster.run_rounds(&mut producers);
     // A further push would wake a worker that has missed an element.
-    wait_until("an element stays in the queue", || {
-        cluster.ask(0, "LLEN queue") == ["0"]
-    });
+    wait_until("an element stays in the queue", || cluster.ask(0, "LLEN queue") == ["0"]);
     wait_until("a worker stays blocked", || {
         cluster.ask(0, &format!("RPUSH queue {STOP}"));
         workers.iter().all(|it| it.is_finished())
     });
-    let pops: Vec<_> = workers
-        .into_iter()
-        .flat_map(|it| it.join().unwrap())
-        .collect();
+    let pops: Vec<_> = workers.into_iter().flat_map(|it| it.join().unwrap()).collect();
     let steps: Vec<_> = producers.into_iter().flat_map(|it| it.steps).collect();
     let in_doubt = pops.iter().filter(|it| it.element.is_none()).count();
-    println!(
-        "{} steps; {} pops, {in_doubt} of them in doubt",
-        steps.len(),
-        pops.len()
-    );
+    println!("{} steps; {} pops, {in_doubt} of them in doubt", steps.len(), pops.len());
     check::journal(&steps, &cluster.ask(0, "LRANGE journal 0 -1"));
     check::queue(&steps, &pops, &cluster.ask(0, "LRANGE moved 0 -1"));
 }
@@ -267,10 +244,7 @@ fn idle_workers_that_reconnect_while_commits_pause_lose_no_job() {
         }
         assert_eq!(producer.answer(), ":3\r\n");
         for job in ["a", "b", "c"] {
-            assert_eq!(
-                cluster.ask(place, &format!("BRPOP {queue} 0")),
-                [&queue, job]
-            );
+            assert_eq!(cluster.ask(place, &format!("BRPOP {queue} 0")), [&queue, job]);
         }
     }
 }

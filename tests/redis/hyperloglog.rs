@@ -31,11 +31,7 @@ fn hyperloglog_values_and_counts_match_redis() {
     let (mut theirs, mut start) = (Client::connect(redis.address), 0);
     for end in [0, 1, 100, 1500, 1600, 1700, 1800, 5000, 60_000] {
         for line in [&add("k", start..end), "PFDEBUG ENCODING k", "PFCOUNT k"] {
-            assert_eq!(
-                ours.ask(line),
-                theirs.ask(line).trim_end(),
-                "{end} elements"
-            );
+            assert_eq!(ours.ask(line), theirs.ask(line).trim_end(), "{end} elements");
         }
         // The cached counts in the headers differ.
         theirs.write(&encoded(&set("copy", get(&mut ours, "k"))));
@@ -52,11 +48,7 @@ fn hyperloglog_values_and_counts_match_redis() {
 fn a_union_is_the_sketch_of_all_elements_and_counting_it_needs_no_log_entry() {
     for (first, second) in [(10, 20), (1200, 2400), (10, 5000), (5000, 5010)] {
         let mut node = Socketless::new();
-        node.run(&[
-            &add("a", 0..first),
-            &add("b", first - 5..second),
-            &add("all", 0..second),
-        ]);
+        node.run(&[&add("a", 0..first), &add("b", first - 5..second), &add("all", 0..second)]);
         let before = node.log_len();
         assert_eq!(node.ask("PFCOUNT a missing b"), node.ask("PFCOUNT all"));
         assert_eq!(node.log_len(), before);
@@ -77,10 +69,7 @@ fn corrupt_values_are_refused_and_kept() {
         (header(1), "-INVALIDOBJ"),
         ([header(1), vec![0x7f]].concat(), "-INVALIDOBJ"),
         ([header(1), vec![0x7f, 0xff, 0x80]].concat(), "-INVALIDOBJ"),
-        (
-            [header(1), [0x40, 0].repeat(16_385)].concat(),
-            "-INVALIDOBJ",
-        ),
+        ([header(1), [0x40, 0].repeat(16_385)].concat(), "-INVALIDOBJ"),
     ] {
         node.call(&set("k", value.clone()));
         for line in ["PFADD k a", "PFCOUNT k", "PFMERGE n k", "PFDEBUG TODENSE k"] {

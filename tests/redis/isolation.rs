@@ -41,10 +41,7 @@ fn later_commands_of_a_batch_do_not_see_the_writes_of_a_stopped_script() {
         let replies = batch(&mut client, &[&script, &format!("{exists} a")]);
         assert!(replies[0].contains("changed nothing"), "{replies:?}");
         assert_eq!(replies[1], ":0\r\n", "{LEAK}");
-        let replies = batch(
-            &mut client,
-            &["MULTI", &script, "EXEC", &format!("{exists} a")],
-        );
+        let replies = batch(&mut client, &["MULTI", &script, "EXEC", &format!("{exists} a")]);
         assert_eq!(replies[3], ":0\r\n", "{LEAK}");
     }
     // A script that exceeds the quota by little is refused only after it has ended.
@@ -89,18 +86,12 @@ fn a_script_can_use_the_room_of_an_expired_key_that_it_deletes() {
         let writes = Vec::from_iter((0..100).map(|it| format!("SET {hundred}/{it} v PX 10")));
         node.ask(&writes.join(";"));
     }
-    assert_eq!(
-        node.ask("SETRANGE old 2999999 x; PEXPIRE old 20"),
-        "3000000 1"
-    );
+    assert_eq!(node.ask("SETRANGE old 2999999 x; PEXPIRE old 20"), "3000000 1");
     assert_eq!(node.ask("CONFIG SET maxmemory 4mb"), "OK");
     node.0.advance(100);
     let replace = "redis.call('DEL','old')return(redis.call('SETRANGE','new',1999999,'x'))";
     let exists = "return(redis.call('EXISTS','new'))";
-    assert_eq!(
-        node.ask(&format!("EVAL {replace} 0; EVAL {exists} 0")),
-        "2000000 1"
-    );
+    assert_eq!(node.ask(&format!("EVAL {replace} 0; EVAL {exists} 0")), "2000000 1");
 }
 
 #[test]
@@ -113,30 +104,15 @@ fn a_transaction_that_is_rolled_back_leaves_no_trace_in_any_database() {
         batch(&mut watcher, &[&select, "WATCH kept"]);
         subscriber.ask(&format!("PSUBSCRIBE __keyspace@{database}__:* news"));
         subscriber.answer();
-        let writes = [
-            "DEL kept",
-            "RPUSH list x",
-            "PUBLISH news x",
-            "SETBIT large 40000000 1",
-        ];
+        let writes = ["DEL kept", "RPUSH list x", "PUBLISH news x", "SETBIT large 40000000 1"];
         let replies = batch(&mut client, &[&["MULTI"][..], &writes, &["EXEC"]].concat());
         assert!(replies[5].starts_with("-OOM"), "{replies:?}");
         let replies = batch(&mut client, &["EXISTS kept", "EXISTS list large"]);
-        assert_eq!(
-            replies,
-            [":1\r\n", ":0\r\n"],
-            "writes remain in database {database}"
-        );
+        assert_eq!(replies, [":1\r\n", ":0\r\n"], "writes remain in database {database}");
         let replies = batch(&mut watcher, &["MULTI", "SET marker 1", "EXEC"]);
-        assert_eq!(
-            replies[2], "*1\r\n+OK\r\n",
-            "an undone write aborts a WATCH"
-        );
+        assert_eq!(replies[2], "*1\r\n+OK\r\n", "an undone write aborts a WATCH");
         let event = subscriber.answer();
-        assert!(
-            event.contains("marker"),
-            "an undone write is announced: {event}"
-        );
+        assert!(event.contains("marker"), "an undone write is announced: {event}");
         subscriber.ask("PUNSUBSCRIBE");
         subscriber.answer();
     }
@@ -149,28 +125,16 @@ fn a_watch_does_not_outlast_the_right_to_read_its_key() {
     let admin = add_users(nodes.address(0));
     let change = |change| assert_eq!(admin.execute(Op::ChangeUsers(change)), Ok(Reply::Done));
     let name = || "ann".into();
-    let grant = || Grant {
-        right: Right::Read,
-        prefix: "b".into(),
-    };
-    change(Change::Grant {
-        name: name(),
-        grant: grant(),
-    });
+    let grant = || Grant { right: Right::Read, prefix: "b".into() };
+    change(Change::Grant { name: name(), grant: grant() });
     let mut ann = logged_in(&nodes, "ann");
     let transaction = ["MULTI", "INCR a/counter", "EXEC"];
     assert_eq!(ann.ask("WATCH b"), "+OK\r\n");
     assert_eq!(batch(&mut ann, &transaction)[2], "*1\r\n:1\r\n");
     assert_eq!(ann.ask("WATCH b"), "+OK\r\n");
-    change(Change::Revoke {
-        name: name(),
-        grant: grant(),
-    });
+    change(Change::Revoke { name: name(), grant: grant() });
     let replies = batch(&mut ann, &transaction);
-    assert_eq!(
-        replies[2], "*-1\r\n",
-        "EXEC tells of a key that the user may not read"
-    );
+    assert_eq!(replies[2], "*-1\r\n", "EXEC tells of a key that the user may not read");
 }
 
 #[test]
@@ -201,10 +165,7 @@ fn commands_that_reach_keys_without_naming_them_need_the_rights() {
             let alone = ann.ask(command);
             let queued = batch(&mut ann, &["MULTI", command, "EXEC"]).remove(2);
             for reply in [alone, queued] {
-                assert!(
-                    reply.starts_with("-NOPERM"),
-                    "{command} needs no right: {reply}"
-                );
+                assert!(reply.starts_with("-NOPERM"), "{command} needs no right: {reply}");
             }
         }
         assert_eq!(admin.ask("GET b1"), "$1\r\n7\r\n");
@@ -251,10 +212,7 @@ fn no_reply_depends_on_a_key_that_the_user_may_not_read() {
         admin.ask("FLUSHALL");
         let without_keys = batch(&mut ann, &lines);
         let setup = group.lines().filter_map(|line| line.strip_prefix('+'));
-        batch(
-            &mut admin,
-            &Vec::from_iter(["FLUSHALL"].into_iter().chain(setup)),
-        );
+        batch(&mut admin, &Vec::from_iter(["FLUSHALL"].into_iter().chain(setup)));
         let with_keys = batch(&mut ann, &lines);
         for (line, (with, without)) in lines.iter().zip(with_keys.iter().zip(&without_keys)) {
             assert_eq!(with, without, "{line} tells of a key");

@@ -49,11 +49,7 @@ fn event_names_and_classes_match_redis_once_notifications_are_configured() {
         ] {
             assert_eq!(ours().ask(line), theirs().ask(line));
         }
-        assert_eq!(
-            events(ours, &commands),
-            events(theirs, &commands),
-            "{classes}"
-        );
+        assert_eq!(events(ours, &commands), events(theirs, &commands), "{classes}");
     }
 }
 
@@ -63,9 +59,7 @@ fn events_name_the_effect_until_the_setting_is_set() {
     let names = || {
         let commands = "INCR a; EXPIRE a 100; RENAME a b; FLUSHALL";
         let all = events(|| nodes.client(0), commands);
-        let names = all
-            .iter()
-            .filter_map(|it| it.strip_prefix("__keyevent@0__:"));
+        let names = all.iter().filter_map(|it| it.strip_prefix("__keyevent@0__:"));
         names.collect::<Vec<_>>().join(", ")
     };
     assert_eq!(names(), "set a, del a, set b, del b");
@@ -76,7 +70,5 @@ fn events_name_the_effect_until_the_setting_is_set() {
 #[test]
 fn a_flag_sets_the_setting_at_the_start() {
     let cluster = Cluster::start_with(1, &["--notify-keyspace-events", "Ex"]);
-    cluster
-        .redis(1)
-        .wait_for("CONFIG GET notify-keyspace-events", "\nxE\r");
+    cluster.redis(1).wait_for("CONFIG GET notify-keyspace-events", "\nxE\r");
 }

@@ -126,14 +126,8 @@ fn the_end_of_a_long_transaction_takes_any_command() {
     let load = "SCRIPT LOAD \"return 1\"";
     commands.extend([&exists, load, "ECHO a", &run, &exists, "INCR n"].map(String::from));
     let reply = transact(&mut client, &commands);
-    let end = format!(
-        "*1\r\n:0\r\n{}$1\r\na\r\n:1\r\n*1\r\n:1\r\n:1\r\n",
-        bulk(name)
-    );
-    assert_same(
-        &reply,
-        &format!("*10007\r\n{}{end}", ":0\r\n".repeat(10_001)),
-    );
+    let end = format!("*1\r\n:0\r\n{}$1\r\na\r\n:1\r\n*1\r\n:1\r\n:1\r\n", bulk(name));
+    assert_same(&reply, &format!("*10007\r\n{}{end}", ":0\r\n".repeat(10_001)));
 
     commands.truncate(10_001);
     commands.extend(["TIME", "MEMORY STATS", "FUNCTION LIST", "GET n"].map(String::from));
@@ -169,10 +163,7 @@ fn a_user_can_number_a_large_write() {
 
 #[test]
 fn a_large_write_succeeds_after_the_session_of_its_node_has_ended() {
-    let limits = Limits {
-        max_sessions: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { max_sessions: 1, ..Limits::default() };
     let nodes = Nodes::of_store(|| Kv::new(limits.clone()));
     let mut client = nodes.client(0);
     assert_eq!(client.ask("SET n 0"), "+OK\r\n");
@@ -237,11 +228,7 @@ fn a_client_that_does_not_read_a_streamed_reply_holds_up_no_large_request() {
     let mut lines = reader.lines().map_while(Result::ok);
     assert_eq!(lines.next().unwrap(), "*4500");
     assert_eq!(ask(&mut client, "SET a", [text(0, 100_000)]), "+OK\r\n");
-    assert_eq!(
-        lines.take(9000).count(),
-        9000,
-        "the reader is still connected"
-    );
+    assert_eq!(lines.take(9000).count(), 9000, "the reader is still connected");
 }
 
 #[test]
@@ -285,10 +272,7 @@ fn a_client_can_send_a_long_pipeline_before_it_reads_large_replies() {
     ask(&mut client, "SET a", [text(0, MIB)]);
     let rest = command("EXISTS", vec![text(0, 4000); 250]).repeat(16);
     // The second reply is streamed.
-    for reads in [
-        "GET a\r\n".repeat(60),
-        format!("MGET{}\r\n", " a".repeat(60)),
-    ] {
+    for reads in ["GET a\r\n".repeat(60), format!("MGET{}\r\n", " a".repeat(60))] {
         let mut socket = connect(nodes.address(0));
         let pipeline = [reads.as_bytes(), &rest[..]].concat();
         socket.write_all(&pipeline).expect("the pipeline is read");
@@ -355,10 +339,7 @@ fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
             at.time_ms += pause_ms;
             replica.apply(at, &command);
         }
-        assert!(
-            replica.gauges().contains(&("keys", 0)),
-            "an incomplete upload is not executed"
-        );
+        assert!(replica.gauges().contains(&("keys", 0)), "an incomplete upload is not executed");
     }
 }
 
@@ -382,10 +363,7 @@ fn a_script_logs_no_deletion_of_a_missing_key() {
     assert_eq!(node.eval(script, ["missing".into()]), ":2\r\n");
     let (_, entry) = node.0.log().last().unwrap();
     assert!(!entry.windows(7).any(|it| it == b"missing"), "{entry:?}");
-    assert_eq!(
-        node.ask("MGET a b c", []),
-        "*3\r\n$-1\r\n$-1\r\n$1\r\n3\r\n"
-    );
+    assert_eq!(node.ask("MGET a b c", []), "*3\r\n$-1\r\n$-1\r\n$1\r\n3\r\n");
 }
 
 #[test]
@@ -454,10 +432,7 @@ fn at_the_quota_a_unit_that_begins_by_freeing_memory_may_use_the_margin() {
     assert_eq!(transact(&mut client, &commands), "*2\r\n:1\r\n+OK\r\n");
     let replies = (2..20).map(|job| client.eval(script, &format!("0 {job}")));
     let recorded = replies.filter(|it| it == "+OK\r\n").count();
-    assert!(
-        (3..=5).contains(&recorded),
-        "the margin is a limit: {recorded}"
-    );
+    assert!((3..=5).contains(&recorded), "the margin is a limit: {recorded}");
 }
 
 #[test]

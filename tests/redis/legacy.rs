@@ -6,9 +6,7 @@ use raftkv::testkit::RedisNode;
 use crate::common::resp::{encoded, words};
 
 fn answers(node: &mut RedisNode, client: usize, lines: &[&str]) -> String {
-    lines
-        .iter()
-        .for_each(|line| node.send(client, &encoded(&words(line))));
+    lines.iter().for_each(|line| node.send(client, &encoded(&words(line))));
     node.run();
     String::from_utf8(node.receive(client).unwrap()).unwrap()
 }
@@ -60,10 +58,7 @@ fn scripts_on_strings_are_atomic() {
     let extend = "EVAL return(redis.call('PEXPIRE','lock',redis.call('PTTL','lock')+1000)) 0";
     assert_eq!(answers(&mut node, 0, &[extend, "TTL lock"]), ":1\r\n:6\r\n");
     let release = "EVAL return(redis.call('DEL','lock')) 0";
-    assert_eq!(
-        answers(&mut node, 0, &[release, "EXISTS lock"]),
-        ":1\r\n:0\r\n"
-    );
+    assert_eq!(answers(&mut node, 0, &[release, "EXISTS lock"]), ":1\r\n:0\r\n");
 }
 
 #[test]
@@ -76,8 +71,5 @@ fn what_needs_the_upgrade_is_refused_and_changes_nothing() {
         assert!(answer.starts_with('-'), "{line}: {answer}");
     }
     assert!(answers(&mut node, client, &["SELECT 1", "SET a 1"]).contains("\n-"));
-    assert_eq!(
-        answers(&mut node, client, &["SELECT 0", "DBSIZE"]),
-        "+OK\r\n:0\r\n"
-    );
+    assert_eq!(answers(&mut node, client, &["SELECT 0", "DBSIZE"]), "+OK\r\n:0\r\n");
 }

@@ -60,9 +60,8 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
     names.retain(|name| !name.contains('|'));
     assert!(names.len() > 70, "{table}");
     for (count, len) in shapes {
-        let distinct: Vec<Vec<u8>> = keys(0..*count)
-            .map(|key| (key + &"x".repeat(*len)).into_bytes())
-            .collect();
+        let distinct: Vec<Vec<u8>> =
+            keys(0..*count).map(|key| (key + &"x".repeat(*len)).into_bytes()).collect();
         let plain = encoded(&distinct);
         let mut executed = Vec::new();
         // The number of arguments is checked in one place, so a few commands cover that.

@@ -13,10 +13,7 @@ use crate::common::resp::{Client, encoded};
 use crate::common::{Nodes, PATIENCE, wait_until};
 
 fn node_with_history(history_bytes: usize) -> Nodes {
-    let limits = Limits {
-        history_bytes,
-        ..Limits::default()
-    };
+    let limits = Limits { history_bytes, ..Limits::default() };
     Nodes::of_store(|| Kv::new(limits.clone()))
 }
 
@@ -32,20 +29,14 @@ fn clerk(nodes: &Nodes) -> Clerk {
 
 fn subscribed(nodes: &Nodes, channel: &str) -> Client {
     let mut client = nodes.client(0);
-    assert!(
-        client
-            .ask(&format!("SUBSCRIBE {channel}"))
-            .ends_with(":1\r\n")
-    );
+    assert!(client.ask(&format!("SUBSCRIBE {channel}")).ends_with(":1\r\n"));
     client
 }
 
 fn blocked(nodes: &Nodes) -> Client {
     let mut client = nodes.client(0);
     client.send("BLPOP jobs 0");
-    nodes
-        .client(0)
-        .wait_for("INFO clients", "blocked_clients:1\r");
+    nodes.client(0).wait_for("INFO clients", "blocked_clients:1\r");
     client
 }
 
@@ -91,10 +82,7 @@ fn listeners_outlast_a_busy_state_machine_and_caches_are_invalidated() {
     let mut cache = nodes.client(0);
     cache.ask("HELLO 3");
     assert_eq!(cache.ask("CLIENT TRACKING ON"), "+OK\r\n");
-    let options = Options {
-        deadline: Duration::from_millis(500),
-        ..Options::default()
-    };
+    let options = Options { deadline: Duration::from_millis(500), ..Options::default() };
     let impatient = Clerk::with_options([nodes.address(0).to_string()], options).unwrap();
     let from = clerk(&nodes).revision().unwrap() + 1;
     let mut watcher = impatient.watch(Watch::key("key", from));
@@ -124,11 +112,7 @@ fn one_user_cannot_take_all_memory_for_patterns() {
         clients.push(logged_in(&nodes, "eve"));
         psubscribe(&mut clients[set], patterns(set)).err()
     });
-    assert!(
-        refusal
-            .expect("50 MB were accepted")
-            .contains("too much memory")
-    );
+    assert!(refusal.expect("50 MB were accepted").contains("too much memory"));
     let mut refused = clients.pop().unwrap();
     assert_eq!(refused.ask("PING"), "+PONG\r\n", "some are subscribed");
 
@@ -168,11 +152,7 @@ fn blocked_keys_and_tracked_prefixes_count_as_memory() {
         clients.push(client);
         answer.starts_with('-').then_some(answer)
     });
-    assert!(
-        refusal
-            .expect("20 MB were accepted")
-            .contains("too much memory")
-    );
+    assert!(refusal.expect("20 MB were accepted").contains("too much memory"));
     let keys: String = (0..2000).map(|it| format!("a/{it} ")).collect();
     let wait = format!("BLPOP {keys}0.01");
     let mut probe = logged_in(&nodes, "ann");
@@ -193,10 +173,7 @@ fn a_large_message_is_in_memory_once_for_all_subscribers() {
     let mut subscribers: Vec<_> = (0..12).map(|_| subscribed(&nodes, "big")).collect();
     let large = "x".repeat(7_000_000);
     for text in ["first", &large, "last"] {
-        assert_eq!(
-            nodes.client(0).ask(&format!("PUBLISH big {text}")),
-            ":12\r\n"
-        );
+        assert_eq!(nodes.client(0).ask(&format!("PUBLISH big {text}")), ":12\r\n");
     }
     for subscriber in &mut subscribers {
         for text in ["first", &large, "last"] {
@@ -222,9 +199,7 @@ fn kvcli_keeps_its_place_while_its_program_runs() {
     assert_eq!(lines.next().unwrap().unwrap(), "old");
     let is_polling = || {
         let gauges = nodes.nodes[0].status().gauges;
-        gauges
-            .iter()
-            .any(|(name, count)| name == "watches" && *count > 0)
+        gauges.iter().any(|(name, count)| name == "watches" && *count > 0)
     };
     let await_poll = || wait_until("kvcli does not poll", is_polling);
     await_poll();
@@ -252,15 +227,9 @@ fn a_watcher_gets_its_changes_although_a_flush_has_replaced_the_history() {
     for line in ["SET flag on", "FLUSHALL", "SET other 1", "SET quiet 1"] {
         assert_eq!(client.ask(line), "+OK\r\n");
     }
-    let put = |value: &'static str| Changed::Put {
-        value: value.into(),
-        version: 1,
-    };
+    let put = |value: &'static str| Changed::Put { value: value.into(), version: 1 };
     for expected in [put("on"), Changed::Deleted] {
         assert_eq!(flag.next_within(PATIENCE).unwrap().changes[0].now, expected);
     }
-    assert_eq!(
-        quiet.next_within(PATIENCE).unwrap().changes[0].now,
-        put("1")
-    );
+    assert_eq!(quiet.next_within(PATIENCE).unwrap().changes[0].now, put("1"));
 }

@@ -138,9 +138,7 @@ impl Generator {
 
     /// A string literal of up to `most` parts.
     fn text(&mut self, most: u64, parts: &str) -> String {
-        let parts: String = (0..self.below(most + 1))
-            .map(|_| self.pick(parts))
-            .collect();
+        let parts: String = (0..self.below(most + 1)).map(|_| self.pick(parts)).collect();
         format!("('{parts}')")
     }
 
@@ -178,19 +176,15 @@ impl Generator {
             // Maps have one key, because the order of keys differs.
             b'o' => self.pick("$n|$s|$l|{$o,$o}|{[$s]=$o}|{[$b^3]=$i}|{[$i/3]=$i}|{[$b]=1}"),
             // A pattern, a replacement, and the formats of `string.format` and `struct`.
-            b'm' => self.text(
-                3,
-                "a|.|%a|%d+|%s*|[ab]|[^a]-|(.)|(%w+)|()|^|$z|%-|%b()|%f[%w]|b?|%1",
-            ),
+            b'm' => {
+                self.text(3, "a|.|%a|%d+|%s*|[ab]|[^a]-|(.)|(%w+)|()|^|$z|%-|%b()|%f[%w]|b?|%1")
+            }
             b'r' => self.text(3, "x|%0|%1|%2|%%|%-|%x| |%"),
             b'f' => self.pick(
                 "'%d'|'%5d'|'%-+6i'|'%05u'|'%x'|'%#X'|'%o'|'%e'|'%.3f'|'%10.4g'|'%G'|'%s'|'%.5s'|\
                  '%22s'|'%q'|'%y'",
             ),
-            b'k' => self.text(
-                4,
-                "b|B|h|H|i|I|l|L|T|i3|I2|i16|f|d|x|>|<|!|!4|!2|c|c2|c0|s| |z",
-            ),
+            b'k' => self.text(4, "b|B|h|H|i|I|l|L|T|i3|I2|i16|f|d|x|>|<|!|!4|!2|c|c2|c0|s| |z"),
             b'j' => self.text(3, "$J|$J|$J|$J|$J|$J|[|]|{|}|,|:| |\"|x"),
             b'J' => self.pick(
                 "$x|-$b.$x|$x$xe-$b|1e999|-0|null|true|false|$Q|[]|{}|[$J,$J]|[ $J ]|{$Q:$J}|NaN",
@@ -227,9 +221,7 @@ fn lua_library_functions_match_redis() {
         let names = names.split(' ');
         for form in names.flat_map(|name| forms.iter().map(move |it| it.replace('@', name))) {
             let calls = Vec::from_iter((0..count).map(|_| generator.expand(&form)));
-            let tries = calls
-                .iter()
-                .map(|it| format!("try(function() return {it} end),\n"));
+            let tries = calls.iter().map(|it| format!("try(function() return {it} end),\n"));
             let script = format!("{PRELUDE} return {{{}}}", String::from_iter(tries));
             let mut replies = clients.each_mut().map(|it| comparable(&eval(it, &script)));
             // Valkey 9 does not trim the line breaks of an error's text.

@@ -62,10 +62,7 @@ fn the_slowlog_measures_client_wait_time_and_logs_a_pipeline_once() {
     let nodes = Nodes::start(3);
     let mut client = nodes.client(0);
     let too_long = client.ask("CONFIG SET slowlog-max-len 1025");
-    assert!(
-        too_long.contains("must be between 0 and 1024"),
-        "{too_long}"
-    );
+    assert!(too_long.contains("must be between 0 and 1024"), "{too_long}");
     client.ask("CONFIG SET slowlog-log-slower-than 60000000");
     client.ask("SLOWLOG RESET");
     client.ask("SET a 1");
@@ -100,10 +97,8 @@ fn subscription_introspection_matches_redis() {
         "LATENCY RESET",
     ];
     let told = |address| {
-        let (mut asks, mut others) = (
-            Client::connect(address),
-            [(); 2].map(|()| Client::connect(address)),
-        );
+        let (mut asks, mut others) =
+            (Client::connect(address), [(); 2].map(|()| Client::connect(address)));
         let before = questions.map(|question| asks.ask(question));
         for client in &mut others {
             client.ask("SUBSCRIBE a");
@@ -144,10 +139,7 @@ fn client_kill_filters_by_type_and_user() {
         listener.ask("SUBSCRIBE news");
         for (command, answer) in [
             ("CLIENT KILL TYPE master", ":0\r\n"),
-            (
-                "CLIENT KILL TYPE robot",
-                "-ERR Unknown client type 'robot'\r\n",
-            ),
+            ("CLIENT KILL TYPE robot", "-ERR Unknown client type 'robot'\r\n"),
             ("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n"),
             ("CLIENT KILL SKIPME perhaps", "-ERR syntax error\r\n"),
             ("CLIENT KILL TYPE pubsub USER default", ":1\r\n"),

@@ -42,11 +42,7 @@ impl Cluster {
         let nodes = processes::Cluster::start_as(3, |it| cables = it.link_all().unwrap());
         nodes.redis(DOOR);
         let clerk = Clerk::connect(nodes.addresses()).unwrap();
-        Self {
-            nodes,
-            cables,
-            clerk,
-        }
+        Self { nodes, cables, clerk }
     }
 
     /// The node that leads. It is another one than that of the clients.
@@ -98,11 +94,7 @@ fn write(address: SocketAddr, name: usize, answered: &AtomicU64, ends: &AtomicBo
     while !ends.load(Ordering::SeqCst) {
         count += 1;
         let own = client.ask(&format!("INCR own{name}"));
-        assert_eq!(
-            own,
-            format!(":{count}\r\n"),
-            "write {count} of client {name}"
-        );
+        assert_eq!(own, format!(":{count}\r\n"), "write {count} of client {name}");
         let all = client.ask("INCR all");
         assert!(all.starts_with(':'), "{all}");
         let len = client.ask(&format!("APPEND text{name} {count};"));
@@ -142,10 +134,7 @@ fn each_write_of_a_plain_client_is_executed_once_despite_leader_failures() {
             cluster.heal(fault, leader);
         }
         ends.store(true, Ordering::SeqCst);
-        clients
-            .into_iter()
-            .map(|client| client.join().unwrap())
-            .collect()
+        clients.into_iter().map(|client| client.join().unwrap()).collect()
     });
     let mut client = Client::connect(address);
     let all: u64 = counts.iter().sum();

@@ -38,11 +38,7 @@ impl Redis {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let redis = Self {
-            process,
-            address,
-            _folder: folder,
-        };
+        let redis = Self { process, address, _folder: folder };
         wait_for(|| std::net::TcpStream::connect(address));
         redis
     }
@@ -58,38 +54,10 @@ impl Drop for Redis {
 /// What is written in capitals stands for any of these words.
 const PARTS: &[(&str, &[&str])] = &[
     ("KEY", &["a", "b", "c", "{x}d"]),
-    (
-        "VALUE",
-        &[
-            "1",
-            "-7",
-            "hello",
-            "''",
-            "3.5",
-            "9223372036854775807",
-            "010",
-            "x\r\ny",
-        ],
-    ),
-    (
-        "NUMBER",
-        &[
-            "0",
-            "1",
-            "-1",
-            "5",
-            "3",
-            "-9223372036854775808",
-            "x",
-            "''",
-            "1.5",
-        ],
-    ),
+    ("VALUE", &["1", "-7", "hello", "''", "3.5", "9223372036854775807", "010", "x\r\ny"]),
+    ("NUMBER", &["0", "1", "-1", "5", "3", "-9223372036854775808", "x", "''", "1.5"]),
     ("FLOAT", &["0.1", "-2.5", "1e3", "x", "3", "10.50"]),
-    (
-        "TIME",
-        &["100", "1000", "0", "-1", "x", "9223372036854775807"],
-    ),
+    ("TIME", &["100", "1000", "0", "-1", "x", "9223372036854775807"]),
     ("MOMENT", &["99999999999", "1", "0", "-5"]),
     ("WHEN", &["NX", "XX", "GT", "LT", "nx", "??"]),
 ];
@@ -172,10 +140,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 fn command() -> impl Strategy<Value = String> {
-    (
-        prop::sample::select(COMMANDS),
-        prop::collection::vec(any::<prop::sample::Index>(), 8),
-    )
+    (prop::sample::select(COMMANDS), prop::collection::vec(any::<prop::sample::Index>(), 8))
         .prop_map(|(template, choices)| {
             let mut choices = choices.iter();
             let words = template.split(' ').map(|word| {
@@ -217,10 +182,7 @@ fn run_once(client: &mut Client, commands: &[String], pipelined: bool, version: 
     if !pipelined {
         return commands.iter().map(|command| client.ask(command)).collect();
     }
-    let sent: Vec<u8> = commands
-        .iter()
-        .flat_map(|line| encoded(&words(line)))
-        .collect();
+    let sent: Vec<u8> = commands.iter().flat_map(|line| encoded(&words(line))).collect();
     client.write(&sent);
     commands.iter().map(|_| client.answer()).collect()
 }
@@ -248,9 +210,7 @@ pub fn is_near(found: &str, expected: &str) -> bool {
 fn has_same_moments(found: &str, expected: &str, apart: Duration) -> bool {
     let moment = |line: &str| {
         let number = line.strip_prefix(':')?.parse::<u64>().ok()?;
-        (1_700_000_000..99_999_999_999)
-            .contains(&number)
-            .then_some(number)
+        (1_700_000_000..99_999_999_999).contains(&number).then_some(number)
     };
     let is_same = |(found, expected): (&str, &str)| {
         let moments = moment(found).zip(moment(expected));
@@ -280,41 +240,12 @@ pub const CHOSEN: &[&[&str]] = &[
         "DEL a",
         "EXEC",
     ],
-    &[
-        "SET a 1", "WATCH a", "SET a 2", "MULTI", "INCR a", "EXEC", "GET a",
-    ],
-    &[
-        "SET a 1",
-        "WATCH a b",
-        "MULTI",
-        "INCR a",
-        "SETNX b 1",
-        "EXEC",
-        "MGET a b",
-    ],
-    &[
-        "WATCH a", "SET a 1", "MULTI", "SET a 2", "EXEC", "GET a", "MULTI", "PING", "EXEC",
-    ],
-    &[
-        "WATCH a",
-        "SET a 1",
-        "UNWATCH",
-        "MULTI",
-        "SET a 2 XX",
-        "GET a",
-        "EXEC",
-    ],
+    &["SET a 1", "WATCH a", "SET a 2", "MULTI", "INCR a", "EXEC", "GET a"],
+    &["SET a 1", "WATCH a b", "MULTI", "INCR a", "SETNX b 1", "EXEC", "MGET a b"],
+    &["WATCH a", "SET a 1", "MULTI", "SET a 2", "EXEC", "GET a", "MULTI", "PING", "EXEC"],
+    &["WATCH a", "SET a 1", "UNWATCH", "MULTI", "SET a 2 XX", "GET a", "EXEC"],
     &["MULTI", "SET a", "SET a 1", "EXEC", "GET a"],
-    &[
-        "MULTI",
-        "SET a x",
-        "INCR a",
-        "APPEND a y",
-        "SET a 1 NX",
-        "GETDEL a",
-        "SET a 1 NX",
-        "EXEC",
-    ],
+    &["MULTI", "SET a x", "INCR a", "APPEND a y", "SET a 1 NX", "GETDEL a", "SET a 1 NX", "EXEC"],
     &["MULTI", "MULTI", "WATCH a", "DISCARD", "DISCARD"],
     &["RANDOMKEY", "SET a 1", "RANDOMKEY"],
     &[
@@ -345,34 +276,9 @@ pub const CHOSEN: &[&[&str]] = &[
         "CLIENT TRACKING ON OPTIN OPTOUT",
         "CLIENT TRACKING OFF",
     ],
-    &[
-        "MSET a 1 b 2 c 3",
-        "DBSIZE",
-        "MULTI",
-        "RENAME a d",
-        "COPY b a",
-        "DEL c c",
-        "EXEC",
-        "DBSIZE",
-    ],
-    &[
-        "SET a 1 EX 100",
-        "SET a 2 KEEPTTL",
-        "TTL a",
-        "APPEND a 1",
-        "TTL a",
-        "SET a 1",
-        "TTL a",
-    ],
-    &[
-        "SET a 1 EX 100",
-        "RENAME a b",
-        "TTL b",
-        "COPY b c",
-        "TTL c",
-        "GETEX c PERSIST",
-        "TTL c",
-    ],
+    &["MSET a 1 b 2 c 3", "DBSIZE", "MULTI", "RENAME a d", "COPY b a", "DEL c c", "EXEC", "DBSIZE"],
+    &["SET a 1 EX 100", "SET a 2 KEEPTTL", "TTL a", "APPEND a 1", "TTL a", "SET a 1", "TTL a"],
+    &["SET a 1 EX 100", "RENAME a b", "TTL b", "COPY b c", "TTL c", "GETEX c PERSIST", "TTL c"],
 ];
 
 #[test]
@@ -400,9 +306,7 @@ fn replies_match_redis_byte_for_byte() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let (theirs, ours) = (Client::connect(redis.address), nodes.client(0));
     let clients = std::cell::RefCell::new((theirs, ours));
-    let cases = std::env::var("RAFTKV_REDIS_CASES")
-        .ok()
-        .and_then(|cases| cases.parse().ok());
+    let cases = std::env::var("RAFTKV_REDIS_CASES").ok().and_then(|cases| cases.parse().ok());
     let mut runner = TestRunner::new(Config {
         cases: cases.unwrap_or(scaled(30, 150)),
         failure_persistence: None,

@@ -68,10 +68,7 @@ fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
     lose_quorum(&cluster);
 
     let mut second = send(&cluster, &["BLMOVE jobs taken LEFT LEFT 0"]);
-    let mut consumer = send(
-        &cluster,
-        &["XREADGROUP GROUP group c BLOCK 0 STREAMS stream >"],
-    );
+    let mut consumer = send(&cluster, &["XREADGROUP GROUP group c BLOCK 0 STREAMS stream >"]);
     let mut plain = send(&cluster, &["GET a"]);
     for line in ["BZPOPMIN set 0.05", "XREAD BLOCK 50 STREAMS stream $"] {
         assert_eq!(other.ask(line), "*-1\r\n", "{line}");
@@ -104,10 +101,7 @@ fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
     cluster_aware.send("GET a");
     let cases: [(&[&str], &[&str]); 11] = [
         (&["SET a 1"], &["-LOADING"]),
-        (
-            &["MULTI", "INCR a", "EXEC"],
-            &["+OK", "+QUEUED", "-LOADING"],
-        ),
+        (&["MULTI", "INCR a", "EXEC"], &["+OK", "+QUEUED", "-LOADING"]),
         (&["GET a", "INCR a"], &["-LOADING", "-LOADING"]),
         (&["WATCH a"], &["-LOADING"]),
         (&["SCAN 0"], &["-LOADING"]),
@@ -165,10 +159,7 @@ fn an_unknown_outcome_closes_a_standalone_client_and_every_blocking_one() {
     thread::scope(|scope| {
         scope.spawn(|| assert_eq!(replies_in_doubt(STANDALONE, lines), [None, None]));
         let [write, pop] = replies_in_doubt(host, lines);
-        assert!(
-            write.as_ref().is_some_and(|it| it.starts_with("-UNKNOWN")),
-            "{write:?}"
-        );
+        assert!(write.as_ref().is_some_and(|it| it.starts_with("-UNKNOWN")), "{write:?}");
         assert_eq!(pop, None);
     });
 }

@@ -201,10 +201,7 @@ fn mixed_pipelines_match_redis_and_share_log_entries() {
         let found = String::from_utf8(node.receive(ours).unwrap()).unwrap();
         pipeline.compare(seed, &found, &mut theirs);
         let entries = node.log().len() - before;
-        assert!(
-            entries <= pipeline.max_entries,
-            "seed {seed}: {entries} log entries"
-        );
+        assert!(entries <= pipeline.max_entries, "seed {seed}: {entries} log entries");
     }
 }
 

@@ -8,22 +8,10 @@ use crate::common::scaled;
 fn a_protocol_error_gets_the_redis_reply_and_closes_the_connection() {
     let nodes = Nodes::start(1);
     for (bytes, answer) in [
-        (
-            &b"*x\r\n"[..],
-            "-ERR Protocol error: invalid multibulk length\r\n",
-        ),
-        (
-            b"*1\r\n$-5\r\n",
-            "-ERR Protocol error: invalid bulk length\r\n",
-        ),
-        (
-            b"*1\r\nx\r\n",
-            "-ERR Protocol error: expected '$', got 'x'\r\n",
-        ),
-        (
-            b"GET \"a\r\n",
-            "-ERR Protocol error: unbalanced quotes in request\r\n",
-        ),
+        (&b"*x\r\n"[..], "-ERR Protocol error: invalid multibulk length\r\n"),
+        (b"*1\r\n$-5\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
+        (b"*1\r\nx\r\n", "-ERR Protocol error: expected '$', got 'x'\r\n"),
+        (b"GET \"a\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
         // What came before is answered.
         (
             b"PING\r\n*1\r\n$99999999999\r\n",
@@ -129,20 +117,11 @@ fn a_command_that_is_not_allowed_in_a_transaction_aborts_it() {
     for (command, answer) in [
         ("MULTI", "+OK\r\n"),
         ("SET a 1", "+QUEUED\r\n"),
-        (
-            "SUBSCRIBE a",
-            "-ERR Command not allowed inside a transaction\r\n",
-        ),
+        ("SUBSCRIBE a", "-ERR Command not allowed inside a transaction\r\n"),
         ("SET b 2", "+QUEUED\r\n"),
-        (
-            "EXEC",
-            "-EXECABORT Transaction discarded because of previous errors.\r\n",
-        ),
+        ("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n"),
         ("EXISTS a b", ":0\r\n"),
-        (
-            "CLIENT SETNAME",
-            "-ERR wrong number of arguments for 'client|setname' command\r\n",
-        ),
+        ("CLIENT SETNAME", "-ERR wrong number of arguments for 'client|setname' command\r\n"),
     ] {
         assert_eq!(client.ask(command), answer, "{command}");
     }
@@ -203,8 +182,5 @@ fn the_pipeline_of_a_killed_client_is_not_executed_further() {
     until_alone(&mut admin);
     let at_end = number(admin.ask("INCRBY n 0"));
     // One transaction may have been in flight.
-    assert!(
-        at_end <= at_kill + 1,
-        "it went on from {at_kill} to {at_end}"
-    );
+    assert!(at_end <= at_kill + 1, "it went on from {at_kill} to {at_end}");
 }

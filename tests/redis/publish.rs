@@ -21,10 +21,7 @@ fn subscribers_at_all_nodes_get_messages_once_and_in_order_with_writes() {
     for number in 0..30 {
         publisher.send(&format!("SET result {number}"));
         publisher.send(&format!("PUBLISH news m{number}"));
-        assert_eq!(
-            [publisher.answer(), publisher.answer()],
-            ["+OK\r\n", ":3\r\n"]
-        );
+        assert_eq!([publisher.answer(), publisher.answer()], ["+OK\r\n", ":3\r\n"]);
         if number == 15 {
             nodes.change_leader();
         }
@@ -67,10 +64,7 @@ fn a_script_that_is_stopped_publishes_nothing() {
     subscriber.ask("SUBSCRIBE news");
     let script = "redis.call('PUBLISH', 'news', 'first') return #string.rep('x', 2^29)";
     assert!(client.eval(script, "0").starts_with('-'));
-    assert_eq!(
-        client.eval("return redis.call('PUBLISH', 'news', 'second')", "0"),
-        ":1\r\n"
-    );
+    assert_eq!(client.eval("return redis.call('PUBLISH', 'news', 'second')", "0"), ":1\r\n");
     assert!(subscriber.answer().ends_with("second\r\n"));
 }
 

@@ -72,9 +72,7 @@ fn successes(addresses: &[SocketAddr], key: &str, script: &str) -> usize {
     let addresses = addresses.iter().copied().cycle().take(CLIENTS);
     let mut clients = Vec::from_iter(addresses.map(Client::connect));
     clients.iter_mut().for_each(|it| it.write(&calls));
-    let replies = clients
-        .iter_mut()
-        .flat_map(|it| [(); CALLS].map(|()| it.answer()));
+    let replies = clients.iter_mut().flat_map(|it| [(); CALLS].map(|()| it.answer()));
     replies
         .inspect(|it| assert!(!it.starts_with('-'), "{key}: {it}"))
         .filter(|it| it == ":1\r\n")

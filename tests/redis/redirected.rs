@@ -68,7 +68,5 @@ fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
     let clerk = Clerk::connect([nodes.address(leader).to_string()]).unwrap();
     let remove = ChangeRequest::Remove(removed as u64 + 1);
     clerk.change_members(remove, false).unwrap();
-    wait_until("the client is still sent away", || {
-        client.ask("GET hello") == "$1\r\n1\r\n"
-    });
+    wait_until("the client is still sent away", || client.ask("GET hello") == "$1\r\n1\r\n");
 }

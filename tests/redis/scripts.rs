@@ -59,9 +59,8 @@ fn scripts_match_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
     let mut differences = Vec::new();
-    for (version, script) in [2, 3]
-        .into_iter()
-        .flat_map(|it| SCRIPTS.iter().map(move |script| (it, script)))
+    for (version, script) in
+        [2, 3].into_iter().flat_map(|it| SCRIPTS.iter().map(move |script| (it, script)))
     {
         let [expected, found] = clients.each_mut().map(|client| {
             for line in [&format!("HELLO {version}"), "FLUSHALL", "RPUSH list 1 2"] {
@@ -71,9 +70,7 @@ fn scripts_match_redis() {
             [reply, client.ask("GET a"), client.ask("LRANGE list 0 -1")]
         });
         if found != expected {
-            differences.push(format!(
-                "RESP{version} {script}: {found:?}, not {expected:?}"
-            ));
+            differences.push(format!("RESP{version} {script}: {found:?}, not {expected:?}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -114,9 +111,7 @@ fn evalsha_matches_redis() {
         "EVAL SCRIPT",
         "SCRIPT",
     ] {
-        let line = line
-            .replace("DIGEST", &digest)
-            .replace(" SCRIPT", &format!(" {script}"));
+        let line = line.replace("DIGEST", &digest).replace(" SCRIPT", &format!(" {script}"));
         let [expected, found] = clients.each_mut().map(|it| comparable(&it.ask(&line)));
         assert_eq!(found, expected, "{line}");
     }
@@ -138,9 +133,7 @@ fn scripts_on_one_key_lose_no_update_at_any_node_while_leaders_change() {
         nodes.change_leader();
         nodes.change_leader();
         let answers = threads.into_iter().flat_map(|it| it.join().unwrap());
-        answers
-            .map(|it| it[1..].trim_end().parse().expect(&it))
-            .collect()
+        answers.map(|it| it[1..].trim_end().parse().expect(&it)).collect()
     });
     counts.sort_unstable();
     assert_eq!(counts, Vec::from_iter(1..=300));
@@ -155,10 +148,7 @@ fn random_writes_of_a_script_are_the_same_at_the_next_leader() {
     let mut client = nodes.client(0);
     let written = client.eval(script, "0");
     nodes.change_leader();
-    assert_eq!(
-        format!("*2\r\n{}{}", client.ask("SORT s"), client.ask("GET t")),
-        written
-    );
+    assert_eq!(format!("*2\r\n{}{}", client.ask("SORT s"), client.ask("GET t")), written);
 }
 
 /// `node::long_work` shows that the length of a script does not matter.
@@ -176,10 +166,7 @@ fn a_script_beyond_a_limit_changes_nothing_and_causes_no_election() {
         "local s = string.rep('x', 2^20) for i = 1, 100 do redis.pcall('RPUSH', 'l', s) end",
     ] {
         let answer = client.eval(&format!("redis.call('SET', 'a', 1) {excess}"), "0");
-        assert!(
-            answer.contains("changed nothing"),
-            "{excess}: {answer:.200}"
-        );
+        assert!(answer.contains("changed nothing"), "{excess}: {answer:.200}");
         assert_eq!(client.ask("DBSIZE"), ":0\r\n");
     }
     assert_eq!(term(), before, "there was an election");
@@ -219,10 +206,7 @@ fn scripts_match_redis_7_2() {
         ("return redis.call('BZPOPMIN', 'z', 0)", "$-1"),
         ("return redis.call('WAIT', 1, 0)", ":0"),
         ("return redis.call('ECHO', 19.99)", "$5\r\n19.99"),
-        (
-            "return redis.call('ECHO', 1e17)",
-            "$18\r\n100000000000000000",
-        ),
+        ("return redis.call('ECHO', 1e17)", "$18\r\n100000000000000000"),
         ("return redis.call('INCRBY', 'n', -tonumber('0'))", ":0"),
         ("return os.clock() <= os.clock()", ":1"),
     ] {
@@ -248,12 +232,9 @@ fn eval_evicts_neither_a_loaded_script_nor_one_that_is_in_use() {
     let digests =
         [1, 2, 3].map(|it| client.eval(&format!("return redis.sha1hex('return({it})')"), "0"));
     let [loaded, used, idle] = digests.each_ref().map(|it| it.lines().nth(1).unwrap());
-    for line in [
-        "EVAL return(1) 0",
-        "SCRIPT LOAD return(1)",
-        "EVAL return(2) 0",
-        "EVAL return(3) 0",
-    ] {
+    for line in
+        ["EVAL return(1) 0", "SCRIPT LOAD return(1)", "EVAL return(2) 0", "EVAL return(3) 0"]
+    {
         client.ask(line);
     }
     let comment = "x".repeat(1_000_000);

@@ -5,10 +5,7 @@ use crate::common::{Nodes, add_users};
 
 #[track_caller]
 fn assert_refused(answer: &str) {
-    assert!(
-        answer.starts_with("-ERR SELECT was refused"),
-        "database 0 was used: {answer}"
-    );
+    assert!(answer.starts_with("-ERR SELECT was refused"), "database 0 was used: {answer}");
 }
 
 #[test]
@@ -27,11 +24,9 @@ fn after_a_refused_select_key_commands_are_refused_until_one_succeeds() {
         "ONCE 1 1 DEL a",
         "MEMORY USAGE a",
     ];
-    for (select, remedy) in [
-        ("SELECT 16", "SELECT 0"),
-        ("select x", "RESET"),
-        ("SELECT 1 2", "SELECT 0"),
-    ] {
+    for (select, remedy) in
+        [("SELECT 16", "SELECT 0"), ("select x", "RESET"), ("SELECT 1 2", "SELECT 0")]
+    {
         let pipeline = format!("SET a 1\r\n{select}\r\n{}\r\n", commands.join("\r\n"));
         client.write(pipeline.as_bytes());
         assert_eq!(client.answer(), "+OK\r\n");

@@ -33,22 +33,11 @@ fn an_unsupported_command_names_its_equivalent() {
         ("SHUTDOWN NOSAVE", "SIGTERM"),
     ] {
         let (error, name) = (client.ask(command), command.split(' ').next().unwrap());
-        assert!(
-            error.starts_with(&format!("-ERR unknown command '{name}'")),
-            "{error}"
-        );
-        assert!(
-            error.contains("not supported") && error.contains(equivalent),
-            "{error}"
-        );
+        assert!(error.starts_with(&format!("-ERR unknown command '{name}'")), "{error}");
+        assert!(error.contains("not supported") && error.contains(equivalent), "{error}");
         assert!(!error.contains("secret"), "{error}");
     }
-    for command in [
-        "ACL SETUSER app on",
-        "ACL DELUSER app",
-        "ACL LOAD",
-        "ACL SAVE",
-    ] {
+    for command in ["ACL SETUSER app on", "ACL DELUSER app", "ACL LOAD", "ACL SAVE"] {
         assert!(client.ask(command).contains("kvcli user"), "{command}");
     }
     assert_eq!(client.ask("MODULE LIST"), "*0\r\n");
@@ -59,10 +48,7 @@ fn acl_shows_the_users_without_their_passwords() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     assert_eq!(flat(&mut client, "ACL USERS"), "default");
-    assert_eq!(
-        flat(&mut client, "ACL LIST"),
-        "user default on nopass ~* &* +@all"
-    );
+    assert_eq!(flat(&mut client, "ACL LIST"), "user default on nopass ~* &* +@all");
     assert_eq!(flat(&mut client, "ACL GENPASS").len(), 64);
     assert_eq!(flat(&mut client, "ACL GENPASS 5").len(), 2);
     assert_ne!(client.ask("ACL GENPASS"), client.ask("ACL GENPASS"));
@@ -123,36 +109,17 @@ fn denials_are_logged_and_counted() {
     add_users(nodes.address(0));
     let (mut admin, mut ann) = (logged_in(&nodes, "admin"), logged_in(&nodes, "ann"));
     for (command, entry) in [
-        (
-            "GET b",
-            "count 1 reason key context toplevel object b username ann ",
-        ),
-        (
-            "SET b 1",
-            "count 2 reason key context toplevel object b username ann ",
-        ),
-        (
-            "PUBLISH c x",
-            "count 1 reason channel context toplevel object c ",
-        ),
-        (
-            "SLOWLOG LEN",
-            "count 1 reason command context toplevel object slowlog|len ",
-        ),
-        (
-            "AUTH eve guess",
-            "count 1 reason auth context toplevel object AUTH username eve ",
-        ),
+        ("GET b", "count 1 reason key context toplevel object b username ann "),
+        ("SET b 1", "count 2 reason key context toplevel object b username ann "),
+        ("PUBLISH c x", "count 1 reason channel context toplevel object c "),
+        ("SLOWLOG LEN", "count 1 reason command context toplevel object slowlog|len "),
+        ("AUTH eve guess", "count 1 reason auth context toplevel object AUTH username eve "),
     ] {
         ann.ask(command);
         let log = flat(&mut admin, "ACL LOG 1");
         assert!(log.starts_with(entry) && !log.contains("guess"), "{log}");
     }
-    assert!(
-        admin
-            .ask("INFO stats")
-            .contains("acl_access_denied_key:2\r")
-    );
+    assert!(admin.ask("INFO stats").contains("acl_access_denied_key:2\r"));
     admin.ask("CONFIG SET acllog-max-len 2");
     assert!(admin.ask("ACL LOG").starts_with("*2\r\n"));
     admin.ask("ACL LOG RESET");
@@ -172,11 +139,7 @@ fn save_writes_a_snapshot_before_it_replies() {
         }
         assert!(status().snapshot_index > before, "{command}");
     }
-    assert!(
-        client
-            .ask("INFO persistence")
-            .contains("rdb_last_bgsave_status:ok")
-    );
+    assert!(client.ask("INFO persistence").contains("rdb_last_bgsave_status:ok"));
     // Scripts wait for LASTSAVE to change, also if no key has.
     let first = client.ask("LASTSAVE");
     wait_until("LASTSAVE does not change", || {
@@ -199,10 +162,7 @@ fn config_set_changes_all_settings_or_none() {
     ] {
         let error = client.ask(&format!("CONFIG SET slowlog-max-len 5 {rest}"));
         assert!(error.contains(why), "{error}");
-        assert_eq!(
-            flat(&mut client, "CONFIG GET slowlog-max-len"),
-            "slowlog-max-len 128"
-        );
+        assert_eq!(flat(&mut client, "CONFIG GET slowlog-max-len"), "slowlog-max-len 128");
     }
 }
 
@@ -228,10 +188,7 @@ fn every_subcommand_is_described_and_has_a_handler() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     let names = flat(&mut client, "COMMAND LIST FILTERBY PATTERN *|*");
-    assert!(
-        names.contains("acl|cat") && names.contains("xinfo|stream"),
-        "{names}"
-    );
+    assert!(names.contains("acl|cat") && names.contains("xinfo|stream"), "{names}");
     for name in names.split(' ') {
         let (command, subcommand) = name.split_once('|').unwrap();
         assert!(flat(&mut client, &format!("COMMAND INFO {name}")).starts_with(name));
@@ -258,15 +215,7 @@ fn command_keys_and_their_flags_match_redis() {
         let command = format!("COMMAND GETKEYSANDFLAGS {call}");
         assert_eq!(ours.ask(&command), theirs.ask(&command), "{call}");
     }
-    for name in [
-        "get",
-        "lmove",
-        "xread",
-        "zunionstore",
-        "blpop",
-        "config|set",
-        "get|x",
-    ] {
+    for name in ["get", "lmove", "xread", "zunionstore", "blpop", "config|set", "get|x"] {
         let command = format!("COMMAND INFO {name}");
         let specifications = |client: &mut Client| {
             let mut info = flat(client, &command);
@@ -275,22 +224,13 @@ fn command_keys_and_their_flags_match_redis() {
                 info = info.replace(" incomplete", "");
             }
             let arity: Vec<_> = info.split(' ').take(2).collect();
-            (
-                arity.join(" "),
-                info.split_once(" flags ").map(|it| it.1.to_string()),
-            )
+            (arity.join(" "), info.split_once(" flags ").map(|it| it.1.to_string()))
         };
-        assert_eq!(
-            specifications(&mut ours),
-            specifications(&mut theirs),
-            "{name}"
-        );
+        assert_eq!(specifications(&mut ours), specifications(&mut theirs), "{name}");
     }
     let mut categories = theirs.ask("ACL CAT");
     if matches!(installed::server(), Server::Redis(8, 8..)) {
-        categories = categories
-            .replace("$5\r\narray\r\n", "")
-            .replace("*22", "*21");
+        categories = categories.replace("$5\r\narray\r\n", "").replace("*22", "*21");
     }
     assert_eq!(ours.ask("ACL CAT"), categories);
 }
@@ -300,11 +240,7 @@ fn sentinel_names_the_master_of_each_replica() {
     let nodes = Nodes::steady(3);
     let leader = nodes.leader();
     let address = nodes.address(leader);
-    let master = format!(
-        "master-host {} master-port {}",
-        address.ip(),
-        address.port()
-    );
+    let master = format!("master-host {} master-port {}", address.ip(), address.port());
     let replicas = flat(&mut nodes.client(leader), "SENTINEL replicas mymaster");
     assert_eq!(replicas.matches(&master).count(), 2, "{replicas}");
 }

@@ -48,10 +48,7 @@ fn replies_change_with_cluster_version_6() {
         // A read is logged only together with a write.
         old.run(&["MULTI", line, "DEL missing"]);
         let (old, new) = (old.ask("EXEC"), new.ask(line));
-        assert!(
-            old.contains(before) && !old.starts_with(after),
-            "{line}: {old}"
-        );
+        assert!(old.contains(before) && !old.starts_with(after), "{line}: {old}");
         assert!(new.starts_with(after), "{line}: {new}");
     }
 }
@@ -97,25 +94,16 @@ fn only_a_delivery_makes_a_consumer_active() {
     let mut read = |before: &[&str]| {
         node.run(before);
         node.run(&["XREADGROUP GROUP g c STREAMS s >"]);
-        let (full, list) = (
-            node.ask("XINFO STREAM s FULL"),
-            node.ask("XINFO CONSUMERS s g"),
-        );
+        let (full, list) = (node.ask("XINFO STREAM s FULL"), node.ask("XINFO CONSUMERS s g"));
         let (seen, active) = (field(&full, "seen-time"), field(&full, "active-time"));
-        let expected = if active < 0 {
-            -1
-        } else {
-            field(&list, "idle") + seen - active
-        };
+        let expected = if active < 0 { -1 } else { field(&list, "idle") + seen - active };
         assert_eq!(field(&list, "inactive"), expected);
         (seen, active)
     };
     assert_eq!(read(&[]).1, -1);
     let (delivered, active) = read(&["XADD s 5-0 f 5"]);
     assert_eq!(active, delivered);
-    wait_until("the consumer was not seen again", || {
-        read(&[]).0 != delivered
-    });
+    wait_until("the consumer was not seen again", || read(&[]).0 != delivered);
     assert_eq!(read(&[]).1, delivered);
 }
 

@@ -36,9 +36,7 @@ fn the_commands_of_redis_8_need_cluster_version_7() {
         let (old, new) = (old.ask(line), new.ask(line));
         assert!(new.starts_with(expected), "{line}: {new}");
         // A read is not logged, so it needs no cluster version.
-        let is_old = ["HPERSIST", "EXISTS", "DIGEST", "DUMP"]
-            .iter()
-            .any(|it| line.starts_with(it));
+        let is_old = ["HPERSIST", "EXISTS", "DIGEST", "DUMP"].iter().any(|it| line.starts_with(it));
         assert_eq!(old.starts_with("-ERR"), !is_old, "{line}: {old}");
     }
 }
@@ -83,10 +81,7 @@ pub fn contents(client: &mut Client) -> Vec<String> {
         };
         let expires = client.ask(&format!("TTL {key}")) != ":-1\r\n";
         let read = |(line, size): &(&str, usize)| groups(client, &line.replace('#', &key), *size);
-        format!(
-            "{key} {expires} {:?}",
-            Vec::from_iter(reads.iter().map(read))
-        )
+        format!("{key} {expires} {:?}", Vec::from_iter(reads.iter().map(read)))
     };
     keys.into_iter().map(describe).collect()
 }
@@ -127,16 +122,9 @@ fn keys_are_copied_from_redis_and_back_with_dump_and_restore() {
 fn a_long_string_survives_a_restart_and_is_no_value_for_other_protocols() {
     let mut cluster = Cluster::start_newest(1, &[]);
     let (mut redis, len) = (cluster.redis(1), 20 << 20);
-    assert_eq!(
-        redis.ask(&format!("SETBIT bits {} 1", 8 * len - 1)),
-        ":0\r\n"
-    );
+    assert_eq!(redis.ask(&format!("SETBIT bits {} 1", 8 * len - 1)), ":0\r\n");
     redis.ask("RPUSH names bits");
-    assert!(
-        redis
-            .ask("SORT names BY nosort GET * STORE list")
-            .starts_with("-ERR")
-    );
+    assert!(redis.ask("SORT names BY nosort GET * STORE list").starts_with("-ERR"));
     redis.ask("DEL names");
     assert!(cluster.run(&["snapshot"]).status.success());
     let exported = cluster.run(&["export"]).stdout;
@@ -162,10 +150,7 @@ fn with_the_role_primary_a_follower_calls_itself_one() {
     let mut follower = cluster.redis(cluster.leader() % 3 + 1);
     for line in ["ROLE", "INFO replication", "HELLO"] {
         let reply = follower.ask(line);
-        assert!(
-            reply.contains("master\r\n") && !reply.contains("slave\r\n"),
-            "{reply}"
-        );
+        assert!(reply.contains("master\r\n") && !reply.contains("slave\r\n"), "{reply}");
     }
     assert_eq!(follower.ask("INCR n"), ":1\r\n");
 }

@@ -40,11 +40,7 @@ impl Session {
 
     fn fill(&mut self, elements: usize) {
         for (n, line) in (0..elements).flat_map(|n| FILL.iter().map(move |line| (n, line))) {
-            assert!(
-                !self
-                    .ask(&line.replace("{n}", &n.to_string()))
-                    .starts_with('-')
-            );
+            assert!(!self.ask(&line.replace("{n}", &n.to_string())).starts_with('-'));
         }
     }
 }
@@ -84,10 +80,7 @@ fn a_replica_restored_at_any_point_ends_with_the_same_state() {
         for (at, command) in &session.0.log()[applied..] {
             replica.apply(*at, command);
         }
-        assert!(
-            snapshot(&replica) == snapshot(session.0.store()),
-            "restored at {applied}"
-        );
+        assert!(snapshot(&replica) == snapshot(session.0.store()), "restored at {applied}");
         assert_eq!(replica.digest(), session.0.store().digest());
     }
 }
@@ -133,10 +126,7 @@ fn only_the_keys_that_a_command_names_count_as_hits_and_misses() {
     session.ask("SORT_RO list BY weight:* GET hash*->field GET a-much-longer-name:*");
     session.ask("MGET list list missing");
     let stats = session.ask("INFO stats");
-    assert!(
-        stats.contains("keyspace_hits:3\r\nkeyspace_misses:1\r\n"),
-        "{stats}"
-    );
+    assert!(stats.contains("keyspace_hits:3\r\nkeyspace_misses:1\r\n"), "{stats}");
 }
 
 #[test]
@@ -207,9 +197,7 @@ fn watch_notices_every_change() {
         session.fill(1);
         session.ask("EXPIRE list 100");
         session.ask("WATCH list missing");
-        changes
-            .iter()
-            .for_each(|line| drop(session.ask_as(1, line)));
+        changes.iter().for_each(|line| drop(session.ask_as(1, line)));
         session.ask("MULTI");
         session.ask("SET unguarded 1");
         assert_eq!(session.ask("EXEC"), "*-1\r\n", "{changes:?}");
@@ -244,10 +232,7 @@ fn consumers_can_drain_a_full_store_but_not_grow_it_without_bound() {
     let nodes = Nodes::start(1);
     let (mut client, name) = (with_quota(&nodes, 2 << 20), "c".repeat(1000));
     for _ in 0..10 {
-        client.eval(
-            "for i = 1, 200 do redis.call('XADD', 's', '*', 'f', 'v') end",
-            "0",
-        );
+        client.eval("for i = 1, 200 do redis.call('XADD', 's', '*', 'f', 'v') end", "0");
     }
     client.ask("XGROUP CREATE s g 0");
     let padding = format!("APPEND padding {}", "x".repeat(20_000));
@@ -279,9 +264,7 @@ fn small_commands_cannot_grow_the_store_far_beyond_the_quota() {
         client.ask(&format!("RENAME {number} {number}{long}"));
     }
     let memory = client.ask("INFO memory");
-    let used = memory
-        .lines()
-        .find_map(|line| line.strip_prefix("used_memory:"));
+    let used = memory.lines().find_map(|line| line.strip_prefix("used_memory:"));
     assert!(used.unwrap().parse::<u64>().unwrap() <= 2 << 20, "{memory}");
 }
 
@@ -294,10 +277,7 @@ fn the_delivery_count_of_a_pending_entry_does_not_overflow() {
     session.ask("XCLAIM s g c 0 1-0");
     session.ask("XREADGROUP GROUP g c STREAMS s 0");
     let pending = session.ask("XPENDING s g - + 1");
-    assert!(
-        pending.ends_with(&format!(":{}\r\n", i64::MAX)),
-        "{pending}"
-    );
+    assert!(pending.ends_with(&format!(":{}\r\n", i64::MAX)), "{pending}");
 }
 
 #[test]
@@ -309,30 +289,17 @@ fn a_transaction_or_script_is_stopped_before_it_allocates_many_times_the_quota()
     }
     let replies = [
         client.ask("EXEC"),
-        client.eval(
-            "redis.call('SETBIT', 'a', 40000000, 1) redis.call('DEL', 'a')",
-            "0",
-        ),
+        client.eval("redis.call('SETBIT', 'a', 40000000, 1) redis.call('DEL', 'a')", "0"),
     ];
-    assert!(
-        replies.iter().all(|it| it.starts_with("-OOM")),
-        "{replies:?}"
-    );
+    assert!(replies.iter().all(|it| it.starts_with("-OOM")), "{replies:?}");
 }
 
 #[test]
 fn an_element_is_limited_like_a_value() {
-    let limits = Limits {
-        max_value_bytes: 1000,
-        ..Limits::default()
-    };
+    let limits = Limits { max_value_bytes: 1000, ..Limits::default() };
     let nodes = Nodes::of_store(|| Kv::new(limits.clone()));
     let (mut client, long) = (nodes.client(0), "x".repeat(1001));
-    assert!(
-        client
-            .ask(&format!("RPUSH list {long}"))
-            .starts_with("-ERR")
-    );
+    assert!(client.ask(&format!("RPUSH list {long}")).starts_with("-ERR"));
     assert_eq!(client.ask(&format!("RPUSH {long} element")), ":1\r\n");
 }
 
@@ -342,10 +309,7 @@ fn a_native_client_gets_a_clear_error_for_a_collection() {
     let mut client = nodes.client(0);
     client.ask("RPUSH list x");
     let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
-    for error in [
-        clerk.get("list").unwrap_err(),
-        clerk.append("list", "y").unwrap_err(),
-    ] {
+    for error in [clerk.get("list").unwrap_err(), clerk.append("list", "y").unwrap_err()] {
         assert!(error.to_string().contains("wrong type"), "{error}");
     }
     assert_eq!(client.ask("LLEN list"), ":1\r\n");

@@ -45,9 +45,7 @@ fn invented_error_codes_are_counted_within_a_bound() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     client.ask("CONFIG RESETSTAT");
-    let codes = ["a:b".to_string()]
-        .into_iter()
-        .chain((0..200).map(|it| format!("E{it}")));
+    let codes = ["a:b".to_string()].into_iter().chain((0..200).map(|it| format!("E{it}")));
     let script = "EVAL return{err=ARGV[1]..'\\032x'} 0";
     let sent = codes.flat_map(|code| encoded(&words(&format!("{script} {code}"))));
     client.write(&sent.collect::<Vec<_>>());
@@ -56,10 +54,7 @@ fn invented_error_codes_are_counted_within_a_bound() {
     }
     let info = client.ask("INFO errorstats");
     assert_eq!(info.matches("errorstat_").count(), 128);
-    assert!(
-        info.contains("errorstat_ERR:count=1\r") && !info.contains("a:b"),
-        "{info}"
-    );
+    assert!(info.contains("errorstat_ERR:count=1\r") && !info.contains("a:b"), "{info}");
     assert_eq!(field(&mut client, "total_error_replies"), 201);
 }
 
@@ -97,16 +92,9 @@ fn latencies_are_tracked_and_spikes_are_kept() {
     client.eval("for i = 1, 1e6 do end", "0");
     client.ask("CLIENT ID");
     client.ask("CLIENT ID");
-    assert!(
-        client
-            .ask("INFO latencystats")
-            .contains("usec_client|id:p99.5=")
-    );
+    assert!(client.ask("INFO latencystats").contains("usec_client|id:p99.5="));
     let histogram = flat(&mut client, "LATENCY HISTOGRAM client nothing");
-    assert!(
-        histogram.starts_with("client|id calls 2 histogram_usec "),
-        "{histogram}"
-    );
+    assert!(histogram.starts_with("client|id calls 2 histogram_usec "), "{histogram}");
     assert!(histogram.ends_with(" 2"), "{histogram}");
     assert!(flat(&mut client, "LATENCY LATEST").starts_with("command "));
     assert!(client.ask("LATENCY GRAPH command").contains('#'));
@@ -123,20 +111,13 @@ fn expired_keys_and_the_mean_ttl_are_reported() {
     let mut client = nodes.client(0);
     for database in [0, 3] {
         client.ask(&format!("SELECT {database}"));
-        for command in [
-            "SET a 1 EX 1000",
-            "SET b 1 EX 9",
-            "EXPIRE b 3000",
-            "SET c 1 PX 1",
-        ] {
+        for command in ["SET a 1 EX 1000", "SET b 1 EX 9", "EXPIRE b 3000", "SET c 1 PX 1"] {
             client.ask(command);
         }
     }
     client.wait_for("INFO stats", "expired_keys:2\r");
     let info = client.ask("INFO keyspace");
-    let ttls = info
-        .lines()
-        .filter_map(|line| line.split_once("keys=2,expires=2,avg_ttl="));
+    let ttls = info.lines().filter_map(|line| line.split_once("keys=2,expires=2,avg_ttl="));
     let is_mean = |ttl: &str| (1_900_000..=2_000_001).contains(&ttl.parse::<u64>().unwrap());
     assert_eq!(ttls.filter(|(_, ttl)| is_mean(ttl)).count(), 2, "{info}");
     client.ask("CONFIG RESETSTAT");

@@ -36,10 +36,7 @@ fn heard(listener: &mut Client, writer: &mut Client, version: u8) -> Vec<String>
     let mut heard = Vec::new();
     // Redis tells also that a key has got a time to live; here that is no change of the key.
     let mut until = |end: &str| {
-        while !heard
-            .last()
-            .is_some_and(|last: &String| last.ends_with(end))
-        {
+        while !heard.last().is_some_and(|last: &String| last.ends_with(end)) {
             let message = listener.answer();
             if !message.contains("expire\r\n") {
                 heard.push(message);
@@ -142,23 +139,14 @@ fn client_tracking_invalidations_match_redis() {
     let commands = [
         ("CLIENT TRACKING ON", "GET a", "SET a 1"),
         ("CLIENT TRACKING OFF", "PING", "SET a 2"),
-        (
-            "CLIENT TRACKING ON BCAST PREFIX b PREFIX c",
-            "PING",
-            "SET b 3",
-        ),
+        ("CLIENT TRACKING ON BCAST PREFIX b PREFIX c", "PING", "SET b 3"),
         ("GET a", "GET b", "DEL b"),
     ];
     for place in 0..3 {
         let (mut theirs, mut ours) = (Client::connect(redis.address), nodes.client(place));
-        let (mut their_writer, mut our_writer) = (
-            Client::connect(redis.address),
-            nodes.client((place + 1) % 3),
-        );
-        for (client, writer) in [
-            (&mut theirs, &mut their_writer),
-            (&mut ours, &mut our_writer),
-        ] {
+        let (mut their_writer, mut our_writer) =
+            (Client::connect(redis.address), nodes.client((place + 1) % 3));
+        for (client, writer) in [(&mut theirs, &mut their_writer), (&mut ours, &mut our_writer)] {
             client.ask("HELLO 3");
             writer.ask("FLUSHALL");
         }
@@ -203,26 +191,19 @@ fn only_the_subscriber_that_does_not_read_is_disconnected() {
 #[test]
 fn a_second_tracking_on_keeps_what_was_tracked() {
     let nodes = Nodes::start(1);
-    for (first, second, other_mode) in [
-        ("", "", " BCAST"),
-        (" BCAST PREFIX a", " BCAST PREFIX b", ""),
-    ] {
+    for (first, second, other_mode) in
+        [("", "", " BCAST"), (" BCAST PREFIX a", " BCAST PREFIX b", "")]
+    {
         let (mut cache, mut writer) = (nodes.client(0), nodes.client(0));
         cache.ask("HELLO 3");
         for (options, key) in [(first, "a"), (second, "b")] {
-            assert_eq!(
-                cache.ask(&format!("CLIENT TRACKING ON{options}")),
-                "+OK\r\n"
-            );
+            assert_eq!(cache.ask(&format!("CLIENT TRACKING ON{options}")), "+OK\r\n");
             cache.ask(&format!("GET {key}"));
         }
         writer.ask("MSET a 1 b 1");
         for key in ["a", "b"] {
             let told = cache.answer();
-            assert!(
-                told.ends_with(&format!("\n{key}\r\n")),
-                "missed invalidation of {key}"
-            );
+            assert!(told.ends_with(&format!("\n{key}\r\n")), "missed invalidation of {key}");
         }
         let switched = cache.ask(&format!("CLIENT TRACKING ON{other_mode}"));
         assert!(switched.starts_with("-ERR You can't switch"), "{switched}");
@@ -246,10 +227,7 @@ fn the_keys_of_a_script_are_tracked_and_a_blocked_client_gets_invalidations() {
     writer.wait_for("INFO clients", "blocked_clients:1\r");
     writer.ask("SET cached 1");
     let push = client.answer();
-    assert!(
-        push.contains("invalidate") && push.contains("cached"),
-        "{push}"
-    );
+    assert!(push.contains("invalidate") && push.contains("cached"), "{push}");
 }
 
 #[test]

@@ -242,9 +242,7 @@ fn the_keys_that_a_script_reads_are_tracked_whether_or_not_it_declares_them() {
 
 /// The invalidations that arrive before the reply to a `PING`, which needs no other thread.
 fn invalidations_with(cache: &mut Client, lines: &[&str]) -> String {
-    cache.write(&Vec::from_iter(
-        lines.iter().flat_map(|line| encoded(&words(line))),
-    ));
+    cache.write(&Vec::from_iter(lines.iter().flat_map(|line| encoded(&words(line)))));
     let mut pushes = String::new();
     let mut read_reply = |cache: &mut Client| loop {
         match cache.answer() {
@@ -269,10 +267,8 @@ fn the_reply_to_a_write_invalidates_the_tracked_keys_that_it_changes_and_no_othe
     admin.answer();
     for place in 0..3 {
         let session = admin.ask("ONCE OPEN");
-        let once = format!(
-            "ONCE {} 1 INCR a",
-            session.lines().last().unwrap().trim_start_matches(':')
-        );
+        let once =
+            format!("ONCE {} 1 INCR a", session.lines().last().unwrap().trim_start_matches(':'));
         let cases: [(&[&str], bool); 14] = [
             (&["SET a 1"], true),
             (&["DEL unread a"], true),
@@ -282,10 +278,7 @@ fn the_reply_to_a_write_invalidates_the_tracked_keys_that_it_changes_and_no_othe
             (&[&once], true),
             (&["MULTI", "GET b", "INCR a", "EXEC"], true),
             (&["EVAL redis.call('INCR',KEYS[1]) 2 a b"], true),
-            (
-                &["MULTI", "EVAL redis.call('INCR',KEYS[1]) 1 a", "EXEC"],
-                true,
-            ),
+            (&["MULTI", "EVAL redis.call('INCR',KEYS[1]) 1 a", "EXEC"], true),
             (&["MULTI", "INCR a", "DISCARD"], false),
             (&["EVAL redis.call('GET',KEYS[1]) 1 a"], false),
             (&["EVAL_RO redis.call('GET',KEYS[1]) 1 a"], false),

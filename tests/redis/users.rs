@@ -29,11 +29,7 @@ fn user_rights_are_enforced_at_every_node() {
     let mut early = nodes.client(0);
     assert_eq!(early.ask("SET b 0"), "+OK\r\n");
     let admin = add_users(&nodes);
-    assert_eq!(
-        early.ask("GET b"),
-        STRANGER,
-        "users came while it was connected"
-    );
+    assert_eq!(early.ask("GET b"), STRANGER, "users came while it was connected");
     for place in 0..3 {
         let mut ann = logged_in(&nodes, place, "ann");
         assert_eq!(ann.ask("ACL WHOAMI"), "$3\r\nann\r\n");
@@ -58,22 +54,14 @@ fn user_rights_are_enforced_at_every_node() {
         assert!(ann.ask("RAFT TRANSFER").starts_with("-NOPERM"));
         assert_eq!(ann.ask("RESET"), "+RESET\r\n");
         assert_eq!(ann.ask("GET a/1"), STRANGER);
-        assert_eq!(
-            logged_in(&nodes, place, "admin").ask("GET b"),
-            "$1\r\n0\r\n"
-        );
+        assert_eq!(logged_in(&nodes, place, "admin").ask("GET b"), "$1\r\n0\r\n");
     }
-    let mut anns: Vec<Client> = (0..3)
-        .map(|place| logged_in(&nodes, place, "ann"))
-        .collect();
+    let mut anns: Vec<Client> = (0..3).map(|place| logged_in(&nodes, place, "ann")).collect();
     let remove = Op::ChangeUsers(Change::Remove { name: "ann".into() });
     assert_eq!(admin.execute(remove), Ok(Reply::Done));
     for ann in &mut anns {
         let answer = ann.ask("GET a/1");
-        assert!(
-            answer.starts_with("-NOPERM this user was removed"),
-            "{answer}"
-        );
+        assert!(answer.starts_with("-NOPERM this user was removed"), "{answer}");
     }
 }
 
@@ -98,34 +86,15 @@ fn an_unauthenticated_client_gets_nothing() {
     add_users(&nodes);
     let mut client = nodes.client(0);
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-    for login in [
-        "AUTH ann ann",
-        "AUTH bob bob's",
-        "AUTH ann's",
-        "AUTH ann ''",
-    ] {
+    for login in ["AUTH ann ann", "AUTH bob bob's", "AUTH ann's", "AUTH ann ''"] {
         assert_eq!(client.ask(login), wrong, "{login}");
     }
-    for command in [
-        "PING",
-        "GET b",
-        "INFO",
-        "MULTI",
-        "SUBSCRIBE x",
-        "CLIENT LIST",
-    ] {
+    for command in ["PING", "GET b", "INFO", "MULTI", "SUBSCRIBE x", "CLIENT LIST"] {
         assert_eq!(client.ask(command), STRANGER, "{command}");
     }
-    assert!(
-        client
-            .ask("HELLO 3")
-            .starts_with("-NOAUTH HELLO must be called")
-    );
+    assert!(client.ask("HELLO 3").starts_with("-NOAUTH HELLO must be called"));
     let twice = client.ask("HELLO 3 AUTH ann ann's AUTH ann ann's");
-    assert!(
-        twice.starts_with("-ERR Syntax error in HELLO option 'AUTH'"),
-        "{twice}"
-    );
+    assert!(twice.starts_with("-ERR Syntax error in HELLO option 'AUTH'"), "{twice}");
     assert_eq!(client.ask("HELLO 3 AUTH ann wrong"), wrong);
     assert!(client.ask("HELLO 3 AUTH ann ann's").starts_with("%7\r\n"));
     assert_eq!(client.ask("SET a/1 x"), "+OK\r\n");
@@ -158,11 +127,7 @@ fn a_numbered_write_of_one_user_cannot_be_repeated_by_another_one() {
     let mut ann = logged_in(&nodes, 0, "ann");
     let answer = ann.ask(&write);
     assert!(answer.contains("there is no such session"), "{answer}");
-    assert_eq!(
-        admin.ask(&write),
-        "$-1\r\n",
-        "repeated, and not executed again"
-    );
+    assert_eq!(admin.ask(&write), "$-1\r\n", "repeated, and not executed again");
 }
 
 /// Unauthenticated clients could take all client slots, and unlimited memory.
@@ -174,10 +139,7 @@ fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     large.write(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n");
     large.write(&[b'x'; 20_000]);
     let answer = large.answer();
-    assert_eq!(
-        answer,
-        "-ERR Protocol error: unauthenticated bulk length\r\n"
-    );
+    assert_eq!(answer, "-ERR Protocol error: unauthenticated bulk length\r\n");
     let mut idle = nodes.client(0);
     assert_eq!(idle.ask("PING"), STRANGER);
     let mut stalled = nodes.client(0);

@@ -203,11 +203,7 @@ impl World {
         }
         let earlier = self.clients.get_mut(&id).unwrap().taken.replace(reply);
         assert_eq!(earlier, None, "client {id} has taken two elements");
-        Outcome::Served {
-            revision,
-            key,
-            reply,
-        }
+        Outcome::Served { revision, key, reply }
     }
 
     /// A client with several keys, or at its timeout, may take an element that arrives just then.
@@ -393,11 +389,7 @@ impl World {
 }
 
 fn wait_for(keys: Vec<Bytes>, demand: Demand) -> Wait {
-    Wait {
-        database: 0,
-        keys,
-        demand,
-    }
+    Wait { database: 0, keys, demand }
 }
 
 #[test]
@@ -416,10 +408,7 @@ fn waiters_lose_no_wake_up_and_are_served_once_and_in_order_under_faults() {
         }
         received += world.received.len() as u64;
     }
-    assert!(
-        received > 10 * cases,
-        "only {received} elements were served"
-    );
+    assert!(received > 10 * cases, "only {received} elements were served");
 }
 
 #[test]
@@ -428,11 +417,7 @@ fn one_element_costs_few_attempts_however_many_clients_wait() {
     for (key, demand, most) in [("a", Demand::List, 2), (STREAM, group, 3)] {
         let (mut world, key) = (World::new(0), Bytes::from(key));
         for client in 0..200 {
-            world.arrive(
-                client % 2,
-                wait_for(vec![key.clone()], demand.clone()),
-                None,
-            );
+            world.arrive(client % 2, wait_for(vec![key.clone()], demand.clone()), None);
             world.settle();
         }
         for _ in 0..20 {

@@ -87,9 +87,7 @@ impl StateMachine for Counter {
         // To restore a state takes long: of a node's threads, the apply thread alone has the time.
         // Before the threads start, the one that starts the node does it.
         let by = thread::current().name().map(str::to_string);
-        let has_time = by
-            .as_deref()
-            .is_none_or(|by| by == "apply" || by == "main-thread");
+        let has_time = by.as_deref().is_none_or(|by| by == "apply" || by == "main-thread");
         assert!(has_time, "thread {by:?} restores a snapshot");
         let mut bytes = [0; 8];
         input.read_exact(&mut bytes)?;
@@ -178,15 +176,12 @@ fn lead(node: &Handle<Counter>) {
 }
 
 fn start(node: &Handle<Counter>) -> Pending<u64> {
-    node.start("command", A_WHILE)
-        .unwrap_or_else(|end| panic!("refused: {end:?}"))
+    node.start("command", A_WHILE).unwrap_or_else(|end| panic!("refused: {end:?}"))
 }
 
 fn schedules() -> usize {
     let number = std::env::var("RAFTKV_SCHEDULES").ok();
-    number.map_or(2000, |number| {
-        number.parse().expect("RAFTKV_SCHEDULES is a number")
-    })
+    number.map_or(2000, |number| number.parse().expect("RAFTKV_SCHEDULES is a number"))
 }
 
 fn run(scheduler: impl Scheduler + 'static, test: fn()) {
@@ -278,12 +273,7 @@ fn proof_of_two_leaders_stops_the_node_whichever_comes_first() {
         let heartbeat = Envelope {
             from: 3,
             from_folder: 3,
-            ..from_leader(Message::Heartbeat {
-                commit: 0,
-                matched_by_all: 0,
-                round: 0,
-                time_ms: 0,
-            })
+            ..from_leader(Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 })
         };
         let deliveries = [append(0, 2), heartbeat].map(|message| {
             let node = node.clone();
@@ -355,14 +345,7 @@ fn a_read_sees_every_write_that_was_answered_before_it_began() {
 }
 
 fn from(from: NodeId, term: Term, message: Message) -> Envelope {
-    Envelope {
-        from,
-        from_folder: from.into(),
-        to: 1,
-        to_folder: None,
-        term,
-        message,
-    }
+    Envelope { from, from_folder: from.into(), to: 1, to_folder: None, term, message }
 }
 
 fn from_leader(message: Message) -> Envelope {
@@ -372,10 +355,7 @@ fn from_leader(message: Message) -> Envelope {
 /// Has the node of a cluster of three elected in this term, which is to be its next, by node 2.
 fn be_elected(node: &Handle<Counter>, term: Term) {
     stand(node);
-    let pre_vote = Message::PreVoteReply {
-        next_term: term,
-        granted: true,
-    };
+    let pre_vote = Message::PreVoteReply { next_term: term, granted: true };
     node.deliver([from(2, term - 1, pre_vote)]);
     node.deliver([from(2, term, Message::VoteReply { granted: true })]);
     assert!(node.wait_until(A_WHILE, |raft| raft.role() == RoleName::Leader));
@@ -387,10 +367,7 @@ fn append(after: Index, count: Index) -> Envelope {
         time_ms: 0,
         payload: Payload::Command("command".into()),
     };
-    let prev = EntryId {
-        term: after.min(1),
-        index: after,
-    };
+    let prev = EntryId { term: after.min(1), index: after };
     from_leader(Message::Append {
         prev,
         entries: (after + 1..=after + count).map(entry).collect(),

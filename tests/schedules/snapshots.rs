@@ -23,10 +23,7 @@ fn folder(with_snapshot: bool) -> SimDisk {
     let (mut storage, _) = open(&disk);
     let write = Write {
         id: 1,
-        hard_state: Some(HardState {
-            term: 1,
-            vote: None,
-        }),
+        hard_state: Some(HardState { term: 1, vote: None }),
         entries: Vec::new(),
         restart: None,
     };
@@ -41,11 +38,8 @@ fn folder(with_snapshot: bool) -> SimDisk {
 
 fn open(disk: &SimDisk) -> (Storage, Option<SnapshotInfo>) {
     let config = Config::new(1, [(1, "node-1:1".to_string())], "in memory");
-    let identity = Identity {
-        cluster: config.cluster,
-        node: 1,
-        machine: Counter::default().identity(),
-    };
+    let identity =
+        Identity { cluster: config.cluster, node: 1, machine: Counter::default().identity() };
     let options = Options::of_sizes(64 << 20, 512);
     let opened = Storage::open(Arc::new(disk.clone()), &identity, options);
     let (storage, recovered) = opened.expect("what is on the disk is whole");
@@ -111,10 +105,7 @@ fn every_command_gets_into_a_snapshot() {
         assert!(matches!(outcome, Outcome::Reply(1 | 2)), "{outcome:?}");
     }
     // A snapshot that does not hold all of it may be in progress.
-    assert!(
-        ask_and_wait(&node, &AtomicBool::new(false)),
-        "there is none"
-    );
+    assert!(ask_and_wait(&node, &AtomicBool::new(false)), "there is none");
     assert_eq!(node.status().snapshot_index, node.status().last_index);
     end(node, &disk);
 }
@@ -197,23 +188,15 @@ fn a_snapshot_comes_in_among_entries() {
         let mut last = 0;
         while !is_done.load(Ordering::SeqCst) {
             let now = watch.with_machine(|counter| counter.0);
-            assert!(
-                now >= last && [0, 1, 2, 5, 6].contains(&now),
-                "{last}, then {now}"
-            );
+            assert!(now >= last && [0, 1, 2, 5, 6].contains(&now), "{last}, then {now}");
             last = now;
             thread::yield_now();
         }
     });
     node.deliver([half(false)]);
-    outgoing.wait_for(&Message::SnapshotReply {
-        last: LAST,
-        received: FILE.len() as u64 / 2,
-    });
+    outgoing.wait_for(&Message::SnapshotReply { last: LAST, received: FILE.len() as u64 / 2 });
     node.deliver([half(true)]);
-    outgoing.wait_for(&Message::Accepted {
-        matched: LAST.index,
-    });
+    outgoing.wait_for(&Message::Accepted { matched: LAST.index });
     entries.join().unwrap();
     node.deliver([append(LAST.index, 1)]);
     assert!(node.wait_until(A_WHILE, |raft| raft.applied_index() == LAST.index + 1));
@@ -259,13 +242,8 @@ fn a_follower_without_a_log_is_helped(stop: bool) {
     be_elected(&node, 2);
     let writer = node.clone();
     let writer = thread::spawn(move || drop(writer.start("command", A_WHILE)));
-    let nothing = Message::Rejected {
-        prev: LAST.index,
-        conflict: Conflict {
-            term: None,
-            first_index: 1,
-        },
-    };
+    let nothing =
+        Message::Rejected { prev: LAST.index, conflict: Conflict { term: None, first_index: 1 } };
     let follower = node.clone();
     let follower = thread::spawn(move || follower.deliver([from(3, 2, nothing)]));
     if stop {
@@ -273,9 +251,7 @@ fn a_follower_without_a_log_is_helped(stop: bool) {
     } else {
         outgoing
             .wait_until(|sent| matches!(sent, Message::Snapshot { data, .. } if *data == *FILE));
-        let received = Message::Accepted {
-            matched: LAST.index,
-        };
+        let received = Message::Accepted { matched: LAST.index };
         node.deliver([from(3, 2, received)]);
         outgoing.wait_until(|sent| match sent {
             Message::Append { prev, entries, .. } => *prev == LAST && !entries.is_empty(),

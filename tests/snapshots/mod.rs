@@ -30,10 +30,7 @@ const MS: Duration = Duration::from_millis(1);
 /// A snapshot holds the latest changes, too, and the next one is due when the log has grown by as
 /// much as the last one has: these tests want many small ones.
 fn short_history() -> Limits {
-    Limits {
-        history_bytes: 1000,
-        ..Limits::default()
-    }
+    Limits { history_bytes: 1000, ..Limits::default() }
 }
 
 fn cluster(size: u64) -> Cluster {
@@ -57,9 +54,7 @@ fn steady_cluster(limits: fn() -> Limits) -> Cluster {
 fn write(cluster: &Cluster, from: u32, to: u32) {
     let clerk = cluster.clerk();
     for n in from..to {
-        clerk
-            .put(format!("key-{}", n % 50), format!("{n:0100}"))
-            .unwrap();
+        clerk.put(format!("key-{}", n % 50), format!("{n:0100}")).unwrap();
     }
 }
 
@@ -198,10 +193,7 @@ fn work(node: &Handle<Kv>, session: &mut u64, seqs: std::ops::Range<u64>) -> u64
                 value: format!("{seq},").into(),
             },
         });
-        assert!(
-            matches!(outcome, Outcome::Reply(Reply::Appended(_))),
-            "{outcome:?}"
-        );
+        assert!(matches!(outcome, Outcome::Reply(Reply::Appended(_))), "{outcome:?}");
     }
     let digest = node.with_machine(Kv::digest);
     assert!(node.take_snapshot());
@@ -265,10 +257,7 @@ fn a_write_repeated_after_a_restart_from_a_snapshot_takes_effect_once() {
     cluster.restart(1);
     cluster.wait_for_leader();
     clerk.append("log", ", twice").unwrap();
-    assert_eq!(
-        clerk.get("log").unwrap().as_deref(),
-        Some(&b"once, twice"[..])
-    );
+    assert_eq!(clerk.get("log").unwrap().as_deref(), Some(&b"once, twice"[..]));
     assert_eq!(clerk.stats().sessions, 1);
 }
 
@@ -338,11 +327,7 @@ fn a_damaged_leader_snapshot_is_set_aside_and_another_one_sent() {
 /// Mends the network. From now on messages to this node take this long.
 fn slow_down(cluster: &Cluster, node: NodeId, delay: Duration) {
     cluster.heal();
-    let slow = Link {
-        min_delay: delay,
-        max_delay: delay,
-        ..Link::default()
-    };
+    let slow = Link { min_delay: delay, max_delay: delay, ..Link::default() };
     for from in cluster.ids().filter(|id| *id != node) {
         cluster.network().set_link(from, node, slow);
     }
@@ -364,9 +349,7 @@ fn sending_a_large_snapshot_neither_causes_an_election_nor_stops_writes() {
     let leader = cluster.wait_for_leader();
     assert_eq!(cluster.node(leader).status().term, term);
     slow_down(&cluster, behind, MS * 300);
-    cluster.wait_for("the transfer", |cluster| {
-        is_midway(cluster, behind).then_some(())
-    });
+    cluster.wait_for("the transfer", |cluster| is_midway(cluster, behind).then_some(()));
     let clerk = cluster.clerk();
     let mut meanwhile = 0;
     while is_midway(&cluster, behind) {
@@ -397,9 +380,7 @@ fn a_node_that_crashes_during_a_transfer_gets_the_snapshot_from_the_start() {
     });
     slow_down(&cluster, behind, MS * 50);
     for _ in 0..2 {
-        cluster.wait_for("the transfer", |cluster| {
-            is_midway(cluster, behind).then_some(())
-        });
+        cluster.wait_for("the transfer", |cluster| is_midway(cluster, behind).then_some(()));
         // Before the crash: a disk that fails makes the node say that it has nothing left.
         let before = beginnings.load(Ordering::Relaxed);
         cluster.crash(behind);
@@ -464,9 +445,7 @@ fn a_leader_that_crashes_in_the_middle_of_a_transfer_is_replaced_as_the_sender()
     let cluster = cluster(3);
     let behind = fall_behind_a_large_state(&cluster);
     slow_down(&cluster, behind, MS * 50);
-    cluster.wait_for("the transfer", |cluster| {
-        is_midway(cluster, behind).then_some(())
-    });
+    cluster.wait_for("the transfer", |cluster| is_midway(cluster, behind).then_some(()));
     let leader = cluster.wait_for_leader();
     cluster.crash(leader);
     // The node that is behind cannot be elected, but its vote is needed.
@@ -492,10 +471,7 @@ fn append(clerk: &Clerk, key: &str, stop: &AtomicBool) -> u64 {
 /// may be lost or doubled, and all nodes must be equal.
 fn under_load(cluster: &Cluster, disturb: impl FnOnce(&mut ChaCha8Rng)) {
     let stop = AtomicBool::new(false);
-    let options = || Options {
-        deadline: Duration::from_secs(30),
-        ..Options::default()
-    };
+    let options = || Options { deadline: Duration::from_secs(30), ..Options::default() };
     let clerks: Vec<Clerk> = (0..3).map(|_| cluster.clerk_with(options())).collect();
     let keys = ["a", "b", "c"];
     cluster.while_taking_snapshots(1, || {

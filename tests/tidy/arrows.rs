@@ -20,40 +20,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("watch_index", &["machine::Names", "users"]),
     ("resp", &["users"]),
     ("lua", &["resp", "memory::Plan", "time_slice"]),
-    (
-        "kv",
-        &[
-            "machine",
-            "wire::codec",
-            "users",
-            "resp",
-            "lua",
-            "audit",
-            "memory::replicated",
-        ],
-    ),
+    ("kv", &["machine", "wire::codec", "users", "resp", "lua", "audit", "memory::replicated"]),
     ("storage", &["raft", "wire::codec"]),
     ("tls", &["input"]),
-    (
-        "net",
-        &[
-            "dial",
-            "wire",
-            "raft",
-            "tls",
-            "users",
-            "audit",
-            "memory",
-            "time_slice",
-        ],
-    ),
+    ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice"]),
     ("grpc", &["net"]),
-    (
-        "client",
-        &[
-            "dial", "latency", "resp", "kv", "wire", "raft", "tls", "users",
-        ],
-    ),
+    ("client", &["dial", "latency", "resp", "kv", "wire", "raft", "tls", "users"]),
     (
         "node",
         &[
@@ -77,28 +49,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "embed",
-        &[
-            "client",
-            "kv",
-            "machine",
-            "raft::Index",
-            "users",
-            "wire::codec",
-            "wire::embedded",
-        ],
+        &["client", "kv", "machine", "raft::Index", "users", "wire::codec", "wire::embedded"],
     ),
-    (
-        "frontend",
-        &[
-            "fair_queue",
-            "client",
-            "net",
-            "kv",
-            "wire",
-            "users",
-            "memory",
-        ],
-    ),
+    ("frontend", &["fair_queue", "client", "net", "kv", "wire", "users", "memory"]),
     // The names are what the status of a node is made of.
     (
         "redis",
@@ -228,10 +181,8 @@ pub fn imports(file: &File, findings: &mut Vec<Finding>) {
         return;
     };
     let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == module[0]) else {
-        let rule = format!(
-            "module `{}` has no arrows; add it to the table in arrows.rs",
-            module[0]
-        );
+        let rule =
+            format!("module `{}` has no arrows; add it to the table in arrows.rs", module[0]);
         findings.push(file.finding(1, rule));
         return;
     };
@@ -244,11 +195,7 @@ pub fn imports(file: &File, findings: &mut Vec<Finding>) {
                 "`{}` may not import `{}`; it may use: {}",
                 module[0],
                 path.join("::"),
-                if allowed.is_empty() {
-                    "nothing".into()
-                } else {
-                    allowed.join(", ")
-                },
+                if allowed.is_empty() { "nothing".into() } else { allowed.join(", ") },
             );
             findings.push(file.finding(line_of(&code, at), rule));
         }
@@ -269,9 +216,7 @@ fn module_of(path: &str) -> Option<Vec<String>> {
 
 fn starts_with(path: &[String], arrow: &str) -> bool {
     let mut names = path.iter();
-    arrow
-        .split("::")
-        .all(|part| names.next().is_some_and(|name| name == part))
+    arrow.split("::").all(|part| names.next().is_some_and(|name| name == part))
 }
 
 /// All paths from the root of the crate that the code names, each with its offset: those that
@@ -304,9 +249,7 @@ fn expand(text: &mut &str, prefix: &[String], paths: &mut Vec<Vec<String>>) {
             expand_list(text, &path, paths);
             return;
         }
-        let end = text
-            .find(|c| !crate::lexer::is_word(c))
-            .unwrap_or(text.len());
+        let end = text.find(|c| !crate::lexer::is_word(c)).unwrap_or(text.len());
         if end > 0 {
             path.push(text[..end].to_string());
             *text = text[end..].trim_start();
@@ -341,26 +284,17 @@ mod tests {
     use super::*;
 
     fn paths(code: &str, depth: usize) -> Vec<String> {
-        crate_paths(code, depth)
-            .iter()
-            .map(|(_, path)| path.join("::"))
-            .collect()
+        crate_paths(code, depth).iter().map(|(_, path)| path.join("::")).collect()
     }
 
     #[test]
     fn nested_imports_are_expanded() {
         assert_eq!(paths("use crate::raft::Index;", 1), ["raft::Index"]);
         assert_eq!(
-            paths(
-                "use crate::{raft::{self, log::{A as B, C}},\n  wire::*,\n};",
-                1
-            ),
+            paths("use crate::{raft::{self, log::{A as B, C}},\n  wire::*,\n};", 1),
             ["raft::self", "raft::log::A", "raft::log::C", "wire"]
         );
-        assert_eq!(
-            paths("fn f(x: crate::kv::Op) -> crate::net::Id {}", 1),
-            ["kv::Op", "net::Id"]
-        );
+        assert_eq!(paths("fn f(x: crate::kv::Op) -> crate::net::Id {}", 1), ["kv::Op", "net::Id"]);
         assert_eq!(paths("use other::crate::x; use xcrate::y;", 1), [""; 0]);
     }
 
@@ -373,10 +307,7 @@ mod tests {
     fn judged(path: &str, text: &str) -> Vec<(usize, String)> {
         let mut findings = Vec::new();
         imports(&File::new(path, text), &mut findings);
-        findings
-            .into_iter()
-            .map(|finding| (finding.line, finding.rule))
-            .collect()
+        findings.into_iter().map(|finding| (finding.line, finding.rule)).collect()
     }
 
     #[test]
@@ -384,21 +315,11 @@ mod tests {
         let found = judged("src/raft/log.rs", "\nuse crate::wire::frame;\n");
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].0, 2);
-        assert!(
-            found[0].1.contains("`raft` may not import `wire::frame`"),
-            "{}",
-            found[0].1
-        );
+        assert!(found[0].1.contains("`raft` may not import `wire::frame`"), "{}", found[0].1);
         assert_eq!(judged("src/storage/x.rs", "use crate::net::X;").len(), 1);
         assert_eq!(judged("src/net.rs", "use crate::storage::X;").len(), 1);
-        assert_eq!(
-            judged("src/net/x.rs", "use super::super::storage::X;").len(),
-            1
-        );
-        assert_eq!(
-            judged("src/kv/x.rs", "use crate::wire::{codec, frame};").len(),
-            1
-        );
+        assert_eq!(judged("src/net/x.rs", "use super::super::storage::X;").len(), 1);
+        assert_eq!(judged("src/kv/x.rs", "use crate::wire::{codec, frame};").len(), 1);
         assert_eq!(judged("src/kv/x.rs", "use crate::RootAlias;").len(), 1);
         assert_eq!(judged("src/newcomer.rs", "").len(), 1);
     }
@@ -406,18 +327,9 @@ mod tests {
     #[test]
     fn imports_that_follow_the_layering_and_test_imports_pass() {
         for (path, text) in [
-            (
-                "src/raft/log.rs",
-                "use crate::raft::Index; use super::types::Term;",
-            ),
-            (
-                "src/kv/x.rs",
-                "use crate::wire::codec::decode; use crate::kv::Op;",
-            ),
-            (
-                "src/net/x.rs",
-                "#[cfg(test)]\nmod tests { use crate::storage::X; }",
-            ),
+            ("src/raft/log.rs", "use crate::raft::Index; use super::types::Term;"),
+            ("src/kv/x.rs", "use crate::wire::codec::decode; use crate::kv::Op;"),
+            ("src/net/x.rs", "#[cfg(test)]\nmod tests { use crate::storage::X; }"),
             ("src/net/tests.rs", "use crate::storage::X;"),
             ("src/lib.rs", "use crate::net::X;"),
             ("src/bin/kvnode.rs", "use crate::net::X;"),

@@ -76,14 +76,7 @@ const BANS: &[Ban] = &[
         instead: "iterate in one order everywhere: `BTreeMap`, `BTreeSet`, `imbl::OrdMap`",
     },
     Ban {
-        words: &[
-            "std::fs",
-            "std::net",
-            "std::thread",
-            "thread::spawn",
-            "getrandom",
-            "thread_rng",
-        ],
+        words: &["std::fs", "std::net", "std::thread", "thread::spawn", "getrandom", "thread_rng"],
         place: Where::ShippedIn(PURE),
         instead: "hand out an effect and let a thread of `node` carry it out; random numbers \
                   come from the seeded generator",
@@ -130,14 +123,11 @@ fn banned_in(file: &File) -> Vec<(usize, &'static str, &'static str)> {
 
 /// Where a word stands by itself, not as a part of a longer name.
 fn occurrences<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
-    text.match_indices(word)
-        .map(|(at, _)| at)
-        .filter(move |at| {
-            let joins_before = word.starts_with(is_word) && text[..*at].ends_with(is_word);
-            let joins_after =
-                word.ends_with(is_word) && text[at + word.len()..].starts_with(is_word);
-            !joins_before && !joins_after
-        })
+    text.match_indices(word).map(|(at, _)| at).filter(move |at| {
+        let joins_before = word.starts_with(is_word) && text[..*at].ends_with(is_word);
+        let joins_after = word.ends_with(is_word) && text[at + word.len()..].starts_with(is_word);
+        !joins_before && !joins_after
+    })
 }
 
 /// What marks work as unfinished, in any file. Written in two halves, so that this file does not
@@ -176,10 +166,7 @@ mod tests {
 
     fn banned(path: &str, text: &str) -> Vec<(usize, &'static str)> {
         let file = File::new(path, text);
-        banned_in(&file)
-            .into_iter()
-            .map(|(line, word, _)| (line, word))
-            .collect()
+        banned_in(&file).into_iter().map(|(line, word, _)| (line, word)).collect()
     }
 
     #[test]
@@ -195,11 +182,7 @@ mod tests {
             for word in ban.words {
                 let found = banned(&path, &format!("fn f() {{\n    x{word};\n}}"));
                 let joined = word.starts_with(is_word);
-                assert_eq!(
-                    found.contains(&(2, word)),
-                    !joined,
-                    "{word} as a part of a name"
-                );
+                assert_eq!(found.contains(&(2, word)), !joined, "{word} as a part of a name");
                 let found = banned(&path, &format!("fn f() {{\n    {word};\n}}"));
                 assert!(found.contains(&(2, word)), "{word} by itself");
             }
@@ -208,10 +191,7 @@ mod tests {
 
     #[test]
     fn a_ban_applies_only_within_its_scope() {
-        assert_eq!(
-            banned("src/node/x.rs", "thread::sleep(d); Instant::now(); HashMap"),
-            []
-        );
+        assert_eq!(banned("src/node/x.rs", "thread::sleep(d); Instant::now(); HashMap"), []);
         let text = "thread::sleep(d);\n#[cfg(test)]\nmod tests {\n    thread::sleep(d);\n}";
         assert_eq!(banned("src/kv/x.rs", text), [(1, "sleep")]);
         assert_eq!(banned("bench/etcd-load/src/x.rs", "x.await"), []);
@@ -222,20 +202,14 @@ mod tests {
 
     #[test]
     fn comments_and_strings_may_name_what_is_banned() {
-        assert_eq!(
-            banned("src/kv/x.rs", "// no HashMap\nlet x = \"SystemTime\";"),
-            []
-        );
+        assert_eq!(banned("src/kv/x.rs", "// no HashMap\nlet x = \"SystemTime\";"), []);
     }
 
     #[test]
     fn every_marker_is_found_in_comments_too() {
         for marker in MARKERS {
             let mut findings = Vec::new();
-            markers(
-                &File::new("x.md", &format!("a\n// {marker}: b")),
-                &mut findings,
-            );
+            markers(&File::new("x.md", &format!("a\n// {marker}: b")), &mut findings);
             assert_eq!(findings.len(), 1, "{marker}");
             assert_eq!(findings[0].line, 2);
         }

@@ -81,15 +81,9 @@ mod tests {
         let head =
             "what: it\ncheck: cargo test\nnotices: it is wrong\nwhy: it costs\n     much\n\n";
         let diff = "diff --git a/x.rs b/x.rs\n--- a/x.rs\n+++ b/x.rs\n@@ -1,4 +1,4 @@\n";
-        assert_eq!(
-            found(&format!("{head}{diff} one\n-two\n+2\n \n three\n")),
-            None
-        );
+        assert_eq!(found(&format!("{head}{diff} one\n-two\n+2\n \n three\n")), None);
         assert_eq!(found(&format!("{head}{diff} one\n-three\n")), Some(10));
-        assert_eq!(
-            found(&format!("{head}{}", diff.replace("x.rs", "y.rs"))),
-            Some(10)
-        );
+        assert_eq!(found(&format!("{head}{}", diff.replace("x.rs", "y.rs"))), Some(10));
         assert_eq!(found(head), Some(4));
     }
 

@@ -28,10 +28,7 @@ pub fn reasons(files: &[File], findings: &mut Vec<Finding>) {
         return;
     };
     for (line, name) in named_in(manifest) {
-        if !reasons
-            .lines()
-            .any(|row| row.starts_with(&format!("| `{name}`")))
-        {
+        if !reasons.lines().any(|row| row.starts_with(&format!("| `{name}`"))) {
             let rule = format!("`{name}` has no row in {REASONS}; say why it is there");
             findings.push(manifest.finding(line, rule));
         }
@@ -41,15 +38,11 @@ pub fn reasons(files: &[File], findings: &mut Vec<Finding>) {
 /// The lock file of the fuzz targets knows all that the crate depends on: they are built with what
 /// it says, and not at all if it says too little.
 pub fn fuzz_lock(manifest: &File, lock: &str, findings: &mut Vec<Finding>) {
-    let own = lock
-        .split("[[package]]\n")
-        .find(|package| package.starts_with("name = \"raftkv\"\n"));
+    let own =
+        lock.split("[[package]]\n").find(|package| package.starts_with("name = \"raftkv\"\n"));
     let text = &manifest.text;
     let end = text.find("[dev-dependencies]").unwrap_or(text.len());
-    let programs = text
-        .lines()
-        .find(|line| line.starts_with("cli = "))
-        .unwrap_or_default();
+    let programs = text.lines().find(|line| line.starts_with("cli = ")).unwrap_or_default();
     let last_line = text[..end].lines().count();
     for (line, name) in named_in(manifest) {
         let known = own.is_some_and(|own| own.contains(&format!("\"{name}")));
@@ -94,13 +87,7 @@ mod tests {
     fn a_runtime_among_the_dependencies_is_found() {
         let mut findings = Vec::new();
         runtimes(&File::new("Cargo.toml", MANIFEST), &mut findings);
-        assert_eq!(
-            findings
-                .iter()
-                .map(|finding| finding.line)
-                .collect::<Vec<_>>(),
-            [4, 9]
-        );
+        assert_eq!(findings.iter().map(|finding| finding.line).collect::<Vec<_>>(), [4, 9]);
     }
 
     #[test]
@@ -119,21 +106,12 @@ mod tests {
         let page = File::new(REASONS, "| `mio` | MIT |\n| `tokio` =1 | MIT |\n");
         let mut findings = Vec::new();
         reasons(&[File::new("Cargo.toml", MANIFEST), page], &mut findings);
-        assert_eq!(
-            findings
-                .iter()
-                .map(|finding| finding.line)
-                .collect::<Vec<_>>(),
-            [9]
-        );
+        assert_eq!(findings.iter().map(|finding| finding.line).collect::<Vec<_>>(), [9]);
     }
 
     #[test]
     fn a_lock_file_that_lags_behind_the_manifest_is_found() {
-        let manifest = File {
-            path: "Cargo.toml".into(),
-            text: MANIFEST.into(),
-        };
+        let manifest = File { path: "Cargo.toml".into(), text: MANIFEST.into() };
         let lock = "[[package]]\nname = \"mio\"\n\n[[package]]\nname = \"raftkv\"\n\
                     dependencies = [\n \"mio\",\n]\n";
         let mut findings = Vec::new();

@@ -47,11 +47,7 @@ pub fn classify(text: &str) -> Vec<(char, Kind)> {
 /// The text with everything but code turned into spaces; line breaks stay.
 pub fn code_only(text: &str) -> String {
     let blank = |(c, kind)| {
-        if kind == Kind::Code || c == '\n' {
-            c
-        } else {
-            ' '
-        }
+        if kind == Kind::Code || c == '\n' { c } else { ' ' }
     };
     classify(text).into_iter().map(blank).collect()
 }

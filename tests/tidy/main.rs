@@ -32,27 +32,14 @@ fn check(rule: impl Fn(&source::File, &mut Vec<Finding>)) {
 
 fn report(findings: &[Finding]) {
     let list: Vec<String> = findings.iter().map(Finding::to_string).collect();
-    assert!(
-        list.is_empty(),
-        "{} broken rule(s):\n{}",
-        list.len(),
-        list.join("\n")
-    );
+    assert!(list.is_empty(), "{} broken rule(s):\n{}", list.len(), list.join("\n"));
 }
 
 #[test]
 fn the_rules_see_the_repository() {
     let tree = Tree::load();
-    for path in [
-        "src/lib.rs",
-        "tests/tidy/main.rs",
-        "Cargo.toml",
-        "scripts/lib.sh",
-    ] {
-        assert!(
-            tree.files.iter().any(|file| file.path == path),
-            "{path} is not seen"
-        );
+    for path in ["src/lib.rs", "tests/tidy/main.rs", "Cargo.toml", "scripts/lib.sh"] {
+        assert!(tree.files.iter().any(|file| file.path == path), "{path} is not seen");
     }
 }
 
@@ -109,26 +96,16 @@ fn the_manual_shows_the_redis_client_examples_as_they_are() {
     let root = Tree::load().root;
     let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("it can be read");
     let page = read("docs/clients/redis.md");
-    for (language, file) in [
-        ("python", "visits.py"),
-        ("js", "visits.mjs"),
-        ("rust", "visits.rs"),
-    ] {
+    for (language, file) in [("python", "visits.py"), ("js", "visits.mjs"), ("rust", "visits.rs")] {
         let text = read(&format!("examples/redis/{file}"));
         let block = format!("\n```{language}\n{text}```\n");
-        assert!(
-            page.contains(&block),
-            "docs/clients/redis.md differs from {file}"
-        );
+        assert!(page.contains(&block), "docs/clients/redis.md differs from {file}");
     }
 }
 
 #[test]
 fn the_tutorial_shows_the_embedding_example_as_it_is() {
-    let block = format!(
-        "\n```rust\n{}```\n",
-        include_str!("../../examples/embedded.rs")
-    );
+    let block = format!("\n```rust\n{}```\n", include_str!("../../examples/embedded.rs"));
     let page = std::fs::read_to_string(Tree::load().root.join("docs/start/state-machine.md"));
     assert!(page.expect("it can be read").contains(&block));
 }
@@ -165,10 +142,8 @@ fn shell_scripts_signal_only_what_they_started() {
 fn scripts_accept_every_number_within_their_stated_bounds() {
     let takes = |number: &str| {
         let script = format!("source scripts/lib.sh; need_number --seed {number} 0 2147483647");
-        let status = Command::new("bash")
-            .current_dir(source::root())
-            .args(["-c", &script])
-            .output();
+        let status =
+            Command::new("bash").current_dir(source::root()).args(["-c", &script]).output();
         status.expect("bash is there").status.success()
     };
     for number in ["0", "007", "1031993496", "2147483647"] {

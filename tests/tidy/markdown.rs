@@ -10,20 +10,13 @@ pub fn links(tree: &Tree, findings: &mut Vec<Finding>) {
         let folder = file.path.rsplit_once('/').map_or("", |(folder, _)| folder);
         for (line, target) in targets(&file.text) {
             let (path, anchor) = target.split_once('#').unwrap_or((&target, ""));
-            let path = if path.is_empty() {
-                file.path.clone()
-            } else {
-                resolve(folder, path)
-            };
+            let path = if path.is_empty() { file.path.clone() } else { resolve(folder, path) };
             if !exists(&tree.root, &path) {
                 let rule = format!("the link to `{target}` is dead; {path} is not there");
                 findings.push(file.finding(line, rule));
                 continue;
             }
-            let page = tree
-                .files
-                .iter()
-                .find(|file| file.path == path && file.is_markdown());
+            let page = tree.files.iter().find(|file| file.path == path && file.is_markdown());
             let missing = |text: &str| !headings(text).iter().any(|heading| heading == anchor);
             if !anchor.is_empty() && page.is_some_and(|page| missing(&page.text)) {
                 let rule = format!("the link to `{target}` is dead; {path} has no such heading");
@@ -69,14 +62,8 @@ fn prose(text: &str) -> Vec<(usize, String)> {
 fn targets(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (number, line) in prose(text) {
-        let inline = line
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split([')', ' ']).next());
-        let defined = line
-            .starts_with('[')
-            .then(|| line.split_once("]: "))
-            .flatten();
+        let inline = line.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+        let defined = line.starts_with('[').then(|| line.split_once("]: ")).flatten();
         let defined = defined.map(|(_, target)| target.trim());
         for target in inline.chain(defined) {
             let elsewhere = target.contains("://") || target.starts_with("mailto:");
@@ -107,19 +94,14 @@ fn headings(text: &str) -> Vec<String> {
     let lines: Vec<&str> = text.lines().collect();
     let titles = prose(text).into_iter().filter_map(|(number, _)| {
         let line = lines[number - 1];
-        line.starts_with('#')
-            .then(|| line.trim_start_matches('#').trim())
+        line.starts_with('#').then(|| line.trim_start_matches('#').trim())
     });
     titles.map(anchor).collect()
 }
 
 fn anchor(title: &str) -> String {
-    let kept = title
-        .chars()
-        .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-    kept.flat_map(char::to_lowercase)
-        .map(|c| if c == ' ' { '-' } else { c })
-        .collect()
+    let kept = title.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+    kept.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
 #[cfg(test)]
@@ -143,10 +125,7 @@ mod tests {
                     [j](https://k) [l](mailto:m)\n[n]: ../o.md\n";
         let found = targets(page);
         let expected = [(1, "b.md"), (1, "d/e.png#f"), (5, "i"), (7, "../o.md")];
-        assert_eq!(
-            found,
-            expected.map(|(line, target)| (line, target.to_string()))
-        );
+        assert_eq!(found, expected.map(|(line, target)| (line, target.to_string())));
     }
 
     #[test]

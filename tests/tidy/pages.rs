@@ -33,11 +33,7 @@ enum Claim<'a> {
 /// Every test, file and directory that the pages name is there.
 pub fn names(tree: &Tree, findings: &mut Vec<Finding>) {
     let tests: BTreeSet<_> = tree.files.iter().flat_map(tests_in).collect();
-    for page in tree
-        .files
-        .iter()
-        .filter(|file| PAGES.contains(&&*file.path))
-    {
+    for page in tree.files.iter().filter(|file| PAGES.contains(&&*file.path)) {
         let tables = page.path == NAMES_TESTS;
         for (line, claim) in claims(&page.text, tables) {
             if let Some(problem) = refuted(&claim, tree, &tests) {
@@ -50,9 +46,9 @@ pub fn names(tree: &Tree, findings: &mut Vec<Finding>) {
 fn refuted(claim: &Claim<'_>, tree: &Tree, tests: &BTreeSet<&str>) -> Option<String> {
     let exists = |path: &str| Path::new(&tree.root).join(path).exists();
     match claim {
-        Claim::Test(name) if !tests.contains(name) => Some(format!(
-            "there is no test `{name}`: name the one that shows this"
-        )),
+        Claim::Test(name) if !tests.contains(name) => {
+            Some(format!("there is no test `{name}`: name the one that shows this"))
+        }
         Claim::TestFile(name)
             if !exists(&format!("tests/{name}.rs"))
                 && !exists(&format!("tests/{name}/main.rs"))
@@ -75,9 +71,7 @@ fn tests_in(file: &File) -> Vec<&str> {
     let lines: Vec<&str> = file.text.lines().map(str::trim_ascii_start).collect();
     if file.path == SCENARIOS {
         let entries = lines.iter().filter(|line| line.ends_with(';'));
-        return entries
-            .filter_map(|line| Some(line.split_once(": ")?.0))
-            .collect();
+        return entries.filter_map(|line| Some(line.split_once(": ")?.0)).collect();
     }
     // Within this macro the attribute is optional.
     let has_macro = lines.iter().any(|line| line.ends_with("proptest! {"));
@@ -100,13 +94,8 @@ fn tests_in(file: &File) -> Vec<&str> {
 fn claims(text: &str, tables: bool) -> Vec<(usize, Claim<'_>)> {
     let mut found = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        let cells = line
-            .trim()
-            .strip_prefix('|')
-            .and_then(|row| row.strip_suffix('|'));
-        let last = cells
-            .filter(|_| tables)
-            .and_then(|row| row.rsplit_once('|'));
+        let cells = line.trim().strip_prefix('|').and_then(|row| row.strip_suffix('|'));
+        let last = cells.filter(|_| tables).and_then(|row| row.rsplit_once('|'));
         let last = last.map_or("", |(_, last)| last);
         let shows: Vec<&str> = spans(last)
             .filter(|(before, _)| !before.ends_with("target "))
@@ -130,15 +119,7 @@ fn spans(line: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn claim(span: &str, shows: bool) -> Option<Claim<'_>> {
     let word = span.split(' ').next().unwrap_or_default();
-    let folders = [
-        "src/",
-        "tests/",
-        "scripts/",
-        "docs/",
-        "fuzz/",
-        "examples/",
-        "verify/",
-    ];
+    let folders = ["src/", "tests/", "scripts/", "docs/", "fuzz/", "examples/", "verify/"];
     if folders.iter().any(|folder| word.starts_with(folder)) {
         return Some(Claim::Path(word));
     }
@@ -176,18 +157,12 @@ mod tests {
 
     #[test]
     fn a_function_without_a_test_attribute_is_not_a_test() {
-        let file = |text: &str| File {
-            path: "tests/x.rs".into(),
-            text: text.into(),
-        };
+        let file = |text: &str| File { path: "tests/x.rs".into(), text: text.into() };
         let has_test = |file: &File, name| tests_in(file).contains(&name);
         let test = file("#[test]\n// Why.\n#[should_panic]\nfn a_b() {}");
         assert!(has_test(&test, "a_b") && !has_test(&test, "a_"));
         assert!(!has_test(&file("#[test]\nfn c() {}\nfn a_b() {}"), "a_b"));
-        assert!(has_test(
-            &file("proptest! {\n    fn a_b(seed in 0..9) {}\n}"),
-            "a_b"
-        ));
+        assert!(has_test(&file("proptest! {\n    fn a_b(seed in 0..9) {}\n}"), "a_b"));
         let list = File {
             path: SCENARIOS.into(),
             text: "elections {\n    a_b: 3;\n}\npub fn c() {}".into(),

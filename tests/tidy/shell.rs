@@ -34,13 +34,7 @@ mod tests {
 
     #[test]
     fn a_signal_to_a_name_is_found() {
-        assert_eq!(
-            judged(signals, "x.sh", "kill 1\npkill kvnode\n$(killall x)\n"),
-            [2, 3]
-        );
-        assert_eq!(
-            judged(signals, "x.sh", "kill -9 \"$pid\"; my_pkill\n"),
-            [0; 0]
-        );
+        assert_eq!(judged(signals, "x.sh", "kill 1\npkill kvnode\n$(killall x)\n"), [2, 3]);
+        assert_eq!(judged(signals, "x.sh", "kill -9 \"$pid\"; my_pkill\n"), [0; 0]);
     }
 }

@@ -58,11 +58,7 @@ fn collect(root: &Path, folder: &str, files: &mut Vec<File>) {
         if hidden || path == "target" || path == "data" {
             continue;
         }
-        if item
-            .file_type()
-            .expect("the repository can be read")
-            .is_dir()
-        {
+        if item.file_type().expect("the repository can be read").is_dir() {
             collect(root, &format!("{path}/"), files);
         } else if is_looked_at(&path) {
             let text = fs::read_to_string(item.path());
@@ -89,10 +85,7 @@ impl File {
     /// A file of the given content, for the tests of the rules.
     #[cfg(test)]
     pub fn new(path: &str, text: &str) -> Self {
-        Self {
-            path: path.into(),
-            text: text.into(),
-        }
+        Self { path: path.into(), text: text.into() }
     }
 
     /// Whether this is Rust.
@@ -113,9 +106,7 @@ impl File {
     /// Whether the whole file is test code.
     pub fn is_test(&self) -> bool {
         let inner = |folder: &str| self.path.contains(&format!("/{folder}/"));
-        let named = ["/tests.rs", "_tests.rs"]
-            .iter()
-            .any(|end| self.path.ends_with(end));
+        let named = ["/tests.rs", "_tests.rs"].iter().any(|end| self.path.ends_with(end));
         let outer = ["tests/", "bench/hot.rs"];
         let outer = outer.iter().any(|folder| self.path.starts_with(folder));
         named || outer || inner("tests")
@@ -138,20 +129,12 @@ impl File {
     /// The code that is not test code: empty for a test file, and without the items that stand
     /// under `#[cfg(test)]`; line numbers are those of the file.
     pub fn shipped_code(&self) -> String {
-        if self.is_test() {
-            String::new()
-        } else {
-            without_test_items(&self.code())
-        }
+        if self.is_test() { String::new() } else { without_test_items(&self.code()) }
     }
 
     /// A finding in this file.
     pub fn finding(&self, line: usize, rule: impl Into<String>) -> Finding {
-        Finding {
-            path: self.path.clone(),
-            line,
-            rule: rule.into(),
-        }
+        Finding { path: self.path.clone(), line, rule: rule.into() }
     }
 }
 
@@ -215,12 +198,7 @@ mod tests {
 
     #[test]
     fn test_files_ship_nothing() {
-        for path in [
-            "tests/a.rs",
-            "tests/b/c.rs",
-            "src/x/tests.rs",
-            "src/x/tests/y.rs",
-        ] {
+        for path in ["tests/a.rs", "tests/b/c.rs", "src/x/tests.rs", "src/x/tests/y.rs"] {
             assert_eq!(File::new(path, "a();").shipped_code(), "", "{path}");
         }
         assert_eq!(File::new("src/contests.rs", "a();").shipped_code(), "a();");

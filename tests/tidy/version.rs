@@ -7,9 +7,7 @@ use crate::source::root;
 /// The version of raftkv, which is the first one in its manifest.
 fn version() -> String {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let quoted = manifest
-        .lines()
-        .find_map(|it| it.strip_prefix("version = "));
+    let quoted = manifest.lines().find_map(|it| it.strip_prefix("version = "));
     quoted.unwrap().trim_matches('"').into()
 }
 
@@ -48,9 +46,7 @@ fn the_packaging_and_its_instructions_name_this_version() {
     ] {
         let text = fs::read_to_string(root().join(path)).unwrap();
         let rests = text.split(before).skip(1);
-        let named: Vec<_> = rests
-            .filter(|it| it.starts_with(char::is_numeric))
-            .collect();
+        let named: Vec<_> = rests.filter(|it| it.starts_with(char::is_numeric)).collect();
         assert!(
             !named.is_empty() && named.iter().all(|it| it.starts_with(&version)),
             "{path}: write {version} after {before:?}"

@@ -94,10 +94,7 @@ impl StateMachine for Slow {
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self> {
         let mut bytes = [0; 8];
         input.read_exact(&mut bytes)?;
-        Ok(Self {
-            door: self.door.clone(),
-            count: u64::from_le_bytes(bytes),
-        })
+        Ok(Self { door: self.door.clone(), count: u64::from_le_bytes(bytes) })
     }
 
     fn digest(&self) -> u64 {
@@ -114,10 +111,7 @@ const SHORT: Duration = Duration::from_millis(200);
 fn slow_cluster() -> (Cluster<Slow>, Door) {
     let door = Door::closed();
     let inside = Arc::new(door.clone());
-    let machine = move || Slow {
-        door: inside.clone(),
-        count: 0,
-    };
+    let machine = move || Slow { door: inside.clone(), count: 0 };
     (steady_cluster(3, machine), door)
 }
 
@@ -152,10 +146,7 @@ fn storm(cluster: &Cluster<Slow>, leader: NodeId) -> usize {
             taken
         };
         let threads: Vec<_> = (0..32).map(|_| scope.spawn(one)).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().unwrap())
-            .sum()
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     })
 }
 

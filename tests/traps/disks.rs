@@ -26,17 +26,10 @@ fn a_node_stops_without_retrying_after_a_failed_write_or_sync_and_others_continu
             let durable = disk.crash_with(Lost);
             durable.contents("members").is_some()
         };
-        assert!(
-            cluster.wait_until(PATIENCE, is_noted),
-            "no members are noted"
-        );
+        assert!(cluster.wait_until(PATIENCE, is_noted), "no members are noted");
         disk.fail_at(disk.operations() + failing);
         // Two others may commit it.
-        let pending = cluster
-            .node(leader)
-            .start("written", PATIENCE)
-            .ok()
-            .unwrap();
+        let pending = cluster.node(leader).start("written", PATIENCE).ok().unwrap();
         let end = thread::scope(|scope| {
             let ended = scope.spawn(|| node.wait());
             if !cluster.wait_until(PATIENCE, |_| ended.is_finished()) {

@@ -161,10 +161,7 @@ fn a_clerk_call_ends_by_its_deadline_without_a_quorum_or_any_server() {
 fn a_clerk_with_a_write_in_flight_says_unknown_when_the_quorum_is_lost() {
     let cluster = steady_stores();
     let second = Duration::from_secs(1);
-    let clerk = cluster.clerk_with(Options {
-        deadline: second,
-        ..Options::default()
-    });
+    let clerk = cluster.clerk_with(Options { deadline: second, ..Options::default() });
     // The election alone may take longer than the deadline.
     cluster.wait_for("a first write", |_| clerk.put("key", "value").ok());
     cluster.partition(&[]);
@@ -173,9 +170,7 @@ fn a_clerk_with_a_write_in_flight_says_unknown_when_the_quorum_is_lost() {
             .map(|_| scope.spawn(|| within(second, || clerk.append("key", "more"))))
             .collect();
         let errors = writes.into_iter();
-        let errors: Vec<_> = errors
-            .map(|write| write.join().unwrap().unwrap_err())
-            .collect();
+        let errors: Vec<_> = errors.map(|write| write.join().unwrap().unwrap_err()).collect();
         for error in &errors {
             // Those that came when the leader had stepped down never left the client.
             let kind = error.kind();
@@ -199,10 +194,7 @@ fn a_clerk_with_a_write_in_flight_says_unknown_when_the_quorum_is_lost() {
 fn a_write_committed_after_its_timeout_is_unknown_and_takes_effect_once() {
     let cluster = steady_stores();
     let second = Duration::from_secs(1);
-    let clerk = cluster.clerk_with(Options {
-        deadline: second,
-        ..Options::default()
-    });
+    let clerk = cluster.clerk_with(Options { deadline: second, ..Options::default() });
     // The election alone may take longer than the deadline.
     cluster.wait_for("a first write", |_| clerk.put("key", "value").ok());
     cluster.wait_for_agreement();
@@ -215,9 +207,7 @@ fn a_write_committed_after_its_timeout_is_unknown_and_takes_effect_once() {
     cluster.network().clear_filter();
     let other = cluster.clerk();
     let read = || other.get("key").unwrap().unwrap();
-    cluster.wait_for("the write to take effect", |_| {
-        (read() != "value").then_some(())
-    });
+    cluster.wait_for("the write to take effect", |_| (read() != "value").then_some(()));
     // Each attempt is an entry of its own, and they are all committed before this one.
     other.put("other", "value").unwrap();
     assert_eq!(read(), "valuemore");

@@ -40,9 +40,8 @@ fn a_duplicate_that_arrives_while_the_first_copy_is_in_the_log_takes_no_effect()
     let (cluster, leader, session) = with_session();
     let command = execute(session, 1, 1, append("key", "once"));
     hold_back_commits(&cluster);
-    let copies: Vec<_> = (0..3)
-        .map(|_| leader.start(command.clone(), PATIENCE).ok().unwrap())
-        .collect();
+    let copies: Vec<_> =
+        (0..3).map(|_| leader.start(command.clone(), PATIENCE).ok().unwrap()).collect();
     // All of them are in the log now, and none is executed.
     assert!(copies.is_sorted_by(|a, b| a.id().index < b.id().index));
     assert_eq!(leader.with_machine(|m| gauge(m, "keys")), 0);
@@ -167,10 +166,7 @@ fn a_write_repeated_to_a_restarted_cluster_takes_effect_once() {
 #[test]
 fn writes_whose_answers_get_lost_take_effect_once() {
     let cluster = Cluster::of_stores(3);
-    let link = ClientLink {
-        lost_answers_permille: 500,
-        ..ClientLink::default()
-    };
+    let link = ClientLink { lost_answers_permille: 500, ..ClientLink::default() };
     let way = Arc::new(Unreliable::new(cluster.transport(), link, 7));
     let clerk = cluster.clerk_over(way, cluster.ids(), Options::default());
     thread::scope(|scope| {

@@ -18,11 +18,7 @@ use crate::common::PATIENCE;
 fn every_node_executes_what_one_node_received() {
     let (cluster, journal) = recorders(5);
     let leader = cluster.wait_for_leader();
-    let pending = cluster
-        .node(leader)
-        .start("command", PATIENCE)
-        .ok()
-        .unwrap();
+    let pending = cluster.node(leader).start("command", PATIENCE).ok().unwrap();
     let executed = (pending.id().index, Bytes::from("command"));
     assert_eq!(pending.wait(PATIENCE), Outcome::Reply(executed.clone()));
     cluster.wait_for_agreement();
@@ -39,11 +35,7 @@ fn nothing_is_executed_before_it_is_committed() {
     let leader = cluster.wait_for_leader();
     cluster.wait_for_agreement();
     hold_back_commits(&cluster);
-    let pending = cluster
-        .node(leader)
-        .start("command", PATIENCE)
-        .ok()
-        .unwrap();
+    let pending = cluster.node(leader).start("command", PATIENCE).ok().unwrap();
     let index = pending.id().index;
     cluster.wait_for("every log to hold the command", |cluster| {
         let holds = |id| cluster.node(id).status().last_index >= index;
@@ -63,9 +55,7 @@ fn is_refusal(outcome: &Outcome<Reply>) -> bool {
 }
 
 fn assert_no_answer(cluster: &Cluster<Kv>, id: NodeId, what: &str) {
-    let outcome = cluster
-        .node(id)
-        .query(get("key"), Duration::from_millis(300));
+    let outcome = cluster.node(id).query(get("key"), Duration::from_millis(300));
     let answered = matches!(outcome, Outcome::Reply(_) | Outcome::Invalid(_));
     assert!(!answered, "{what}, node {id}, answers {outcome:?}");
 }

@@ -91,12 +91,7 @@ fn a_request_from_before_a_restart_never_gets_a_reply_from_after_it() {
     assert_replies(kept);
     assert_ends(lost, Doubt::ShuttingDown);
     cluster.wait_for_agreement();
-    assert!(
-        journal
-            .executed()
-            .iter()
-            .all(|(_, command)| command.starts_with(b"new"))
-    );
+    assert!(journal.executed().iter().all(|(_, command)| command.starts_with(b"new")));
     assert_eq!(journal.contradiction(), None);
 }
 
@@ -109,10 +104,9 @@ fn leading_replica() -> Replica<&'static str> {
         replica.tick();
         for message in replica.output(ReadyFilter::MESSAGES).messages {
             let reply = match message.message {
-                Message::PreVote { next_term, .. } => Message::PreVoteReply {
-                    next_term,
-                    granted: true,
-                },
+                Message::PreVote { next_term, .. } => {
+                    Message::PreVoteReply { next_term, granted: true }
+                }
                 Message::Vote { .. } => Message::VoteReply { granted: true },
                 _ => continue,
             };
@@ -134,10 +128,7 @@ fn leading_replica() -> Replica<&'static str> {
 
 fn write(replica: &mut Replica<&'static str>) {
     /// Leaves the messages in the replica: this function would drop them.
-    const ONLY_WRITE: ReadyFilter = ReadyFilter {
-        write: true,
-        ..ReadyFilter::NOTHING
-    };
+    const ONLY_WRITE: ReadyFilter = ReadyFilter { write: true, ..ReadyFilter::NOTHING };
     while let Some(write) = replica.output(ONLY_WRITE).write {
         replica.durable(write.id);
     }
@@ -146,16 +137,11 @@ fn write(replica: &mut Replica<&'static str>) {
 #[test]
 fn a_waiter_is_not_answered_by_a_committed_entry_that_replaced_its_own() {
     let mut replica = leading_replica();
-    let id = replica
-        .submit("mine".into(), 1000, "who sent mine")
-        .unwrap();
+    let id = replica.submit("mine".into(), 1000, "who sent mine").unwrap();
     write(&mut replica);
     // One message brings the end of the leadership, the other entry, and its commit.
     let term = id.term + 1;
-    let prev = EntryId {
-        term: id.term,
-        index: id.index - 1,
-    };
+    let prev = EntryId { term: id.term, index: id.index - 1 };
     let other = Entry {
         id: EntryId { term, ..id },
         time_ms: 1_000_000,
@@ -167,11 +153,7 @@ fn a_waiter_is_not_answered_by_a_committed_entry_that_replaced_its_own() {
         to: 1,
         to_folder: Some(1),
         term,
-        message: Message::Append {
-            prev,
-            entries: vec![other.clone()],
-            commit: id.index,
-        },
+        message: Message::Append { prev, entries: vec![other.clone()], commit: id.index },
     });
     write(&mut replica);
     let executing = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING));

@@ -15,9 +15,7 @@ use serde::de::DeserializeOwned;
 /// Sends the values one behind the other on one stream and returns what arrives.
 fn through_one_stream<T: Serialize + DeserializeOwned>(values: &[T]) -> Vec<T> {
     let mut bytes = Vec::new();
-    values
-        .iter()
-        .for_each(|value| frame::put(value, &mut bytes));
+    values.iter().for_each(|value| frame::put(value, &mut bytes));
     let mut rest = &bytes[..];
     let mut arrived = Vec::new();
     while let Some((payload, used)) = frame::split(rest, frame::MAX_PAYLOAD).unwrap() {
@@ -29,53 +27,27 @@ fn through_one_stream<T: Serialize + DeserializeOwned>(values: &[T]) -> Vec<T> {
 
 fn envelope(term: u64, message: Message) -> Envelope {
     let (from, to) = (1, 2);
-    Envelope {
-        from,
-        from_folder: from.into(),
-        to,
-        to_folder: None,
-        term,
-        message,
-    }
+    Envelope { from, from_folder: from.into(), to, to_folder: None, term, message }
 }
 
 #[test]
 fn default_fields_are_decoded_correctly_after_a_fully_populated_message() {
     let id = EntryId { term: 9, index: 77 };
-    let entry = Entry {
-        id,
-        time_ms: 12_345,
-        payload: Payload::Command("a command".into()),
-    };
+    let entry = Entry { id, time_ms: 12_345, payload: Payload::Command("a command".into()) };
     let full = Message::Append {
         prev: EntryId { term: 9, index: 76 },
         entries: vec![entry; 3],
         commit: 70,
     };
-    let empty = Message::Append {
-        prev: EntryId::ZERO,
-        entries: Vec::new(),
-        commit: 0,
-    };
-    let granted = |granted| Message::PreVoteReply {
-        next_term: u64::from(granted),
-        granted,
-    };
+    let empty = Message::Append { prev: EntryId::ZERO, entries: Vec::new(), commit: 0 };
+    let granted = |granted| Message::PreVoteReply { next_term: u64::from(granted), granted };
     let messages = [
         envelope(9, full.clone()),
         envelope(0, empty),
         envelope(9, full),
         envelope(0, granted(true)),
         envelope(0, granted(false)),
-        envelope(
-            0,
-            Message::Heartbeat {
-                commit: 0,
-                matched_by_all: 0,
-                round: 0,
-                time_ms: 0,
-            },
-        ),
+        envelope(0, Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 }),
     ];
     assert_eq!(through_one_stream(&messages), messages);
 }
@@ -85,11 +57,7 @@ fn an_empty_answer_is_decoded_correctly_after_a_full_one() {
     let value = |value: Option<&'static str>| {
         let reply = Reply::Value(value.map(Into::into));
         let answer = Answer::Reply(codec::to_bytes(&reply));
-        Response {
-            id: 1,
-            answer,
-            members: None,
-        }
+        Response { id: 1, answer, members: None }
     };
     let answers = [value(Some("a value")), value(None), value(Some(""))];
     assert_eq!(through_one_stream(&answers), answers);
@@ -113,9 +81,6 @@ fn missing_and_empty_values_are_read_correctly_after_a_long_one() {
         assert_eq!(clerk.get("long").unwrap().as_deref(), Some(long.as_bytes()));
         assert_eq!(clerk.get("empty").unwrap().as_deref(), Some(&b""[..]));
     }
-    assert_eq!(
-        clerk.cas("missing", None, "").unwrap(),
-        raftkv::client::CasOutcome::Swapped
-    );
+    assert_eq!(clerk.cas("missing", None, "").unwrap(), raftkv::client::CasOutcome::Swapped);
     assert!(!clerk.delete("never there").unwrap());
 }

@@ -13,11 +13,7 @@ fn cluster() -> Cluster {
     let machine = || Kv::new(Limits::default());
     let cluster = Cluster::start_with(3, machine, |config| {
         let hour = Duration::from_secs(3600);
-        config.timing = Timing {
-            tick: hour,
-            heartbeat: hour,
-            election: 100 * hour,
-        };
+        config.timing = Timing { tick: hour, heartbeat: hour, election: 100 * hour };
     });
     hasten_first_election(&cluster.node(1));
     cluster.wait_for_leader();

@@ -64,13 +64,7 @@ fn is_settled(raft: &raftkv::raft::Raft) -> bool {
 
 /// An operation as the command of a session.
 pub fn execute(session: SessionId, seq: u64, lowest_unanswered: u64, op: Op) -> Bytes {
-    Command::Execute {
-        session,
-        seq,
-        lowest_unanswered,
-        op,
-    }
-    .to_bytes()
+    Command::Execute { session, seq, lowest_unanswered, op }.to_bytes()
 }
 
 pub fn append(key: &str, value: &str) -> Op {
@@ -109,9 +103,6 @@ pub fn within<T>(deadline: Duration, act: impl FnOnce() -> T) -> T {
     let started = Instant::now();
     let result = act();
     let (took, most) = (started.elapsed(), deadline + Duration::from_secs(3));
-    assert!(
-        took < most,
-        "took {took:?} where {deadline:?} was the deadline"
-    );
+    assert!(took < most, "took {took:?} where {deadline:?} was the deadline");
     result
 }

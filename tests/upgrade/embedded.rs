@@ -71,13 +71,9 @@ fn record<const VERSION: u32>(to: &Path) {
     client.apply(&Command::Add("nut".into(), 500)).unwrap();
     node.take_snapshot();
     wait_for(|| {
-        (node.status().snapshot_index > 0)
-            .then_some(())
-            .ok_or(String::from("no snapshot"))
+        (node.status().snapshot_index > 0).then_some(()).ok_or(String::from("no snapshot"))
     });
-    client
-        .apply(&Command::Remove { item: "nut".into() })
-        .unwrap();
+    client.apply(&Command::Remove { item: "nut".into() }).unwrap();
     client.apply(&Command::Double).unwrap();
     client.apply(&Command::Add("pin".into(), 1)).unwrap();
     node.shutdown();
@@ -111,13 +107,8 @@ fn assert_opens<const VERSION: u32>(release: &str) {
     let (_, mut snapshot) = open_backup(&data.join(&look(&data).snapshots[0].name)).unwrap();
     let mut recorded = Vec::new();
     snapshot.read_to_end(&mut recorded).unwrap();
-    let machine = Machine::<Stock<VERSION>>::default()
-        .restore(&mut &recorded[..])
-        .unwrap();
-    assert_eq!(
-        machine.state().items,
-        [("bolt".into(), 3), ("nut".into(), 500)].into()
-    );
+    let machine = Machine::<Stock<VERSION>>::default().restore(&mut &recorded[..]).unwrap();
+    assert_eq!(machine.state().items, [("bolt".into(), 3), ("nut".into(), 500)].into());
     assert_eq!(machine.level(), VERSION);
     let mut written = Vec::new();
     Machine::<Stock<VERSION>>::write_snapshot(&machine.snapshot(), &mut written).unwrap();

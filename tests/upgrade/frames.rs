@@ -54,10 +54,7 @@ fn said_again(name: &str, payload: &[u8]) -> Vec<u8> {
         "hello" => {
             let hello = Hello::decode(payload).expect(name);
             assert_eq!(hello.speaks(), Version::V3);
-            assert_eq!(
-                matches!(hello.caller, Caller::Peer(_)),
-                name == "hello peer"
-            );
+            assert_eq!(matches!(hello.caller, Caller::Peer(_)), name == "hello peer");
             framed(&codec::to_bytes(&v3::hello(&hello)))
         }
         "welcome" => {
@@ -102,10 +99,7 @@ fn frames_of_0_1_0_decode_and_encode_to_the_same_bytes() {
         let split = frame::split(&bytes, frame::MAX_PAYLOAD);
         let (payload, len) = split.expect("a frame").expect("a whole one");
         assert_eq!(len, bytes.len());
-        assert!(
-            said_again(&name, payload) == bytes,
-            "{name} is said differently"
-        );
+        assert!(said_again(&name, payload) == bytes, "{name} is said differently");
         kinds.insert(name);
     }
     assert!(kinds.len() > 20, "{kinds:?}");

@@ -56,10 +56,7 @@ fn unpack_directory(from: &Path, to: &Path) {
             continue;
         }
         // Without `.lz4`.
-        unpack(
-            &path,
-            &to.join(path.file_stem().expect("a file has a name")),
-        );
+        unpack(&path, &to.join(path.file_stem().expect("a file has a name")));
     }
 }
 
@@ -87,15 +84,9 @@ fn a_cluster_starts_from_the_directories_of_0_1_0() {
     let folder = TempDir::new().expect("a folder");
     (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
     let (nodes, clerk) = start(folder.path(), 3);
-    assert_eq!(
-        contents::read_all(&clerk).expect("the cluster answers"),
-        contents::in_the_end()
-    );
+    assert_eq!(contents::read_all(&clerk).expect("the cluster answers"), contents::in_the_end());
     clerk.put("since", "then").expect("a write");
-    assert_eq!(
-        clerk.get("since").expect("a read").as_deref(),
-        Some(&b"then"[..])
-    );
+    assert_eq!(clerk.get("since").expect("a read").as_deref(), Some(&b"then"[..]));
     nodes.iter().for_each(Handle::shutdown);
 }
 
@@ -121,11 +112,7 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let founders: Vec<(NodeId, String)> = (1..).zip(addresses[..3].to_vec()).collect();
     let start = |id: NodeId| {
-        let listed = if id <= 3 {
-            founders.clone()
-        } else {
-            Vec::new()
-        };
+        let listed = if id <= 3 { founders.clone() } else { Vec::new() };
         let mut config = Config::new(id, listed, folder.path().join(id.to_string()));
         config.cluster = CLUSTER.into();
         if id > 3 {
@@ -133,19 +120,14 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
             config.listen = Some(addresses[id as usize - 1].clone());
         }
         let node = Node::start(config, Kv::new(Limits::default()));
-        (
-            id,
-            node.unwrap_or_else(|error| panic!("node {id} does not start: {error}")),
-        )
+        (id, node.unwrap_or_else(|error| panic!("node {id} does not start: {error}")))
     };
     let votes = |member: &Member| member.role == MemberRole::Voter && member.folder.is_some();
     let mut nodes: BTreeMap<_, _> = (1..=3).map(start).collect();
     wait_for_members(&nodes, |members| members.iter().all(votes));
 
     nodes.extend([start(4)]);
-    wait_for_members(&nodes, |members| {
-        members.len() == 4 && members.iter().all(votes)
-    });
+    wait_for_members(&nodes, |members| members.len() == 4 && members.iter().all(votes));
 
     nodes.remove(&2).expect("node 2 runs").shutdown();
     let lost = look(&folder.path().join("2")).folder;
@@ -164,10 +146,7 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
     // Without one of the founders that are left.
     nodes[&1].shutdown();
     let clerk = Clerk::connect([addresses[1].clone()]).expect("a client");
-    assert_eq!(
-        contents::read_all(&clerk).expect("the cluster answers"),
-        contents::in_the_end()
-    );
+    assert_eq!(contents::read_all(&clerk).expect("the cluster answers"), contents::in_the_end());
     clerk.put("since", "then").expect("a write");
     nodes.values().for_each(Handle::shutdown);
 }
@@ -189,10 +168,7 @@ fn a_directory_can_go_back_to_0_1_0_until_members_are_in_its_log() {
     assert_eq!(voted.map(|vote| vote.folder), Some(0));
     let run = |founders: u64, until: &dyn Fn(&Handle<Kv>) -> bool| {
         let founders = (1..=founders).map(|id| (id, "127.0.0.1:0".to_string()));
-        let config = Config {
-            cluster: CLUSTER.into(),
-            ..Config::new(1, founders, &path)
-        };
+        let config = Config { cluster: CLUSTER.into(), ..Config::new(1, founders, &path) };
         let disk = Arc::new(RealDisk::open(&path).expect("the folder is there"));
         let store = Kv::new(Limits::default());
         let node = Node::start_on(config, store, disk, Arc::new(Nowhere));
@@ -206,11 +182,7 @@ fn a_directory_can_go_back_to_0_1_0_until_members_are_in_its_log() {
         node.take_snapshot();
         node.wait_until(PATIENCE, |raft| raft.newest_snapshot().is_some())
     });
-    assert!(
-        look(&path)
-            .hard_state
-            .is_some_and(|state| state.term >= before)
-    );
+    assert!(look(&path).hard_state.is_some_and(|state| state.term >= before));
     for file in ["identity", "vote", "peers", &found_snapshot(&path)] {
         assert_eq!(format(&path.join(file)), 2, "{file}");
     }
@@ -242,25 +214,15 @@ fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
         let path = folder.path().join(id.to_string());
         unpack_folder(id, &path);
         let found = look(&path);
-        assert_eq!(
-            (found.identity.node, &*found.identity.cluster),
-            (id, CLUSTER)
-        );
+        assert_eq!((found.identity.node, &*found.identity.cluster), (id, CLUSTER));
         let vote = found.hard_state.expect("the vote can be read");
         assert!(vote.term > 0, "{vote:?}");
         // 200 puts, 29 deletes and 2 appends precede the snapshot; 24 commands follow it.
         let (snapshot, last) = found.start.expect("a node would start");
-        assert!(
-            snapshot.index > 231 && last.index > snapshot.index + 23,
-            "{:?}",
-            found.start
-        );
+        assert!(snapshot.index > 231 && last.index > snapshot.index + 23, "{:?}", found.start);
         assert_eq!(found.snapshots.len(), 1, "{:?}", found.snapshots);
         assert!(found.snapshots[0].info.is_some(), "{:?}", found.snapshots);
-        assert!(
-            path.join("peers").is_file(),
-            "the kept folder knows its peers"
-        );
+        assert!(path.join("peers").is_file(), "the kept folder knows its peers");
         let none: [String; 0] = [];
         assert_eq!(found.damage, none);
         assert_eq!(found.notes, none);

@@ -62,11 +62,7 @@ const FORK_EVENTS: &[&str] = &[
 /// Runs one seed. If a check fails, panics with the command that replays it.
 #[track_caller]
 fn run_checked(scenario: Scenario, seed: u64) -> Report {
-    let report = run(Options {
-        seed,
-        scenario,
-        ..Options::default()
-    });
+    let report = run(Options { seed, scenario, ..Options::default() });
     if let Some(failure) = &report.failure {
         let flag = match scenario {
             Scenario::Drawn => "",
@@ -143,10 +139,7 @@ fn safety_and_liveness_hold_under_random_faults() {
     assert!(per_hundred(|report| report.stats.verified) > 300);
     assert!(per_hundred(|report| report.stats.store_full) > 100);
     let latest = reports.iter().map(|report| report.stats.led_after_us).max();
-    println!(
-        "slowest election after the faults: {} us",
-        latest.unwrap_or(0)
-    );
+    println!("slowest election after the faults: {} us", latest.unwrap_or(0));
 }
 
 #[test]
@@ -206,9 +199,7 @@ fn safety_and_liveness_hold_under_frequent_membership_changes() {
     let changes: u64 = thread::scope(|scope| {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         let joined = threads.into_iter().map(|thread| thread.join());
-        joined
-            .map(|changes| changes.expect("every seed passes"))
-            .sum()
+        joined.map(|changes| changes.expect("every seed passes")).sum()
     });
     // Guard the coverage: the changes must actually happen.
     assert!(changes / MEMBERS > 20, "{changes} membership changes");
@@ -308,11 +299,7 @@ fn the_same_seed_gives_the_same_trace_byte_for_byte() {
         let options = Options {
             seed,
             trace,
-            scenario: if seed > 20 {
-                Scenario::Forks
-            } else {
-                Scenario::Drawn
-            },
+            scenario: if seed > 20 { Scenario::Forks } else { Scenario::Drawn },
         };
         run(options).trace_hash
     };

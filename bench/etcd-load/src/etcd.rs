@@ -64,9 +64,7 @@ impl Request {
             key: format!("b{key:015}").into(),
             parts,
             // Their ids begin at 1.
-            lease: key
-                .checked_rem(plan.leases)
-                .map_or(0, |lease| lease as i64 + 1),
+            lease: key.checked_rem(plan.leases).map_or(0, |lease| lease as i64 + 1),
         };
         let put = |key| message(key, vec![plan.value.clone()]);
         let (path, message) = match plan.kind {
@@ -104,10 +102,7 @@ impl Request {
 
 /// A message that has nothing but others in it.
 fn wrapped(parts: Vec<Bytes>) -> Message {
-    Message {
-        parts,
-        ..Message::default()
-    }
+    Message { parts, ..Message::default() }
 }
 
 /// Why a request did not succeed.
@@ -126,10 +121,7 @@ pub struct Unreachable;
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = PATIENCE.as_secs();
-        write!(
-            f,
-            "no address has taken a connection for {seconds} s; is etcd running?"
-        )
+        write!(f, "no address has taken a connection for {seconds} s; is etcd running?")
     }
 }
 
@@ -153,11 +145,7 @@ impl Line {
     /// Opens a connection to the first address that takes one, from this place of the list on.
     pub async fn open(plan: Rc<Plan>, first: usize) -> Result<Self, Unreachable> {
         let (channel, place) = connect(&plan, first).await?;
-        let open = Mutex::new(Open {
-            channel,
-            place,
-            attempt: 0,
-        });
+        let open = Mutex::new(Open { channel, place, attempt: 0 });
         Ok(Line { plan, open })
     }
 
@@ -195,11 +183,7 @@ impl Line {
         let mut open = self.open.lock().await;
         if open.attempt == attempt {
             let (channel, place) = connect(&self.plan, open.place + 1).await?;
-            *open = Open {
-                channel,
-                place,
-                attempt: attempt + 1,
-            };
+            *open = Open { channel, place, attempt: attempt + 1 };
         }
         Ok(())
     }

@@ -47,9 +47,7 @@ fn main() -> ExitCode {
 fn run() -> Result<String, Failure> {
     let plan = Plan::parse(std::env::args().skip(1))?;
     let plan = Rc::new(plan);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if plan.leases > 0 {
         runtime.block_on(async {
             let line = Line::open(Rc::clone(&plan), 0).await?;
@@ -113,9 +111,7 @@ async fn drive(
         let (channel, attempt) = line.channel().await;
         let answer = line.call(channel, request).await;
         let ended = Instant::now();
-        tally
-            .borrow_mut()
-            .ended(client, begun, ended, answer.is_ok());
+        tally.borrow_mut().ended(client, begun, ended, answer.is_ok());
         if let Err(Failed::Connection) = answer {
             line.reopen(attempt).await?;
         }

@@ -73,8 +73,7 @@ impl Connection {
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        self.output
-            .extend(&(payload.len() as u32).to_be_bytes()[1..]);
+        self.output.extend(&(payload.len() as u32).to_be_bytes()[1..]);
         self.output.extend([kind, flags]);
         self.output.extend(stream.to_be_bytes());
         self.output.extend(payload);
@@ -100,11 +99,7 @@ impl Connection {
             self.frame(DATA, END_STREAM, stream, &message);
             self.send_window -= message.len();
             self.next_stream += 2;
-            let call = Call {
-                client,
-                begun,
-                has_message: false,
-            };
+            let call = Call { client, begun, has_message: false };
             self.calls.insert(stream, call);
         }
         while !self.output.is_empty() {
@@ -213,8 +208,7 @@ pub fn load(plan: &Rc<Plan>) -> Result<String, Failure> {
     for number in 0..plan.connections {
         let mut connection = Connection::open(plan, number)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
-        poll.registry()
-            .register(&mut connection.socket, Token(number), interest)?;
+        poll.registry().register(&mut connection.socket, Token(number), interest)?;
         connections.push(connection);
     }
     let mut tally = Tally::new(Rc::clone(plan), Instant::now())?;

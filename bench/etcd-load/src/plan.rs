@@ -164,21 +164,13 @@ mod tests {
         let plan = parse("127.0.0.1:1,127.0.0.1:2 kind=get clients=8 connections=2 timeout_ms=50");
         let plan = plan.expect("a command line");
         assert_eq!(plan.addresses.len(), 2);
-        assert_eq!(
-            (plan.kind, plan.clients, plan.connections),
-            (Kind::Get, 8, 2)
-        );
+        assert_eq!((plan.kind, plan.clients, plan.connections), (Kind::Get, 8, 2));
         assert_eq!(plan.timeout, Duration::from_millis(50));
     }
 
     #[test]
     fn each_client_has_a_connection_unless_told_otherwise() {
-        assert_eq!(
-            parse("127.0.0.1:1 clients=8")
-                .expect("a command line")
-                .connections,
-            8
-        );
+        assert_eq!(parse("127.0.0.1:1 clients=8").expect("a command line").connections, 8);
     }
 
     #[test]

@@ -29,10 +29,7 @@ pub async fn grant(line: &Line, count: i64) -> Result<(), Failure> {
     for id in 1..=count {
         let mut grpc = Grpc::new(line.channel().await.0);
         grpc.ready().await?;
-        let request = Request::new(Lease {
-            first: TTL,
-            second: id,
-        });
+        let request = Request::new(Lease { first: TTL, second: id });
         let path = PathAndQuery::from_static("/etcdserverpb.Lease/LeaseGrant");
         let codec = ProstCodec::<Lease, Answer>::default();
         match grpc.unary(request, path, codec).await {
@@ -64,17 +61,12 @@ async fn open<M: prost::Message + Default + 'static>(
 
 async fn answer(answers: &mut Streaming<Answer>) -> Result<(), Failure> {
     let answer = answers.message().await?;
-    answer
-        .map(|_| ())
-        .ok_or_else(|| "etcd has ended a stream".into())
+    answer.map(|_| ()).ok_or_else(|| "etcd has ended a stream".into())
 }
 
 /// One client: renews its lease again and again until the time is up.
 pub async fn renew(client: usize, line: &Line, tally: &RefCell<Tally>) -> Result<(), Failure> {
-    let lease = || Lease {
-        first: client as i64 + 1,
-        second: 0,
-    };
+    let lease = || Lease { first: client as i64 + 1, second: 0 };
     let path = "/etcdserverpb.Lease/LeaseKeepAlive";
     let (sender, mut answers) = open(line, path, lease()).await?;
     answer(&mut answers).await?;
@@ -84,9 +76,7 @@ pub async fn renew(client: usize, line: &Line, tally: &RefCell<Tally>) -> Result
         };
         sender.send(lease()).await?;
         answer(&mut answers).await?;
-        tally
-            .borrow_mut()
-            .ended(client, begun, Instant::now(), true);
+        tally.borrow_mut().ended(client, begun, Instant::now(), true);
     }
 }
 
@@ -98,14 +88,8 @@ pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failur
     let mut open_streams = Vec::new();
     for client in 0..plan.clients {
         let key = format!("b{WATCHED:015}").into();
-        let create = Message {
-            key,
-            ..Message::default()
-        };
-        let create = Message {
-            key: create.encode_to_vec().into(),
-            ..Message::default()
-        };
+        let create = Message { key, ..Message::default() };
+        let create = Message { key: create.encode_to_vec().into(), ..Message::default() };
         let line = &lines[client % lines.len()];
         let (sender, mut answers) = open(line, "/etcdserverpb.Watch/Watch", create).await?;
         // The first answer says that the watch is there, each further one that the key was put.

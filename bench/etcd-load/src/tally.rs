@@ -36,11 +36,7 @@ pub struct Tally {
 impl Tally {
     /// An empty tally of a load that begins now.
     pub fn new(plan: Rc<Plan>, now: Instant) -> Result<Self, Failure> {
-        let warm_up = if plan.kind == Kind::Fill {
-            0.0
-        } else {
-            plan.warm_up
-        };
+        let warm_up = if plan.kind == Kind::Fill { 0.0 } else { plan.warm_up };
         let start = now + Duration::from_secs_f64(warm_up);
         Ok(Tally {
             random: 0x9e37_79b9_7f4a_7c15,
@@ -71,11 +67,7 @@ impl Tally {
 
     fn next_key(&mut self, now: Instant) -> Option<u64> {
         let is_fill = self.plan.kind == Kind::Fill;
-        let is_over = if is_fill {
-            self.asked >= self.plan.keys
-        } else {
-            now >= self.end
-        };
+        let is_over = if is_fill { self.asked >= self.plan.keys } else { now >= self.end };
         if is_over {
             return None;
         }
@@ -113,17 +105,10 @@ impl Tally {
     pub fn report(&self, now: Instant) -> String {
         let us = |quantile| self.latencies.value_at_quantile(quantile) as f64 / 1000.0;
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(us);
-        let until = if self.plan.kind == Kind::Fill {
-            now
-        } else {
-            self.end
-        };
+        let until = if self.plan.kind == Kind::Fill { now } else { self.end };
         let seconds = until.duration_since(self.start).as_secs_f64();
         // A gap that has not ended counts as well.
-        let open = self
-            .succeeded
-            .iter()
-            .map(|last| until.duration_since(*last));
+        let open = self.succeeded.iter().map(|last| until.duration_since(*last));
         let gap = open.fold(self.gap, Duration::max).as_secs_f64() * 1000.0;
         let open = until.saturating_duration_since(self.last);
         let gap_of_all = self.gap_of_all.max(open).as_secs_f64() * 1000.0;
@@ -165,14 +150,8 @@ mod tests {
         tally.ended(0, at(500), at(700), true);
         tally.ended(0, at(700), at(1800), true);
         let report = tally.report(at(2000));
-        assert!(
-            report.contains("throughput=2 requests=3 failures=1 seconds=2.000"),
-            "{report}"
-        );
-        assert!(
-            report.ends_with("client_gap_ms=1100.0 gap_ms=1100.0"),
-            "{report}"
-        );
+        assert!(report.contains("throughput=2 requests=3 failures=1 seconds=2.000"), "{report}");
+        assert!(report.ends_with("client_gap_ms=1100.0 gap_ms=1100.0"), "{report}");
     }
 
     #[test]
@@ -180,9 +159,7 @@ mod tests {
         let (mut tally, begun) = tally("warm_up=0 seconds=1 rate=4");
         let late = begun + Duration::from_millis(900);
         let due: Vec<_> = std::iter::from_fn(|| tally.next(late)).collect();
-        let after = due
-            .iter()
-            .map(|(_, due)| due.duration_since(begun).as_millis());
+        let after = due.iter().map(|(_, due)| due.duration_since(begun).as_millis());
         assert_eq!(after.collect::<Vec<_>>(), [0, 250, 500, 750]);
     }
 }

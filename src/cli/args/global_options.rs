@@ -40,10 +40,7 @@ fn no_command_refuses_a_global_option_that_a_release_accepted() {
     for args in each_global_option() {
         let is_refused = args.check_for_bench().is_err();
         assert_eq!(is_refused, was_always_refused("bench", args.db), "{args:?}");
-        for spec in COMMANDS
-            .iter()
-            .filter(|it| !was_always_refused(it.name, args.db))
-        {
+        for spec in COMMANDS.iter().filter(|it| !was_always_refused(it.name, args.db)) {
             for line in spec.examples {
                 let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
                 database::resolve(&command, args.db).expect(line);

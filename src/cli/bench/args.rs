@@ -50,13 +50,7 @@ pub struct Args {
     pub threads: bool,
 
     /// Requests in flight per client
-    #[arg(
-        short = 'P',
-        long,
-        visible_alias = "pipeline",
-        value_name = "N",
-        default_value_t = 1
-    )]
+    #[arg(short = 'P', long, visible_alias = "pipeline", value_name = "N", default_value_t = 1)]
     pub in_flight: usize,
 
     /// The kinds of requests with their weights: put, append, get, delete, txn (four puts at once)
@@ -76,13 +70,7 @@ pub struct Args {
     pub keys: u64,
 
     /// Key distribution
-    #[arg(
-        short,
-        long,
-        value_enum,
-        value_name = "NAME",
-        default_value = "uniform"
-    )]
+    #[arg(short, long, value_enum, value_name = "NAME", default_value = "uniform")]
     pub distribution: Distribution,
 
     /// Skew of the zipfian distribution, from 0 (uniform) to below 1
@@ -156,9 +144,7 @@ impl Args {
     /// How many connections to each server the clients share: as many as asked for, but at most one
     /// for each client.
     pub fn lanes(&self) -> usize {
-        self.connections
-            .unwrap_or(MAX_CONNECTIONS)
-            .min(self.clients)
+        self.connections.unwrap_or(MAX_CONNECTIONS).min(self.clients)
     }
 
     /// Checks that the options fit together.
@@ -174,11 +160,7 @@ impl Args {
         };
         within("clients", self.clients, MAX_CLIENTS)?;
         within("in-flight", self.in_flight, WINDOW as usize)?;
-        within(
-            "connections",
-            self.connections.unwrap_or(1),
-            MAX_CONNECTIONS,
-        )?;
+        within("connections", self.connections.unwrap_or(1), MAX_CONNECTIONS)?;
         if self.threads {
             within("clients with --threads", self.clients, MAX_CONNECTIONS)?;
         }
@@ -197,9 +179,9 @@ impl Args {
         }
         self.check_keys()?;
         match self.rate {
-            Some(rate) if !(0.001..=MAX_RATE).contains(&rate) => Err(format!(
-                "--rate is from 0.001 to {MAX_RATE} requests a second"
-            )),
+            Some(rate) if !(0.001..=MAX_RATE).contains(&rate) => {
+                Err(format!("--rate is from 0.001 to {MAX_RATE} requests a second"))
+            }
             _ => Ok(()),
         }
     }
@@ -295,9 +277,7 @@ fn seconds_or_none(text: &str) -> Result<Duration, String> {
     let number = number.or_else(|error| with_unit.map(|it| it.as_secs_f64()).ok_or(error));
     match number {
         Ok(number) if (0.0..=LONGEST).contains(&number) => Ok(Duration::from_secs_f64(number)),
-        _ => Err(format!(
-            "{text:?} is not a number of seconds from 0 to {LONGEST}"
-        )),
+        _ => Err(format!("{text:?} is not a number of seconds from 0 to {LONGEST}")),
     }
 }
 

@@ -108,13 +108,10 @@ fn by_percentile(measure: &Measure, panel: &Panel<'_>) -> Drawn {
     let nines = (all.len() as f64).log10().clamp(1.0, NINES);
     let kinds = Kind::ALL.into_iter().map(|kind| (kind, measure.kind(kind)));
     let kinds = kinds.filter(|(_, latencies)| !latencies.is_empty());
-    let names: Vec<(String, Vec<(f64, f64)>)> = kinds
-        .map(|(kind, latencies)| (kind.to_string(), curve(latencies, nines)))
-        .collect();
-    let lines: Vec<_> = names
-        .iter()
-        .map(|(name, points)| (name.as_str(), points.clone()))
-        .collect();
+    let names: Vec<(String, Vec<(f64, f64)>)> =
+        kinds.map(|(kind, latencies)| (kind.to_string(), curve(latencies, nines))).collect();
+    let lines: Vec<_> =
+        names.iter().map(|(name, points)| (name.as_str(), points.clone())).collect();
     let axes = Axes {
         x: 0.0..nines,
         x_name: "share of the requests",
@@ -153,11 +150,7 @@ struct Axes {
 
 impl Axes {
     fn lines(&self, panel: &Panel<'_>, lines: &[(&str, Vec<(f64, f64)>)]) -> Drawn {
-        let values = || {
-            lines
-                .iter()
-                .flat_map(|(_, points)| points.iter().map(|p| p.1))
-        };
+        let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|p| p.1));
         let lowest = values().fold(f64::INFINITY, f64::min).clamp(0.1, 1e9);
         let highest = values().fold(lowest, f64::max);
         let mut chart = ChartBuilder::on(panel)

@@ -47,9 +47,7 @@ impl Clients {
         let multiplexer = Multiplexer::new(lanes, options.cluster)
             .map_err(|error| Error::Servers(format!("cannot poll sockets: {error}")))?;
         Ok(Clients {
-            multiplexer: multiplexer
-                .speaking(options.tls)
-                .calling_as(options.login.into()),
+            multiplexer: multiplexer.speaking(options.tls).calling_as(options.login.into()),
             dispatcher: dispatcher.with_clients(count),
             count,
             slots: count * per_client,
@@ -61,11 +59,7 @@ impl Clients {
     /// Begins work in a free slot. Its latency counts from `intended`.
     fn begin(&mut self, slot: usize, work: Work, intended: Duration, now: Duration) {
         let (client, dispatcher) = (slot % self.count, &mut self.dispatcher);
-        let job = |kind| Job {
-            slot,
-            kind,
-            intended,
-        };
+        let job = |kind| Job { slot, kind, intended };
         match work {
             Work::Open => dispatcher.open_session(now, client, Some(job(None))),
             Work::Close => dispatcher.close_session(now, client, job(None)),

@@ -96,10 +96,7 @@ impl FromStr for Mix {
             let kind = kind.ok_or_else(|| {
                 format!("{name:?} is not one of put, append, get, delete and txn")
             })?;
-            let weight = weight
-                .parse::<u32>()
-                .ok()
-                .filter(|weight| *weight <= 1_000_000);
+            let weight = weight.parse::<u32>().ok().filter(|weight| *weight <= 1_000_000);
             weights[kind as usize] = weight
                 .ok_or_else(|| format!("the weight of {name} is a whole number up to 1000000"))?;
         }
@@ -200,10 +197,7 @@ impl Load {
                     value: self.value(),
                     life: Life::UntilDeleted,
                 });
-                Op::Transact(Transaction {
-                    then: puts.collect(),
-                    ..Transaction::default()
-                })
+                Op::Transact(Transaction { then: puts.collect(), ..Transaction::default() })
             }
         }
     }
@@ -252,14 +246,7 @@ impl Zipf {
         while gcd(stride, keys) != 1 {
             stride += 2;
         }
-        Zipf {
-            keys,
-            theta,
-            alpha: 1.0 / (1.0 - theta),
-            zeta: total,
-            eta,
-            stride,
-        }
+        Zipf { keys, theta, alpha: 1.0 / (1.0 - theta), zeta: total, eta, stride }
     }
 
     fn draw(&self, random: &mut ChaCha8Rng) -> u64 {

@@ -301,11 +301,7 @@ mod tests {
         measure.finish(2100 * MS);
         let put = measure.kind(Kind::Put);
         assert_eq!(put.len(), 2);
-        assert!(
-            (249_000_000..251_000_000).contains(&put.max()),
-            "{}",
-            put.max()
-        );
+        assert!((249_000_000..251_000_000).contains(&put.max()), "{}", put.max());
         // The last request was answered after the end, so it does not count for the throughput.
         assert_eq!(measure.throughput(), 1.0);
     }
@@ -330,20 +326,11 @@ mod tests {
     fn errors_are_counted_by_kind_with_the_first_message() {
         let mut measure = Measure::new(Duration::ZERO, None, 1);
         for reason in ["first", "second"] {
-            let error = Error::No {
-                server: "a:1".into(),
-                reason: reason.into(),
-            };
-            measure.done(&Done {
-                result: Err(error),
-                ..done(0, 1, 2)
-            });
+            let error = Error::No { server: "a:1".into(), reason: reason.into() };
+            measure.done(&Done { result: Err(error), ..done(0, 1, 2) });
         }
         let (count, first) = &measure.errors()["no"];
-        assert_eq!(
-            (*count, first.as_str()),
-            (2, "a:1 rejected the request: first")
-        );
+        assert_eq!((*count, first.as_str()), (2, "a:1 rejected the request: first"));
         assert_eq!((measure.failures(), measure.successes()), (2, 0));
     }
 

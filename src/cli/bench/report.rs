@@ -61,11 +61,7 @@ impl Report {
 
     fn write_text(&self, out: &mut String) -> std::fmt::Result {
         let measure = &self.measure;
-        let early = if self.interrupted {
-            ", ended early"
-        } else {
-            ""
-        };
+        let early = if self.interrupted { ", ended early" } else { "" };
         let seconds = measure.length().as_secs_f64();
         writeln!(
             out,
@@ -79,12 +75,8 @@ impl Report {
             write!(out, "{name:>10}")?;
         }
         writeln!(out, "{:>11}{:>10}", "max", "mean")?;
-        let kinds = Kind::ALL
-            .into_iter()
-            .map(|kind| (kind.to_string(), measure.kind(kind)));
-        let kinds: Vec<_> = kinds
-            .filter(|(_, latencies)| !latencies.is_empty())
-            .collect();
+        let kinds = Kind::ALL.into_iter().map(|kind| (kind.to_string(), measure.kind(kind)));
+        let kinds: Vec<_> = kinds.filter(|(_, latencies)| !latencies.is_empty()).collect();
         for (name, latencies) in &kinds {
             row(out, name, latencies)?;
         }
@@ -109,20 +101,9 @@ impl Report {
             )?;
         }
         let (client, all) = measure.gaps();
-        writeln!(
-            out,
-            "longest gap: {} of one client, {} of all",
-            gap(client),
-            gap(all)
-        )?;
-        let Stats {
-            attempts,
-            retries,
-            repeats_in_doubt,
-            sessions,
-            leader_changes,
-            ..
-        } = self.counts;
+        writeln!(out, "longest gap: {} of one client, {} of all", gap(client), gap(all))?;
+        let Stats { attempts, retries, repeats_in_doubt, sessions, leader_changes, .. } =
+            self.counts;
         writeln!(
             out,
             "attempts {attempts}, retries {retries} ({repeats_in_doubt} of writes in doubt), \
@@ -240,10 +221,7 @@ fn latencies_json(latencies: &Latencies) -> Value {
     let mut all = Map::new();
     all.insert("count".into(), latencies.len().into());
     for (name, quantile) in QUANTILES {
-        all.insert(
-            name.into(),
-            us(latencies.value_at_quantile(quantile)).into(),
-        );
+        all.insert(name.into(), us(latencies.value_at_quantile(quantile)).into());
     }
     all.insert("max".into(), us(latencies.max()).into());
     all.insert("mean".into(), round(latencies.mean() / 1000.0, 3).into());

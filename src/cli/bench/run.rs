@@ -59,14 +59,8 @@ impl Failure {
     pub fn code(&self) -> u8 {
         match self {
             Failure::Usage(_) => exit::USAGE,
-            Failure::Cluster {
-                error: Error::Servers(_),
-                ..
-            } => exit::USAGE,
-            Failure::Cluster {
-                error: Error::Denied { .. },
-                ..
-            } => exit::NO,
+            Failure::Cluster { error: Error::Servers(_), .. } => exit::USAGE,
+            Failure::Cluster { error: Error::Denied { .. }, .. } => exit::NO,
             Failure::Cluster { .. } => exit::UNAVAILABLE,
             Failure::System { .. } => exit::NO,
             Failure::Interrupted => exit::INTERRUPTED,
@@ -104,10 +98,7 @@ pub fn run(
         Arc::clone(&stop),
     )
     .and_then(|_| flag::register(SIGINT, Arc::clone(&stop)));
-    handled.map_err(|error| Failure::System {
-        what: "cannot handle Ctrl-C".into(),
-        error,
-    })?;
+    handled.map_err(|error| Failure::System { what: "cannot handle Ctrl-C".into(), error })?;
     if args.prefill {
         fill(args, servers, options, &stop)?;
     }
@@ -130,9 +121,7 @@ fn open(clients: &mut dyn Generator, stop: &AtomicBool) -> Result<(), Failure> {
     if !clients.drive(&mut phase, stop).map_err(Failure::driving)? {
         return Err(Failure::Interrupted);
     }
-    phase
-        .failed
-        .map_or(Ok(()), |error| Err(Failure::opening(error)))
+    phase.failed.map_or(Ok(()), |error| Err(Failure::opening(error)))
 }
 
 /// Closes the sessions of all clients. This only frees memory at the nodes early: sessions that are
@@ -151,10 +140,7 @@ fn fill(
     let mut clients = Clients::new(servers, options.clone(), FILLERS).map_err(Failure::opening)?;
     open(&mut clients, stop)?;
     let mut phase = Fill {
-        load: Load::new(&Args {
-            mix: Mix::only(Kind::Put),
-            ..args.clone()
-        }),
+        load: Load::new(&Args { mix: Mix::only(Kind::Put), ..args.clone() }),
         progress: Progress::new("filling", args.keys),
         filled: 0,
         failed: None,
@@ -163,10 +149,9 @@ fn fill(
     close(&mut clients);
     match phase.failed {
         _ if !ended => Err(Failure::Interrupted),
-        Some(error) => Err(Failure::Cluster {
-            what: "cannot put every key before the run (--prefill)",
-            error,
-        }),
+        Some(error) => {
+            Err(Failure::Cluster { what: "cannot put every key before the run (--prefill)", error })
+        }
         None => Ok(()),
     }
 }
@@ -250,9 +235,7 @@ fn write(args: &Args, report: &Report, format: Format) -> Result<(), Failure> {
     }
     if let Some(path) = &args.svg {
         let picture = chart::svg(report).map_err(io::Error::other);
-        picture
-            .and_then(|picture| std::fs::write(path, picture))
-            .map_err(failed(path))?;
+        picture.and_then(|picture| std::fs::write(path, picture)).map_err(failed(path))?;
     }
     Ok(())
 }
@@ -267,11 +250,7 @@ struct Each {
 
 impl Each {
     fn new(clients: usize, work: fn() -> Work) -> Self {
-        Each {
-            begun: vec![false; clients],
-            work,
-            failed: None,
-        }
+        Each { begun: vec![false; clients], work, failed: None }
     }
 }
 

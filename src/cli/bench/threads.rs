@@ -140,14 +140,7 @@ impl Generator for Threads {
             while let Some((work, intended)) = self.next(client, &phase, &turn, over) {
                 let (kind, result) = execute(clerk, work);
                 let at = self.now();
-                phase.lock().done(Done {
-                    slot: client,
-                    client,
-                    kind,
-                    intended,
-                    at,
-                    result,
-                });
+                phase.lock().done(Done { slot: client, client, kind, intended, at, result });
             }
         };
         let tick = || phase.lock().tick(self.now(), self.counts());

@@ -13,10 +13,9 @@ use crate::redis::names;
 
 /// Finds a command by one of its names, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    COMMANDS.iter().find(|spec| {
-        spec.names()
-            .any(|known| known.as_bytes().eq_ignore_ascii_case(name))
-    })
+    COMMANDS
+        .iter()
+        .find(|spec| spec.names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)))
 }
 
 /// The error for a name that [`find`] does not know. An exact Redis command is no typo, even if it

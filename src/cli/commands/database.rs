@@ -12,11 +12,7 @@ use crate::users::Change;
 pub const DB: Opt = Opt::taking("--db", "N", "the database; default: the selected one, or 0");
 
 /// Lets leases, locks and watches be used while another database is selected.
-pub const DB_0: Opt = Opt::taking(
-    "--db",
-    "0",
-    "use database 0, the only one that supports this",
-);
+pub const DB_0: Opt = Opt::taking("--db", "0", "use database 0, the only one that supports this");
 
 /// For the commands whose settings hold for the cluster unless a database is chosen.
 pub const DB_ONLY: Opt = Opt::taking("--db", "N", "only for this database, not for all");

@@ -18,16 +18,11 @@ pub fn answer(name: Option<&str>) -> Answer {
     match COMMANDS.iter().find(|spec| Some(spec.name) == name) {
         None => Answer::Help {
             long: format!("{}\n\n{GRAMMAR}\n\nRun help COMMAND for details.", list()),
-            short: COMMANDS
-                .iter()
-                .map(|spec| spec.name)
-                .collect::<Vec<_>>()
-                .join(" "),
+            short: COMMANDS.iter().map(|spec| spec.name).collect::<Vec<_>>().join(" "),
         },
-        Some(spec) => Answer::Help {
-            long: explain(spec),
-            short: format!("{}: {}", spec.usage, spec.summary),
-        },
+        Some(spec) => {
+            Answer::Help { long: explain(spec), short: format!("{}: {}", spec.usage, spec.summary) }
+        }
     }
 }
 
@@ -61,12 +56,8 @@ fn explain(spec: &Spec) -> String {
 
 /// Writes an option as a user types it, with its short name first and the name of its value last.
 fn written(option: &Opt) -> String {
-    let short = option
-        .short
-        .map_or(String::new(), |short| format!("{short}, "));
-    let value = option
-        .value
-        .map_or(String::new(), |value| format!(" {value}"));
+    let short = option.short.map_or(String::new(), |short| format!("{short}, "));
+    let value = option.value.map_or(String::new(), |value| format!(" {value}"));
     format!("{short}{}{value}", option.name)
 }
 
@@ -110,10 +101,7 @@ mod tests {
         for spec in COMMANDS {
             let text = long(Some(spec.name));
             let parts = spec.options.iter().map(|option| option.name);
-            for part in parts
-                .chain([spec.usage])
-                .chain(spec.examples.iter().copied())
-            {
+            for part in parts.chain([spec.usage]).chain(spec.examples.iter().copied()) {
                 assert!(text.contains(part), "{}: {part}\n{text}", spec.name);
             }
             for line in text.lines() {

@@ -90,10 +90,7 @@ pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
 
 impl Forms for Usage {
     fn raw(&self) -> Vec<String> {
-        vec![format!(
-            "size={} used={} changes={}",
-            self.size, self.used, self.changes
-        )]
+        vec![format!("size={} used={} changes={}", self.size, self.used, self.changes)]
     }
 
     fn json(&self) -> Value {

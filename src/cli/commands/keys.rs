@@ -9,11 +9,7 @@ use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::{negative, number, text};
 use crate::users::prefix_end;
 
-const FILE: Opt = Opt::taking(
-    "--file",
-    "PATH",
-    "read the value from a file; - is standard input",
-);
+const FILE: Opt = Opt::taking("--file", "PATH", "read the value from a file; - is standard input");
 
 pub const GET: Spec = Spec {
     name: "get",
@@ -24,16 +20,8 @@ pub const GET: Spec = Spec {
               exits with 1. With -o raw, the default outside a terminal, a single command prints \
               the exact bytes of the value. --meta adds the version (writes since creation), the \
               creation and modification revisions, and the TTL.",
-    examples: &[
-        "get colour",
-        "get \"two words\"",
-        r#"get "\x00\xff""#,
-        "get colour --meta",
-    ],
-    options: &[
-        Opt::flag("--meta", "also show version, revisions and TTL"),
-        DB,
-    ],
+    examples: &["get colour", "get \"two words\"", r#"get "\x00\xff""#, "get colour --meta"],
+    options: &[Opt::flag("--meta", "also show version, revisions and TTL"), DB],
     operands: &[Operand::Key],
     required: 1,
     build: |arguments| {
@@ -65,11 +53,7 @@ pub const PUT: Spec = Spec {
     ],
     options: &[
         FILE,
-        Opt::taking(
-            "--if-version",
-            "N",
-            "only if the key has this version; 0: if it is missing",
-        ),
+        Opt::taking("--if-version", "N", "only if the key has this version; 0: if it is missing"),
         Opt::taking("--ttl", "TIME", "time to live: 10s, 5m, 2h"),
         Opt::taking("--lease", "ID", "attach the key to this lease"),
         DB,
@@ -223,18 +207,10 @@ fn key_and_input(arguments: &mut Arguments) -> Result<(Bytes, Input), String> {
 fn build_cas(arguments: &mut Arguments) -> Result<Command, String> {
     let missing = arguments.flag("--missing");
     let key = arguments.required("KEY")?;
-    let expected = if missing {
-        None
-    } else {
-        Some(arguments.required("EXPECTED")?)
-    };
+    let expected = if missing { None } else { Some(arguments.required("EXPECTED")?) };
     let value = arguments.required("NEW")?;
     match arguments.operand() {
-        None => Ok(Command::Cas {
-            key,
-            expected,
-            value,
-        }),
+        None => Ok(Command::Cas { key, expected, value }),
         Some(_) => Err("EXPECTED and --missing cannot be used together".into()),
     }
 }
@@ -266,12 +242,7 @@ fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
         (None, false) => Extent::Page,
     };
     let keys_only = arguments.flag("--keys");
-    Ok(Command::Scan(Range {
-        start,
-        end,
-        extent,
-        keys_only,
-    }))
+    Ok(Command::Scan(Range { start, end, extent, keys_only }))
 }
 
 fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
@@ -282,23 +253,16 @@ fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
     match (prefix, is_range, keys.is_empty()) {
         (None, false, true) => Err("delete requires an argument".into()),
         (None, false, false) => Ok(Command::Delete { keys }),
-        (Some(prefix), false, true) => Ok(Command::DeleteRange {
-            end: prefix_end(&prefix),
-            start: prefix,
-        }),
-        (None, true, true) => Ok(Command::DeleteRange {
-            start: from.unwrap_or_default(),
-            end: to,
-        }),
+        (Some(prefix), false, true) => {
+            Ok(Command::DeleteRange { end: prefix_end(&prefix), start: prefix })
+        }
+        (None, true, true) => Ok(Command::DeleteRange { start: from.unwrap_or_default(), end: to }),
         _ => Err("use only one of KEY, --prefix and --from/--to".into()),
     }
 }
 
 fn key_and_amount(arguments: &mut Arguments) -> Result<(Bytes, i64), String> {
     let key = arguments.required("KEY")?;
-    let amount = arguments
-        .operand()
-        .map(|by| number(&by, "BY"))
-        .transpose()?;
+    let amount = arguments.operand().map(|by| number(&by, "BY")).transpose()?;
     Ok((key, amount.unwrap_or(1)))
 }

@@ -62,9 +62,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"list" => LeaseCommand::List,
         other => {
             let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
-            return Err(format!(
-                "lease has no subcommand {other}; expected one of {words}"
-            ));
+            return Err(format!("lease has no subcommand {other}; expected one of {words}"));
         }
     }))
 }

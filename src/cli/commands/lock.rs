@@ -127,13 +127,7 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
     if program.is_empty() {
         return Err("COMMAND is missing: put it after --".into());
     }
-    Ok(Command::Hold(LockArgs {
-        name,
-        value,
-        ttl,
-        wait: wait.unwrap_or(Duration::MAX),
-        program,
-    }))
+    Ok(Command::Hold(LockArgs { name, value, ttl, wait: wait.unwrap_or(Duration::MAX), program }))
 }
 
 /// Waits for the lock, runs the program, and releases the lock.
@@ -166,11 +160,7 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
         let ttl = duration::shown(args.ttl);
         format!("cannot release the lock; it expires within {ttl}: {error}")
     });
-    Ok(Outcome {
-        code: subprocess::code(status),
-        note,
-        leave: false,
-    })
+    Ok(Outcome { code: subprocess::code(status), note, leave: false })
 }
 
 /// Waits for the program, terminating it before the lock expires. Returns its exit status and
@@ -186,9 +176,7 @@ fn supervise(
     *interrupt.program().lock() = Some(program);
     loop {
         let mut slot = interrupt.program().lock();
-        let running = slot
-            .as_mut()
-            .expect("only this function takes the program out");
+        let running = slot.as_mut().expect("only this function takes the program out");
         if running.has_ended() {
             if terminated_at.is_some() {
                 // Its descendants may have ignored SIGTERM.

@@ -22,10 +22,7 @@ pub const STATUS: Spec = Spec {
     examples: &["status", "status -v", "status -o json"],
     options: &[Opt {
         short: Some("-v"),
-        ..Opt::flag(
-            "--verbose",
-            "also show logs, snapshots, gauges and latencies",
-        )
+        ..Opt::flag("--verbose", "also show logs, snapshots, gauges and latencies")
     }],
     build: |arguments| {
         let verbose = arguments.flag("--verbose");
@@ -97,10 +94,8 @@ pub(crate) fn transfer(
                 return Ok(());
             }
             // Each attempt pauses writes, so a silent target gets only one.
-            let is_live = report
-                .members
-                .iter()
-                .any(|it| is_target(it.id) && it.silent_ms < RETRY_MS / 2);
+            let is_live =
+                report.members.iter().any(|it| is_target(it.id) && it.silent_ms < RETRY_MS / 2);
             if is_live && asked.elapsed().as_millis() > RETRY_MS.into() {
                 clerk.transfer(to)?;
                 asked = Instant::now();
@@ -111,9 +106,7 @@ pub(crate) fn transfer(
             return Err(Failure::Interrupted);
         }
     }
-    let who = to.map_or("no other node has".into(), |id| {
-        format!("node {id} has not")
-    });
+    let who = to.map_or("no other node has".into(), |id| format!("node {id} has not"));
     Err(Failure::Unfinished {
         sentence: format!("{who} become the leader in time: check the nodes with kvcli status"),
         code: exit::UNKNOWN,

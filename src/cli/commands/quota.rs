@@ -38,10 +38,7 @@ pub const SPEC: Spec = Spec {
         "quota --policy volatile-lru",
         "quota --db 1 256MiB --policy allkeys-lru",
     ],
-    options: &[
-        Opt::taking("--policy", "P", "which keys to evict at the quota"),
-        DB_ONLY,
-    ],
+    options: &[Opt::taking("--policy", "P", "which keys to evict at the quota"), DB_ONLY],
     operands: &[Operand::OneOf(&["auto", "off"])],
     ..Spec::BASE
 };
@@ -61,9 +58,7 @@ impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let policy = arguments.take("--policy").map(|name| Policy::named(&name));
         Ok(Self {
-            policy: policy
-                .transpose()
-                .map_err(|why| format!("--policy {why}"))?,
+            policy: policy.transpose().map_err(|why| format!("--policy {why}"))?,
             quota: setting(arguments)?,
         })
     }
@@ -177,10 +172,7 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
 /// Warns if a policy for the whole cluster lets a cache evict the keys of native and etcd clients.
 pub fn eviction_warning(args: Args, usage: &Usage) -> Option<String> {
     let policy = args.policy?;
-    let is_exempt = usage
-        .databases
-        .iter()
-        .any(|db| db.number == 0 && db.policy.is_some());
+    let is_exempt = usage.databases.iter().any(|db| db.number == 0 && db.policy.is_some());
     let evicts_all = matches!(policy.rule(), Some((Scope::AllKeys, _)));
     (evicts_all && usage.database.is_none() && !is_exempt).then(|| {
         format!(
@@ -236,10 +228,8 @@ impl Forms for Usage {
         for it in &self.databases {
             let (db, policy) = (it.number, self.policy_of(it).name());
             let quota = it.quota.map_or("shared".into(), |bytes| bytes.to_string());
-            line += &format!(
-                " db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}",
-                it.used
-            );
+            line +=
+                &format!(" db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}", it.used);
         }
         if let Some(bytes) = self.eviction_threshold {
             line += &format!(" eviction_threshold={bytes}");

@@ -21,10 +21,7 @@ pub const SPEC: Spec = Spec {
               set or stream. Elements are cut after 1 KiB; kvcli export writes all of them. The \
               exit code is 1 if the key is missing.",
     examples: &["show jobs", "show jobs --db 3 --limit 100"],
-    options: &[
-        DB,
-        Opt::taking("--limit", "N", "show up to N elements; default: 20"),
-    ],
+    options: &[DB, Opt::taking("--limit", "N", "show up to N elements; default: 20")],
     operands: &[Operand::Key],
     required: 1,
     ..Spec::BASE
@@ -41,9 +38,7 @@ impl Args {
         let limit = arguments.take("--limit");
         let limit: Option<u64> = limit.map(|it| number(&it, "--limit")).transpose()?;
         if limit > Some(most.into()) {
-            return Err(format!(
-                "--limit is at most {most}: use kvcli export for more"
-            ));
+            return Err(format!("--limit is at most {most}: use kvcli export for more"));
         }
         Ok(Self {
             key: arguments.required("KEY")?,

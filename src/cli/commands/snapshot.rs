@@ -118,11 +118,9 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
                 return Err(Error::Denied { server, reason });
             }
             Err(error) => State::Unanswered(error.to_string()),
-            Ok((begun, bytes)) if begun.is_there => State::Durable {
-                index: begun.up_to,
-                bytes,
-                new: false,
-            },
+            Ok((begun, bytes)) if begun.is_there => {
+                State::Durable { index: begun.up_to, bytes, new: false }
+            }
             Ok((begun, _)) => {
                 writing.push(Writing {
                     place: all.len(),
@@ -133,11 +131,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
                 State::Pending("it is still being written".into())
             }
         };
-        all.push(SnapshotResult {
-            id: known,
-            address,
-            state,
-        });
+        all.push(SnapshotResult { id: known, address, state });
     }
     if let (Some(id), true) = (id, all.is_empty()) {
         let problem = "it does not answer: kvcli status lists the nodes that do";
@@ -161,11 +155,7 @@ fn poll(clerk: &Clerk, node: &mut Writing) -> State {
     };
     node.written = status.snapshot_written;
     if status.snapshot_index >= node.up_to {
-        State::Durable {
-            index: status.snapshot_index,
-            bytes: status.snapshot_bytes,
-            new: true,
-        }
+        State::Durable { index: status.snapshot_index, bytes: status.snapshot_bytes, new: true }
     } else if status.snapshot_pending {
         State::Pending("it is still being written: kvcli status shows it when it is there".into())
     } else {

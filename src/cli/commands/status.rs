@@ -50,10 +50,7 @@ pub(crate) struct Node {
 impl Node {
     /// Why there is no status.
     pub fn cause(&self) -> Option<NoStatus> {
-        self.answer
-            .as_ref()
-            .err()
-            .map(|reason| NoStatus::of(reason))
+        self.answer.as_ref().err().map(|reason| NoStatus::of(reason))
     }
 }
 
@@ -109,10 +106,9 @@ fn checked(clerk: &Clerk, mut all: Vec<ServerStatus>) -> Result<Vec<ServerStatus
         all.retain(|server| server.result.is_ok());
     }
     let denied = all.iter().find_map(|server| match &server.result {
-        Err(NodeRequestError::Denied(reason)) => Some(Error::Denied {
-            server: server.address.clone(),
-            reason: reason.clone(),
-        }),
+        Err(NodeRequestError::Denied(reason)) => {
+            Some(Error::Denied { server: server.address.clone(), reason: reason.clone() })
+        }
         _ => None,
     });
     match denied {
@@ -183,36 +179,22 @@ impl Report {
         let statuses: Vec<&Status> = answers.iter().flat_map(|(_, answer)| answer).collect();
         let health = health::assess(&statuses, Observer::Client);
         let best = health::reference(&statuses);
-        let leader = best
-            .filter(|it| it.role == RoleName::Leader)
-            .map(|it| it.id);
-        let members: BTreeMap<NodeId, String> = best.map_or_else(BTreeMap::new, |status| {
-            status.members.iter().cloned().collect()
-        });
+        let leader = best.filter(|it| it.role == RoleName::Leader).map(|it| it.id);
+        let members: BTreeMap<NodeId, String> =
+            best.map_or_else(BTreeMap::new, |status| status.members.iter().cloned().collect());
         let learners = best.map_or(&[][..], |status| &status.learners);
         let learners: BTreeSet<NodeId> = learners.iter().copied().collect();
         let mut nodes: Vec<Node> = Vec::new();
         for (address, answer) in answers {
             let id = match &answer {
                 Ok(status) => Some(status.id),
-                Err(_) => members
-                    .iter()
-                    .find(|(_, known)| **known == address)
-                    .map(|(id, _)| *id),
+                Err(_) => members.iter().find(|(_, known)| **known == address).map(|(id, _)| *id),
             };
             // A node may be listed under two addresses, such as a host name and an IP address. Keep
             // one entry for it, preferably one that has answered.
-            if id.is_none()
-                || !nodes
-                    .iter()
-                    .any(|node| node.id == id && node.answer.is_ok())
-            {
+            if id.is_none() || !nodes.iter().any(|node| node.id == id && node.answer.is_ok()) {
                 nodes.retain(|node| id.is_none() || node.id != id);
-                nodes.push(Node {
-                    id,
-                    address,
-                    answer,
-                });
+                nodes.push(Node { id, address, answer });
             }
         }
         for (id, address) in &members {
@@ -242,9 +224,7 @@ impl Report {
     /// How many voters answer. Learners and nodes that are not members do not count.
     pub(crate) fn answering(&self) -> usize {
         let ids = self.nodes.iter().filter(|node| node.answer.is_ok());
-        ids.filter_map(|node| node.id)
-            .filter(|id| self.voters.contains(id))
-            .count()
+        ids.filter_map(|node| node.id).filter(|id| self.voters.contains(id)).count()
     }
 
     /// The number of voters or, if no node responded, of addresses tried.
@@ -265,9 +245,9 @@ impl Report {
     fn rejecting(&self) -> impl Iterator<Item = &Node> {
         let counts = move |node: &&Node| match self.health.state {
             State::Unknown => true,
-            State::NoQuorum | State::Bootstrapping | State::LostMajority => node
-                .id
-                .is_some_and(|id| self.voters.contains(&id) && !self.is_lost(id)),
+            State::NoQuorum | State::Bootstrapping | State::LostMajority => {
+                node.id.is_some_and(|id| self.voters.contains(&id) && !self.is_lost(id))
+            }
             _ => false,
         };
         let nodes = self.nodes.iter().filter(counts);
@@ -335,10 +315,7 @@ impl Report {
                 Ok(status) => status.sending.iter().try_for_each(|(to, received, bytes)| {
                     let percent = percent(*received, *bytes);
                     let bytes = size(*bytes);
-                    writeln!(
-                        text,
-                        "{name} is sending its snapshot to {to}: {percent} % of {bytes}"
-                    )
+                    writeln!(text, "{name} is sending its snapshot to {to}: {percent} % of {bytes}")
                 }),
             }
             .expect("writing into a string does not fail");
@@ -376,10 +353,7 @@ impl Report {
         let open = self.statuses().filter(|status| status.access.is_open);
         let open: Vec<String> = open.map(|status| status.id.to_string()).collect();
         let line = || {
-            format!(
-                "INSECURE: unauthenticated access is allowed on nodes: {}\n",
-                open.join(", ")
-            )
+            format!("INSECURE: unauthenticated access is allowed on nodes: {}\n", open.join(", "))
         };
         (!open.is_empty()).then(line)
     }
@@ -394,10 +368,7 @@ impl Report {
         let newest = self.statuses();
         let newest = newest.map(|status| format!("node {}: {}", status.id, status.newest_level));
         let newest: Vec<String> = newest.collect();
-        Some(format!(
-            "cluster version {active}; highest supported: {}\n",
-            newest.join(", ")
-        ))
+        Some(format!("cluster version {active}; highest supported: {}\n", newest.join(", ")))
     }
 
     /// The statuses of the nodes that answer.
@@ -407,8 +378,7 @@ impl Report {
     }
 
     fn gauges(&self) -> impl Iterator<Item = &str> {
-        self.statuses()
-            .flat_map(|status| status.gauges.iter().map(|(name, _)| name.as_str()))
+        self.statuses().flat_map(|status| status.gauges.iter().map(|(name, _)| name.as_str()))
     }
 
     fn row(&self, node: &Node) -> Vec<Cell> {
@@ -458,19 +428,11 @@ impl Report {
         add("commit", &|it| it.commit.to_string());
         add("last index", &|it| it.last_index.to_string());
         add("log", &|it| size(it.log_bytes));
-        add("snapshot", &|it| {
-            of_snapshot(it, it.snapshot_index.to_string())
-        });
-        add("snapshot size", &|it| {
-            of_snapshot(it, size(it.snapshot_bytes))
-        });
-        add("snapshot age", &|it| {
-            of_snapshot(it, duration(it.snapshot_age_ms))
-        });
+        add("snapshot", &|it| of_snapshot(it, it.snapshot_index.to_string()));
+        add("snapshot size", &|it| of_snapshot(it, size(it.snapshot_bytes)));
+        add("snapshot age", &|it| of_snapshot(it, duration(it.snapshot_age_ms)));
         for name in BTreeSet::from_iter(self.gauges().filter(|name| has_row(name))) {
-            add(name, &|it| {
-                it.gauge(name).map_or("-".into(), |n| n.to_string())
-            });
+            add(name, &|it| it.gauge(name).map_or("-".into(), |n| n.to_string()));
         }
         let ids = self.statuses().map(|status| status.id.to_string());
         table.set_header(std::iter::once("node".to_string()).chain(ids));

@@ -82,10 +82,7 @@ impl Args {
         } else if let Err(why) = users.iter().try_for_each(|name| check_name(name)) {
             return Err(format!("--users: {why}"));
         }
-        let nodes = TlsArgs {
-            folder,
-            hosts: hosts.iter().map(|host| split(host, '+')).collect(),
-        };
+        let nodes = TlsArgs { folder, hosts: hosts.iter().map(|host| split(host, '+')).collect() };
         Ok(Self::Init { nodes, users })
     }
 
@@ -126,20 +123,15 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     let folder = &args.folder;
     let certificates = DirBuilder::new().recursive(true).mode(0o755).create(folder);
     certificates.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-    let mut certificates = Certificates {
-        folder: folder.clone(),
-        files: Vec::new(),
-        is_renewal: false,
-    };
+    let mut certificates =
+        Certificates { folder: folder.clone(), files: Vec::new(), is_renewal: false };
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
         Ok(key) => Authority::of(&key)?,
         Err(error) if error.kind() == ErrorKind::NotFound => Authority::make()?,
         Err(error) => return Err(format!("cannot read {}: {error}", key.display())),
     };
-    certificates.ensure("ca", "the authority: for all nodes and clients", || {
-        authority.pair()
-    })?;
+    certificates.ensure("ca", "the authority: for all nodes and clients", || authority.pair())?;
     for hosts in &args.hosts {
         let name = hosts.first().map_or("", |host| host);
         // This validates the host name before it is used in a path.
@@ -148,10 +140,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         let file = name.replace(':', "_");
         certificates.ensure(&file, &what, || Ok(pair))?;
         let path = folder.join(format!("{file}.pem"));
-        for host in hosts
-            .iter()
-            .filter(|host| renewal::names_host(&path, host) == Some(false))
-        {
+        for host in hosts.iter().filter(|host| renewal::names_host(&path, host) == Some(false)) {
             let what = format!(
                 "is kept, and lacks the name {host}. To issue a new one, move it and its key away, \
                  and repeat this command with all of that node's names"
@@ -164,21 +153,14 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         if ServerName::try_from(name.as_str()).is_err() {
             what += ", at nodes with --tls-common-name-users";
         }
-        let file = escape_name(name, "%", |it| {
-            !it.is_alphanumeric() && !"._-@".contains(it)
-        });
+        let file = escape_name(name, "%", |it| !it.is_alphanumeric() && !"._-@".contains(it));
         certificates.ensure(&format!("user-{file}"), &what, || authority.client(name))?;
     }
-    certificates.ensure("admin", "for an administrator", || {
-        authority.client("admin")
-    })?;
+    certificates.ensure("admin", "for an administrator", || authority.client("admin"))?;
     // Clients' certificates end with the nodes', but this run may not have named them.
     for (path, left_s) in lifetimes(folder).unwrap_or_default() {
         if let Some(expiry) = left_s.and_then(near_expiry) {
-            warn(
-                &path,
-                &format!("{expiry}: run kvcli tls renew {}", folder.display()),
-            );
+            warn(&path, &format!("{expiry}: run kvcli tls renew {}", folder.display()));
         }
     }
     Ok(certificates)
@@ -213,11 +195,7 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
             folder.display()
         ));
     }
-    Ok(Certificates {
-        folder: folder.to_path_buf(),
-        files,
-        is_renewal: true,
-    })
+    Ok(Certificates { folder: folder.to_path_buf(), files, is_renewal: true })
 }
 
 /// The certificate files in a directory, and the seconds until each expires. A file that
@@ -250,10 +228,7 @@ pub(super) fn near_expiry(left_s: u64) -> Option<String> {
 }
 
 fn warn(path: &Path, what: &str) {
-    write_line(
-        &mut io::stderr(),
-        &format!("kvcli: warning: {} {what}", path.display()),
-    );
+    write_line(&mut io::stderr(), &format!("kvcli: warning: {} {what}", path.display()));
 }
 
 /// Replaces a file atomically, because a node may reload it at any moment.
@@ -328,10 +303,7 @@ impl Forms for Certificates {
     }
 
     fn table(&self) -> String {
-        let paths = self
-            .files
-            .iter()
-            .map(|file| file.path.display().to_string());
+        let paths = self.files.iter().map(|file| file.path.display().to_string());
         let width = paths.clone().map(|path| path.len()).max().unwrap_or(0);
         let mut lines: Vec<_> = (self.files.iter().zip(paths))
             .map(|(file, path)| {
@@ -345,9 +317,7 @@ impl Forms for Certificates {
         } else {
             "Each has its private key beside it."
         };
-        lines.push(format!(
-            "{advice} Keep {folder}/ca-key.pem away from the nodes."
-        ));
+        lines.push(format!("{advice} Keep {folder}/ca-key.pem away from the nodes."));
         lines.join("\n")
     }
 }
@@ -361,10 +331,7 @@ mod tests {
 
     fn args(folder: &Path, hosts: &[&str]) -> TlsArgs {
         let hosts = hosts.iter().map(|host| vec![host.to_string()]);
-        TlsArgs {
-            folder: folder.join("certs"),
-            hosts: hosts.collect(),
-        }
+        TlsArgs { folder: folder.join("certs"), hosts: hosts.collect() }
     }
 
     #[test]
@@ -373,10 +340,7 @@ mod tests {
         let args = args(folder.path(), &[]);
         make(&args, &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
         for file in ["%2f..%2fa", "a%3ab", "a%253ab", "Zoë%20B"] {
-            assert!(
-                args.folder.join(format!("user-{file}.pem")).exists(),
-                "{file}"
-            );
+            assert!(args.folder.join(format!("user-{file}.pem")).exists(), "{file}");
         }
     }
 
@@ -387,29 +351,17 @@ mod tests {
         assert_eq!(first.raw().len(), 4);
         let folder = folder.path().join("certs");
         let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
-        let mode = |name: &str| {
-            fs::metadata(folder.join(name))
-                .unwrap()
-                .permissions()
-                .mode()
-        };
+        let mode = |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode();
         for name in ["ca-key.pem", "db1-key.pem", "__1-key.pem", "admin-key.pem"] {
             assert_eq!(mode(name) & 0o777, 0o600, "{name}");
         }
         let before = (read("ca.pem"), read("db1.pem"), read("db1-key.pem"));
         let again = make(&args(folder.parent().unwrap(), &["db1", "db4"]), &[]).unwrap();
         assert_eq!(again.raw(), [folder.join("db4.pem").display().to_string()]);
-        assert_eq!(
-            before,
-            (read("ca.pem"), read("db1.pem"), read("db1-key.pem"))
-        );
+        assert_eq!(before, (read("ca.pem"), read("db1.pem"), read("db1-key.pem")));
         // The later certificate is of the same authority.
         let own = Some((folder.join("db4.pem"), folder.join("db4-key.pem")));
-        let settings = Settings {
-            authority: folder.join("ca.pem"),
-            own,
-            ..Settings::default()
-        };
+        let settings = Settings { authority: folder.join("ca.pem"), own, ..Settings::default() };
         assert!(Credentials::read(settings).is_ok());
     }
 

@@ -14,10 +14,7 @@ pub const EXPIRE: Spec = Spec {
               put without --ttl removes the TTL. With --lease, the key expires with the lease. A \
               missing key prints (missing) and exits with 1.",
     examples: &["expire token 10m", "expire token --lease 812"],
-    options: &[
-        Opt::taking("--lease", "ID", "attach the key to this lease"),
-        DB,
-    ],
+    options: &[Opt::taking("--lease", "ID", "attach the key to this lease"), DB],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
     build: |arguments| {

@@ -47,11 +47,7 @@ pub struct TxnReply {
 impl TxnReply {
     /// Puts the answer together with the steps of its transaction.
     pub fn new(transaction: Transaction, transacted: Transacted) -> Self {
-        let steps = if transacted.held {
-            transaction.then
-        } else {
-            transaction.otherwise
-        };
+        let steps = if transacted.held { transaction.then } else { transaction.otherwise };
         Self { steps, transacted }
     }
 }
@@ -62,11 +58,7 @@ impl Forms for TxnReply {
     }
 
     fn raw(&self) -> Vec<String> {
-        let first = if self.transacted.held {
-            "ok"
-        } else {
-            "(differs)"
-        };
+        let first = if self.transacted.held { "ok" } else { "(differs)" };
         let answers = self.transacted.outcomes.iter().map(raw);
         std::iter::once(first.into()).chain(answers).collect()
     }

@@ -55,12 +55,8 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
     })?;
     let members = clerk.members()?.configuration.configuration;
     let digests = members.contacts().map(|member| (member.id, None)).collect();
-    let mut comparison = Comparison {
-        revision,
-        digests,
-        layouts: BTreeMap::new(),
-        is_embedded: false,
-    };
+    let mut comparison =
+        Comparison { revision, digests, layouts: BTreeMap::new(), is_embedded: false };
     let began = Instant::now();
     loop {
         let report = Report::ask(clerk)?;
@@ -72,9 +68,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
                 comparison.record(status.id, found, Layout::of(status));
             }
         }
-        let is_complete = !report
-            .statuses()
-            .any(|status| comparison.lacks_digest_of(status.id));
+        let is_complete = !report.statuses().any(|status| comparison.lacks_digest_of(status.id));
         if is_complete || began.elapsed() >= clerk.options().deadline {
             return Ok(comparison);
         }
@@ -94,9 +88,7 @@ impl Comparison {
         }
         if found.index == self.revision {
             self.layouts.insert(id, layout);
-            self.digests
-                .entry(id)
-                .and_modify(|it| *it = Some(found.digest));
+            self.digests.entry(id).and_modify(|it| *it = Some(found.digest));
         }
     }
 
@@ -151,9 +143,7 @@ impl Forms for Comparison {
     }
 
     fn raw(&self) -> Vec<String> {
-        let nodes = self
-            .hex()
-            .map(|(id, hex)| format!("{id}={}", hex.as_deref().unwrap_or("-")));
+        let nodes = self.hex().map(|(id, hex)| format!("{id}={}", hex.as_deref().unwrap_or("-")));
         let head = format!("{} revision={}", self.verdict(), self.revision);
         [head].into_iter().chain(nodes).collect()
     }

@@ -103,17 +103,8 @@ pub fn run(
 ) -> Result<Outcome, Failure> {
     let watcher = ReadAhead::start(clerk.watch(args.watch.clone()))
         .map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
-    let mut emitter = Emitter {
-        clerk,
-        args,
-        printer,
-        left: args.limit,
-    };
-    let read = if args.present {
-        emitter.emit_current(interrupt)?
-    } else {
-        Vec::new()
-    };
+    let mut emitter = Emitter { clerk, args, printer, left: args.limit };
+    let read = if args.present { emitter.emit_current(interrupt)? } else { Vec::new() };
     while emitter.left > 0 {
         let next = watcher.next_within(MAX_WAIT);
         if interrupt.is_set() {
@@ -170,10 +161,7 @@ impl Emitter<'_, '_> {
             return handle(self.clerk, &self.args.program, &change);
         }
         let with_previous = self.args.watch.values == Values::NewAndPrevious;
-        let event = Event {
-            change,
-            with_previous,
-        };
+        let event = Event { change, with_previous };
         Ok(self.printer.answer(&Answer::Of(Rc::new(event)))?)
     }
 

@@ -70,13 +70,7 @@ impl Open {
 impl Loader<'_> {
     /// Begins a collection, which [`finish`](Self::finish) or [`abandon`](Self::abandon) ends.
     pub fn begin(&mut self, key: Key, life: Life) {
-        self.open = Some(Open {
-            key,
-            life,
-            unsent: Vec::new(),
-            bytes: 0,
-            staging: None,
-        });
+        self.open = Some(Open { key, life, unsent: Vec::new(), bytes: 0, staging: None });
     }
 
     /// Does nothing after the collection was refused or skipped.
@@ -155,10 +149,7 @@ impl Loader<'_> {
             revision: Revision::MAX,
             left_ms: Some(u64::MAX),
         });
-        let staging = open
-            .staging
-            .get_or_insert_with(|| staging_key(&key.name))
-            .clone();
+        let staging = open.staging.get_or_insert_with(|| staging_key(&key.name)).clone();
         let mut commands = open.take_commands(&staging);
         if is_last {
             commands.extend(open.rename_commands(staging, self.existing.is_some()));

@@ -70,11 +70,7 @@ impl Capacity {
         shares[usize::from(DATABASES)] = shared;
         let largest = shares.iter().flatten().map(|share| share.quota).max()?;
         let quota = shared.map(|_| largest);
-        Some(Self {
-            quota,
-            shares,
-            caches,
-        })
+        Some(Self { quota, shares, caches })
     }
 
     /// Whether so many bytes fit, whichever databases they go to.
@@ -229,12 +225,7 @@ pub struct Footprint {
 impl Footprint {
     pub fn of_string(key: &Key, value_bytes: usize, life: Life) -> Self {
         let of_name = name_overhead(key.name.len(), value_bytes <= SHORT_VALUE);
-        Self::new(
-            key,
-            value_bytes,
-            of_name + string_overhead(value_bytes),
-            life,
-        )
+        Self::new(key, value_bytes, of_name + string_overhead(value_bytes), life)
     }
 
     fn new(key: &Key, value_bytes: usize, overhead: u64, life: Life) -> Self {
@@ -305,10 +296,7 @@ impl<'a> Forecast<'a> {
         if footprint.is_short_string && self.cluster_version >= Some(DATABASES_VERSION) {
             footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
         }
-        if self
-            .cluster_version
-            .is_some_and(|it| it < ISOLATION_VERSION)
-        {
+        if self.cluster_version.is_some_and(|it| it < ISOLATION_VERSION) {
             footprint.bytes -= footprint.overhead;
         }
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
@@ -333,11 +321,7 @@ impl<'a> Forecast<'a> {
             peak: self.total.peak,
             changes: self.changes,
         };
-        Ok(if self.is_known {
-            effect
-        } else {
-            Effect::default()
-        })
+        Ok(if self.is_known { effect } else { Effect::default() })
     }
 
     fn replace(&mut self, key: &Key, old_bytes: u64, new: Footprint) {
@@ -358,9 +342,7 @@ impl<'a> Forecast<'a> {
             results => results?,
         };
         let mut errors = results.into_iter().filter_map(Result::err);
-        errors
-            .find(|it| matches!(it, Error::Denied { .. }))
-            .map_or(Ok(()), Err)
+        errors.find(|it| matches!(it, Error::Denied { .. })).map_or(Ok(()), Err)
     }
 
     fn look_up(&mut self) -> Result<(), Failure> {
@@ -421,10 +403,7 @@ mod tests {
             (&policies[0], Policy::default().number()),
             ("db2_used_bytes", 50),
             ("db2_evictable_percent", evictable_percent),
-            (
-                &policies[1],
-                Policy::named(policy.as_bytes()).unwrap().number(),
-            ),
+            (&policies[1], Policy::named(policy.as_bytes()).unwrap().number()),
         ];
         // Only the gauges matter, so every other field is zero.
         let mut status: Status = codec::decode_prefix(&[0; 256]).unwrap();
@@ -436,13 +415,7 @@ mod tests {
     fn verdict(capacity: Capacity, added: [u64; 3], life: Life) -> &'static str {
         let mut effect = Effect::default();
         for (change, bytes) in effect.changes.iter_mut().zip(added) {
-            change.replace(
-                0,
-                Footprint {
-                    bytes,
-                    ..Footprint::of_string(&key("k"), 0, life)
-                },
-            );
+            change.replace(0, Footprint { bytes, ..Footprint::of_string(&key("k"), 0, life) });
             effect.peak += bytes;
         }
         match capacity.check(&effect) {
@@ -467,11 +440,7 @@ mod tests {
             (cache, [0, 31, 0], "refused"),
             (volatile, [0, 0, 101], "refused"),
         ] {
-            assert_eq!(
-                verdict(capacity, added, Life::UntilDeleted),
-                expected,
-                "{added:?}"
-            );
+            assert_eq!(verdict(capacity, added, Life::UntilDeleted), expected, "{added:?}");
         }
         assert_eq!(verdict(volatile, [0, 0, 101], Life::For(1)), "warned");
     }
@@ -497,24 +466,13 @@ mod tests {
                 let mut forecast = Forecast::new(&clerk, Some(ISOLATION_VERSION));
                 forecast.keeps_existing = keeps_existing;
                 for database in [0, 0, 1] {
-                    forecast
-                        .add(
-                            Key {
-                                database,
-                                ..key("k")
-                            },
-                            new,
-                        )
-                        .unwrap();
+                    forecast.add(Key { database, ..key("k") }, new).unwrap();
                 }
                 let effect = forecast.finish().unwrap();
                 let [replaced, created, ..] = effect.changes;
                 assert_eq!(effect.overwritten, Some(1));
                 assert_eq!(replaced.added, replaced.freed);
-                assert_eq!(
-                    replaced.added,
-                    if keeps_existing { 0 } else { created.added }
-                );
+                assert_eq!(replaced.added, if keeps_existing { 0 } else { created.added });
             }
         }
     }

@@ -31,9 +31,7 @@ const BATCH_JOBS: usize = 1000;
 /// The first cluster version with TTLs of hash fields.
 pub const FIELD_TTL_VERSION: u32 = cluster_version::BUDGET;
 
-const CANCELLED: Error = Error::Cancelled {
-    maybe_executed: false,
-};
+const CANCELLED: Error = Error::Cancelled { maybe_executed: false };
 
 /// Why a cluster of this version cannot load a row of so many words, if its nodes would only call
 /// the row malformed.
@@ -189,11 +187,8 @@ impl<'a> Loader<'a> {
             |key: &Key| transaction(key.database, [vec!["exists".into(), key.name.clone()]]);
         let results = self.send(keys.clone().map(exists).collect());
         let results = results.map_err(|error| self.failure(error))?;
-        let found = Vec::from_iter(
-            results
-                .iter()
-                .map(|it| matches!(it.as_deref(), Ok([Value::Int(1)]))),
-        );
+        let found =
+            Vec::from_iter(results.iter().map(|it| matches!(it.as_deref(), Ok([Value::Int(1)]))));
         let existing = keys.zip(&found).filter(|it| *it.1).map(|it| it.0.clone());
         self.existing.get_or_insert_default().extend(existing);
         Ok(found)
@@ -234,10 +229,7 @@ impl<'a> Loader<'a> {
         let done = if self.interrupt.is_set() {
             Err(CANCELLED)
         } else {
-            self.clerk.transact(Transaction {
-                then: steps.to_vec(),
-                ..Transaction::default()
-            })
+            self.clerk.transact(Transaction { then: steps.to_vec(), ..Transaction::default() })
         };
         match (done, steps) {
             (Ok(_), _) => self.written += steps.len() as u64,

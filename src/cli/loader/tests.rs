@@ -56,10 +56,7 @@ pub fn store(commands: &str) -> Clerk {
     let mut kv = Kv::new(Limits::default());
     let level = kv.newest_level();
     kv.apply(at(1), &Command::Raise { level }.to_bytes());
-    let options = Options {
-        deadline: Duration::from_secs(60),
-        ..Options::default()
-    };
+    let options = Options { deadline: Duration::from_secs(60), ..Options::default() };
     let store: Arc<dyn Transport> = Arc::new(Store(Mutex::new((kv, 1))));
     let clerk = Clerk::over(store, ["127.0.0.1:1"], options).unwrap();
     run(&clerk, commands);
@@ -77,9 +74,7 @@ pub fn reply(clerk: &Clerk, command: &str) -> Vec<u8> {
 
 /// Runs Redis commands that semicolons separate. Returns the lines of the replies, without lengths.
 pub fn run(clerk: &Clerk, commands: &str) -> String {
-    let replies = commands
-        .split_terminator("; ")
-        .flat_map(|it| reply(clerk, it));
+    let replies = commands.split_terminator("; ").flat_map(|it| reply(clerk, it));
     let text = String::from_utf8(replies.collect()).unwrap();
     Vec::from_iter(text.lines().filter(|it| !it.starts_with(['$', '*']))).join(" ")
 }
@@ -97,19 +92,14 @@ fn load(clerk: &Clerk, keeps_existing: bool, fill: impl FnOnce(&mut Loader)) -> 
     loader.existing = keeps_existing.then(Default::default);
     fill(&mut loader);
     loader.flush().unwrap();
-    [
-        loader.written,
-        loader.existing.as_ref().map_or(0, |it| it.len() as u64),
-    ]
+    [loader.written, loader.existing.as_ref().map_or(0, |it| it.len() as u64)]
 }
 
 /// Begins a list of two elements of this size.
 fn begin_list(loader: &mut Loader, name: &'static str, bytes: usize, life: Life) {
     loader.begin(key(name), life);
     for _ in 0..2 {
-        loader
-            .row(RowType::List, vec![vec![b'x'; bytes].into()])
-            .unwrap();
+        loader.row(RowType::List, vec![vec![b'x'; bytes].into()]).unwrap();
     }
 }
 
@@ -144,10 +134,9 @@ fn a_large_collection_is_not_staged_beside_a_key_that_is_kept() {
 
 #[test]
 fn a_staged_collection_replaces_a_newer_key_unless_existing_keys_are_kept() {
-    for (keeps_existing, expected, found) in [
-        (true, [0, 1], "+string :5 :1"),
-        (false, [1, 0], "+list :-1 :1"),
-    ] {
+    for (keeps_existing, expected, found) in
+        [(true, [0, 1], "+string :5 :1"), (false, [1, 0], "+list :-1 :1")]
+    {
         let clerk = store("");
         let counts = load(&clerk, keeps_existing, |loader| {
             begin_list(loader, "k", BATCH_BYTES / 2, Life::UntilDeleted);
@@ -165,16 +154,9 @@ fn a_string_that_is_one_byte_too_long_for_a_put_is_loaded_in_parts() {
     let mut value = vec![b'a'; Limits::default().max_value_bytes];
     value.push(b'z');
     let expected = format!(":{} az :7 :1", value.len());
-    let put = |loader: &mut Loader| {
-        loader
-            .put(key("k"), Bytes::from(value), Life::For(7))
-            .unwrap()
-    };
+    let put = |loader: &mut Loader| loader.put(key("k"), Bytes::from(value), Life::For(7)).unwrap();
     assert_eq!(load(&clerk, false, put), [1, 0]);
-    assert_eq!(
-        run(&clerk, "STRLEN k; GETRANGE k -2 -1; PTTL k; DBSIZE"),
-        expected
-    );
+    assert_eq!(run(&clerk, "STRLEN k; GETRANGE k -2 -1; PTTL k; DBSIZE"), expected);
 }
 
 #[test]
@@ -187,21 +169,13 @@ fn a_refused_key_anywhere_in_a_batch_is_skipped_alone_or_fails_the_load() {
         let mut refused_after = Vec::new();
         let mut on_refusal = |_: Key, error: crate::client::Error, written: u64| {
             refused_after.push(written);
-            if stops {
-                Err(Failure::Client(error))
-            } else {
-                Ok(())
-            }
+            if stops { Err(Failure::Client(error)) } else { Ok(()) }
         };
         let mut loader = Loader::new(&clerk, &interrupt, "loaded", &mut on_refusal);
         for key in keys {
             loader.put(key, "v".into(), Life::UntilDeleted).unwrap();
         }
-        assert_eq!(
-            loader.flush().is_err(),
-            stops,
-            "key {place}: the load has the wrong result"
-        );
+        assert_eq!(loader.flush().is_err(), stops, "key {place}: the load has the wrong result");
         let expected = if stops { place as u64 } else { 3 };
         assert_eq!(loader.written, expected);
         drop(loader);

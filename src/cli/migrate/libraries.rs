@@ -178,9 +178,7 @@ pub fn of_redis(redis: &mut Client, sink: &Sink) -> io::Result<Vec<Bytes>> {
         // The code is the last element of a library's description.
         match last_element(redis)? {
             Reply::Text(code) => codes.push(code.into()),
-            Reply::TooLong(len) => sink
-                .report
-                .skip("a library", &format!("it has {len} bytes")),
+            Reply::TooLong(len) => sink.report.skip("a library", &format!("it has {len} bytes")),
             other => return Err(unexpected(other)),
         }
     }

@@ -189,12 +189,7 @@ impl Sink<'_> {
     /// Begins a collection, which [`finish`](Self::finish) or [`abandon`](Self::abandon) ends.
     pub fn begin(&mut self, key: Key, expiry: Expiry) -> Result<(), Failure> {
         if let Some((key, life)) = self.admit(key, expiry)? {
-            self.open = Some(Open {
-                key: key.clone(),
-                life,
-                has_rows: false,
-                built: None,
-            });
+            self.open = Some(Open { key: key.clone(), life, has_rows: false, built: None });
             if let Some(loader) = &mut self.loader {
                 loader.begin(key, life);
             }
@@ -213,11 +208,7 @@ impl Sink<'_> {
             self.abandon();
             return Ok(());
         }
-        if let Some(len) = row
-            .iter()
-            .map(Bytes::len)
-            .find(|len| *len > MAX_MESSAGE / 2)
-        {
+        if let Some(len) = row.iter().map(Bytes::len).find(|len| *len > MAX_MESSAGE / 2) {
             let why = format!("an element has {len} bytes, more than any cluster takes");
             self.report.skip_key(&open.key, &why);
             self.abandon();

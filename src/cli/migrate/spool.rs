@@ -26,9 +26,7 @@ impl Spool {
     pub fn fill(input: &mut dyn Read, limit: u64, interrupt: &Interrupt) -> io::Result<Self> {
         let mut spool = Self::default();
         while spool.incomplete.is_none() {
-            let read = (&mut *input)
-                .take(CHUNK_BYTES)
-                .read_to_end(&mut spool.tail)?;
+            let read = (&mut *input).take(CHUNK_BYTES).read_to_end(&mut spool.tail)?;
             if (read as u64) < CHUNK_BYTES {
                 break;
             }
@@ -38,9 +36,7 @@ impl Spool {
                 Some("it is much larger than the quota".into())
             } else {
                 let saved = spool.save_tail();
-                saved
-                    .err()
-                    .map(|error| format!("cannot save it in TMPDIR: {error}"))
+                saved.err().map(|error| format!("cannot save it in TMPDIR: {error}"))
             };
         }
         Ok(spool)
@@ -89,9 +85,7 @@ impl Appender {
 impl Write for Appender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let checked = check_space(&self.file, self.len + bytes.len() as u64);
-        let written = checked
-            .and_then(|()| self.file.write(bytes))
-            .map_err(unsaved)?;
+        let written = checked.and_then(|()| self.file.write(bytes)).map_err(unsaved)?;
         self.len += written as u64;
         Ok(written)
     }

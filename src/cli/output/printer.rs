@@ -106,10 +106,7 @@ impl<'a> Printer<'a> {
     /// Makes a printer that writes to `out`.
     pub fn new(out: &'a mut dyn Write, style: Style, format: Format) -> Self {
         Self {
-            out: Output {
-                inner: out,
-                is_terminal: false,
-            },
+            out: Output { inner: out, is_terminal: false },
             style,
             format,
             scanning: false,
@@ -305,17 +302,13 @@ fn to_table(answer: &Answer) -> String {
         Answer::Length(1) => "1 byte".into(),
         Answer::Length(length) => format!("{length} bytes"),
         Answer::Number(number) => number.to_string(),
-        Answer::Deleted {
-            removed,
-            named: Some(1),
-        } => match removed {
+        Answer::Deleted { removed, named: Some(1) } => match removed {
             0 => "(missing)".into(),
             _ => "ok".into(),
         },
-        Answer::Deleted {
-            removed,
-            named: Some(named),
-        } => format!("{removed} of {named} keys removed"),
+        Answer::Deleted { removed, named: Some(named) } => {
+            format!("{removed} of {named} keys removed")
+        }
         Answer::Deleted { removed, .. } => format!("{removed} keys removed"),
         Answer::Swapped(Err(None)) => "not set: the key is missing".into(),
         Answer::Swapped(Err(present)) => {

@@ -27,10 +27,7 @@ fn value(bytes: &'static [u8]) -> Answer {
 }
 
 fn item(key: &'static [u8], value: &'static [u8]) -> Item {
-    Item {
-        key: Bytes::from_static(key),
-        value: Bytes::from_static(value),
-    }
+    Item { key: Bytes::from_static(key), value: Bytes::from_static(value) }
 }
 
 fn scanned(style: Style, format: Format, pages: &[&[Item]], next: Option<&'static str>) -> String {
@@ -52,10 +49,7 @@ const TO_TERMINAL: Style = Style::Single { terminal: true };
 fn a_single_raw_value_is_printed_verbatim() {
     let all: Vec<u8> = (0..=255).collect();
     let answer = Answer::Value(Some(all.clone().into()));
-    assert_eq!(
-        written(TO_FILE, Format::Raw, |printer| printer.answer(&answer)),
-        all
-    );
+    assert_eq!(written(TO_FILE, Format::Raw, |printer| printer.answer(&answer)), all);
     assert_eq!(said(TO_FILE, Format::Raw, Answer::Value(None)), "");
     assert_eq!(said(TO_TERMINAL, Format::Raw, value(b"v")), "v\n");
 }
@@ -78,22 +72,14 @@ fn other_formats_print_a_value_unambiguously_on_one_line() {
 
 #[test]
 fn each_answer_has_the_expected_text_in_every_format() {
-    let deleted = |removed, named| Answer::Deleted {
-        removed,
-        named: Some(named),
-    };
+    let deleted = |removed, named| Answer::Deleted { removed, named: Some(named) };
     let differs = |present: Option<&'static str>| Answer::Swapped(Err(present.map(Bytes::from)));
     let table = [
         (Answer::Done, "ok", "ok", r#"{"ok":true}"#),
         (Answer::Length(12), "12", "12 bytes", r#"{"length":12}"#),
         (deleted(1, 1), "1", "ok", r#"{"deleted":1}"#),
         (deleted(0, 1), "0", "(missing)", r#"{"deleted":0}"#),
-        (
-            deleted(2, 3),
-            "2",
-            "2 of 3 keys removed",
-            r#"{"deleted":2}"#,
-        ),
+        (deleted(2, 3), "2", "2 of 3 keys removed", r#"{"deleted":2}"#),
         (Answer::Swapped(Ok(())), "ok", "ok", r#"{"swapped":true}"#),
         (
             differs(Some("v")),
@@ -107,22 +93,11 @@ fn each_answer_has_the_expected_text_in_every_format() {
             "not set: the key is missing",
             r#"{"swapped":false,"value":null}"#,
         ),
-        (
-            value(b"\x00\xff"),
-            r#""\x00\xff""#,
-            r#""\x00\xff""#,
-            r#"{"value":{"base64":"AP8="}}"#,
-        ),
+        (value(b"\x00\xff"), r#""\x00\xff""#, r#""\x00\xff""#, r#"{"value":{"base64":"AP8="}}"#),
     ];
     for (answer, raw, people, json) in table {
-        assert_eq!(
-            said(Style::Piped, Format::Raw, answer.clone()).trim_end(),
-            raw
-        );
-        assert_eq!(
-            said(Style::Shell, Format::Table, answer.clone()).trim_end(),
-            people
-        );
+        assert_eq!(said(Style::Piped, Format::Raw, answer.clone()).trim_end(), raw);
+        assert_eq!(said(Style::Shell, Format::Table, answer.clone()).trim_end(), people);
         assert_eq!(said(Style::Piped, Format::Json, answer).trim_end(), json);
     }
 }
@@ -163,26 +138,17 @@ fn a_scan_in_a_table_has_a_row_for_each_key() {
 └─────┴────────┘
 ";
     let page: &[Item] = &[item(b"a", b"1 2"), item(b"b", b"\xff")];
-    assert_eq!(
-        scanned(Style::Shell, Format::Table, &[page], None),
-        expected
-    );
+    assert_eq!(scanned(Style::Shell, Format::Table, &[page], None), expected);
 }
 
 #[test]
 fn a_table_truncates_long_values_and_shows_their_length() {
     assert_eq!(shortened(&[b'a'; 100]), "a".repeat(100));
-    assert_eq!(
-        shortened(&[b'a'; 101]),
-        format!("{}... (101 bytes)", "a".repeat(100))
-    );
+    assert_eq!(shortened(&[b'a'; 101]), format!("{}... (101 bytes)", "a".repeat(100)));
     let long = shortened("é".repeat(1 << 20).as_bytes());
     assert_eq!(long, format!("{}... (2097152 bytes)", "é".repeat(100)));
     let binary = shortened(&[0; 1000]);
-    assert!(
-        binary.starts_with("\"\\x00") && binary.ends_with("... (1000 bytes)"),
-        "{binary}"
-    );
+    assert!(binary.starts_with("\"\\x00") && binary.ends_with("... (1000 bytes)"), "{binary}");
 }
 
 #[test]

@@ -75,10 +75,7 @@ impl Invocation {
 
     /// Whether it runs without a cluster.
     pub fn is_local(&self) -> bool {
-        matches!(
-            self.action,
-            Action::Tls(_) | Action::Command(Command::Help(_) | Command::Tls(_))
-        )
+        matches!(self.action, Action::Tls(_) | Action::Command(Command::Help(_) | Command::Tls(_)))
     }
 
     /// Whether it may use a connection that a node reserves for administrators.

@@ -30,10 +30,7 @@ pub struct Word {
 impl Word {
     /// Makes a word that was not in quotes, such as an argument of the process.
     pub fn bare(bytes: impl Into<Vec<u8>>) -> Self {
-        Self {
-            bytes: bytes.into(),
-            quoted: false,
-        }
+        Self { bytes: bytes.into(), quoted: false }
     }
 }
 
@@ -86,10 +83,7 @@ fn places(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
     let mut words = Vec::new();
     let mut at = 0;
     loop {
-        at += line[at..]
-            .iter()
-            .take_while(|&&byte| is_blank(byte))
-            .count();
+        at += line[at..].iter().take_while(|&&byte| is_blank(byte)).count();
         let Some(&first) = line.get(at) else {
             return Ok(words);
         };
@@ -161,29 +155,20 @@ pub fn unfinished(line: &[u8]) -> Option<(Vec<Word>, Unfinished)> {
 }
 
 fn bare(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
-    let length = line[start..]
-        .iter()
-        .take_while(|&&byte| !is_blank(byte))
-        .count();
+    let length = line[start..].iter().take_while(|&&byte| !is_blank(byte)).count();
     let bytes = &line[start..start + length];
     match bytes.iter().position(|byte| matches!(byte, b'"' | b'\'')) {
-        Some(quote) => Err(GrammarError::Glued {
-            column: start + quote + 1,
-        }),
+        Some(quote) => Err(GrammarError::Glued { column: start + quote + 1 }),
         None => Ok((Word::bare(bytes), start + length)),
     }
 }
 
 fn single(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
     let inside = &line[start + 1..];
-    let length =
-        inside
-            .iter()
-            .position(|&byte| byte == b'\'')
-            .ok_or(GrammarError::Unterminated {
-                quote: '\'',
-                column: start + 1,
-            })?;
+    let length = inside
+        .iter()
+        .position(|&byte| byte == b'\'')
+        .ok_or(GrammarError::Unterminated { quote: '\'', column: start + 1 })?;
     closed(line, inside[..length].to_vec(), start + length + 2)
 }
 
@@ -193,10 +178,7 @@ fn double(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
     loop {
         match line.get(at) {
             None => {
-                return Err(GrammarError::Unterminated {
-                    quote: '"',
-                    column: start + 1,
-                });
+                return Err(GrammarError::Unterminated { quote: '"', column: start + 1 });
             }
             Some(b'"') => return closed(line, bytes, at + 1),
             Some(b'\\') => {
@@ -237,13 +219,7 @@ fn escape(behind: &[u8]) -> Option<(u8, usize)> {
 fn closed(line: &[u8], bytes: Vec<u8>, end: usize) -> Result<(Word, usize), GrammarError> {
     match line.get(end) {
         Some(&byte) if !is_blank(byte) => Err(GrammarError::Glued { column: end + 1 }),
-        _ => Ok((
-            Word {
-                bytes,
-                quoted: true,
-            },
-            end,
-        )),
+        _ => Ok((Word { bytes, quoted: true }, end)),
     }
 }
 

@@ -45,12 +45,7 @@ impl Invocation {
             target = take_target(spec, arguments)?;
             catalog::build(spec, arguments)
         })?;
-        Ok(Some(Self {
-            action,
-            target,
-            format,
-            padded_leases: padded_leases(words),
-        }))
+        Ok(Some(Self { action, target, format, padded_leases: padded_leases(words) }))
     }
 
     /// Parses a line; `None` if it is blank or a comment.
@@ -198,19 +193,15 @@ fn parse_with<T: From<Command>>(
     words: &[Word],
     build: impl FnOnce(&Spec, &mut Arguments) -> Result<T, String>,
 ) -> Result<(T, Option<Format>), UsageError> {
-    let (name, rest) = words
-        .split_first()
-        .ok_or_else(|| UsageError("a command is missing: try help".into()))?;
+    let (name, rest) =
+        words.split_first().ok_or_else(|| UsageError("a command is missing: try help".into()))?;
     if let Some(hint) = equivalent(name, rest) {
         return Err(UsageError(hint.into()));
     }
     let spec =
         catalog::find(&name.bytes).ok_or_else(|| UsageError(catalog::unknown(&name.bytes)))?;
     let usage = |problem: String| {
-        UsageError(format!(
-            "{problem} (usage: {}; more: help {})",
-            spec.usage, spec.name
-        ))
+        UsageError(format!("{problem} (usage: {}; more: help {})", spec.usage, spec.name))
     };
     let mut arguments = Arguments::collect(spec, rest).map_err(usage)?;
     if arguments.flag("--help") {
@@ -223,10 +214,7 @@ fn parse_with<T: From<Command>>(
     if given < spec.required {
         return Err(usage(match given {
             0 => format!("{} requires an argument", spec.name),
-            _ => format!(
-                "{} requires at least {} arguments",
-                spec.name, spec.required
-            ),
+            _ => format!("{} requires at least {} arguments", spec.name, spec.required),
         }));
     }
     if let Some(surplus) = spec.most().and_then(|most| arguments.operands.get(most)) {

@@ -91,11 +91,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(input: &'a mut dyn BufRead) -> Self {
-        Self {
-            input,
-            rest: Bytes::new(),
-            lines_read: 0,
-        }
+        Self { input, rest: Bytes::new(), lines_read: 0 }
     }
 
     /// The number of the line on which the next statement starts.
@@ -166,10 +162,7 @@ fn has_several_lines(text: &[u8]) -> bool {
     }
     while !rest.is_empty() {
         let line = rest.split_off(..lexer::until_carriage_return(rest));
-        let mut words = line
-            .unwrap_or_default()
-            .trim_ascii()
-            .split(u8::is_ascii_whitespace);
+        let mut words = line.unwrap_or_default().trim_ascii().split(u8::is_ascii_whitespace);
         if (words.next()).is_some_and(|it| it.starts_with(b"#") || catalog::find(it).is_some()) {
             return true;
         }

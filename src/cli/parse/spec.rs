@@ -92,29 +92,17 @@ pub struct Opt {
 impl Opt {
     /// An option without a short name and without a value.
     pub const fn flag(name: &'static str, summary: &'static str) -> Self {
-        Opt {
-            name,
-            short: None,
-            value: None,
-            repeats: false,
-            summary,
-        }
+        Opt { name, short: None, value: None, repeats: false, summary }
     }
 
     /// A long option with a value, which help calls `value`.
     pub const fn taking(name: &'static str, value: &'static str, summary: &'static str) -> Self {
-        Opt {
-            value: Some(value),
-            ..Self::flag(name, summary)
-        }
+        Opt { value: Some(value), ..Self::flag(name, summary) }
     }
 
     /// As [`taking`](Self::taking), for an option that may be given several times.
     pub const fn repeated(name: &'static str, value: &'static str, summary: &'static str) -> Self {
-        Opt {
-            repeats: true,
-            ..Self::taking(name, value, summary)
-        }
+        Opt { repeats: true, ..Self::taking(name, value, summary) }
     }
 }
 
@@ -139,16 +127,9 @@ pub enum Operand {
 pub static COMMON: &[Opt] = &[
     Opt {
         short: Some("-o"),
-        ..Opt::taking(
-            "--output",
-            "raw|json|table",
-            "output format for this command",
-        )
+        ..Opt::taking("--output", "raw|json|table", "output format for this command")
     },
-    Opt {
-        short: Some("-h"),
-        ..Opt::flag("--help", "show help for the command")
-    },
+    Opt { short: Some("-h"), ..Opt::flag("--help", "show help for the command") },
 ];
 
 /// A command's operands and options. `Spec::build` consumes them.
@@ -268,11 +249,7 @@ fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String>
                     .into()
             }
         };
-        format!(
-            "{} has no option {}: {hint}",
-            spec.name,
-            name.escape_debug()
-        )
+        format!("{} has no option {}: {hint}", spec.name, name.escape_debug())
     })
 }
 

@@ -13,13 +13,10 @@ use bytes::Bytes;
 use super::{lexer, values};
 use crate::kv::{Comparison, Condition, Life, Scan, Step, Test, Transaction};
 
-const CONDITIONS: &[&str] = &[
-    "missing", "exists", "value", "version", "modified", "created",
-];
+const CONDITIONS: &[&str] = &["missing", "exists", "value", "version", "modified", "created"];
 const COMPARISONS: &[&str] = &["=", "!=", "<", ">"];
-pub(crate) const STEPS: &[&str] = &[
-    "get", "put", "append", "incr", "decr", "delete", "expire", "persist", "scan", "clear",
-];
+pub(crate) const STEPS: &[&str] =
+    &["get", "put", "append", "incr", "decr", "delete", "expire", "persist", "scan", "clear"];
 
 /// An expected token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +56,7 @@ pub fn next(words: &[Bytes]) -> Vec<Next> {
     let mut parser = Parser::new(words);
     // The position distinguishes incomplete input from a syntax error.
     let _ = parser.transaction();
-    if parser.at == words.len() {
-        parser.next
-    } else {
-        Vec::new()
-    }
+    if parser.at == words.len() { parser.next } else { Vec::new() }
 }
 
 /// Whether the expression continues on the next line: it is empty or ends with a connective.
@@ -84,12 +77,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn new(words: &'a [Bytes]) -> Self {
-        Self {
-            words,
-            at: 0,
-            next: Vec::new(),
-            is_joined: true,
-        }
+        Self { words, at: 0, next: Vec::new(), is_joined: true }
     }
 
     fn transaction(&mut self) -> Result<Transaction, String> {
@@ -104,11 +92,7 @@ impl<'a> Parser<'a> {
         if !transaction.conditions.is_empty() && self.accept_connective("else") {
             transaction.otherwise = self.joined_by_and(Self::step)?;
         }
-        if self.at == self.words.len() {
-            Ok(transaction)
-        } else {
-            Err(self.syntax_error())
-        }
+        if self.at == self.words.len() { Ok(transaction) } else { Err(self.syntax_error()) }
     }
 
     fn joined_by_and<T>(
@@ -125,11 +109,8 @@ impl<'a> Parser<'a> {
     fn condition(&mut self) -> Result<Condition, String> {
         let what = self.one_of(CONDITIONS)?;
         let key = self.key("KEY")?;
-        let of_version = |is, version| Condition {
-            key: key.clone(),
-            is,
-            test: Test::Version(version),
-        };
+        let of_version =
+            |is, version| Condition { key: key.clone(), is, test: Test::Version(version) };
         match what {
             "missing" => return Ok(of_version(Comparison::Equal, 0)),
             "exists" => return Ok(of_version(Comparison::Greater, 0)),
@@ -158,41 +139,19 @@ impl<'a> Parser<'a> {
         };
         Ok(match what {
             "get" => Step::Get { key },
-            "put" => Step::Put {
-                key,
-                value: self.word("VALUE")?,
-                life: self.life()?,
-            },
-            "append" => Step::Append {
-                key,
-                value: self.word("VALUE")?,
-            },
-            "incr" => Step::Add {
-                key,
-                amount: self.amount()?,
-            },
-            "decr" => Step::Add {
-                key,
-                amount: values::negative(self.amount()?)?,
-            },
+            "put" => Step::Put { key, value: self.word("VALUE")?, life: self.life()? },
+            "append" => Step::Append { key, value: self.word("VALUE")? },
+            "incr" => Step::Add { key, amount: self.amount()? },
+            "decr" => Step::Add { key, amount: values::negative(self.amount()?)? },
             "delete" => Step::Delete { key },
-            "expire" => Step::Expire {
-                key,
-                life: values::duration(&self.word("TIME")?, "TIME")?.into(),
-            },
-            "persist" => Step::Expire {
-                key,
-                life: Life::UntilDeleted,
-            },
+            "expire" => {
+                Step::Expire { key, life: values::duration(&self.word("TIME")?, "TIME")?.into() }
+            }
+            "persist" => Step::Expire { key, life: Life::UntilDeleted },
             "scan" => {
                 let Scan { start, end, .. } = Scan::prefix(key);
                 let (limit, keys_only) = (0, false);
-                Step::Range {
-                    start,
-                    end,
-                    limit,
-                    keys_only,
-                }
+                Step::Range { start, end, limit, keys_only }
             }
             _ => {
                 let Scan { start, end, .. } = Scan::prefix(key);

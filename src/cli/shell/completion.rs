@@ -20,19 +20,13 @@ pub struct Candidate {
 impl Candidate {
     /// Makes a candidate that is a complete word: a blank follows it.
     fn word(word: &str) -> Self {
-        Self {
-            shown: word.into(),
-            replacement: format!("{word} "),
-        }
+        Self { shown: word.into(), replacement: format!("{word} ") }
     }
 
     /// Makes a candidate that is a key. No blank follows it, because longer keys may start with it.
     fn key(key: &[u8]) -> Self {
         let word = lexer::word(key).into_owned();
-        Self {
-            shown: word.clone(),
-            replacement: word,
-        }
+        Self { shown: word.clone(), replacement: word }
     }
 }
 
@@ -44,10 +38,7 @@ pub fn complete(line: &str, keys: impl FnOnce(&[u8]) -> Vec<Bytes>) -> (usize, V
     };
     let candidates = match expected(&words, &last.word) {
         Expected::Nothing => Vec::new(),
-        Expected::Key => keys(&last.word.bytes)
-            .iter()
-            .map(|key| Candidate::key(key))
-            .collect(),
+        Expected::Key => keys(&last.word.bytes).iter().map(|key| Candidate::key(key)).collect(),
         Expected::OneOf(names) => names
             .into_iter()
             .filter(|name| name.as_bytes().starts_with(&last.word.bytes))
@@ -114,16 +105,11 @@ fn option(spec: &Spec, word: &Word) -> Option<bool> {
     let names = |name: &str| name.as_bytes() == word.bytes;
     let mut all = spec.options.iter().chain(COMMON);
     let found = all.find(|option| names(option.name) || option.short.is_some_and(names));
-    found
-        .filter(|_| !word.quoted)
-        .map(|option| option.value.is_some())
+    found.filter(|_| !word.quoted).map(|option| option.value.is_some())
 }
 
 fn option_value(spec: &Spec, option: &Word) -> Expected {
-    let named = spec
-        .options
-        .iter()
-        .find(|known| known.name.as_bytes() == option.bytes);
+    let named = spec.options.iter().find(|known| known.name.as_bytes() == option.bytes);
     match &*option.bytes {
         b"--output" | b"-o" => Expected::OneOf(Format::NAMES.to_vec()),
         _ if named.is_some_and(|known| matches!(known.value, Some("KEY" | "PREFIX"))) => {
@@ -171,9 +157,7 @@ mod tests {
             all.filter(|key| key.starts_with(prefix)).collect()
         };
         let (start, candidates) = complete(line, keys);
-        let replacements = candidates
-            .into_iter()
-            .map(|candidate| candidate.replacement);
+        let replacements = candidates.into_iter().map(|candidate| candidate.replacement);
         (start, replacements.collect())
     }
 
@@ -181,11 +165,7 @@ mod tests {
     fn the_last_word_is_completed_from_its_context() {
         let table: &[(&str, usize, &[&str])] = &[
             ("ge", 0, &["get "]),
-            (
-                "s",
-                0,
-                &["show ", "set ", "scan ", "status ", "snapshot ", "select "],
-            ),
+            ("s", 0, &["show ", "set ", "scan ", "status ", "snapshot ", "select "]),
             ("xyz", 0, &[]),
             ("get ap", 4, &["apple", "apricot"]),
             ("get two", 4, &["\"two words\""]),

@@ -47,11 +47,7 @@ type LineEditor<'a> = Editor<ShellHelper<'a>, FileHistory>;
 
 /// The options of the second Clerk, which finds keys for completion.
 pub fn for_keys(options: Options) -> Options {
-    Options {
-        deadline: COMPLETION_DEADLINE,
-        attempt_timeout: COMPLETION_DEADLINE / 2,
-        ..options
-    }
+    Options { deadline: COMPLETION_DEADLINE, attempt_timeout: COMPLETION_DEADLINE / 2, ..options }
 }
 
 /// Reads commands from the terminal until Ctrl-D or `exit`. Returns the exit code.
@@ -196,10 +192,7 @@ fn execute(
             // Discard before printing the error, or the user's next command could be lost too.
             discard_waiting_input();
             report(&result, "error: ", &mut errors);
-            write_line(
-                &mut errors,
-                "any text pasted or typed ahead was not executed",
-            );
+            write_line(&mut errors, "any text pasted or typed ahead was not executed");
             break;
         }
         let before = if result.is_ok() { "" } else { "error: " };
@@ -236,9 +229,7 @@ impl ShellHelper<'_> {
             limit_bytes: 0,
             keys_only: true,
         });
-        page.map_or(Vec::new(), |page| {
-            page.items.into_iter().map(|item| item.key).collect()
-        })
+        page.map_or(Vec::new(), |page| page.items.into_iter().map(|item| item.key).collect())
     }
 }
 
@@ -260,13 +251,7 @@ impl Completer for ShellHelper<'_> {
         let Some(start) = start.checked_sub(self.earlier.len()) else {
             // The word is in quotes since an earlier line, so a Tab is data.
             let [display, replacement] = ["\t"; 2].map(String::from);
-            return Ok((
-                pos,
-                vec![Pair {
-                    display,
-                    replacement,
-                }],
-            ));
+            return Ok((pos, vec![Pair { display, replacement }]));
         };
         let pair = |candidate: completion::Candidate| Pair {
             display: candidate.shown,

@@ -21,9 +21,7 @@ pub fn has_secret(line: &str) -> bool {
     let words = lower.split(|c: char| c.is_whitespace() || c == '"' || c == '\'');
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let is_marker = |word: &&str| {
-        let (name, has_value) = word
-            .split_once('=')
-            .map_or((*word, false), |it| (it.0, true));
+        let (name, has_value) = word.split_once('=').map_or((*word, false), |it| (it.0, true));
         let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
         MARKERS.contains(&name) || has_value && ends_with(&["password", "_auth"])
     };
@@ -41,17 +39,12 @@ fn has_misplaced_password(line: &[u8]) -> bool {
 
 /// Whether a URL has a login or a password parameter. An unencoded password may contain anything.
 fn has_url_login(line: &str) -> bool {
-    line.split_once(":/")
-        .is_some_and(|(_, rest)| rest.contains('@') || rest.contains("password="))
+    line.split_once(":/").is_some_and(|(_, rest)| rest.contains('@') || rest.contains("password="))
 }
 
 fn is_login_command(words: &[&str], line: &str) -> bool {
     match words {
-        [
-            "auth" | "login" | "hello" | "acl" | "migrate" | "redis-cli",
-            _,
-            ..,
-        ] => true,
+        ["auth" | "login" | "hello" | "acl" | "migrate" | "redis-cli", _, ..] => true,
         // A URL without its scheme.
         ["import", ..] => line.contains('@'),
         // etcdctl takes NAME:PASSWORD.

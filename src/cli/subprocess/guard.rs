@@ -93,27 +93,23 @@ fn listen() -> io::Result<Receiver<Event>> {
     let (orders, events) = bounded(16);
     let (children, kvcli) = (orders.clone(), process::getppid());
     let mut signals = Signals::new([SIGCHLD, SIGINT, SIGTERM, SIGHUP])?;
-    thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            for signal in signals.forever().filter_map(Signal::from_named_raw) {
-                if signal == Signal::CHILD {
-                    let _ = children.send(Event::ChildChanged);
-                } else if let Some(kvcli) = kvcli.filter(|_| process::getppid() == kvcli) {
-                    // A program that signals its parent means kvcli.
-                    let _ = process::kill_process(kvcli, signal);
-                }
+    thread::Builder::new().name("signals".into()).spawn(move || {
+        for signal in signals.forever().filter_map(Signal::from_named_raw) {
+            if signal == Signal::CHILD {
+                let _ = children.send(Event::ChildChanged);
+            } else if let Some(kvcli) = kvcli.filter(|_| process::getppid() == kvcli) {
+                // A program that signals its parent means kvcli.
+                let _ = process::kill_process(kvcli, signal);
             }
-        })?;
-    thread::Builder::new()
-        .name("orders".into())
-        .spawn(move || {
-            while let Some(order) = link::receive(io::stdin()) {
-                let _ = orders.send(Event::Order(order));
-            }
-            // The socket has closed, so kvcli is dead.
-            let _ = orders.send(Event::Order(Order::Kill));
-        })?;
+        }
+    })?;
+    thread::Builder::new().name("orders".into()).spawn(move || {
+        while let Some(order) = link::receive(io::stdin()) {
+            let _ = orders.send(Event::Order(order));
+        }
+        // The socket has closed, so kvcli is dead.
+        let _ = orders.send(Event::Order(Order::Kill));
+    })?;
     Ok(events)
 }
 

@@ -64,11 +64,8 @@ impl Guarded {
     /// Has the guard signal the program. SIGKILL goes to all descendants.
     pub fn send(&self, guard: Pid, signal: Signal) {
         self.interrupt();
-        let order = if signal == Signal::KILL {
-            Order::Kill
-        } else {
-            Order::Signal(signal.as_raw())
-        };
+        let order =
+            if signal == Signal::KILL { Order::Kill } else { Order::Signal(signal.as_raw()) };
         link::send(&self.socket, &order);
         // The guard itself may be stopped.
         let _ = process::kill_process(guard, Signal::CONT);

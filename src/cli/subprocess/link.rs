@@ -52,24 +52,15 @@ pub fn now() -> Duration {
 /// Returns kvcli's end, which does not block, and the guard's end, where the first deadline and
 /// kvcli's standard input are already queued.
 pub fn open(deadline: Duration) -> io::Result<(OwnedFd, OwnedFd)> {
-    let (ours, theirs) = net::socketpair(
-        AddressFamily::UNIX,
-        SocketType::SEQPACKET,
-        SocketFlags::CLOEXEC,
-        None,
-    )?;
+    let (ours, theirs) =
+        net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     let stdin = io::stdin();
     let descriptors = [stdin.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
     let packet = codec::to_bytes(&deadline);
-    net::sendmsg(
-        &ours,
-        &[IoSlice::new(&packet)],
-        &mut control,
-        SendFlags::empty(),
-    )?;
+    net::sendmsg(&ours, &[IoSlice::new(&packet)], &mut control, SendFlags::empty())?;
     rustix::io::ioctl_fionbio(&ours, true)?;
     Ok((ours, theirs))
 }

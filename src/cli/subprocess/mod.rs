@@ -83,8 +83,7 @@ fn not_started(command: &Command, error: &io::Error) -> Failure {
 /// Converts an exit status to an exit code as a shell does.
 pub fn code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok())
-        .unwrap_or(u8::MAX)
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
 /// A child process that receives kvcli's signals.
@@ -108,16 +107,9 @@ impl Program {
         if !at_terminal {
             command.process_group(0);
         }
-        let child = command
-            .spawn()
-            .map_err(|error| not_started(&command, &error))?;
+        let child = command.spawn().map_err(|error| not_started(&command, &error))?;
         let pid = Pid::from_child(&child);
-        Ok(Self {
-            child,
-            pid,
-            at_terminal,
-            guarded: None,
-        })
+        Ok(Self { child, pid, at_terminal, guarded: None })
     }
 
     /// Starts a program under a guard, which kills it if kvcli dies or [`now`] reaches `deadline`.

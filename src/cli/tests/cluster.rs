@@ -80,10 +80,7 @@ impl StoreCluster {
     pub fn all(&self) -> BTreeMap<Bytes, Bytes> {
         let (mut all, mut rest) = (BTreeMap::new(), Some(Scan::all()));
         while let Some(scan) = rest.take() {
-            let Reply::Page(page) = self
-                .store
-                .lock()
-                .query(&Query::Scan(scan.clone()).to_bytes())
+            let Reply::Page(page) = self.store.lock().query(&Query::Scan(scan.clone()).to_bytes())
             else {
                 panic!("unexpected reply to a scan");
             };
@@ -259,15 +256,8 @@ impl Store {
 
 impl Default for StoreCluster {
     fn default() -> Self {
-        let limits = Limits {
-            max_scan_items: PAGE,
-            ..Limits::default()
-        };
-        let mut store = Store {
-            kv: Kv::new(limits),
-            index: 0,
-            time_ms: 0,
-        };
+        let limits = Limits { max_scan_items: PAGE, ..Limits::default() };
+        let mut store = Store { kv: Kv::new(limits), index: 0, time_ms: 0 };
         store.apply(&Command::Raise { level: 2 });
         Self {
             store: Mutex::new(store),

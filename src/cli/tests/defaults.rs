@@ -37,10 +37,7 @@ fn run(members: usize, servers: &str, line: &str) -> (u8, String) {
 }
 
 fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
-    let options = Options {
-        deadline: SHORT_TIMEOUT,
-        ..Options::default()
-    };
+    let options = Options { deadline: SHORT_TIMEOUT, ..Options::default() };
     let clerk = Clerk::over(transport, servers.split(','), options).unwrap();
     let mut session = Session::new(clerk, Interrupt::that_ends().into(), Format::Table, false);
     let (mut out, mut errors) = (Vec::new(), Vec::new());
@@ -86,9 +83,7 @@ impl Transport for SlowAtFirst {
     ) -> Result<Answered, CallError> {
         let answer = Members(1).call(server, ask, known, timeout, stop)?;
         if self.0.swap(false, Ordering::SeqCst) {
-            return Err(CallError::NotSent(
-                "connected, but the handshake timed out".into(),
-            ));
+            return Err(CallError::NotSent("connected, but the handshake timed out".into()));
         }
         Ok(answer)
     }

@@ -46,10 +46,7 @@ fn a_glob_that_matches_nothing_gets_a_hint_and_the_answer_of_any_missing_key() {
         assert_eq!(errors, "", "{line}");
         for glob in ["gr*", "*", "gr??n", "gr[ae]y"] {
             let (output, errors, code) = run("grey", glob);
-            assert!(
-                errors.contains("not as a pattern"),
-                "{line} {glob}: {errors}"
-            );
+            assert!(errors.contains("not as a pattern"), "{line} {glob}: {errors}");
             assert_eq!((&output, code), (&plain_output, plain_code), "{line}");
         }
         assert_eq!(run("gr*", "gr*").1, "", "{line}");

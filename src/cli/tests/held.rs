@@ -82,27 +82,12 @@ fn a_watch_prints_each_change_once_with_its_revision() {
     text(&cluster, "txn -o json put a/3 3");
     cluster.pass(Duration::from_secs(2));
     let all = text(&cluster, "watch --prefix a/ --from 2 --limit 5");
-    let lines: Vec<_> = all
-        .lines()
-        .map(|line| line.split_once(' ').unwrap())
-        .collect();
+    let lines: Vec<_> = all.lines().map(|line| line.split_once(' ').unwrap()).collect();
     let changes: Vec<_> = lines.iter().map(|(_, change)| *change).collect();
-    let expected = [
-        "put a/1 x",
-        "put a/2 \"y z\"",
-        "put a/4 4",
-        "put a/3 3",
-        "expire a/1",
-    ];
+    let expected = ["put a/1 x", "put a/2 \"y z\"", "put a/4 4", "put a/3 3", "expire a/1"];
     assert_eq!(changes, expected);
-    let revisions: Vec<u64> = lines
-        .iter()
-        .map(|(number, _)| number.parse().unwrap())
-        .collect();
-    assert!(
-        revisions.is_sorted() && revisions[1] == revisions[2],
-        "{revisions:?}"
-    );
+    let revisions: Vec<u64> = lines.iter().map(|(number, _)| number.parse().unwrap()).collect();
+    assert!(revisions.is_sorted() && revisions[1] == revisions[2], "{revisions:?}");
     // From there on, in json, with the value before.
     let line = format!("watch a/1 --from {} --limit 1 --previous", revisions[4]);
     let (out, _, _) = pipe(&cluster, line.as_bytes(), Format::Json, false);
@@ -132,13 +117,7 @@ fn a_watch_without_a_revision_waits_for_new_changes() {
 fn a_watch_can_start_with_the_current_values_without_repeating_them() {
     let cluster = Arc::<StoreCluster>::default();
     // These are two pages.
-    cluster.put(&[
-        ("a1", "1"),
-        ("a2", "2"),
-        ("a3", "3"),
-        ("a4", "0"),
-        ("b", ""),
-    ]);
+    cluster.put(&[("a1", "1"), ("a2", "2"), ("a3", "3"), ("a4", "0"), ("b", "")]);
     let watch = {
         let cluster = Arc::clone(&cluster);
         thread::spawn(move || text(&cluster, "watch --prefix a --present --limit 6"))
@@ -153,10 +132,7 @@ fn a_watch_can_start_with_the_current_values_without_repeating_them() {
     let lines: Vec<Vec<&str>> = all.lines().map(|line| line.split(' ').collect()).collect();
     let keys: Vec<_> = lines.iter().map(|words| words[2]).collect();
     assert_eq!(keys, ["a1", "a2", "a3", "a4", "a4", "a4"]);
-    let values: Vec<u64> = lines[3..]
-        .iter()
-        .map(|words| words[3].parse().unwrap())
-        .collect();
+    let values: Vec<u64> = lines[3..].iter().map(|words| words[3].parse().unwrap()).collect();
     // None is missing between the one that was read and the next ones, and none comes twice.
     assert_eq!(values[1..], [values[0] + 1, values[0] + 2], "{all}");
 }
@@ -178,10 +154,7 @@ fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
     let (_, result) = single(&cluster, &line);
     assert_eq!(code(&result), 7);
     let error = result.unwrap_err().to_string();
-    assert!(
-        error.contains("for the change of k at revision "),
-        "{error}"
-    );
+    assert!(error.contains("for the change of k at revision "), "{error}");
     let seen = fs::read(file).unwrap();
     let expected = b"put k 1 one\nonekput k 2 two\ntwoput k 3 none\n\0delete k none\n";
     let expected = String::from_utf8_lossy(expected).replace("onek", "one");
@@ -193,10 +166,7 @@ fn a_program_runs_under_its_lock_and_its_exit_code_is_passed_on() {
     let cluster = Arc::<StoreCluster>::default();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
-    let script = format!(
-        "echo $RAFTKV_LOCK $RAFTKV_TOKEN >> {}; exit 5",
-        file.display()
-    );
+    let script = format!("echo $RAFTKV_LOCK $RAFTKV_TOKEN >> {}; exit 5", file.display());
     for _ in 0..2 {
         let (_, result) = single(&cluster, &format!("lock 'a b' -- sh -c '{script}'"));
         assert_eq!(code(&result), 5, "{result:?}");
@@ -219,10 +189,8 @@ fn the_elected_leader_is_shown_and_a_late_candidate_gives_up() {
     let end = folder.path().join("end");
     let leader = {
         let script = format!("until test -e {}; do sleep 0.01; done", end.display());
-        let (cluster, line) = (
-            Arc::clone(&cluster),
-            format!("elect boss 'host 1' -- sh -c '{script}'"),
-        );
+        let (cluster, line) =
+            (Arc::clone(&cluster), format!("elect boss 'host 1' -- sh -c '{script}'"));
         thread::spawn(move || code(&single(&cluster, &line).1))
     };
     wait_until(|| !cluster.all().is_empty());
@@ -231,10 +199,7 @@ fn the_elected_leader_is_shown_and_a_late_candidate_gives_up() {
     let (_, result) = single(&cluster, "lock boss --wait 20ms -- true");
     assert_eq!(code(&result), exit::NO);
     let error = result.unwrap_err().to_string();
-    assert_eq!(
-        error,
-        "the lock boss was not acquired within 20ms: \"host 1\" holds it"
-    );
+    assert_eq!(error, "the lock boss was not acquired within 20ms: \"host 1\" holds it");
     fs::write(end, "").unwrap();
     assert_eq!(leader.join().unwrap(), exit::DONE);
 }
@@ -277,10 +242,7 @@ fn a_program_is_terminated_when_its_lock_is_lost() {
     let result = holder.join().unwrap();
     assert_eq!(code(&result), exit::UNKNOWN);
     let error = result.unwrap_err().to_string();
-    assert_eq!(
-        error,
-        "the lock l could not be renewed, so sh was terminated"
-    );
+    assert_eq!(error, "the lock l could not be renewed, so sh was terminated");
 }
 
 #[test]
@@ -309,9 +271,5 @@ fn a_pipe_starts_no_programs() {
     let input = b"lock l -- true\nwatch k -- true\nput a 1\n";
     let (out, errors, code) = pipe(&Arc::default(), input, Format::Raw, false);
     assert_eq!((&*out, code), ("(error)\n(error)\nok\n", exit::USAGE));
-    assert_eq!(
-        errors.matches("piped commands cannot run programs").count(),
-        2,
-        "{errors}"
-    );
+    assert_eq!(errors.matches("piped commands cannot run programs").count(), 2, "{errors}");
 }

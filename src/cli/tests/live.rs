@@ -33,10 +33,7 @@ fn members_are_added_promoted_demoted_removed_and_listed() {
     cluster.add(4, MemberRole::Learner);
     cluster.wait_for_members(&[1, 2, 3], &[4]);
     for (line, answer) in [
-        (
-            "member add 4=node-4:1 --learner",
-            "node 4 is a learner, at node-4:1",
-        ),
+        ("member add 4=node-4:1 --learner", "node 4 is a learner, at node-4:1"),
         ("member promote 4", "node 4 is a voter, at node-4:1"),
         ("member promote 4", "node 4 is a voter, at node-4:1"),
         ("member demote 2", "node 2 is a learner, at node-2:1"),
@@ -46,10 +43,7 @@ fn members_are_added_promoted_demoted_removed_and_listed() {
         assert_eq!(run(&cluster, line), answer, "{line}");
     }
     let list = run(&cluster, "member list");
-    assert!(
-        list.contains("3 of 3 voters answer, a quorum needs 2: 1 may still fail"),
-        "{list}"
-    );
+    assert!(list.contains("3 of 3 voters answer, a quorum needs 2: 1 may still fail"), "{list}");
     assert!(list.contains("no change is in progress"), "{list}");
 }
 

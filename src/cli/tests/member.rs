@@ -82,10 +82,7 @@ impl Model {
     fn new(trouble: Option<(u64, Trouble)>) -> Arc<Self> {
         let configuration = Configuration::of(7, [1, 2, 3].map(member).into(), Vec::new());
         let index = 20;
-        let committed = LoggedConfiguration {
-            index,
-            configuration,
-        };
+        let committed = LoggedConfiguration { index, configuration };
         Arc::new(Model {
             inner: Mutex::new(Inner {
                 now: committed.clone(),
@@ -117,10 +114,7 @@ impl Model {
         let mut printer = Printer::new(&mut out, Style::Single { terminal: false }, format);
         let request = parser::parse_line(line.as_bytes()).unwrap().unwrap();
         let result = session.run(&request, &mut printer);
-        (
-            String::from_utf8(out).unwrap(),
-            result.map(|outcome| outcome.code),
-        )
+        (String::from_utf8(out).unwrap(), result.map(|outcome| outcome.code))
     }
 
     /// The members when no change is in progress, such as "1 2 3 4?": a learner has a question
@@ -134,26 +128,18 @@ impl Model {
             MemberRole::Learner => format!("{}?", member.id),
             MemberRole::Joining => panic!("{member:?}"),
         };
-        now.members()
-            .iter()
-            .map(shown)
-            .collect::<Vec<_>>()
-            .join(" ")
+        now.members().iter().map(shown).collect::<Vec<_>>().join(" ")
     }
 }
 
 impl Inner {
     fn happens(&self, trouble: Trouble) -> bool {
-        self.trouble
-            .is_some_and(|(since, what)| what == trouble && self.steps >= since)
+        self.trouble.is_some_and(|(since, what)| what == trouble && self.steps >= since)
     }
 
     fn append(&mut self, configuration: Configuration) -> Index {
         let index = self.now.index + 1;
-        self.now = LoggedConfiguration {
-            index,
-            configuration,
-        };
+        self.now = LoggedConfiguration { index, configuration };
         self.rounds = 0;
         index
     }
@@ -191,10 +177,7 @@ impl Inner {
             return;
         }
         let now = self.now.configuration.clone();
-        let mut joining = now
-            .members()
-            .iter()
-            .filter(|one| one.role == MemberRole::Joining);
+        let mut joining = now.members().iter().filter(|one| one.role == MemberRole::Joining);
         match joining.next() {
             _ if now.is_joint() => _ = self.append(now.left()),
             Some(_) if self.happens(Trouble::TooSlow) => {}
@@ -206,23 +189,18 @@ impl Inner {
 
     fn report(&self, id: NodeId) -> MembersReport {
         let all = self.now.configuration.contacts().cloned();
-        let known = all
-            .filter(|member| member.id != id)
-            .map(|member| MemberReport {
-                id: member.id,
-                folder: member.folder,
-                matched: 500 - 100 * u64::from(3 - self.rounds),
-                silent_ms: 5,
-                snapshot: None,
-                round: (!self.happens(Trouble::TooSlow)).then_some(self.rounds + 1),
-                is_departing: false,
-            });
+        let known = all.filter(|member| member.id != id).map(|member| MemberReport {
+            id: member.id,
+            folder: member.folder,
+            matched: 500 - 100 * u64::from(3 - self.rounds),
+            silent_ms: 5,
+            snapshot: None,
+            round: (!self.happens(Trouble::TooSlow)).then_some(self.rounds + 1),
+            is_departing: false,
+        });
         // What is in the log beyond the configurations is committed up to here.
-        let commit = if self.now == self.committed {
-            500.max(self.now.index)
-        } else {
-            self.committed.index
-        };
+        let commit =
+            if self.now == self.committed { 500.max(self.now.index) } else { self.committed.index };
         MembersReport {
             id,
             leader: Some(self.leader),
@@ -232,11 +210,7 @@ impl Inner {
             configuration: self.now.clone(),
             committed: self.committed.index,
             blocker: None,
-            members: if id == self.leader {
-                known.collect()
-            } else {
-                Vec::new()
-            },
+            members: if id == self.leader { known.collect() } else { Vec::new() },
         }
     }
 }
@@ -244,23 +218,16 @@ impl Inner {
 /// The change that the core is asked for.
 fn change(request: &ChangeRequest, now: &Configuration) -> Change {
     match request.clone() {
-        ChangeRequest::Add { id, address, role } => Change::Add(Member {
-            id,
-            folder: Some(folder(id, &address, false)),
-            address,
-            role,
-        }),
+        ChangeRequest::Add { id, address, role } => {
+            Change::Add(Member { id, folder: Some(folder(id, &address, false)), address, role })
+        }
         ChangeRequest::Promote(id) => Change::Promote(id),
         ChangeRequest::Demote(id) => Change::Demote(id),
         ChangeRequest::Remove(id) => Change::Remove(id),
         ChangeRequest::Replace { id, address } => {
             let present = now.contact(id).map(|member| member.address.clone());
             let address = address.or(present).unwrap_or_default();
-            Change::Replace {
-                id,
-                folder: folder(id, &address, true),
-                address,
-            }
+            Change::Replace { id, folder: folder(id, &address, true), address }
         }
         ChangeRequest::Move { id, address } => Change::Move {
             id,
@@ -324,11 +291,7 @@ impl Transport for Model {
 /// Each word, the members and the sentence after it.
 const WORDS: &[(&str, &str, &str)] = &[
     ("add 4=n4:7000", "1 2 3 4", "node 4 is a voter, at n4:7000"),
-    (
-        "add 4=n4:7000 --learner",
-        "1 2 3 4?",
-        "node 4 is a learner, at n4:7000",
-    ),
+    ("add 4=n4:7000 --learner", "1 2 3 4?", "node 4 is a learner, at n4:7000"),
     ("demote 3", "1 2 3?", "node 3 is a learner, at n3:7000"),
     ("remove 3", "1 2", "node 3 is not a member"),
     ("replace 3", "1 2 3", "node 3 is a voter, at n3:7000"),
@@ -358,10 +321,7 @@ fn a_learner_is_promoted() {
     let (out, result) = model.run("member promote 3", Format::Json);
     assert_eq!(result.unwrap(), exit::DONE);
     assert_eq!(model.members(), "1 2 3");
-    assert!(
-        out.starts_with("{\"index\":") && out.contains("\"new\":true"),
-        "{out}"
-    );
+    assert!(out.starts_with("{\"index\":") && out.contains("\"new\":true"), "{out}");
     let (out, _) = model.run("member promote 3", Format::Json);
     assert!(out.contains("\"new\":false"), "{out}");
     assert_eq!(model.run("member promote 3", Format::Raw).0, "ok\n");
@@ -400,10 +360,7 @@ fn a_refusal_is_passed_on_with_exit_code_1() {
     ];
     for (words, part) in table {
         let model = Model::new(None);
-        let failure = model
-            .run(&format!("member {words}"), Format::Table)
-            .1
-            .unwrap_err();
+        let failure = model.run(&format!("member {words}"), Format::Table).1.unwrap_err();
         assert_eq!(failure.code(), exit::NO, "{words}");
         assert!(failure.to_string().contains(part), "{words}: {failure}");
         assert_eq!(model.members(), "1 2 3");
@@ -422,23 +379,14 @@ fn failed(trouble: Trouble, step: u64, line: &str) -> (u8, String) {
 fn a_slow_member_or_a_stalled_change_ends_the_wait_with_exit_code_4() {
     let (code, error) = failed(Trouble::TooSlow, 0, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
-    assert!(
-        error.contains("node 4 is too slow") && error.contains("remove 4"),
-        "{error}"
-    );
+    assert!(error.contains("node 4 is too slow") && error.contains("remove 4"), "{error}");
     let (code, error) = failed(Trouble::Stuck, 0, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
     assert!(error.contains("entry 21 has to be committed"), "{error}");
-    assert!(
-        error.contains("The change continues in the background"),
-        "{error}"
-    );
+    assert!(error.contains("The change continues in the background"), "{error}");
     let (code, error) = failed(Trouble::Stuck, 3, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
-    assert!(
-        error.contains("node 4: 200 entries behind, round 2"),
-        "{error}"
-    );
+    assert!(error.contains("node 4: 200 entries behind, round 2"), "{error}");
 }
 
 #[test]
@@ -470,19 +418,10 @@ fn the_member_list_comes_from_the_leader_whichever_node_is_asked() {
     let (out, result) = model.run("member list", Format::Raw);
     assert_eq!(result.unwrap(), exit::DONE);
     let lines: Vec<_> = out.lines().collect();
-    assert!(
-        lines[0].starts_with("id=1 role=voter address=n1:7000 folder="),
-        "{out}"
-    );
+    assert!(lines[0].starts_with("id=1 role=voter address=n1:7000 folder="), "{out}");
     assert!(lines[2].ends_with("silent_ms=5"), "{out}");
     let (out, _) = model.run("member list", Format::Json);
-    assert!(
-        out.contains("\"leader\":1,") && out.contains("\"may_fail\":1"),
-        "{out}"
-    );
+    assert!(out.contains("\"leader\":1,") && out.contains("\"may_fail\":1"), "{out}");
     let (out, _) = model.run("member list", Format::Table);
-    assert!(
-        out.contains("3 of 3 voters answer, a quorum needs 2: 1 may still fail"),
-        "{out}"
-    );
+    assert!(out.contains("3 of 3 voters answer, a quorum needs 2: 1 may still fail"), "{out}");
 }

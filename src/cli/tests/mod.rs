@@ -39,12 +39,7 @@ fn clerk(cluster: &Arc<StoreCluster>) -> Clerk {
 }
 
 fn session(cluster: &Arc<StoreCluster>, format: Format) -> Session {
-    Session::new(
-        clerk(cluster),
-        Arc::new(Interrupt::that_ends()),
-        format,
-        false,
-    )
+    Session::new(clerk(cluster), Arc::new(Interrupt::that_ends()), format, false)
 }
 
 /// Executes the commands of a pipe. Returns the output, the errors and the exit code.
@@ -131,27 +126,15 @@ fn a_pipe_continues_after_a_failure_and_reports_the_line_number() {
     let (out, errors, code) = pipe(&Arc::default(), input, Format::Raw, false);
     assert_eq!(out, "ok\n(error)\n(error)\n1\n");
     let errors: Vec<_> = errors.lines().collect();
-    assert!(
-        errors[0].starts_with("line 2: unknown command gte"),
-        "{errors:?}"
-    );
+    assert!(errors[0].starts_with("line 2: unknown command gte"), "{errors:?}");
     assert!(errors[1].starts_with("line 3: "), "{errors:?}");
     assert_eq!((errors.len(), code), (2, exit::USAGE));
 }
 
 #[test]
 fn no_line_after_an_open_quote_runs_as_a_command() {
-    let lines = [
-        "",
-        "# note",
-        "delete a",
-        "\u{feff}x\rdelete a",
-        "it's",
-        "'x y'",
-        "\"",
-        "\\q",
-        "txn",
-    ];
+    let lines =
+        ["", "# note", "delete a", "\u{feff}x\rdelete a", "it's", "'x y'", "\"", "\\q", "txn"];
     for (quote, one, other) in ["'", "\""]
         .iter()
         .flat_map(|quote| lines.map(|one| lines.map(|other| (quote, one, other))))
@@ -285,12 +268,7 @@ fn a_pipe_ends_only_at_a_transaction_that_may_continue_and_says_so() {
 fn a_pipe_stops_at_exit_and_optionally_at_the_first_failure() {
     let (out, _, code) = pipe(&Arc::default(), b"gte a\nput a 1\n", Format::Raw, true);
     assert_eq!((out.as_str(), code), ("(error)\n", exit::USAGE));
-    let (out, _, code) = pipe(
-        &Arc::default(),
-        b"put a 1\nexit\nput a 2\n",
-        Format::Raw,
-        false,
-    );
+    let (out, _, code) = pipe(&Arc::default(), b"put a 1\nexit\nput a 2\n", Format::Raw, false);
     assert_eq!((out.as_str(), code), ("ok\n", exit::DONE));
 }
 
@@ -298,12 +276,7 @@ fn a_pipe_stops_at_exit_and_optionally_at_the_first_failure() {
 fn a_pipe_exits_with_the_code_of_its_first_failure_not_of_a_missing_key() {
     let cluster = Arc::new(StoreCluster::default());
     cluster.trouble_after(1, Trouble::Down);
-    let (_, _, code) = pipe(
-        &cluster,
-        b"get missing\nput a 1\nfrob\n",
-        Format::Raw,
-        false,
-    );
+    let (_, _, code) = pipe(&cluster, b"get missing\nput a 1\nfrob\n", Format::Raw, false);
     assert_eq!(code, exit::UNAVAILABLE);
 }
 
@@ -314,17 +287,9 @@ fn json_in_a_pipe_is_one_object_per_line_including_errors() {
     let lines: Vec<_> = out.lines().collect();
     assert_eq!(
         lines[..3],
-        [
-            r#"{"ok":true}"#,
-            r#"{"value":{"base64":"/w=="}}"#,
-            r#"{"value":null}"#
-        ]
+        [r#"{"ok":true}"#, r#"{"value":{"base64":"/w=="}}"#, r#"{"value":null}"#]
     );
-    assert!(
-        lines[3].starts_with(r#"{"error":{"kind":"usage""#),
-        "{}",
-        lines[3]
-    );
+    assert!(lines[3].starts_with(r#"{"error":{"kind":"usage""#), "{}", lines[3]);
     assert_eq!(lines[4], "a \"\\xff\"");
 }
 
@@ -379,28 +344,16 @@ fn each_kind_of_failure_has_its_own_exit_code() {
     let waited = Duration::from_secs(1);
     let asked = || {
         let word = AttemptError::Busy;
-        vec![EndpointError {
-            server: "one:1".into(),
-            word,
-        }]
+        vec![EndpointError { server: "one:1".into(), word }]
     };
     let cancelled = |maybe_executed| Error::Cancelled { maybe_executed };
-    let refused = Error::Refused {
-        asked: asked(),
-        waited,
-    };
-    let unknown = Error::Unknown {
-        asked: asked(),
-        waited,
-    };
+    let refused = Error::Refused { asked: asked(), waited };
+    let unknown = Error::Unknown { asked: asked(), waited };
     let table = [
         (Failure::Client(refused), exit::UNAVAILABLE),
         (Failure::Client(unknown.clone()), exit::UNKNOWN),
         (Failure::Client(Error::Servers("no".into())), exit::USAGE),
-        (
-            Failure::Client(Error::BadAnswer("no".into())),
-            exit::UNKNOWN,
-        ),
+        (Failure::Client(Error::BadAnswer("no".into())), exit::UNKNOWN),
         (Failure::Client(cancelled(true)), exit::UNKNOWN),
         (Failure::Client(cancelled(false)), exit::INTERRUPTED),
         (Failure::Interrupted, exit::INTERRUPTED),
@@ -411,14 +364,8 @@ fn each_kind_of_failure_has_its_own_exit_code() {
             },
             exit::UNKNOWN,
         ),
-        (
-            Failure::Output(std::io::ErrorKind::BrokenPipe.into()),
-            exit::DONE,
-        ),
-        (
-            Failure::Output(std::io::ErrorKind::StorageFull.into()),
-            exit::UNKNOWN,
-        ),
+        (Failure::Output(std::io::ErrorKind::BrokenPipe.into()), exit::DONE),
+        (Failure::Output(std::io::ErrorKind::StorageFull.into()), exit::UNKNOWN),
     ];
     for (failure, code) in table {
         assert_eq!(failure.code(), code, "{failure:?}");
@@ -435,23 +382,13 @@ fn a_single_get_prints_the_exact_bytes_and_distinguishes_missing_from_empty() {
     let (out, result) = single(&cluster, "get empty");
     assert_eq!((out.len(), result.unwrap()), (0, Outcome::default()));
     let (out, result) = single(&cluster, "get missing");
-    assert_eq!(
-        (out.len(), result.unwrap().note.as_deref()),
-        (0, Some("(missing)"))
-    );
+    assert_eq!((out.len(), result.unwrap().note.as_deref()), (0, Some("(missing)")));
 }
 
 #[test]
 fn a_scan_reads_one_page_or_up_to_a_limit_or_all_keys() {
     let cluster = Arc::new(StoreCluster::default());
-    cluster.put(&[
-        ("a", ""),
-        ("b1", ""),
-        ("b2", ""),
-        ("b3", ""),
-        ("b4", ""),
-        ("c", ""),
-    ]);
+    cluster.put(&[("a", ""), ("b1", ""), ("b2", ""), ("b3", ""), ("b4", ""), ("c", "")]);
     let keys = |line: &str| {
         let (out, result) = single(&cluster, line);
         let keys = String::from_utf8(out).unwrap().replace('\n', " ");
@@ -476,12 +413,7 @@ fn a_scan_reads_one_page_or_up_to_a_limit_or_all_keys() {
 #[test]
 fn scan_output_restores_the_store() {
     let source = Arc::new(StoreCluster::default());
-    source.put(&[
-        ("a b", "-1"),
-        ("#", "it's\n"),
-        ("(missing)", ""),
-        ("é", "\"\\"),
-    ]);
+    source.put(&[("a b", "-1"), ("#", "it's\n"), ("(missing)", ""), ("é", "\"\\")]);
     let value = Bytes::from((0..=255).collect::<Vec<u8>>());
     source.put_bytes(&value, &value);
     let (out, _) = single(&source, "scan --all");
@@ -537,13 +469,7 @@ fn a_closed_output_ends_a_pipe_without_a_panic() {
     let mut errors = Vec::new();
     let mut session = session(&cluster, Format::Raw);
     let input = b"put a 1\nput b 2\n";
-    let code = batch::run(
-        &mut session,
-        &mut &input[..],
-        &mut Closed,
-        &mut errors,
-        false,
-    );
+    let code = batch::run(&mut session, &mut &input[..], &mut Closed, &mut errors, false);
     assert_eq!((code, errors.len()), (exit::DONE, 0));
     assert_eq!(cluster.all().len(), 1);
 }
@@ -592,10 +518,7 @@ fn the_snapshot_command_waits_until_the_snapshot_is_durable() {
                     \"snapshot_bytes\":2048,\"snapshot_index\":40}]}\n";
     assert_eq!((&*out, &*errors, code), (expected, "", exit::DONE));
     let (out, _, _) = pipe(&cluster, b"snapshot -o table\n", Format::Raw, false);
-    assert_eq!(
-        out,
-        "node 1: nothing new since the snapshot up to 40, 2.0 KiB\n"
-    );
+    assert_eq!(out, "node 1: nothing new since the snapshot up to 40, 2.0 KiB\n");
 }
 
 #[test]
@@ -616,10 +539,7 @@ fn snapshot_write_failures_timeouts_and_unknown_nodes_are_reported() {
     cluster.disk_is_full.store(true, SeqCst);
     let (out, result) = single(&cluster, "snapshot -o table");
     let out = String::from_utf8(out).unwrap();
-    assert!(
-        out.contains("could not be written: the node's log says why"),
-        "{out}"
-    );
+    assert!(out.contains("could not be written: the node's log says why"), "{out}");
     assert_eq!(code(&result), exit::UNAVAILABLE);
 
     let cluster = snapshotting(1 << 40);

@@ -10,50 +10,26 @@ use crate::cli::parse::parser::parse_line;
 #[test]
 fn invalid_key_arguments_are_refused_before_anything_is_sent() {
     let table = [
-        (
-            "put k v --if-version x",
-            "--if-version must be an integer, not x",
-        ),
-        (
-            "put k v --if-version -1",
-            "--if-version must be an integer, not \"-1\"",
-        ),
+        ("put k v --if-version x", "--if-version must be an integer, not x"),
+        ("put k v --if-version -1", "--if-version must be an integer, not \"-1\""),
         (
             "put k v --ttl soon",
             "--ttl: \"soon\" is not a duration: use 500ms, 10s, 5m, 1h30m or 7d",
         ),
         ("put k v --ttl 0", "--ttl: the minimum duration is 1ms"),
-        (
-            "put k v --ttl 900000h",
-            "--ttl: the maximum duration is 100 years",
-        ),
-        (
-            "put k v --ttl 1s --lease 2",
-            "--ttl and --lease cannot be used together",
-        ),
+        ("put k v --ttl 900000h", "--ttl: the maximum duration is 100 years"),
+        ("put k v --ttl 1s --lease 2", "--ttl and --lease cannot be used together"),
         ("put k v --lease 0", "no lease has the id 0"),
         ("put k v --lease x", "the lease ID must be an integer"),
         ("incr k 1.5", "BY must be an integer, not 1.5"),
-        (
-            "incr k 9223372036854775808",
-            "BY is out of range: 9223372036854775808",
-        ),
-        (
-            "decr k -9223372036854775808",
-            "is out of range for a decrement",
-        ),
+        ("incr k 9223372036854775808", "BY is out of range: 9223372036854775808"),
+        ("decr k -9223372036854775808", "is out of range for a decrement"),
         ("expire k", "TIME is missing"),
-        (
-            "expire k 1s --lease 2",
-            "TIME and --lease cannot be used together",
-        ),
+        ("expire k 1s --lease 2", "TIME and --lease cannot be used together"),
         ("ttl", "ttl requires an argument"),
         ("delete", "delete requires an argument"),
         ("delete k --prefix p", "use only one of KEY, --prefix"),
-        (
-            "delete --prefix p --from a",
-            "use only one of KEY, --prefix",
-        ),
+        ("delete --prefix p --from a", "use only one of KEY, --prefix"),
     ];
     refuses(&table);
 }
@@ -71,16 +47,10 @@ fn invalid_lease_watch_and_lock_arguments_are_refused_before_anything_is_sent() 
         ("lease list 3", "lease list takes no arguments"),
         ("lease show 3 --once", "--once is for keep only"),
         ("watch", "KEY or --prefix is required"),
-        (
-            "watch k --prefix p",
-            "KEY and --prefix cannot be used together",
-        ),
+        ("watch k --prefix p", "KEY and --prefix cannot be used together"),
         ("watch k --from 0", "--from must be at least 1"),
         ("watch k --limit 0", "--limit must be at least 1"),
-        (
-            "watch k --from 3 --present",
-            "--from and --present cannot be used together",
-        ),
+        ("watch k --from 3 --present", "--from and --present cannot be used together"),
         ("watch k sh", "watch got the unexpected argument sh"),
         ("lock l", "COMMAND is missing: put it after --"),
         ("lock l --", "COMMAND is missing: put it after --"),
@@ -97,52 +67,22 @@ fn invalid_lease_watch_and_lock_arguments_are_refused_before_anything_is_sent() 
 fn a_transaction_syntax_error_lists_the_expected_words() {
     let table = [
         ("txn", "txn requires an argument"),
-        (
-            "txn frob",
-            "after txn: expected if, get, put, append, incr, ",
-        ),
+        ("txn frob", "after txn: expected if, get, put, append, incr, "),
         ("txn get", "after get: expected KEY"),
         ("txn put k", "after k: expected VALUE"),
-        (
-            "txn put k v, incr n",
-            "separate steps with and, not with a comma",
-        ),
+        ("txn put k v, incr n", "separate steps with and, not with a comma"),
         ("txn put k v and", "after and: expected get, "),
-        (
-            "txn put k v else get k",
-            "after v: expected ttl, lease or and, not else",
-        ),
+        ("txn put k v else get k", "after v: expected ttl, lease or and, not else"),
         ("txn get k frob", "after k: expected and, not frob"),
-        (
-            "txn if",
-            "after if: expected missing, exists, value, version, modified or created",
-        ),
-        (
-            "txn if k = 3 then get k",
-            "after if: expected missing, exists, value, ",
-        ),
-        (
-            "txn if version k 3 then get k",
-            "after k: expected =, !=, < or >, not 3",
-        ),
-        (
-            "txn if version k = x then get k",
-            "VERSION must be an integer, not x",
-        ),
+        ("txn if", "after if: expected missing, exists, value, version, modified or created"),
+        ("txn if k = 3 then get k", "after if: expected missing, exists, value, "),
+        ("txn if version k 3 then get k", "after k: expected =, !=, < or >, not 3"),
+        ("txn if version k = x then get k", "VERSION must be an integer, not x"),
         ("txn if missing k", "after k: expected and or then"),
-        (
-            "txn if missing k put k v",
-            "after k: expected and or then, not put",
-        ),
+        ("txn if missing k put k v", "after k: expected and or then, not put"),
         ("txn if missing k then", "after then: expected get, "),
-        (
-            "txn if missing k then get k else",
-            "after else: expected get, ",
-        ),
-        (
-            "txn 'if missing k then get k'",
-            "do not quote the whole transaction",
-        ),
+        ("txn if missing k then get k else", "after else: expected get, "),
+        ("txn 'if missing k then get k'", "do not quote the whole transaction"),
         ("txn incr n x", "BY must be an integer, not x"),
         ("txn put k v ttl x", "TIME: \"x\" is not a duration"),
         ("txn put k v lease 0", "no lease has the id 0"),
@@ -161,19 +101,12 @@ fn refuses(table: &[(&str, &str)]) {
 #[test]
 fn a_refused_command_changes_nothing_and_exits_with_1() {
     let cluster = Arc::<StoreCluster>::default();
-    cluster.put(&[
-        ("word", "x"),
-        ("most", "9223372036854775807"),
-        ("padded", "07"),
-    ]);
+    cluster.put(&[("word", "x"), ("most", "9223372036854775807"), ("padded", "07")]);
     let before = cluster.all();
     let no_lease = "there is no lease 7: it has expired, was revoked, or never existed";
     let table = [
         ("incr word", "the value is not a decimal integer of 64 bits"),
-        (
-            "incr padded",
-            "the value is not a decimal integer of 64 bits",
-        ),
+        ("incr padded", "the value is not a decimal integer of 64 bits"),
         ("incr most", "the sum does not fit into 64 bits"),
         ("put k v --lease 7", no_lease),
         ("expire word --lease 7", no_lease),
@@ -199,9 +132,6 @@ fn a_transaction_of_too_many_steps_is_refused_with_the_limit() {
         let steps = vec![step; 10_001].join(" and ");
         let (_, result) = single(&Arc::default(), &format!("txn {steps}"));
         let error = result.unwrap_err().to_string();
-        assert!(
-            error.contains("has 10001 conditions and steps; the limit is 10000"),
-            "{error}"
-        );
+        assert!(error.contains("has 10001 conditions and steps; the limit is 10000"), "{error}");
     }
 }

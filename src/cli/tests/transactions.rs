@@ -65,10 +65,7 @@ fn keys_expire_at_their_ttl_and_not_before() {
         ("persist k", "ok"),
         ("ttl k", "never"),
         ("expire k 1.5s", "ok"),
-        (
-            "ttl k -o json",
-            r#"{"exists":true,"lease":null,"ttl_ms":1500}"#,
-        ),
+        ("ttl k -o json", r#"{"exists":true,"lease":null,"ttl_ms":1500}"#),
     ];
     answers(&cluster, Format::Raw, &table);
     cluster.pass(Duration::from_millis(1400));
@@ -117,23 +114,11 @@ fn a_transaction_is_one_line_in_a_pipe_with_an_answer_to_each_step() {
         (swap, "(differs) v"),
         ("txn put and and and get and", "ok 1 and"),
         ("txn put a x, and put b y and scan a", "ok 1 1 a x, and and"),
-        (
-            "txn get k and get none and delete k and delete k",
-            "ok v (missing) 1 0",
-        ),
-        (
-            "txn clear a and scan a and append z '1 2'",
-            "ok 2 (empty) 3",
-        ),
-        (
-            "txn put t 1 ttl 5s and expire b 1m and persist b",
-            "ok 1 1 1",
-        ),
+        ("txn get k and get none and delete k and delete k", "ok v (missing) 1 0"),
+        ("txn clear a and scan a and append z '1 2'", "ok 2 (empty) 3"),
+        ("txn put t 1 ttl 5s and expire b 1m and persist b", "ok 1 1 1"),
         ("ttl t", "5s"),
-        (
-            "txn if value b = y and exists n and modified b > 0 then decr n",
-            "ok 1",
-        ),
+        ("txn if value b = y and exists n and modified b > 0 then decr n", "ok 1"),
     ];
     answers(&cluster, Format::Raw, &table);
     let (_, result) = single(&cluster, "txn if missing n then get n");
@@ -166,10 +151,7 @@ fn a_transaction_may_have_several_lines() {
     // What is not finished at the end of the input is not executed.
     let (out, errors, _) = pipe(&cluster, b"txn put a 2 and\n", Format::Raw, false);
     assert_eq!(out, "(error)\n");
-    assert!(
-        errors.starts_with("line 1: after and: expected get, "),
-        "{errors}"
-    );
+    assert!(errors.starts_with("line 1: after and: expected get, "), "{errors}");
 }
 
 #[test]
@@ -178,8 +160,5 @@ fn a_failed_step_rolls_back_the_transaction() {
     let lines = b"put word x\ntxn put a 1 and incr word\nget a\n";
     let (out, errors, _) = pipe(&cluster, lines, Format::Raw, false);
     assert_eq!(out, "ok\n(error)\n(missing)\n");
-    assert!(
-        errors.contains("step 2: ") && errors.contains("nothing was changed"),
-        "{errors}"
-    );
+    assert!(errors.contains("step 2: ") && errors.contains("nothing was changed"), "{errors}");
 }

@@ -26,8 +26,5 @@ fn a_refused_comparison_is_not_reported_as_a_difference() {
     let clerk = Clerk::over(Arc::new(Refusing), ["one:1"], Options::default()).unwrap();
     let failure = run(&clerk, &Interrupt::that_ends()).unwrap_err();
     assert_eq!(failure.code(), exit::UNAVAILABLE);
-    assert_eq!(
-        failure.to_string(),
-        "cannot compare the replicas: no checkpoints here"
-    );
+    assert_eq!(failure.to_string(), "cannot compare the replicas: no checkpoints here");
 }

@@ -14,9 +14,7 @@ use crate::wire::codec;
 impl Clerk {
     /// The lowest revision that a key can have. Needs an administrator and cluster version 7.
     pub(crate) fn first_revision(&self) -> Result<Revision, Error> {
-        let reply = self
-            .shared
-            .query(Bytes::from_static(FIRST_REVISION_QUERY))?;
+        let reply = self.shared.query(Bytes::from_static(FIRST_REVISION_QUERY))?;
         let revision = match &reply {
             Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
             _ => None,

@@ -228,18 +228,10 @@ impl Lease {
         ttl: Duration,
     ) -> Self {
         let state = Arc::new(Shared {
-            held: Mutex::new(Held {
-                until: asked.saturating_add(certain(ttl)),
-                is_over: false,
-            }),
+            held: Mutex::new(Held { until: asked.saturating_add(certain(ttl)), is_over: false }),
             changed: Condvar::new(),
         });
-        let renewer = Renewer {
-            shared: shared.clone(),
-            state: state.clone(),
-            id,
-            ttl,
-        };
+        let renewer = Renewer { shared: shared.clone(), state: state.clone(), id, ttl };
         let thread = thread::Builder::new().name(format!("lease {id}"));
         // The thread is detached, and ends with the lease.
         if let Err(error) = thread.spawn(move || renewer.run(asked)) {
@@ -264,11 +256,7 @@ impl Lease {
     /// It falls below two thirds of the TTL only if a renewal is late. Use it to stop work in time.
     pub fn left(&self) -> Duration {
         let held = self.state.held.lock();
-        if held.is_over {
-            Duration::ZERO
-        } else {
-            held.until.saturating_sub(now())
-        }
+        if held.is_over { Duration::ZERO } else { held.until.saturating_sub(now()) }
     }
 
     /// Waits until the lease is lost, at most for `timeout`. Returns whether it is lost.
@@ -277,9 +265,7 @@ impl Lease {
         let mut held = self.state.held.lock();
         while held.is_held() && now() < end {
             let left = held.until.min(end).saturating_sub(now());
-            self.state
-                .changed
-                .wait_for(&mut held, left.min(CLOCK_CHECK));
+            self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
         }
         !held.is_held()
     }
@@ -337,10 +323,7 @@ fn certain(ttl: Duration) -> Duration {
 }
 
 fn one(step: Step) -> Op {
-    Op::Transact(Transaction {
-        then: vec![step],
-        ..Transaction::default()
-    })
+    Op::Transact(Transaction { then: vec![step], ..Transaction::default() })
 }
 
 /// The renewal thread.
@@ -359,9 +342,7 @@ impl Renewer {
         while !held.is_over {
             let left = asked.saturating_add(pause).saturating_sub(now());
             if !left.is_zero() {
-                self.state
-                    .changed
-                    .wait_for(&mut held, left.min(CLOCK_CHECK));
+                self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
                 continue;
             }
             drop(held);

@@ -86,19 +86,13 @@ impl Clerk {
     fn enqueue(&self, place: &Bytes, who: &Bytes, ttl: Duration) -> Result<Lock, Error> {
         let key = Bytes::from([&place[..], unique().as_bytes()].concat());
         let asked = lease::now();
-        let grant = Step::Grant {
-            ttl_ms: milliseconds(ttl),
-        };
+        let grant = Step::Grant { ttl_ms: milliseconds(ttl) };
         let txn = self.txn().step(grant).put_with(&key, who, Life::Granted);
         let made = txn.commit()?;
         let [Outcome::Granted(id), Outcome::Put(_)] = made.outcomes[..] else {
             return Err(Error::bad_answer(&made, "the request for a lock"));
         };
-        Ok(Lock {
-            lease: Lease::keep(&self.shared, id, asked, ttl),
-            token: made.revision,
-            key,
-        })
+        Ok(Lock { lease: Lease::keep(&self.shared, id, asked, ttl), token: made.revision, key })
     }
 
     /// Waits until no key is left in the queue before that of `lock`.
@@ -182,9 +176,7 @@ impl Clerk {
                 let maybe_executed = false;
                 return Err(Error::Cancelled { maybe_executed });
             }
-            let left = end.map_or(LEASE_CHECK, |end| {
-                end.saturating_duration_since(Instant::now())
-            });
+            let left = end.map_or(LEASE_CHECK, |end| end.saturating_duration_since(Instant::now()));
             match watcher.next_within(left.min(LEASE_CHECK)) {
                 Ok(revision) => {
                     let last = revision.changes.last();
@@ -233,11 +225,7 @@ impl Lock {
     /// # Ok::<(), raftkv::client::Error>(())
     /// ```
     pub fn condition(&self) -> Condition {
-        Condition {
-            key: self.key.clone(),
-            is: Comparison::Equal,
-            test: Test::Created(self.token),
-        }
+        Condition { key: self.key.clone(), is: Comparison::Equal, test: Test::Created(self.token) }
     }
 
     /// This holder's key.

@@ -105,10 +105,7 @@ pub(crate) fn fetch(
         Answer::Piece { bytes, length } => {
             Ok((!bytes.is_empty()).then_some(Piece { bytes, length }))
         }
-        other => Err(NodeRequestError::unexpected(
-            &other,
-            "a piece of a snapshot",
-        )),
+        other => Err(NodeRequestError::unexpected(&other, "a piece of a snapshot")),
     }
 }
 
@@ -130,10 +127,7 @@ pub(super) fn call_within(
 ) -> Result<Answer, NodeRequestError> {
     let (answer, is_other_cluster) = exchange(shared, address, ask, left)?;
     if is_other_cluster {
-        let error = Error::MadeAnew {
-            server: address.to_string(),
-            maybe_executed: false,
-        };
+        let error = Error::MadeAnew { server: address.to_string(), maybe_executed: false };
         return Err(CallError::Lost(error.to_string()).into());
     }
     match answer {
@@ -153,9 +147,8 @@ fn exchange(
     let stop = shared.stop().with_slack(left - timeout);
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
-    let is_other_cluster = answered
-        .members
-        .is_some_and(|list| shared.state.lock().routes.learned(&list).is_err());
+    let is_other_cluster =
+        answered.members.is_some_and(|list| shared.state.lock().routes.learned(&list).is_err());
     Ok((answered.answer, is_other_cluster))
 }
 
@@ -189,10 +182,7 @@ impl crate::client::Clerk {
             addresses = unheard_members(&all).into_iter().collect();
         }
         let outsiders = all.split_off(members);
-        Survey {
-            members: all,
-            outsiders,
-        }
+        Survey { members: all, outsiders }
     }
 }
 
@@ -215,10 +205,7 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
     let learned: Vec<String> = {
         let routes = &mut shared.state.lock().routes;
         let mut is_known = |address: &String| routes.learn(address).is_some();
-        unheard
-            .into_iter()
-            .filter(|address| is_known(address))
-            .collect()
+        unheard.into_iter().filter(|address| is_known(address)).collect()
     };
     all.extend(ask(shared, learned, request));
     all
@@ -227,11 +214,7 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
 /// The addresses of those members that have not answered under any address, as the answers of other
 /// servers name them.
 fn unheard_members(heard: &[ServerStatus]) -> BTreeSet<String> {
-    let statuses = || {
-        heard
-            .iter()
-            .filter_map(|server| server.result.as_ref().ok())
-    };
+    let statuses = || heard.iter().filter_map(|server| server.result.as_ref().ok());
     let ids: BTreeSet<_> = statuses().map(|status| status.id).collect();
     statuses()
         .flat_map(|status| &status.members)
@@ -257,18 +240,15 @@ fn ask(shared: &ClerkInner, addresses: Vec<String>, request: StatusRequest) -> V
             Ok(thread) => thread
                 .join()
                 .unwrap_or_else(|_| panic!("a transport panicked while it asked for a status")),
-            Err(error) => Err(CallError::NotSent(format!(
-                "cannot start a thread that asks it: {error}"
-            ))
-            .into()),
+            Err(error) => {
+                Err(CallError::NotSent(format!("cannot start a thread that asks it: {error}"))
+                    .into())
+            }
         });
         addresses
             .iter()
             .zip(results)
-            .map(|(address, result)| ServerStatus {
-                address: address.clone(),
-                result,
-            })
+            .map(|(address, result)| ServerStatus { address: address.clone(), result })
             .collect()
     })
 }

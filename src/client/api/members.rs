@@ -34,10 +34,7 @@ pub(crate) fn of_one(
 ) -> Result<MembersReport, NodeRequestError> {
     match maintenance::call_within(shared, address, &Ask::Members, within)? {
         Answer::Members(report) => Ok(*report),
-        other => Err(NodeRequestError::unexpected(
-            &other,
-            "a report about the members",
-        )),
+        other => Err(NodeRequestError::unexpected(&other, "a report about the members")),
     }
 }
 
@@ -70,10 +67,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
         if asked.contains(&address) {
             continue;
         }
-        let left = shared
-            .options
-            .deadline
-            .saturating_sub(shared.now() - started);
+        let left = shared.options.deadline.saturating_sub(shared.now() - started);
         if left.is_zero() {
             break;
         }
@@ -91,10 +85,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
                         to_ask.push_back(member.address.clone())
                     }
                 }
-                if best
-                    .as_ref()
-                    .is_none_or(|best| knows(&report) > knows(best))
-                {
+                if best.as_ref().is_none_or(|best| knows(&report) > knows(best)) {
                     best = Some(report);
                 }
             }

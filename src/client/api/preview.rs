@@ -57,10 +57,9 @@ fn items(value: &Value) -> Option<&[Value]> {
 
 fn row(value: &Value) -> Option<Start<Vec<Start<Bytes>>>> {
     let word = |value| match items(value)? {
-        [length, Value::Bulk(start)] => Some(Start {
-            start: start.clone(),
-            length: number(length)? as usize,
-        }),
+        [length, Value::Bulk(start)] => {
+            Some(Start { start: start.clone(), length: number(length)? as usize })
+        }
         _ => None,
     };
     let (length, words) = items(value)?.split_first()?;
@@ -80,11 +79,7 @@ impl Start<Bytes> {
             Ok(text) => json!(text),
             Err(_) => json!({"base64": BASE64_STANDARD.encode(&self.start)}),
         };
-        if self.is_cut() {
-            json!({"start": text, "bytes": self.length})
-        } else {
-            text
-        }
+        if self.is_cut() { json!({"start": text, "bytes": self.length}) } else { text }
     }
 }
 

@@ -21,11 +21,7 @@ pub(crate) fn transaction(database: u8, commands: impl IntoIterator<Item = Vec<B
 
 /// The commands must not depend on the wall clock or on random numbers.
 pub(super) fn request_of(jobs: Vec<Job>) -> Request {
-    Request {
-        unix_us: 0,
-        seed: 0,
-        jobs,
-    }
+    Request { unix_us: 0, seed: 0, jobs }
 }
 
 /// Turns the first error reply into the error that a native request would get.
@@ -44,10 +40,9 @@ pub(super) fn replies(server: &str, result: JobResult) -> Replies {
     Err(match code {
         "NOPERM" => Error::Denied { server, reason },
         // With `maxmemory` set, the text is that of Redis.
-        "OOM" if !reason.starts_with(OVER_QUOTA) => Error::No {
-            server,
-            reason: format!("{OVER_QUOTA}: {reason}"),
-        },
+        "OOM" if !reason.starts_with(OVER_QUOTA) => {
+            Error::No { server, reason: format!("{OVER_QUOTA}: {reason}") }
+        }
         _ => Error::No { server, reason },
     })
 }

@@ -19,11 +19,7 @@ pub struct Txn<'a> {
 
 impl<'a> Txn<'a> {
     pub(crate) fn new(clerk: &'a Clerk) -> Self {
-        Txn {
-            clerk,
-            transaction: Transaction::default(),
-            otherwise: false,
-        }
+        Txn { clerk, transaction: Transaction::default(), otherwise: false }
     }
 
     /// Adds a condition. The store checks all conditions before it takes the first step, so a
@@ -66,11 +62,7 @@ impl<'a> Txn<'a> {
         value: impl AsRef<[u8]>,
         life: impl Into<Life>,
     ) -> Self {
-        self.step(Step::Put {
-            key: own(key),
-            value: own(value),
-            life: life.into(),
-        })
+        self.step(Step::Put { key: own(key), value: own(value), life: life.into() })
     }
 
     /// Appends to a value; a missing key counts as empty.
@@ -228,13 +220,11 @@ impl Clerk {
         } else {
             self.execute(Op::Transact(transaction))
         };
-        match reply.map_err(|error| {
-            if has_one_step {
-                error.without_step_number()
-            } else {
-                error
-            }
-        })? {
+        match reply.map_err(
+            |error| {
+                if has_one_step { error.without_step_number() } else { error }
+            },
+        )? {
             Reply::Transacted(transacted) => Ok(transacted),
             other => Err(Error::bad_answer(&other, "a transaction")),
         }

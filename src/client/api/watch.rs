@@ -205,9 +205,8 @@ impl Watcher {
             if let Some(next) = self.ready.pop_front() {
                 return Ok(next);
             }
-            let left = end.map_or(POLL_TIMEOUT, |end| {
-                end.saturating_duration_since(Instant::now())
-            });
+            let left =
+                end.map_or(POLL_TIMEOUT, |end| end.saturating_duration_since(Instant::now()));
             if self.stop.is_set() {
                 return Err(Ended::Stopped);
             }
@@ -299,9 +298,7 @@ impl Watcher {
         };
         let state = self.shared.state.lock();
         let servers = 0..state.routes.servers().len();
-        let servers: Vec<_> = servers
-            .map(|it| state.routes.address(it).to_string())
-            .collect();
+        let servers: Vec<_> = servers.map(|it| state.routes.address(it).to_string()).collect();
         drop(state);
         asked.iter().all(may_be_slow) && servers.iter().any(leads)
     }
@@ -356,10 +353,7 @@ impl Watcher {
             learned.map_err(|_| {
                 let server = address.clone();
                 let maybe_executed = false;
-                Refusal::Final(Error::MadeAnew {
-                    server,
-                    maybe_executed,
-                })
+                Refusal::Final(Error::MadeAnew { server, maybe_executed })
             })?;
         }
         match answered.answer {
@@ -373,10 +367,9 @@ impl Watcher {
                     first,
                 })),
                 Ok(Reply::NotYet) => Err(word(AttemptError::NotYet)),
-                Ok(Reply::Denied(reason)) => Err(Refusal::Final(Error::Denied {
-                    server: address.clone(),
-                    reason,
-                })),
+                Ok(Reply::Denied(reason)) => {
+                    Err(Refusal::Final(Error::Denied { server: address.clone(), reason }))
+                }
                 Ok(other) => Err(Refusal::Final(Error::bad_answer(&other, "a watch"))),
                 Err(error) => Err(word(AttemptError::Garbled(error.to_string()))),
             },
@@ -384,10 +377,9 @@ impl Watcher {
             Answer::Busy => Err(word(AttemptError::Busy)),
             Answer::Denied(reason) => Err(word(AttemptError::Denied(reason))),
             Answer::Unknown(doubt) => Err(word(AttemptError::InDoubt(doubt))),
-            Answer::Invalid(reason) => Err(Refusal::Final(Error::No {
-                server: address.clone(),
-                reason,
-            })),
+            Answer::Invalid(reason) => {
+                Err(Refusal::Final(Error::No { server: address.clone(), reason }))
+            }
             other => Err(Refusal::Final(Error::bad_answer(&other, "a watch"))),
         }
     }
@@ -412,10 +404,7 @@ impl Watcher {
     fn complete(&mut self) {
         let changes = std::mem::take(&mut self.incomplete);
         if let Some(first) = changes.first() {
-            self.ready.push_back(Changeset {
-                revision: first.revision,
-                changes,
-            });
+            self.ready.push_back(Changeset { revision: first.revision, changes });
         }
     }
 }

@@ -53,14 +53,8 @@ const REASONS: &[(&str, NoStatus)] = &[
     (tls::error::WRONG_NAME, NoStatus::WrongName),
     (tls::error::EXPIRED, NoStatus::OutOfDate),
     (tls::error::NOT_VALID_YET, NoStatus::OutOfDate),
-    (
-        tls::error::CERTIFICATE_REQUIRED,
-        NoStatus::ClientCertificateMissing,
-    ),
-    (
-        tls::error::OWN_CERTIFICATE,
-        NoStatus::ClientCertificateRejected,
-    ),
+    (tls::error::CERTIFICATE_REQUIRED, NoStatus::ClientCertificateMissing),
+    (tls::error::OWN_CERTIFICATE, NoStatus::ClientCertificateRejected),
     ("this port serves", NoStatus::OtherPort),
     (INCOMPATIBLE, NoStatus::OtherProtocol),
     (tls::error::NOT_TLS, NoStatus::OtherProtocol),

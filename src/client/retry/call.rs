@@ -499,9 +499,7 @@ impl Call {
 
     /// Ends the round. The jitter keeps clients that were refused together from returning together.
     fn pause(&mut self, now: Duration, routes: &mut Routes) {
-        let full = FIRST_PAUSE
-            .saturating_mul(1 << self.rounds.min(16))
-            .min(self.longest_pause);
+        let full = FIRST_PAUSE.saturating_mul(1 << self.rounds.min(16)).min(self.longest_pause);
         let half = (full / 2).as_micros() as u64;
         self.not_before = now + full - Duration::from_micros(routes.below(half + 1));
         self.rounds = self.rounds.saturating_add(1);

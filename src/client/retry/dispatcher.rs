@@ -160,16 +160,8 @@ enum Write {
 
 impl Write {
     fn command(&self, ticket: Ticket) -> Bytes {
-        let Ticket {
-            session,
-            seq,
-            lowest_unanswered,
-        } = ticket;
-        let numbers = Numbers {
-            session,
-            seq,
-            lowest_unanswered,
-        };
+        let Ticket { session, seq, lowest_unanswered } = ticket;
+        let numbers = Numbers { session, seq, lowest_unanswered };
         match self {
             Self::Op(op) => ticket.command(op.clone()),
             Self::Redis(body) => numbers.command(body),
@@ -181,11 +173,7 @@ impl Write {
                 crate::kv::Administration::ChangeRoles(numbers, (**change).clone()).to_bytes()
             }
             Self::Inquiry => {
-                let empty: Request = Request {
-                    unix_us: 0,
-                    seed: 0,
-                    jobs: Vec::new(),
-                };
+                let empty: Request = Request { unix_us: 0, seed: 0, jobs: Vec::new() };
                 numbers.command(&empty.encode())
             }
         }
@@ -365,12 +353,8 @@ impl<T> Dispatcher<T> {
             Step::Done(context, _) => Some(context),
             Step::Ask(_) => None,
         });
-        done.chain(
-            self.in_flight
-                .values_mut()
-                .filter_map(|request| request.context.take()),
-        )
-        .collect()
+        done.chain(self.in_flight.values_mut().filter_map(|request| request.context.take()))
+            .collect()
     }
 
     /// Begins a request in the sessions of the client with this index.
@@ -383,10 +367,9 @@ impl<T> Dispatcher<T> {
         context: T,
     ) {
         let (idempotency, work) = match kind {
-            RequestKind::Write(op) => (
-                Idempotency::of(&op),
-                Work::Write(principal, Write::Op(op), None),
-            ),
+            RequestKind::Write(op) => {
+                (Idempotency::of(&op), Work::Write(principal, Write::Op(op), None))
+            }
             RequestKind::Read(query) => {
                 let ask = Ask::Query(principal.with_header(&query.to_bytes()));
                 (Idempotency::Harmless, Work::Other(ask))
@@ -419,9 +402,7 @@ impl<T> Dispatcher<T> {
             call.allow_for(own, self.large_bytes - own);
         }
         let id = self.add(client, call, work, Some(context));
-        self.in_flight
-            .entry(id)
-            .and_modify(|it| it.large_bytes = own);
+        self.in_flight.entry(id).and_modify(|it| it.large_bytes = own);
         self.advance(now, id);
     }
 
@@ -467,10 +448,8 @@ impl<T> Dispatcher<T> {
         answer: Result<&Answer, &CallError>,
         has_leader: impl FnOnce() -> bool,
     ) {
-        let is_late = matches!(
-            answer,
-            Ok(Answer::Unknown(Doubt::Timeout)) | Err(CallError::Lost(_))
-        );
+        let is_late =
+            matches!(answer, Ok(Answer::Unknown(Doubt::Timeout)) | Err(CallError::Lost(_)));
         if !matches!(answer, Ok(Answer::Reply(_)))
             && let Some(request) = self.in_flight.get_mut(&id)
             && (is_late || request.call.in_doubt())
@@ -561,14 +540,7 @@ impl<T> Dispatcher<T> {
     }
 
     fn add(&mut self, client: usize, call: Call, work: Work, context: Option<T>) -> usize {
-        let request = Pending {
-            client,
-            call,
-            work,
-            waits: Waits::Answer,
-            large_bytes: 0,
-            context,
-        };
+        let request = Pending { client, call, work, waits: Waits::Answer, large_bytes: 0, context };
         self.stats.calls += 1;
         self.last_id += 1;
         self.in_flight.insert(self.last_id, Box::new(request));
@@ -613,9 +585,7 @@ impl<T> Dispatcher<T> {
         if self.is_patient && request.call.attempts() == 0 {
             // Assuming a distant leader at first delays no failover: a forwarder reroutes attempts.
             let measured = self.routes.latency.allowance();
-            request
-                .call
-                .adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));
+            request.call.adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));
         }
         request.call.watch(&ask);
         match request.call.next(now, &mut self.routes) {
@@ -722,10 +692,7 @@ impl<T> Dispatcher<T> {
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        Stats {
-            leader_changes: self.routes.leader_changes(),
-            ..self.stats
-        }
+        Stats { leader_changes: self.routes.leader_changes(), ..self.stats }
     }
 
     /// Closes the client's session. It gives up early, because the session expires anyway.

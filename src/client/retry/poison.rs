@@ -90,12 +90,7 @@ impl PoisonCheck {
             },
             _ => return None,
         };
-        Some(Self {
-            fingerprints,
-            holders: Vec::new(),
-            first_death: None,
-            is_confirming: false,
-        })
+        Some(Self { fingerprints, holders: Vec::new(), first_death: None, is_confirming: false })
     }
 
     /// Judges the attempt at `server` that began at `asked_at`.
@@ -136,10 +131,8 @@ impl PoisonCheck {
         };
         if !is_dead {
             // A server that has stepped down has outlived the request.
-            if !matches!(
-                result,
-                Ok(Answer::NotLeader(_) | Answer::Unknown(Doubt::LeadershipLost))
-            ) {
+            if !matches!(result, Ok(Answer::NotLeader(_) | Answer::Unknown(Doubt::LeadershipLost)))
+            {
                 self.holders.push((server, since));
             }
             return Verdict::Proceed;
@@ -154,11 +147,7 @@ impl PoisonCheck {
                 || now.saturating_sub(since) >= LONG
                 || all.any(|it| !known_good.succeeded.contains(it))
         };
-        if self.is_confirming {
-            Verdict::Confirm
-        } else {
-            Verdict::Proceed
-        }
+        if self.is_confirming { Verdict::Confirm } else { Verdict::Proceed }
     }
 
     /// Whether the request must stay with the last server until its death is confirmed or refuted.

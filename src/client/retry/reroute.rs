@@ -22,10 +22,7 @@ impl Rerouter {
     /// When to [`check`](Self::check) next.
     pub fn due<T>(&self, dispatcher: &Dispatcher<T>) -> Duration {
         // Rounded, so that the multiplexer need not set its timer for each request.
-        let round = |time: Duration| {
-            time.as_millis()
-                .next_multiple_of(CHECK_INTERVAL.as_millis())
-        };
+        let round = |time: Duration| time.as_millis().next_multiple_of(CHECK_INTERVAL.as_millis());
         let due = |began| Duration::from_millis(round(began + OVERDUE) as u64).max(self.next_check);
         dispatcher.oldest_start().map_or(Duration::MAX, due)
     }

@@ -211,11 +211,7 @@ impl Routes {
 
     /// Records that this server answered as the leader.
     pub(crate) fn leads(&mut self, server: usize) {
-        if self
-            .answered_last
-            .replace(server)
-            .is_some_and(|last| last != server)
-        {
+        if self.answered_last.replace(server).is_some_and(|last| last != server) {
             self.leader_changes += 1;
         }
         self.leader = Some(server);
@@ -231,9 +227,7 @@ impl Routes {
     pub(crate) fn next_reader(&mut self, now: Duration) -> Option<usize> {
         self.failed_readers.retain(|_, until| *until > now);
         let count = self.servers.len();
-        let first = self
-            .reader
-            .unwrap_or_else(|| self.below(count as u64) as usize);
+        let first = self.reader.unwrap_or_else(|| self.below(count as u64) as usize);
         let mut in_turn = (1..=count).map(|step| (first + step) % count);
         self.reader =
             in_turn.find(|it| !self.is_gone(*it) && !self.failed_readers.contains_key(it));
@@ -301,13 +295,7 @@ mod tests {
 
     #[test]
     fn an_invalid_server_list_is_refused_with_advice() {
-        for list in [
-            &[][..],
-            &["localhost"],
-            &["a:1", ":7001"],
-            &["a:0"],
-            &["a:70000"],
-        ] {
+        for list in [&[][..], &["localhost"], &["a:1", ":7001"], &["a:0"], &["a:70000"]] {
             let error = Routes::new(list.iter().copied(), 0).unwrap_err();
             assert!(error.to_string().contains("host:port"), "{list:?}: {error}");
         }
@@ -333,11 +321,7 @@ mod tests {
 
     fn list(index: Index, members: &[&str]) -> MemberList {
         let members = members.iter().zip(1..).map(|(at, id)| (id, at.to_string()));
-        MemberList {
-            index,
-            lineage: 77,
-            members: members.collect(),
-        }
+        MemberList { index, lineage: 77, members: members.collect() }
     }
 
     /// The addresses that are not gone.
@@ -373,10 +357,7 @@ mod tests {
         let mut routes = Routes::new(["a:1"], 0).unwrap();
         routes.learned(&list(9, &["a:1"])).unwrap();
         for index in [8, 9, 10] {
-            let other = MemberList {
-                lineage: 78,
-                ..list(index, &["x:1"])
-            };
+            let other = MemberList { lineage: 78, ..list(index, &["x:1"]) };
             assert_eq!(routes.learned(&other), Err(ClusterIdMismatch));
         }
         assert_eq!((routes.known(), present(&routes)), (9, vec!["a:1"]));

@@ -88,10 +88,7 @@ impl Session {
     /// of the old session do not affect the numbers of the new one: [`settle`](Self::settle)
     /// ignores their tickets.
     pub fn opened(&mut self, id: SessionId) {
-        *self = Session {
-            id: Some(id),
-            ..Session::default()
-        };
+        *self = Session { id: Some(id), ..Session::default() };
     }
 
     /// Records that the cluster no longer has this session. Does nothing if the client has opened
@@ -124,11 +121,7 @@ impl Session {
         let (seq, lowest_unanswered) = (self.last + 1, self.lowest_unanswered());
         self.last = seq;
         self.unanswered.insert(seq);
-        Issue::Ticket(Ticket {
-            session,
-            seq,
-            lowest_unanswered,
-        })
+        Issue::Ticket(Ticket { session, seq, lowest_unanswered })
     }
 
     /// Records that nobody waits for this operation any longer: its answer has come, or its call
@@ -161,11 +154,7 @@ pub(crate) struct PoolTicket {
 impl SessionPool {
     /// Creates a pool that keeps at most `limit` sessions open.
     pub fn new(limit: usize) -> Self {
-        Self {
-            sessions: Vec::new(),
-            limit,
-            is_opening: false,
-        }
+        Self { sessions: Vec::new(), limit, is_opening: false }
     }
 
     pub fn ids(&self) -> impl Iterator<Item = SessionId> {

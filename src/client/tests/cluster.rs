@@ -62,18 +62,9 @@ impl Store {
             | Command::Begin { .. }) => {
                 panic!("a Clerk does not send {other:?}")
             }
-            Command::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                op,
-            } => {
+            Command::Execute { session, seq, lowest_unanswered, op } => {
                 let first = self.commands.entry((session, seq));
-                assert_eq!(
-                    first.or_insert(bytes.clone()),
-                    bytes,
-                    "a number means one command"
-                );
+                assert_eq!(first.or_insert(bytes.clone()), bytes, "a number means one command");
                 assert!(lowest_unanswered <= seq && seq - lowest_unanswered < WINDOW);
                 self.execute(session, seq, lowest_unanswered, &op)
             }
@@ -103,10 +94,10 @@ impl Store {
         match codec::decode(bytes).unwrap() {
             Query::Get { key } => Reply::Value(self.value(&key)),
             Query::Scan(scan) => {
-                let mut items = self.values.range(scan.start..).map(|(key, value)| Item {
-                    key: key.clone(),
-                    value: value.clone().into(),
-                });
+                let mut items = self
+                    .values
+                    .range(scan.start..)
+                    .map(|(key, value)| Item { key: key.clone(), value: value.clone().into() });
                 let page = items.by_ref().take(scan.limit as usize).collect();
                 let next = items.next().map(|item| item.key);
                 Reply::Page(Page { items: page, next })
@@ -133,11 +124,7 @@ fn apply(values: &mut BTreeMap<Bytes, Vec<u8>>, op: &Op) -> Reply {
             Reply::Appended(present.len() as u64)
         }
         Op::Delete { key } => Reply::Deleted(values.remove(&key).is_some()),
-        Op::Cas {
-            key,
-            expected,
-            value,
-        } => {
+        Op::Cas { key, expected, value } => {
             let present = values.get(&key).map(|value| Bytes::from(value.clone()));
             if present == expected {
                 values.insert(key, value.to_vec());
@@ -243,14 +230,8 @@ impl Transport for ScriptedCluster {
 impl ScriptedCluster {
     fn answer(&self, server: &str, ask: &Ask) -> Result<Answer, CallError> {
         let mut inner = self.inner.lock();
-        let Trouble {
-            not_sent,
-            request_lost,
-            answer_lost,
-            in_doubt,
-            busy,
-            leader_moves,
-        } = inner.trouble;
+        let Trouble { not_sent, request_lost, answer_lost, in_doubt, busy, leader_moves } =
+            inner.trouble;
         if let Some(scripted) = inner.script.pop() {
             return scripted;
         }

@@ -42,13 +42,7 @@ fn the_multiplexer_waits_longer_for_a_distant_server() {
     let proxy = distant_server(Duration::from_millis(300));
     let address = proxy.address().to_string();
     let mut multiplexer = Multiplexer::new(1, "").unwrap();
-    multiplexer.ask(
-        0,
-        (0, &address),
-        1,
-        (Ask::Status, 0),
-        Duration::from_secs(1),
-    );
+    multiplexer.ask(0, (0, &address), 1, (Ask::Status, 0), Duration::from_secs(1));
     let mut ended = Vec::new();
     while ended.is_empty() {
         multiplexer.wait(Duration::MAX, &mut ended).unwrap();

@@ -56,24 +56,15 @@ fn concurrent_appends_over_a_lossy_network_are_executed_exactly_once() {
     }
     let log = String::from_utf8(inner.store.values[&b"log"[..]].clone()).unwrap();
     for name in ["k", "l", "m", "n"] {
-        let theirs: Vec<_> = log
-            .split(' ')
-            .filter(|word| word.starts_with(name))
-            .collect();
+        let theirs: Vec<_> = log.split(' ').filter(|word| word.starts_with(name)).collect();
         let expected: Vec<_> = (0..500).map(|number| format!("{name}{number}")).collect();
-        assert_eq!(
-            theirs, expected,
-            "each append once, and those of a thread in order"
-        );
+        assert_eq!(theirs, expected, "each append once, and those of a thread in order");
     }
     assert_eq!(inner.store.executed, 2000);
     assert_eq!(stats.calls, 2001, "2000 appends and one session");
     // The network has made enough trouble for this test to mean something.
     assert!(inner.store.repeats > 100, "{} repeats", inner.store.repeats);
-    assert!(
-        stats.repeats_in_doubt > 100 && stats.leader_changes > 5,
-        "{stats:?}"
-    );
+    assert!(stats.repeats_in_doubt > 100 && stats.leader_changes > 5, "{stats:?}");
 }
 
 #[test]
@@ -85,15 +76,9 @@ fn every_operation_returns_its_own_result() {
     assert_eq!(clerk.get("k").unwrap().unwrap(), &b"one\xff"[..]);
     let other = CasOutcome::Mismatch(Some(Bytes::from_static(b"one\xff")));
     assert_eq!(clerk.cas("k", None, "two"), Ok(other));
-    assert_eq!(
-        clerk.cas("k", Some(b"one\xff"), ""),
-        Ok(CasOutcome::Swapped)
-    );
+    assert_eq!(clerk.cas("k", Some(b"one\xff"), ""), Ok(CasOutcome::Swapped));
     assert_eq!(clerk.get("k"), Ok(Some(Bytes::new())));
-    assert_eq!(
-        clerk.cas("nothing", Some(b""), "x"),
-        Ok(CasOutcome::Mismatch(None))
-    );
+    assert_eq!(clerk.cas("nothing", Some(b""), "x"), Ok(CasOutcome::Mismatch(None)));
     assert_eq!(clerk.delete("k"), Ok(true));
     assert_eq!(clerk.delete("k"), Ok(false));
     let get = Op::Get { key: "k".into() };
@@ -107,22 +92,10 @@ fn pagination_reaches_the_end_of_the_range() {
     for key in ["a", "b", "c", "d", "e"] {
         clerk.put(key, key).unwrap();
     }
-    let scan = Scan {
-        start: "b".into(),
-        end: None,
-        limit: 2,
-        limit_bytes: 0,
-        keys_only: false,
-    };
+    let scan = Scan { start: "b".into(), end: None, limit: 2, limit_bytes: 0, keys_only: false };
     let pages: Vec<Vec<Bytes>> = clerk
         .pages(scan)
-        .map(|page| {
-            page.unwrap()
-                .items
-                .into_iter()
-                .map(|item| item.key)
-                .collect()
-        })
+        .map(|page| page.unwrap().items.into_iter().map(|item| item.key).collect())
         .collect();
     assert_eq!(pages, [vec!["b", "c"], vec!["d", "e"]]);
 }
@@ -166,16 +139,9 @@ fn a_session_that_expired_while_a_write_was_in_doubt_leaves_it_unknown() {
         inner.script.push(Err(CallError::Lost("reset".into())));
     }
     let error = clerk.append("k", "two").unwrap_err();
-    assert!(
-        matches!(error, Error::SessionExpired { session: 1, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, Error::SessionExpired { session: 1, .. }), "{error}");
     assert_eq!(error.kind(), Kind::Unknown);
-    assert_eq!(
-        clerk.append("k", "three"),
-        Ok(8),
-        "the next write has a session again"
-    );
+    assert_eq!(clerk.append("k", "three"), Ok(8), "the next write has a session again");
 }
 
 #[test]
@@ -217,11 +183,7 @@ fn dropping_the_clerk_closes_its_session() {
     drop(clerk);
     assert_eq!(cluster.inner.lock().store.closed, [1]);
     drop(cluster.clerk(LONG));
-    assert_eq!(
-        cluster.inner.lock().store.closed,
-        [1],
-        "no session, nothing to close"
-    );
+    assert_eq!(cluster.inner.lock().store.closed, [1], "no session, nothing to close");
 }
 
 #[test]
@@ -235,12 +197,7 @@ fn without_a_leader_a_write_fails_as_not_executed_and_lists_each_servers_reply()
     });
     assert_eq!(error.kind(), Kind::Unavailable);
     let text = error.to_string();
-    for part in [
-        "not executed",
-        "a:1: not reached (refused)",
-        "c:1",
-        "None of 3 servers",
-    ] {
+    for part in ["not executed", "a:1: not reached (refused)", "c:1", "None of 3 servers"] {
         assert!(text.contains(part), "{part:?} is missing: {text}");
     }
 }
@@ -279,20 +236,11 @@ fn cancel_in_trouble(trouble: Trouble, maybe_executed: bool) {
 
 #[test]
 fn a_cancelled_call_says_whether_the_write_is_in_doubt() {
-    let trouble = Trouble {
-        not_sent: 100,
-        ..Trouble::default()
-    };
+    let trouble = Trouble { not_sent: 100, ..Trouble::default() };
     cancel_in_trouble(trouble, false);
-    let trouble = Trouble {
-        request_lost: 100,
-        ..Trouble::default()
-    };
+    let trouble = Trouble { request_lost: 100, ..Trouble::default() };
     cancel_in_trouble(trouble, true);
-    let trouble = Trouble {
-        busy: 100,
-        ..Trouble::default()
-    };
+    let trouble = Trouble { busy: 100, ..Trouble::default() };
     cancel_in_trouble(trouble, false);
 }
 
@@ -302,12 +250,7 @@ fn a_cancelled_pause_ends_at_once() {
     let clerk = ScriptedCluster::reliable().clerk(LONG);
     // A refusal that is dated tomorrow makes the call pause until then.
     let mut call = Call::new(Idempotency::Harmless, Duration::ZERO, 2 * DAY, LONG);
-    call.heard(
-        DAY,
-        0,
-        Ok(Answer::Busy),
-        &mut clerk.shared.state.lock().routes,
-    );
+    call.heard(DAY, 0, Ok(Answer::Busy), &mut clerk.shared.state.lock().routes);
     let (sender, ended) = mpsc::sync_channel(1);
     let shared = clerk.shared.clone();
     thread::spawn(move || drop(sender.send(shared.run(&mut call, &Ask::Status, &shared.stop()))));
@@ -316,8 +259,5 @@ fn a_cancelled_pause_ends_at_once() {
     }
     clerk.canceller().cancel();
     let maybe_executed = false;
-    assert_eq!(
-        ended.recv_timeout(LONG),
-        Ok(Err(Error::Cancelled { maybe_executed }))
-    );
+    assert_eq!(ended.recv_timeout(LONG), Ok(Err(Error::Cancelled { maybe_executed })));
 }

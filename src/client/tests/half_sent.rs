@@ -48,10 +48,7 @@ fn a_connection_is_not_reused_after_a_partly_written_frame() {
     let large = Ask::Submit(vec![7; 16 << 20].into());
     // Long enough for a busy machine to connect and to begin the frame.
     let given_up = call(&large, Duration::from_secs(2));
-    assert!(
-        matches!(given_up, Err(CallError::NotSent(_))),
-        "the server does not read"
-    );
+    assert!(matches!(given_up, Err(CallError::NotSent(_))), "the server does not read");
     go.send(()).unwrap();
     let next = call(&query("next"), LONG);
     let expected = Ok(echo_of(&query("next")));
@@ -97,9 +94,5 @@ fn a_request_reported_as_not_sent_is_not_sent_after_a_late_handshake() {
         }
     };
     let ask = request.map(|it| it.ask);
-    assert_eq!(
-        ask,
-        Some(query("next")),
-        "a request that was \"not sent\" has left"
-    );
+    assert_eq!(ask, Some(query("next")), "a request that was \"not sent\" has left");
 }

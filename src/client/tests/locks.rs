@@ -11,17 +11,9 @@ fn a_lock_is_not_blocked_by_one_whose_name_it_prefixes() {
     let cluster = Cluster::of_stores(1);
     let clerk = cluster.clerk();
     let ttl = Duration::from_secs(10);
-    let _inner = clerk
-        .lock("jobs/nightly", "1", ttl, Duration::ZERO)
-        .unwrap()
-        .unwrap();
+    let _inner = clerk.lock("jobs/nightly", "1", ttl, Duration::ZERO).unwrap().unwrap();
     assert_eq!(clerk.lock_holder("jobs").unwrap(), None);
-    assert!(
-        clerk
-            .lock("jobs", "1", ttl, Duration::ZERO)
-            .unwrap()
-            .is_some()
-    );
+    assert!(clerk.lock("jobs", "1", ttl, Duration::ZERO).unwrap().is_some());
 }
 
 #[test]

@@ -49,11 +49,7 @@ fn assert_discarded(mut peer: Peer) {
 #[test]
 fn a_clerk_discards_a_write_that_it_gives_up() {
     let (server, peers) = server(true);
-    let options = Options {
-        deadline: LONG,
-        attempt_timeout: LONG,
-        ..Options::default()
-    };
+    let options = Options { deadline: LONG, attempt_timeout: LONG, ..Options::default() };
     let clerk = Clerk::with_options([server.address], options).unwrap();
     thread::scope(|scope| {
         let put = scope.spawn(|| clerk.put("k", vec![7; WRITE_BYTES]));

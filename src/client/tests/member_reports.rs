@@ -27,10 +27,7 @@ impl Servers {
     fn of(scripts: impl IntoIterator<Item = (NodeId, Script)>) -> Arc<Self> {
         let scripts = scripts.into_iter();
         let answers = scripts.map(|(id, script)| (address(id), script.into()));
-        Arc::new(Servers {
-            answers: Mutex::new(answers.collect()),
-            asked: Mutex::default(),
-        })
+        Arc::new(Servers { answers: Mutex::new(answers.collect()), asked: Mutex::default() })
     }
 
     fn clerk(self: &Arc<Self>, ids: &[NodeId]) -> Clerk {
@@ -38,11 +35,7 @@ impl Servers {
     }
 
     fn clerk_within(self: &Arc<Self>, ids: &[NodeId], deadline: Duration) -> Clerk {
-        let options = Options {
-            deadline,
-            seed: 7,
-            ..Options::default()
-        };
+        let options = Options { deadline, seed: 7, ..Options::default() };
         let servers = ids.iter().map(|id| address(*id));
         Clerk::over(Arc::clone(self) as Arc<dyn Transport>, servers, options).unwrap()
     }
@@ -146,10 +139,7 @@ fn if_no_server_answers_the_error_lists_each_failure() {
     let error = Servers::of([]).clerk(&[1, 2]).members().unwrap_err();
     assert_eq!(error.kind(), Kind::Unavailable);
     let text = error.to_string();
-    assert!(
-        text.contains("n1:1: not reached") && text.contains("n2:1: not reached"),
-        "{text}"
-    );
+    assert!(text.contains("n1:1: not reached") && text.contains("n2:1: not reached"), "{text}");
 }
 
 #[test]
@@ -179,14 +169,8 @@ fn a_change_is_sent_to_the_leader_and_retried_until_it_is_answered() {
         (3, vec![changed(false)]),
     ]);
     let clerk = servers.clerk(&[1, 2, 3]);
-    let expected = MembersChanged {
-        index: 9,
-        is_new: false,
-    };
-    assert_eq!(
-        clerk.change_members(ChangeRequest::Remove(2), false),
-        Ok(expected)
-    );
+    let expected = MembersChanged { index: 9, is_new: false };
+    assert_eq!(clerk.change_members(ChangeRequest::Remove(2), false), Ok(expected));
     assert_eq!(servers.asked(), "1 2 2 3");
     assert_eq!(clerk.leader(), Some(address(3)));
 }
@@ -202,10 +186,7 @@ fn a_refused_or_unanswered_change_reports_whether_it_may_have_taken_effect() {
         })
     };
     let no = remove(vec![Ok(Answer::Invalid("node 2 is the only voter".into()))]);
-    assert!(
-        matches!(&no, Error::No { reason, .. } if reason.contains("only voter")),
-        "{no}"
-    );
+    assert!(matches!(&no, Error::No { reason, .. } if reason.contains("only voter")), "{no}");
     assert_eq!(remove(vec![]).kind(), Kind::Unavailable);
     let lost = Err(CallError::Lost("reset".into()));
     assert_eq!(remove(vec![lost]).kind(), Kind::Unknown);

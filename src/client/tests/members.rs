@@ -58,11 +58,7 @@ impl Changing {
         let mut inner = self.inner.lock();
         let index = inner.list.as_ref().map_or(3, |list| list.index + 10);
         let members = ids.iter().map(|id| (*id, address(*id))).collect();
-        inner.list = Some(MemberList {
-            index,
-            lineage,
-            members,
-        });
+        inner.list = Some(MemberList { index, lineage, members });
         inner.running.extend(ids);
     }
 
@@ -72,10 +68,7 @@ impl Changing {
 
     fn clerk(self: &Arc<Self>, ids: &[u64]) -> Clerk {
         let servers = ids.iter().map(|id| address(*id));
-        let options = Options {
-            seed: 7,
-            ..Options::default()
-        };
+        let options = Options { seed: 7, ..Options::default() };
         Clerk::over(Arc::clone(self) as Arc<dyn Transport>, servers, options).unwrap()
     }
 
@@ -91,12 +84,7 @@ impl Inner {
         let leader = members.find(|(id, _)| self.running.contains(id)).cloned();
         match ask {
             Ask::Submit(_) | Ask::Query(_) if leader.as_ref().is_none_or(|(it, _)| *it != id) => {
-                Answer::NotLeader(NotLeader {
-                    id,
-                    role: RoleName::Follower,
-                    term: 3,
-                    leader,
-                })
+                Answer::NotLeader(NotLeader { id, role: RoleName::Follower, term: 3, leader })
             }
             Ask::Submit(command) => Answer::Reply(codec::to_bytes(&self.store.submit(command))),
             Ask::Status => Answer::Status(Box::new(status(id, list.members.clone()))),
@@ -154,11 +142,7 @@ fn a_clerk_continues_after_all_its_initial_servers_are_gone() {
     }
     let after = (cluster.asked(1), cluster.asked(2), cluster.asked(3));
     assert_eq!(before, after, "nobody asks who is gone");
-    assert_eq!(
-        cluster.inner.lock().lists_sent,
-        4,
-        "each list is sent to the client once"
-    );
+    assert_eq!(cluster.inner.lock().lists_sent, 4, "each list is sent to the client once");
 }
 
 #[test]
@@ -188,11 +172,7 @@ fn four_threads_write_while_each_member_is_replaced_and_no_write_fails() {
         threads.into_iter().map(|one| one.join().unwrap()).sum()
     });
     let inner = cluster.inner.lock();
-    let length = inner
-        .store
-        .value(&Bytes::from_static(b"log"))
-        .unwrap()
-        .len();
+    let length = inner.store.value(&Bytes::from_static(b"log")).unwrap().len();
     assert_eq!(length as u64, writes + 197, "each append once");
 }
 
@@ -213,16 +193,7 @@ fn a_clerk_does_not_continue_with_a_recreated_cluster() {
     clerk.put("key", "value").unwrap();
     cluster.become_members(&[1, 2, 3], 78);
     let error = clerk.put("key", "other").unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::MadeAnew {
-                maybe_executed: true,
-                ..
-            }
-        ),
-        "{error}"
-    );
+    assert!(matches!(error, Error::MadeAnew { maybe_executed: true, .. }), "{error}");
 }
 
 /// A server that sends a member list with every answer to a client that does not know it.
@@ -230,21 +201,13 @@ fn with_list(list: MemberList) -> Server {
     Server::greeting(move |_, mut peer| {
         while let Some(request) = peer.try_receive::<Request>() {
             let members = (list.index > request.known).then(|| Box::new(list.clone()));
-            peer.send(&Response {
-                id: request.id,
-                answer: echo_of(&request.ask),
-                members,
-            });
+            peer.send(&Response { id: request.id, answer: echo_of(&request.ask), members });
         }
     })
 }
 
 fn a_list() -> MemberList {
-    MemberList {
-        index: 9,
-        lineage: 7,
-        members: vec![(4, "n4:1".into())],
-    }
+    MemberList { index: 9, lineage: 7, members: vec![(4, "n4:1".into())] }
 }
 
 fn query(text: &'static str) -> Ask {
@@ -293,11 +256,7 @@ fn a_server_index_with_a_new_address_connects_to_the_new_server() {
     let mut multiplexer = Multiplexer::new(2, "").unwrap();
     for (server, lane) in [(&old, 0), (&old, 1), (&new, 0), (&new, 1), (&old, 1)] {
         multiplexer.ask(lane, (5, &server.address), 1, (query("who"), 0), LONG);
-        let name = if server.address == old.address {
-            "old"
-        } else {
-            "new"
-        };
+        let name = if server.address == old.address { "old" } else { "new" };
         let answered = one(&mut multiplexer).result.unwrap();
         assert_eq!(answered.answer, Answer::Invalid(name.into()));
     }

@@ -87,10 +87,7 @@ fn a_request_larger_than_a_frame_is_not_sent() {
     let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let ask = Ask::Query(Bytes::from(vec![0; frame::MAX_PAYLOAD]));
     multiplexer.ask(0, (0, &server.address), 1, (ask, 0), LONG);
-    assert_not_sent(
-        &completions(&mut multiplexer, 1)[&1],
-        "more than can be sent",
-    );
+    assert_not_sent(&completions(&mut multiplexer, 1)[&1], "more than can be sent");
 }
 
 #[test]
@@ -119,14 +116,7 @@ fn an_answer_that_arrives_byte_by_byte_is_read() {
         let request: Request = peer.receive();
         let (id, answer) = (request.id, echo_of(&request.ask));
         let mut bytes = Vec::new();
-        frame::put(
-            &Response {
-                id,
-                answer,
-                members: None,
-            },
-            &mut bytes,
-        );
+        frame::put(&Response { id, answer, members: None }, &mut bytes);
         for byte in bytes {
             peer.stream.write_all(&[byte]).unwrap();
         }
@@ -181,10 +171,7 @@ fn servers_of_different_clusters_are_distinguished() {
     multiplexer.ask(0, (0, &servers[0].address), 1, (query(1), 0), LONG);
     assert_eq!(completions(&mut multiplexer, 1)[&1], Ok(echo_of(&query(1))));
     multiplexer.ask(0, (1, &servers[1].address), 2, (query(2), 0), LONG);
-    assert_not_sent(
-        &completions(&mut multiplexer, 1)[&2],
-        "cluster \"green\", not to \"blue\"",
-    );
+    assert_not_sent(&completions(&mut multiplexer, 1)[&2], "cluster \"green\", not to \"blue\"");
 }
 
 #[test]

@@ -41,12 +41,7 @@ pub(crate) fn failover(node: &FakeNode) -> (Routes, NodeContext) {
     let addresses = [true, false].map(|is_old| {
         let (node, has_failed) = (node.clone(), has_failed.clone());
         let server = Server::greeting(move |_, mut peer| {
-            while let Some(Request {
-                id,
-                ask: Ask::Submit(command),
-                ..
-            }) = peer.try_receive()
-            {
+            while let Some(Request { id, ask: Ask::Submit(command), .. }) = peer.try_receive() {
                 let answer = node.execute(command);
                 if is_old && answer != reply(&Reply::Opened(node.last_index())) {
                     has_failed.store(true, SeqCst);
@@ -59,10 +54,7 @@ pub(crate) fn failover(node: &FakeNode) -> (Routes, NodeContext) {
     });
     let routes = Routes::new([&addresses[0]], 1).unwrap();
     let leader = move || Some(addresses[usize::from(has_failed.load(SeqCst))].clone());
-    let context = NodeContext {
-        leader_elsewhere: Arc::new(leader),
-        ..node.context()
-    };
+    let context = NodeContext { leader_elsewhere: Arc::new(leader), ..node.context() };
     (routes, context)
 }
 
@@ -71,13 +63,7 @@ fn reply(reply: &Reply) -> Answer {
 }
 
 fn write(multiplexer: &mut Multiplexer, server: &Server) {
-    multiplexer.ask(
-        1,
-        (1, &server.address),
-        7,
-        (Ask::Submit("write".into()), 0),
-        NEVER,
-    );
+    multiplexer.ask(1, (1, &server.address), 7, (Ask::Submit("write".into()), 0), NEVER);
 }
 
 fn failures(multiplexer: &mut Multiplexer) -> Vec<CallError> {
@@ -109,11 +95,7 @@ fn an_abandoned_write_that_was_sent_may_have_been_executed() {
     assert_eq!(failures(multiplexer), [], "too young, or at another server");
     multiplexer.abandon(1, Duration::ZERO);
     let lost = CallError::Lost(SUPERSEDED.into());
-    assert_eq!(
-        failures(multiplexer),
-        [lost],
-        "a sent write counts as not executed"
-    );
+    assert_eq!(failures(multiplexer), [lost], "a sent write counts as not executed");
 }
 
 #[test]
@@ -125,34 +107,17 @@ fn a_write_that_is_abandoned_before_the_handshake_is_never_sent() {
     let multiplexer = &mut Multiplexer::new(2, "").unwrap();
     write(multiplexer, &server);
     multiplexer.abandon(1, Duration::ZERO);
-    assert_eq!(
-        failures(multiplexer),
-        [CallError::NotSent(SUPERSEDED.into())]
-    );
-    assert_eq!(
-        wait_for("the end of the connection", || told.try_recv().ok()),
-        0
-    );
+    assert_eq!(failures(multiplexer), [CallError::NotSent(SUPERSEDED.into())]);
+    assert_eq!(wait_for("the end of the connection", || told.try_recv().ok()), 0);
 }
 
 #[test]
 fn a_redirect_ends_neither_doubt_nor_the_backoff_from_a_busy_leader() {
-    let (routes, now) = (
-        &mut Routes::new(["a:1", "b:1", "c:1"], 1).unwrap(),
-        Duration::ZERO,
-    );
+    let (routes, now) = (&mut Routes::new(["a:1", "b:1", "c:1"], 1).unwrap(), Duration::ZERO);
     let mut call = Call::new(Idempotency::Once, now, NEVER, NEVER);
-    call.heard(
-        now,
-        0,
-        Err::<Answer, _>(CallError::Lost(SUPERSEDED.into())),
-        routes,
-    );
+    call.heard(now, 0, Err::<Answer, _>(CallError::Lost(SUPERSEDED.into())), routes);
     assert!(call.redirect(2));
-    assert!(matches!(
-        call.next(now, routes),
-        Next::Ask { server: 2, .. }
-    ));
+    assert!(matches!(call.next(now, routes), Next::Ask { server: 2, .. }));
     call.heard(now, 2, Ok(Answer::Busy), routes);
     assert!(!call.redirect(2));
     assert!(matches!(call.next(now, routes), Next::Pause(_)));
@@ -172,12 +137,7 @@ struct SlowFollower {
 
 fn not_leader(term: Term, knows_leader: bool) -> Answer {
     let leader = knows_leader.then(|| (3, "c:1".into()));
-    Answer::NotLeader(NotLeader {
-        id: 1,
-        role: RoleName::Follower,
-        term,
-        leader,
-    })
+    Answer::NotLeader(NotLeader { id: 1, role: RoleName::Follower, term, leader })
 }
 
 impl Transport for SlowFollower {
@@ -191,14 +151,12 @@ impl Transport for SlowFollower {
     ) -> Result<Answered, CallError> {
         if let (Routing::AwaitLeader(term), _) = Routing::decode(known) {
             self.knows_last_term.store(term == self.last_term, SeqCst);
-            return Ok(
-                not_leader(self.last_term.min(term + 1), self.has_write.load(SeqCst)).into(),
-            );
+            return Ok(not_leader(self.last_term.min(term + 1), self.has_write.load(SeqCst)).into());
         }
         let answer = match server {
-            _ if *ask == Ask::Submit(Command::OpenSession.to_bytes()) => reply(&Reply::Opened(
-                self.sessions.fetch_add(1, SeqCst) as u64 + 1,
-            )),
+            _ if *ask == Ask::Submit(Command::OpenSession.to_bytes()) => {
+                reply(&Reply::Opened(self.sessions.fetch_add(1, SeqCst) as u64 + 1))
+            }
             "a:1" => not_leader(1, false),
             "b:1" => wait_for("the probe", || {
                 self.has_write.store(true, SeqCst);
@@ -222,14 +180,8 @@ impl Transport for SlowFollower {
 #[test]
 fn a_write_leaves_a_slow_follower_only_after_an_election() {
     let put = |last_term| {
-        let cluster = Arc::new(SlowFollower {
-            last_term,
-            ..SlowFollower::default()
-        });
-        let options = Options {
-            deadline: NEVER,
-            ..Options::default()
-        };
+        let cluster = Arc::new(SlowFollower { last_term, ..SlowFollower::default() });
+        let options = Options { deadline: NEVER, ..Options::default() };
         let clerk = Clerk::over(cluster.clone(), ["a:1", "b:1", "c:1"], options).unwrap();
         let result = clerk.put("k", "v");
         assert!(cluster.has_write.load(SeqCst));

@@ -80,10 +80,7 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(stream: TcpStream) -> Self {
         stream.set_nodelay(true).unwrap();
-        Peer {
-            stream,
-            unread: Vec::new(),
-        }
+        Peer { stream, unread: Vec::new() }
     }
 
     pub(super) fn handshake(&mut self, cluster: &str) {
@@ -102,8 +99,7 @@ impl Peer {
     }
 
     pub(super) fn receive<T: DeserializeOwned>(&mut self) -> T {
-        self.try_receive()
-            .expect("the client closed the connection")
+        self.try_receive().expect("the client closed the connection")
     }
 
     pub(super) fn try_receive<T: DeserializeOwned>(&mut self) -> Option<T> {
@@ -130,11 +126,7 @@ impl Peer {
     }
 
     pub(super) fn answer(&mut self, id: u64, answer: Answer) {
-        self.send(&Response {
-            id,
-            answer,
-            members: None,
-        });
+        self.send(&Response { id, answer, members: None });
     }
 }
 

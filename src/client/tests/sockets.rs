@@ -115,10 +115,7 @@ fn a_request_carries_its_timeout() {
     };
     let timeout_ms: u128 = timeout_ms.parse().unwrap();
     let limit = LONG.as_millis();
-    assert!(
-        timeout_ms > limit / 2 && timeout_ms < limit,
-        "{timeout_ms} ms"
-    );
+    assert!(timeout_ms > limit / 2 && timeout_ms < limit, "{timeout_ms} ms");
 }
 
 #[test]
@@ -127,14 +124,7 @@ fn fragmented_and_coalesced_answers_are_read_correctly() {
         let request: Request = peer.receive();
         let mut bytes = Vec::new();
         let (id, answer) = (request.id, echo_of(&request.ask));
-        frame::put(
-            &Response {
-                id,
-                answer,
-                members: None,
-            },
-            &mut bytes,
-        );
+        frame::put(&Response { id, answer, members: None }, &mut bytes);
         for byte in bytes {
             peer.stream.write_all(&[byte]).unwrap();
         }
@@ -142,14 +132,7 @@ fn fragmented_and_coalesced_answers_are_read_correctly() {
         let mut bytes = Vec::new();
         for Request { id, ask, .. } in [first, second] {
             let answer = echo_of(&ask);
-            frame::put(
-                &Response {
-                    id,
-                    answer,
-                    members: None,
-                },
-                &mut bytes,
-            );
+            frame::put(&Response { id, answer, members: None }, &mut bytes);
         }
         peer.stream.write_all(&bytes).unwrap();
         peer.try_receive::<Request>();
@@ -199,14 +182,7 @@ fn a_closed_connection_fails_all_pending_calls_and_the_next_one_reconnects() {
             let (one, _): (Request, Request) = (peer.receive(), peer.receive());
             let (id, answer) = (one.id, echo_of(&one.ask));
             let mut bytes = Vec::new();
-            frame::put(
-                &Response {
-                    id,
-                    answer,
-                    members: None,
-                },
-                &mut bytes,
-            );
+            frame::put(&Response { id, answer, members: None }, &mut bytes);
             peer.stream.write_all(&bytes[..bytes.len() - 1]).unwrap();
         }
         _ => {
@@ -230,10 +206,7 @@ fn a_refused_handshake_and_a_closed_port_are_certainly_not_sent() {
         peer.send(&Welcome::Refused("the cluster is called \"blue\"".into()));
     });
     let tcp = tcp();
-    assert_not_sent(
-        call(&tcp, &refusing, "?"),
-        "the server refuses: the cluster is called",
-    );
+    assert_not_sent(call(&tcp, &refusing, "?"), "the server refuses: the cluster is called");
     let refused = send(&tcp, &dead_address(), &query("?"), LONG);
     assert_not_sent(refused, "connection refused");
 }
@@ -242,9 +215,7 @@ fn a_refused_handshake_and_a_closed_port_are_certainly_not_sent() {
 fn a_server_with_another_protocol_is_detected_at_the_handshake() {
     let web = Server::raw(|_, mut peer| {
         peer.hear_hello();
-        peer.stream
-            .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-            .unwrap();
+        peer.stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
     });
     assert_not_sent(call(&tcp(), &web, "?"), "not a compatible raftkv server");
     let mute = Server::raw(|_, mut peer| {
@@ -260,9 +231,7 @@ fn a_server_with_another_protocol_is_detected_at_the_handshake() {
 fn a_malformed_answer_fails_the_call_and_closes_the_connection() {
     type Garbage = fn(&mut Peer, u64);
     let scripts: [(&str, Garbage); 4] = [
-        ("over the limit", |peer, _| {
-            peer.stream.write_all(&[0xff; 64]).unwrap()
-        }),
+        ("over the limit", |peer, _| peer.stream.write_all(&[0xff; 64]).unwrap()),
         ("checksum", |peer, _| {
             let bytes = [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9];
             peer.stream.write_all(&bytes).unwrap()
@@ -275,9 +244,7 @@ fn a_malformed_answer_fails_the_call_and_closes_the_connection() {
         let server = Server::greeting(move |_, mut peer| {
             let request: Request = peer.receive();
             garbage(&mut peer, request.id);
-            closed
-                .send(peer.try_receive::<Request>().is_none())
-                .unwrap();
+            closed.send(peer.try_receive::<Request>().is_none()).unwrap();
         });
         assert_lost(call(&tcp(), &server, "?"), part);
         assert_eq!(is_closed.recv_timeout(LONG), Ok(true), "{part}");
@@ -357,10 +324,7 @@ fn a_connection_that_the_server_closed_while_idle_is_replaced_before_it_is_used(
     assert_eq!(call(&tcp, &server, "one"), answer("one"));
     let deadline = Instant::now() + LONG;
     while tcp.is_connected(&server.address) {
-        assert!(
-            Instant::now() < deadline,
-            "the end of the connection goes unnoticed"
-        );
+        assert!(Instant::now() < deadline, "the end of the connection goes unnoticed");
         thread::yield_now();
     }
     assert_eq!(call(&tcp, &server, "two"), answer("two"));
@@ -378,10 +342,7 @@ fn servers_of_different_clusters_in_one_list_are_distinguished() {
     });
     let tcp = tcp();
     assert_eq!(call(&tcp, &blue, "?"), answer("?"));
-    assert_not_sent(
-        call(&tcp, &green, "?"),
-        "belongs to cluster \"green\", not to \"blue\"",
-    );
+    assert_not_sent(call(&tcp, &green, "?"), "belongs to cluster \"green\", not to \"blue\"");
 }
 
 #[test]
@@ -392,11 +353,7 @@ fn a_cancelled_call_ends_while_it_waits_for_an_answer() {
             asked.send(()).unwrap();
         }
     });
-    let options = Options {
-        deadline: 2 * LONG,
-        attempt_timeout: 2 * LONG,
-        ..Options::default()
-    };
+    let options = Options { deadline: 2 * LONG, attempt_timeout: 2 * LONG, ..Options::default() };
     let clerk = Clerk::with_options([&server.address], options).unwrap();
     let canceller = clerk.canceller();
     thread::scope(|scope| {
@@ -408,10 +365,7 @@ fn a_cancelled_call_ends_while_it_waits_for_an_answer() {
         canceller.cancel();
         for call in calls {
             let maybe_executed = false;
-            assert_eq!(
-                call.join().unwrap(),
-                Err(Error::Cancelled { maybe_executed })
-            );
+            assert_eq!(call.join().unwrap(), Err(Error::Cancelled { maybe_executed }));
         }
         assert!(begun.elapsed() < LONG, "{:?}", begun.elapsed());
     });
@@ -421,11 +375,8 @@ fn a_cancelled_call_ends_while_it_waits_for_an_answer() {
 fn an_unanswered_write_ends_at_the_deadline_as_unavailable() {
     let server = Server::greeting(|_, mut peer| while peer.try_receive::<Request>().is_some() {});
     with_enough_time(150, |deadline| {
-        let options = Options {
-            deadline,
-            attempt_timeout: Duration::from_millis(40),
-            ..Options::default()
-        };
+        let options =
+            Options { deadline, attempt_timeout: Duration::from_millis(40), ..Options::default() };
         let clerk = Clerk::with_options([&server.address], options).unwrap();
         let begun = Instant::now();
         let error = clerk.put("k", "v").unwrap_err();

@@ -10,10 +10,7 @@ use crate::kv::Watch;
 #[test]
 fn a_watcher_that_polls_with_short_timeouts_reports_an_unreachable_cluster() {
     let nobody = super::server::dead_address();
-    let options = Options {
-        deadline: Duration::from_millis(300),
-        ..Options::default()
-    };
+    let options = Options { deadline: Duration::from_millis(300), ..Options::default() };
     let clerk = Clerk::with_options([nobody], options).unwrap();
     let mut watcher = clerk.watch(Watch::key("k", 1));
     let mut calls = (0..100).map(|_| watcher.next_within(Duration::from_millis(20)));

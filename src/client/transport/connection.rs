@@ -140,9 +140,7 @@ impl Connection {
             return Ok(answer.into());
         }
         let is_probe = matches!(Routing::decode(known).0, Routing::AwaitLeader(_));
-        let id = self
-            .register(is_large(ask), is_probe)
-            .map_err(CallError::NotSent)?;
+        let id = self.register(is_large(ask), is_probe).map_err(CallError::NotSent)?;
         let bytes = request(self.speaks, id, ask, known, deadline.at);
         let allowance = self.inbox.lock().round_trip.allowance();
         let until = deadline.extended(allowance).at;
@@ -202,20 +200,12 @@ impl Connection {
             return Err(why.clone());
         }
         if inbox.waiting.len() >= MAX_WAITING {
-            return Err(format!(
-                "{MAX_WAITING} requests wait for this server already"
-            ));
+            return Err(format!("{MAX_WAITING} requests wait for this server already"));
         }
         inbox.last_id += 1;
         let (id, slot) = (
             inbox.last_id,
-            Slot {
-                thread: thread::current(),
-                listening: false,
-                is_large,
-                is_probe,
-                answer: None,
-            },
+            Slot { thread: thread::current(), listening: false, is_large, is_probe, answer: None },
         );
         inbox.waiting.insert(id, slot);
         Ok(id)
@@ -263,10 +253,7 @@ impl Connection {
         let sent = Instant::now();
         let mut inbox = self.inbox.lock();
         loop {
-            let slot = inbox
-                .waiting
-                .get_mut(&id)
-                .expect("a slot is removed by its owner only");
+            let slot = inbox.waiting.get_mut(&id).expect("a slot is removed by its owner only");
             slot.listening = true;
             if let Some(answer) = slot.answer.take() {
                 inbox.round_trip.record(sent.elapsed());
@@ -284,19 +271,14 @@ impl Connection {
                     inbox.note_lost_write(id);
                 }
                 // An earlier large request explains the silence, and closing would abort it.
-                let is_busy = inbox
-                    .waiting
-                    .iter()
-                    .any(|(it, slot)| *it < id && slot.is_large);
+                let is_busy = inbox.waiting.iter().any(|(it, slot)| *it < id && slot.is_large);
                 let is_silent = inbox.heard < sent && sent.elapsed() >= SILENCE;
                 if Instant::now() >= until && is_silent && !is_busy {
                     self.close(&mut inbox, SILENT);
                 }
                 return Err(why);
             }
-            let timeout = until
-                .saturating_duration_since(Instant::now())
-                .min(stop.interval());
+            let timeout = until.saturating_duration_since(Instant::now()).min(stop.interval());
             inbox = match inbox.reader.take() {
                 Some(frames) => self.read(inbox, frames, timeout),
                 None => {
@@ -363,16 +345,9 @@ impl Inbox {
     /// Puts answers into the slots of their requests. An answer without a slot is dropped: its
     /// thread has given up, and counts the request as lost.
     fn deliver(&mut self, responses: Vec<Response>) -> Result<(), String> {
-        for Response {
-            id,
-            answer,
-            members,
-        } in responses
-        {
+        for Response { id, answer, members } in responses {
             if id == 0 || id > self.last_id {
-                return Err(format!(
-                    "the server answers request {id}, which was never sent"
-                ));
+                return Err(format!("the server answers request {id}, which was never sent"));
             }
             self.lost_writes.remove(&id);
             let members = members.or(self.unseen_members.take());
@@ -406,10 +381,8 @@ impl Inbox {
     /// Wakes a waiting thread to take the role of the reader, if no thread has it.
     fn pass_on(&self) {
         if self.reader.is_some()
-            && let Some(next) = self
-                .waiting
-                .values()
-                .find(|slot| slot.listening && slot.answer.is_none())
+            && let Some(next) =
+                self.waiting.values().find(|slot| slot.listening && slot.answer.is_none())
         {
             next.thread.unpark();
         }
@@ -432,9 +405,7 @@ fn request(
     };
     if payload.len() > frame::MAX_PAYLOAD {
         let (len, limit) = (payload.len(), frame::MAX_PAYLOAD);
-        return Err(format!(
-            "a request of {len} bytes is over the limit of {limit}"
-        ));
+        return Err(format!("a request of {len} bytes is over the limit of {limit}"));
     }
     let mut bytes = Vec::with_capacity(payload.len() + frame::HEADER_LEN);
     frame::put_with(&mut bytes, |out| out.extend_from_slice(&payload));
@@ -490,25 +461,13 @@ mod tests {
     fn an_answer_wakes_the_thread_that_waits_for_it() {
         let connection = waiting(1);
         let (id, answer) = (1, Answer::Busy);
-        let responses = vec![Response {
-            id,
-            answer,
-            members: None,
-        }];
-        assert!(wakes(|| connection
-            .inbox
-            .lock()
-            .deliver(responses)
-            .unwrap()));
+        let responses = vec![Response { id, answer, members: None }];
+        assert!(wakes(|| connection.inbox.lock().deliver(responses).unwrap()));
     }
 
     #[test]
     fn a_member_list_for_a_probe_or_a_lost_request_also_reaches_the_next_call() {
-        let list = Some(Box::new(MemberList {
-            index: 8,
-            lineage: 1,
-            members: Vec::new(),
-        }));
+        let list = Some(Box::new(MemberList { index: 8, lineage: 1, members: Vec::new() }));
         for is_probe in [true, false] {
             let connection = waiting(3);
             let mut inbox = connection.inbox.lock();
@@ -517,12 +476,8 @@ mod tests {
             } else {
                 inbox.leave(1);
             }
-            let responses =
-                [(1, list.clone()), (2, None), (3, None)].map(|(id, members)| Response {
-                    id,
-                    answer: Answer::Busy,
-                    members,
-                });
+            let responses = [(1, list.clone()), (2, None), (3, None)]
+                .map(|(id, members)| Response { id, answer: Answer::Busy, members });
             inbox.deliver(responses.into()).unwrap();
             let members_of = |id| &inbox.waiting[&id].answer.as_ref().unwrap().members;
             assert_eq!(members_of(2), &list, "a call has missed the member list");

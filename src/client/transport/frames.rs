@@ -26,12 +26,7 @@ impl Frames {
     const USUAL: usize = 16 << 10;
 
     pub(crate) fn new() -> Self {
-        Frames {
-            buffer: vec![0; Self::USUAL],
-            start: 0,
-            end: 0,
-            timeout: Duration::ZERO,
-        }
+        Frames { buffer: vec![0; Self::USUAL], start: 0, end: 0, timeout: Duration::ZERO }
     }
 
     /// Reads from the stream once, and waits for bytes for at most `timeout`. Returns how many
@@ -112,8 +107,5 @@ pub(crate) fn describe_error(error: &io::Error) -> String {
 /// Whether the error is a timeout of a socket, which systems report under different names, or an
 /// interruption by a signal. After either, the read or write may be tried again.
 pub(crate) fn is_timeout(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
-    )
+    matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }

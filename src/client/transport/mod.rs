@@ -131,17 +131,11 @@ impl Stop {
 
     /// Creates a stop that is set as soon as this one or the other one is.
     pub(super) fn or(&self, other: &Stop) -> Self {
-        Stop {
-            other: Some(Box::new(other.clone())),
-            ..self.clone()
-        }
+        Stop { other: Some(Box::new(other.clone())), ..self.clone() }
     }
 
     pub(super) fn or_new_leader(&self, overdue: Option<Overdue>) -> Self {
-        Stop {
-            overdue,
-            ..self.clone()
-        }
+        Stop { overdue, ..self.clone() }
     }
 
     pub(super) fn with_slack(self, slack: Duration) -> Self {
@@ -174,18 +168,12 @@ pub(crate) struct Deadline {
 
 impl Deadline {
     pub(crate) fn after(timeout: Duration, stop: &Stop) -> Self {
-        Self {
-            at: Instant::now() + timeout,
-            slack: stop.slack,
-        }
+        Self { at: Instant::now() + timeout, slack: stop.slack }
     }
 
     fn extended(self, by: Duration) -> Self {
         let by = by.min(self.slack);
-        Self {
-            at: self.at + by,
-            slack: self.slack - by,
-        }
+        Self { at: self.at + by, slack: self.slack - by }
     }
 
     fn left(self) -> Duration {

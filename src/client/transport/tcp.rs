@@ -156,17 +156,11 @@ struct Failure {
 
 impl Failure {
     fn other(why: impl Into<String>) -> Self {
-        Self {
-            why: why.into(),
-            ..Self::default()
-        }
+        Self { why: why.into(), ..Self::default() }
     }
 
     fn of_connect(error: &io::Error) -> Self {
-        Self {
-            is_unreachable: true,
-            ..Self::other(describe_error(error))
-        }
+        Self { is_unreachable: true, ..Self::other(describe_error(error)) }
     }
 }
 
@@ -324,9 +318,7 @@ impl Tcp {
     /// As [`dial`](Self::dial), but begins with a temporary tunnel.
     fn dial_unreachable_leader(&self, server: &str, route: &mut Route, wait: &Wait) -> Dialled {
         if let Some(Ok(tunnel)) = self.dial_tunnel(server, wait) {
-            *route = Route::Relayed {
-                check_direct_at: Instant::now(),
-            };
+            *route = Route::Relayed { check_direct_at: Instant::now() };
             return Ok(tunnel);
         }
         // A connect cannot be interrupted, and would delay the call's turn to a new leader.
@@ -457,11 +449,7 @@ impl Transport for Tcp {
             _ => Duration::ZERO,
         };
         let link = self.link(server);
-        let wait = Wait {
-            link: &link,
-            deadline: deadline.extended(login_time),
-            stop,
-        };
+        let wait = Wait { link: &link, deadline: deadline.extended(login_time), stop };
         match self.connection(server, &wait) {
             Ok(connection) => {
                 // The server gets its full time, however long the handshake took.
@@ -516,9 +504,7 @@ impl ServerLink {
             }
         };
         // Without a thread, the tunnel stays until the next check.
-        let _ = thread::Builder::new()
-            .name("route-check".into())
-            .spawn(check);
+        let _ = thread::Builder::new().name("route-check".into()).spawn(check);
     }
 }
 

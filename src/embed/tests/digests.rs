@@ -69,11 +69,7 @@ struct Generator {
 
 impl Generator {
     fn new(seed: u64, wrong: u64) -> Self {
-        Self {
-            dice: ChaCha8Rng::seed_from_u64(seed),
-            drawn: 0,
-            wrong,
-        }
+        Self { dice: ChaCha8Rng::seed_from_u64(seed), drawn: 0, wrong }
     }
 
     fn number(&mut self) -> u64 {
@@ -82,34 +78,23 @@ impl Generator {
     }
 
     fn record(&mut self) -> Old {
-        Old {
-            count: self.number(),
-        }
+        Old { count: self.number() }
     }
 
     fn shape(&mut self, depth: u32) -> Shape<Old> {
         let some = 0..self.dice.next_u64() % 5;
         match self.dice.next_u64() % if depth == 0 { 6 } else { 15 } {
             0 => Shape::Number(self.number()),
-            1 => Shape::Text(
-                self.number()
-                    .checked_sub(1)
-                    .map(|len| "x".repeat(len as usize)),
-            ),
+            1 => Shape::Text(self.number().checked_sub(1).map(|len| "x".repeat(len as usize))),
             2 => Shape::Set(some.map(|key| (key, [self.number()].into())).collect()),
             3 => {
                 let shuffled: HashMap<_, _> = some.map(|key| (key, self.number())).collect();
                 Shape::Heap(shuffled.into_values().collect())
             }
-            4 => Shape::Records {
-                all: (0..self.number()).map(|count| Old { count }).collect(),
-            },
-            5 => Shape::Flat {
-                record: self.record(),
-            },
+            4 => Shape::Records { all: (0..self.number()).map(|count| Old { count }).collect() },
+            5 => Shape::Flat { record: self.record() },
             6..9 => Shape::Map(
-                some.map(|key| (8 * key + self.number(), self.shape(depth - 1)))
-                    .collect(),
+                some.map(|key| (8 * key + self.number(), self.shape(depth - 1))).collect(),
             ),
             9..12 => Shape::List(some.map(|_| self.shape(depth - 1)).collect()),
             _ => Shape::Pair(self.shape(depth - 1).into(), self.record()),
@@ -119,10 +104,7 @@ impl Generator {
 
 /// A machine that remembers the reply to one command.
 fn holding<S: State<Command = ()>>(state: S) -> Machine<S> {
-    let mut machine = Machine {
-        state: Arc::new(state),
-        ..Machine::default()
-    };
+    let mut machine = Machine { state: Arc::new(state), ..Machine::default() };
     let session = machine.open();
     let value = encoding::encode("", &()).unwrap();
     let reply = machine.next(&encoding::command::<S>(ticket(session), &value));
@@ -207,9 +189,7 @@ fn hashing_can_be_cancelled_and_survives_a_panic() {
 #[test]
 fn a_checkpoint_is_due_after_each_interval() {
     let interval = Some(Duration::from_secs(5));
-    let mut machine = Machine::<Queue>::default()
-        .with_verify_interval(interval)
-        .restarted();
+    let mut machine = Machine::<Queue>::default().with_verify_interval(interval).restarted();
     for index in 1..=3 {
         let (time_ms, command) = machine.due().unwrap();
         assert_eq!(time_ms, index * 5000);
@@ -238,21 +218,15 @@ fn a_replica_that_differs_is_reported_and_keeps_running() {
     let started = AtomicU64::new(0);
     let cluster = Cluster::start(3, move || {
         let state = Arc::new(Holder(started.fetch_add(1, Ordering::SeqCst) == 2));
-        Machine {
-            state,
-            ..Machine::default()
-        }
+        Machine { state, ..Machine::default() }
     });
     cluster.wait_for_members(&[1, 2, 3], &[]);
     cluster.client().clerk().checkpoint().unwrap();
     let odd = cluster.node(3);
     let read = |name| odd.status().gauge(name).unwrap();
-    cluster.wait_for("a majority against node 3", |_| {
-        (read("verify_differing") == 2).then_some(())
-    });
+    cluster
+        .wait_for("a majority against node 3", |_| (read("verify_differing") == 2).then_some(()));
     let later = cluster.client().clerk().checkpoint().unwrap();
-    cluster.wait_for("the next digest", |_| {
-        (read("verify_index") >= later).then_some(())
-    });
+    cluster.wait_for("the next digest", |_| (read("verify_index") >= later).then_some(()));
     assert!(odd.quarantined().is_none());
 }

@@ -57,11 +57,7 @@ impl State for Other {
 }
 
 fn ticket(session: u64) -> Ticket {
-    Ticket {
-        session,
-        seq: 1,
-        lowest_unanswered: 1,
-    }
+    Ticket { session, seq: 1, lowest_unanswered: 1 }
 }
 
 fn count(session: u64) -> Bytes {
@@ -185,10 +181,7 @@ fn requests_for_another_state_and_oversized_ones_get_clear_errors() {
         client.clerk().put("a", "b").unwrap_err(),
     ] {
         assert_eq!(error.kind(), Kind::No);
-        assert!(
-            error.to_string().contains("replicates \"words\""),
-            "{error}"
-        );
+        assert!(error.to_string().contains("replicates \"words\""), "{error}");
     }
     let error = client.apply(&("a".repeat(8 << 20), 0)).unwrap_err();
     assert!(matches!(error, Error::No { .. }), "{error}");

@@ -109,24 +109,14 @@ impl State for Third {
 #[test]
 fn an_old_program_refuses_what_it_would_misread() {
     let old = Machine::<First>::default();
-    let value = encoding::encode(
-        "",
-        &ThirdCommand::Add {
-            count: 1,
-            dozens: 1,
-        },
-    )
-    .unwrap();
+    let value = encoding::encode("", &ThirdCommand::Add { count: 1, dozens: 1 }).unwrap();
     let unmarked = encoding::command::<Third>(ticket(1), &value);
     assert_eq!(old.gate()(&unmarked), Ok(()));
     let marked = encoding::versioned(2, unmarked);
     assert!(old.gate()(&marked).is_err(), "a new field is dropped");
 
     let mut new = Machine::<Third>::default();
-    assert!(!digests::differ(
-        &new,
-        &old.restore(&mut &new.stored()[..]).unwrap()
-    ));
+    assert!(!digests::differ(&new, &old.restore(&mut &new.stored()[..]).unwrap()));
     for version in [3, 2, 3] {
         new.next(&encoding::raise(version));
         new = new.restarted();
@@ -179,10 +169,7 @@ fn upgrade(seed: u64) {
     };
     let mut nodes = Vec::from_iter((0..3).map(|node| start(node, false)));
     nodes.iter().for_each(|node| node.wait_for(1));
-    let options = Options {
-        deadline: PATIENCE,
-        ..Options::default()
-    };
+    let options = Options { deadline: PATIENCE, ..Options::default() };
     let client = Client::<Third>::with_options(&addresses, options).unwrap();
     let synchronize = |nodes: &[Box<dyn Member>]| {
         let index = client.clerk().checkpoint().unwrap();

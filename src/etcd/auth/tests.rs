@@ -7,36 +7,20 @@ impl FrontEnd {
     /// Returns the revision of the change, which is the id of an added user.
     fn change(&self, change: Change) -> UserId {
         let execute = |command: Command| {
-            self.node
-                .execute(Principal::Node.with_header(&command.to_bytes()));
+            self.node.execute(Principal::Node.with_header(&command.to_bytes()));
             self.node.last_index()
         };
         let (session, op) = (execute(Command::OpenSession), Op::ChangeUsers(change));
-        execute(Command::Execute {
-            session,
-            seq: 1,
-            lowest_unanswered: 1,
-            op,
-        })
+        execute(Command::Execute { session, seq: 1, lowest_unanswered: 1, op })
     }
 
     fn add(&self, name: &str, right: Right, prefix: &'static str) -> UserId {
-        let grants = vec![Grant {
-            right,
-            prefix: prefix.into(),
-        }];
-        self.change(Change::Add {
-            name: name.into(),
-            password: "hash".into(),
-            grants,
-        })
+        let grants = vec![Grant { right, prefix: prefix.into() }];
+        self.change(Change::Add { name: name.into(), password: "hash".into(), grants })
     }
 
     fn authenticate(&mut self, password: &str) -> Result<String, Status> {
-        let request = pb::AuthenticateRequest {
-            name: "ann".into(),
-            password: password.into(),
-        };
+        let request = pb::AuthenticateRequest { name: "ann".into(), password: password.into() };
         let response: pb::AuthenticateResponse =
             self.call("/etcdserverpb.Auth/Authenticate", &request)?;
         Ok(response.token)
@@ -58,11 +42,7 @@ impl FrontEnd {
 fn with_token() -> (FrontEnd, UserId) {
     let mut front = FrontEnd::new(false);
     let admin = front.add("admin", Right::Admin, "");
-    front.node.login = Some(ConnectionIdentity::User(front.add(
-        "ann",
-        Right::Write,
-        "a/",
-    )));
+    front.node.login = Some(ConnectionIdentity::User(front.add("ann", Right::Write, "a/")));
     front.credentials.token = Some(front.authenticate("secret").unwrap());
     (front, admin)
 }
@@ -73,10 +53,7 @@ fn a_token_has_the_rights_of_its_user_even_beside_a_certificate() {
     front.credentials.certificate = Some(admin);
     // Only the first call verifies the token.
     let denied = || Err(status::PERMISSION_DENIED);
-    assert_eq!(
-        ["b", "a/k", "b"].map(|key| front.put(key, 1)),
-        [denied(), Ok(()), denied()]
-    );
+    assert_eq!(["b", "a/k", "b"].map(|key| front.put(key, 1)), [denied(), Ok(()), denied()]);
     front.credentials.token = Some("invalid".into());
     assert_eq!(front.put("b", 1), Err(status::INVALID_TOKEN));
     front.credentials.token = None;
@@ -104,21 +81,11 @@ fn a_node_that_has_received_no_users_does_not_call_a_certificate_anonymous() {
 #[test]
 fn a_verified_token_ends_with_its_password_or_its_user() {
     let (name, password) = (|| "ann".into(), "new hash".into());
-    for change in [
-        Change::Password {
-            name: name(),
-            password,
-        },
-        Change::Remove { name: name() },
-    ] {
+    for change in [Change::Password { name: name(), password }, Change::Remove { name: name() }] {
         let (mut front, _) = with_token();
         assert_eq!(front.status(), Ok(()));
         front.change(change);
-        assert_eq!(
-            front.status(),
-            Err(status::INVALID_TOKEN),
-            "a revoked token works"
-        );
+        assert_eq!(front.status(), Err(status::INVALID_TOKEN), "a revoked token works");
     }
 }
 
@@ -164,11 +131,7 @@ fn a_token_is_refused_unless_the_cluster_knows_its_key() {
     assert_eq!(front.status(), Ok(()));
     let forged = (Signer::generate().unwrap()).sign(users.named("ann").unwrap(), u64::MAX);
     front.credentials.token = Some(forged);
-    assert_eq!(
-        front.status(),
-        Err(status::INVALID_TOKEN),
-        "a forged token works"
-    );
+    assert_eq!(front.status(), Err(status::INVALID_TOKEN), "a forged token works");
 }
 
 #[test]
@@ -190,10 +153,7 @@ fn anonymous_clients_get_only_the_member_list_without_a_revision() {
                 "etcdserverpb.Lease",
                 "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases",
             ),
-            (
-                "etcdserverpb.Maintenance",
-                "Status Alarm Defragment MoveLeader Snapshot",
-            ),
+            ("etcdserverpb.Maintenance", "Status Alarm Defragment MoveLeader Snapshot"),
             (
                 "etcdserverpb.Auth",
                 "AuthEnable AuthDisable UserAdd UserGet UserList UserDelete UserChangePassword",
@@ -202,15 +162,9 @@ fn anonymous_clients_get_only_the_member_list_without_a_revision() {
                 "etcdserverpb.Auth",
                 "UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete",
             ),
-            (
-                "etcdserverpb.Auth",
-                "RoleGrantPermission RoleRevokePermission",
-            ),
+            ("etcdserverpb.Auth", "RoleGrantPermission RoleRevokePermission"),
             ("v3lockpb.Lock", "Lock Unlock"),
-            (
-                "v3electionpb.Election",
-                "Campaign Proclaim Leader Observe Resign",
-            ),
+            ("v3electionpb.Election", "Campaign Proclaim Leader Observe Resign"),
         ] {
             for method in methods.split(' ') {
                 let result = front.call::<()>(&format!("/{service}/{method}"), &());
@@ -235,17 +189,11 @@ fn a_leadership_transfer_is_requested_with_the_callers_rights() {
 fn checking_their_tokens_takes_no_room_from_the_requests() {
     let (mut front, _) = with_token();
     assert_eq!(front.status(), Ok(()));
-    let request = pb::RangeRequest {
-        key: "a/k".into(),
-        ..Default::default()
-    };
+    let request = pb::RangeRequest { key: "a/k".into(), ..Default::default() };
     // More than half of the node's limit on requests.
     let calls =
         Vec::from_iter((0..17_000).map(|_| front.begin("/etcdserverpb.KV/Range", &request)));
-    assert!(
-        calls.iter().all(|(_, answer)| answer.is_empty()),
-        "a call was refused"
-    );
+    assert!(calls.iter().all(|(_, answer)| answer.is_empty()), "a call was refused");
 }
 
 #[test]
@@ -253,9 +201,7 @@ fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
     let (mut front, _) = with_token();
     front.seal_token();
     front.node.login = Some(ConnectionIdentity::provisional(1));
-    let refusal = front
-        .call::<()>("/etcdserverpb.Watch/Watch", &())
-        .unwrap_err();
+    let refusal = front.call::<()>("/etcdserverpb.Watch/Watch", &()).unwrap_err();
     assert_eq!(refusal.code, Code::Unavailable);
     assert_ne!(refusal, status::NO_LEADER);
 }
@@ -266,10 +212,7 @@ impl FrontEnd {
         let users = (self.server.context.users)();
         let ann = users.named("ann").unwrap();
         let signer = self.server.tokens.signer.get().unwrap().as_ref().unwrap();
-        [
-            signer.sign(ann, expires_s),
-            sealed::seal(ann, "secret", expires_s).unwrap(),
-        ]
+        [signer.sign(ann, expires_s), sealed::seal(ann, "secret", expires_s).unwrap()]
     }
 }
 
@@ -296,11 +239,7 @@ fn a_token_is_refused_from_the_second_of_its_expiry_even_if_it_is_cached() {
     for token in front.tokens_until(expires_s) {
         front.credentials.token = Some(token.clone());
         assert_eq!(front.status(), Err(status::INVALID_TOKEN));
-        let claim = Verified {
-            user,
-            hash: "hash".into(),
-            expires_s,
-        };
+        let claim = Verified { user, hash: "hash".into(), expires_s };
         front.server.tokens.verified.lock().insert(token, claim);
         assert_eq!(front.status(), Err(status::INVALID_TOKEN));
     }
@@ -324,10 +263,7 @@ fn a_token_is_refused_if_its_confirmation_reveals_a_new_password() {
             assert_eq!(front.status(), Ok(()));
         }
         let (_call, answer) = front.begin("/etcdserverpb.Lease/LeaseLeases", &());
-        front.change(Change::Password {
-            name: "ann".into(),
-            password: "new hash".into(),
-        });
+        front.change(Change::Password { name: "ann".into(), password: "new hash".into() });
         while front.server.flush(&mut front.node) {}
         assert_eq!(answer.try_recv().unwrap(), Err(status::INVALID_TOKEN));
     }
@@ -349,16 +285,12 @@ fn a_role_gets_exactly_the_requested_permission_or_none() {
         ("a/", "\0", None),
         ("\0", "a", None),
     ] {
-        for (kind, right) in [
-            (Read, Some(Right::Read)),
-            (ReadWrite, Some(Right::Write)),
-            (Write, None),
-        ] {
+        for (kind, right) in
+            [(Read, Some(Right::Read)), (ReadWrite, Some(Right::Write)), (Write, None)]
+        {
             let name = format!("{key:?} to {end:?} as {right:?}");
             let add = pb::AuthNameRequest { name: name.clone() };
-            front
-                .call::<()>("/etcdserverpb.Auth/RoleAdd", &add)
-                .unwrap();
+            front.call::<()>("/etcdserverpb.Auth/RoleAdd", &add).unwrap();
             let grant = pb::AuthRoleGrantPermissionRequest {
                 name: name.clone(),
                 perm: Some(pb::Permission {
@@ -380,10 +312,7 @@ fn a_role_gets_exactly_the_requested_permission_or_none() {
 fn a_user_neither_sees_nor_changes_other_users_and_takes_no_snapshot() {
     let (mut front, _) = with_token();
     let named = |name: &str| pb::AuthNameRequest { name: name.into() };
-    assert_eq!(
-        front.call("/etcdserverpb.Auth/UserGet", &named("ann")),
-        Ok(())
-    );
+    assert_eq!(front.call("/etcdserverpb.Auth/UserGet", &named("ann")), Ok(()));
     for (method, name) in [
         ("Auth/UserGet", "admin"),
         ("Auth/UserGet", "missing"),

@@ -155,10 +155,7 @@ impl Relay {
                 is_trusted: AtomicBool::new(false),
             },
             queue: Mutex::default(),
-            ends: Mutex::new(Some(Ends {
-                responder,
-                call: None,
-            })),
+            ends: Mutex::new(Some(Ends { responder, call: None })),
         });
         relay.push([Step::Begin(body, credentials)]);
         relay
@@ -215,10 +212,7 @@ impl Relay {
     }
 
     fn end(&self) {
-        *self.queue.lock() = Queue {
-            has_ended: true,
-            ..Queue::default()
-        };
+        *self.queue.lock() = Queue { has_ended: true, ..Queue::default() };
     }
 
     /// Takes the next step, and those after it that fit into [`LARGE`] bytes, for one write.

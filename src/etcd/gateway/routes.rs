@@ -165,11 +165,7 @@ impl Route {
     /// Converts a body. As in etcd, a call with one request ignores what follows the first value,
     /// and takes an empty body for a request without fields.
     pub fn requests(&self, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let most = if self.name == "kv/txn" {
-            MAX_TXN_OBJECTS
-        } else {
-            MAX_OBJECTS
-        };
+        let most = if self.name == "kv/txn" { MAX_TXN_OBJECTS } else { MAX_OBJECTS };
         if count_objects(body) > most {
             return Err(TOO_MANY_OPS.message.into_owned());
         }
@@ -230,12 +226,7 @@ mod tests {
         let revoke = Some("/etcdserverpb.Lease/LeaseRevoke");
         assert_eq!(method("/v3/kv/lease/revoke"), revoke);
         assert_eq!(method("/v3/lease/revoke"), revoke);
-        for path in [
-            "/v3/",
-            "/v2/kv/range",
-            "/v3/kv/range/",
-            "/v3/kv/lease/grant",
-        ] {
+        for path in ["/v3/", "/v2/kv/range", "/v3/kv/range/", "/v3/kv/lease/grant"] {
             assert_eq!(method(path), None, "{path}");
         }
     }

@@ -73,27 +73,14 @@ fn input_may_have_numbers_nulls_unknown_fields_and_camel_case() {
 
 #[test]
 fn an_invalid_value_is_refused_with_its_path() {
-    for limit in [
-        json!(1.5),
-        json!(1e17),
-        json!(u64::MAX),
-        json!(""),
-        json!("NaN"),
-        json!([]),
-    ] {
-        assert!(
-            read::<RangeRequest>(json!({"limit": limit})).is_err(),
-            "{limit}"
-        );
+    for limit in [json!(1.5), json!(1e17), json!(u64::MAX), json!(""), json!("NaN"), json!([])] {
+        assert!(read::<RangeRequest>(json!({"limit": limit})).is_err(), "{limit}");
     }
     assert!(read::<MoveLeaderRequest>(json!({"targetID": -1})).is_err());
     assert!(read::<RangeRequest>(json!({"sort_order": "UP"})).is_err());
     assert!(read::<Compare>(json!({"version": 1, "lease": 1})).is_err());
     let error = read::<TxnRequest>(json!({"success": [{"requestPut": {"key": "a!"}}]}));
-    assert_eq!(
-        error.unwrap_err(),
-        "success: request_put: key: expected base64"
-    );
+    assert_eq!(error.unwrap_err(), "success: request_put: key: expected base64");
 }
 
 #[test]
@@ -101,10 +88,7 @@ fn deep_nesting_is_refused() {
     let mut txn = TxnRequest::default();
     for _ in 0..60 {
         let request = Some(Request::Txn(txn));
-        txn = TxnRequest {
-            success: vec![RequestOp { request }],
-            ..TxnRequest::default()
-        };
+        txn = TxnRequest { success: vec![RequestOp { request }], ..TxnRequest::default() };
     }
     assert!(TxnRequest::decode(&txn.encode_to_vec()[..]).is_err());
     assert!(written(&txn).parse::<Value>().is_err());

@@ -61,11 +61,7 @@ pub(in crate::etcd) fn open<'a>(
     let end = padded.iter().rposition(|byte| *byte == END)?;
     let password = String::from_utf8(padded[..end].to_vec()).ok()?;
     // An empty password would be taken for a verified client certificate.
-    (now_s < expires_s && !password.is_empty()).then_some(Opened {
-        user,
-        password,
-        expires_s,
-    })
+    (now_s < expires_s && !password.is_empty()).then_some(Opened { user, password, expires_s })
 }
 
 #[cfg(test)]

@@ -113,10 +113,7 @@ impl Engine {
     pub(super) fn verify(&mut self, complete: &Events) {
         let (mut known, mut ranges) = (BTreeMap::new(), 0);
         for _ in 0..COHORT {
-            let Some(id) = (ranges < RANGES)
-                .then(|| self.unverified.pop_first())
-                .flatten()
-            else {
+            let Some(id) = (ranges < RANGES).then(|| self.unverified.pop_first()).flatten() else {
                 return;
             };
             let Watch { keys, next, .. } = &self.watches[&id];
@@ -232,12 +229,7 @@ impl Engine {
                 }
             }
         }
-        Sent {
-            next: page.last + 1,
-            skipped,
-            fired,
-            overrun,
-        }
+        Sent { next: page.last + 1, skipped, fired, overrun }
     }
 }
 

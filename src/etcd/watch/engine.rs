@@ -127,19 +127,11 @@ pub(super) struct Engine {
 
 impl Client {
     pub fn new(principal: Principal, requires_leader: bool, sink: Arc<dyn Sink>) -> Self {
-        Self {
-            principal,
-            requires_leader,
-            is_keep_alive: false,
-            sink,
-        }
+        Self { principal, requires_leader, is_keep_alive: false, sink }
     }
 
     pub fn of_keep_alive(sink: Arc<dyn Sink>) -> Self {
-        Self {
-            is_keep_alive: true,
-            ..Self::new(Principal::Nobody, true, sink)
-        }
+        Self { is_keep_alive: true, ..Self::new(Principal::Nobody, true, sink) }
     }
 }
 
@@ -426,11 +418,7 @@ impl Engine {
     /// A header whose revision passes no undelivered event of the watch, since clients resume
     /// after it. It is never 0, which they would take for "from now on".
     pub fn header_for(&self, watch: &Watch) -> pb::ResponseHeader {
-        let next = if watch.is_current {
-            self.next
-        } else {
-            watch.next.min(self.next)
-        };
+        let next = if watch.is_current { self.next } else { watch.next.min(self.next) };
         (self.header)((next - 1).max(1))
     }
 }

@@ -74,16 +74,12 @@ impl Charge {
             ..=RESERVED_BYTES => node.charge(bytes),
             _ => node.claim(bytes)?,
         };
-        Some(Self {
-            _claims: [own, shared],
-        })
+        Some(Self { _claims: [own, shared] })
     }
 
     /// For a request that bypasses the inbox.
     pub fn none() -> Self {
-        Self {
-            _claims: [(); 2].map(|()| Pool::fixed(0).charge(0)),
-        }
+        Self { _claims: [(); 2].map(|()| Pool::fixed(0).charge(0)) }
     }
 }
 

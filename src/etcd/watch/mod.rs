@@ -120,12 +120,7 @@ impl Hub {
         if !self.shared.inbox.put(Input::Open(id, client)) {
             sink.finish(status::STOPPED);
         }
-        Stream {
-            id,
-            shared: self.shared.clone(),
-            sink,
-            queued: Pool::fixed(inbox::STREAM_BYTES),
-        }
+        Stream { id, shared: self.shared.clone(), sink, queued: Pool::fixed(inbox::STREAM_BYTES) }
     }
 
     /// Calls `then` once one of the keys changes after the revision `after`, or that can no longer

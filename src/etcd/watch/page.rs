@@ -130,11 +130,7 @@ impl<'a> Page<'a> {
         let early = places.partition_point(|it| self.entries[*it].change.revision() < from);
         let entries = places[early..].iter().map(|place| &self.entries[*place]);
         entries.filter(move |Entry { change, .. }| {
-            if change.is_put() {
-                !format.no_puts
-            } else {
-                !format.no_deletes && !change.is_void()
-            }
+            if change.is_put() { !format.no_puts } else { !format.no_deletes && !change.is_void() }
         })
     }
 
@@ -192,21 +188,15 @@ impl<'a> Page<'a> {
 impl Entry<'_> {
     fn encoded(&self, with_previous: bool) -> &Bytes {
         self.encoded[usize::from(with_previous)].get_or_init(|| {
-            let kind = if self.change.is_put() {
-                pb::EventType::Put
-            } else {
-                pb::EventType::Delete
-            };
+            let kind =
+                if self.change.is_put() { pb::EventType::Put } else { pb::EventType::Delete };
             let previous = with_previous.then(|| self.change.previous()).flatten();
             let events = vec![pb::Event {
                 r#type: kind as i32,
                 kv: Some(key_value(self.change.now())),
                 prev_kv: previous.map(key_value),
             }];
-            let only_this = pb::WatchResponse {
-                events,
-                ..Default::default()
-            };
+            let only_this = pb::WatchResponse { events, ..Default::default() };
             only_this.encode_to_vec().into()
         })
     }

@@ -113,10 +113,7 @@ impl Engine {
             is_current: false,
             then: None,
         };
-        let created = pb::WatchResponse {
-            created: true,
-            ..about(watch_id)
-        };
+        let created = pb::WatchResponse { created: true, ..about(watch_id) };
         self.streams[&stream_id].send(self.header_for(&watch), created);
         let id = next_id(&self.last_id);
         self.add(id, watch);
@@ -187,10 +184,7 @@ impl Stream {
 }
 
 fn about(watch_id: i64) -> pb::WatchResponse {
-    pb::WatchResponse {
-        watch_id,
-        ..Default::default()
-    }
+    pb::WatchResponse { watch_id, ..Default::default() }
 }
 
 fn allow(users: &Users, stream: &Stream, keys: &Keys) -> Result<(), &'static str> {

@@ -93,10 +93,7 @@ impl Policy {
             let Some(((Some(context), is_in_doubt), began)) = request else {
                 return Some(step);
             };
-            let delay = Delay {
-                is_in_doubt,
-                is_outage: self.has_met_outage(began),
-            };
+            let delay = Delay { is_in_doubt, is_outage: self.has_met_outage(began) };
             if now() < began + OVERDUE || !has_left(context, delay) {
                 return Some(step);
             }

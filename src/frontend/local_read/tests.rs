@@ -21,14 +21,8 @@ enum End {
     Refused(NoState),
 }
 
-const WITH_PART: End = End::Replied {
-    parts: BUDGET_PARTS,
-    has_whole_budget: false,
-};
-const WITH_WHOLE: End = End::Replied {
-    parts: 1,
-    has_whole_budget: true,
-};
+const WITH_PART: End = End::Replied { parts: BUDGET_PARTS, has_whole_budget: false };
+const WITH_WHOLE: End = End::Replied { parts: 1, has_whole_budget: true };
 
 struct TestRead {
     workers: Arc<Workers>,
@@ -50,13 +44,8 @@ impl Read for TestRead {
 
     fn finish(self, result: Result<u64, NoState>) {
         let has_whole_budget = self.workers.is_whole_budget_taken();
-        let replied = |parts| End::Replied {
-            parts,
-            has_whole_budget,
-        };
-        self.end
-            .send(result.map_or_else(End::Refused, replied))
-            .unwrap();
+        let replied = |parts| End::Replied { parts, has_whole_budget };
+        self.end.send(result.map_or_else(End::Refused, replied)).unwrap();
     }
 }
 
@@ -69,12 +58,7 @@ fn run(start: Moment, exceeds_at: Option<Moment>) -> End {
     scopeguard::defer!(frontend.stop());
     frontend.forwarder.attach(node_at(1));
     let (end, ended) = mpsc::sync_channel(1);
-    let read = TestRead {
-        workers: frontend.workers.clone(),
-        now: now.clone(),
-        exceeds_at,
-        end,
-    };
+    let read = TestRead { workers: frontend.workers.clone(), now: now.clone(), exceeds_at, end };
     let driver = Driver {
         forwarder: frontend.forwarder.clone(),
         workers: frontend.workers.clone(),
@@ -82,11 +66,7 @@ fn run(start: Moment, exceeds_at: Option<Moment>) -> End {
         position: Position::Revision(0),
         began: Duration::ZERO,
     };
-    let owner = Owner {
-        user: None,
-        client: None,
-        kind: Kind::Read,
-    };
+    let owner = Owner { user: None, client: None, kind: Kind::Read };
     driver.start(owner, read);
     ended.recv_timeout(TOO_LONG).unwrap()
 }
@@ -104,16 +84,8 @@ fn the_state_of_its_client_limits_how_long_a_read_waits() {
         (Client::Waiting, TOO_LONG, End::Refused(NoState::TimedOut)),
         (Client::Behind, TOO_LONG, End::Refused(NoState::TimedOut)),
         (Client::HalfClosed, HALF_CLOSED_WAIT, WITH_PART),
-        (
-            Client::HalfClosed,
-            LONGEST_CALL,
-            End::Refused(NoState::Stopped),
-        ),
-        (
-            Client::Closed,
-            Duration::ZERO,
-            End::Refused(NoState::Stopped),
-        ),
+        (Client::HalfClosed, LONGEST_CALL, End::Refused(NoState::Stopped)),
+        (Client::Closed, Duration::ZERO, End::Refused(NoState::Stopped)),
     ] {
         assert_eq!(run(Moment(client, waited), None), end);
     }

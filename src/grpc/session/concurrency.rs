@@ -23,12 +23,7 @@ pub(super) struct Concurrency {
 
 impl Concurrency {
     pub fn new(base: u32) -> Self {
-        Self {
-            base,
-            streaming: 0,
-            extra: 0,
-            highest_extra: 0,
-        }
+        Self { base, streaming: 0, extra: 0, highest_extra: 0 }
     }
 
     /// Streams beyond this number are refused.

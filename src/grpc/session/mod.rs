@@ -283,11 +283,7 @@ impl Stream {
             inbox: Inbox::default(),
             received: 0,
             is_half_closed: false,
-            outbox: if is_http {
-                Outbox::plain()
-            } else {
-                Outbox::default()
-            },
+            outbox: if is_http { Outbox::plain() } else { Outbox::default() },
             window,
             has_sent_headers: false,
             is_streaming: false,

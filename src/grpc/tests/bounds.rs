@@ -4,10 +4,7 @@ use super::*;
 use crate::grpc::flood::FRAMES_PER_SECOND;
 
 fn with_streams(max_streams: u32) -> Peer {
-    Peer::with(Limits {
-        max_streams,
-        ..Limits::default()
-    })
+    Peer::with(Limits { max_streams, ..Limits::default() })
 }
 
 #[test]
@@ -48,10 +45,7 @@ fn a_large_message_is_refused_by_its_prefix() {
 
 #[test]
 fn partial_messages_cost_what_has_arrived_and_are_bounded_together() {
-    let mut peer = Peer::with(Limits {
-        max_partial: 50_000,
-        ..Limits::default()
-    });
+    let mut peer = Peer::with(Limits { max_partial: 50_000, ..Limits::default() });
     for id in [1, 3] {
         peer.feed(&[open(id), raw(DATA, 0, id, &[0, 0, 16, 0, 0])].concat());
     }
@@ -66,10 +60,7 @@ fn partial_messages_cost_what_has_arrived_and_are_bounded_together() {
 
 #[test]
 fn unread_responses_are_bounded_but_one_may_be_larger() {
-    let mut peer = Peer::with(Limits {
-        max_queued: 1000,
-        ..Limits::default()
-    });
+    let mut peer = Peer::with(Limits { max_queued: 1000, ..Limits::default() });
     peer.feed(&[open(1), open(3)].concat());
     peer.send(1, 5000);
     peer.send(3, 1);
@@ -165,17 +156,11 @@ fn streaming_calls_leave_room_for_others_and_a_burst_of_those_stays_paced() {
     peer.feed(&window(0, 1 << 20));
     let mut check = |peer: &mut Peer, streaming: u32| {
         peer.take_events();
-        for frame in frames(&peer.written(1 << 20))
-            .iter()
-            .filter(|it| it.kind == SETTINGS)
-        {
+        for frame in frames(&peer.written(1 << 20)).iter().filter(|it| it.kind == SETTINGS) {
             announced = u32::from_be_bytes(frame.payload[2..].try_into().unwrap());
         }
         let room = announced - streaming;
-        assert!(
-            (2048..=4096).contains(&room),
-            "room for {room} calls beside {streaming}"
-        );
+        assert!((2048..=4096).contains(&room), "room for {room} calls beside {streaming}");
     };
     for count in 1..=17_000 {
         let id = 2 * count - 1;

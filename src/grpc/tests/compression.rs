@@ -59,14 +59,7 @@ fn invalid_blocks_are_errors() {
 #[test]
 fn the_next_block_confirms_a_new_table_size() {
     let mut peer = Peer::new();
-    peer.feed(
-        &[
-            settings(&[(setting::HEADER_TABLE_SIZE, 0)]),
-            open(1),
-            open(3),
-        ]
-        .concat(),
-    );
+    peer.feed(&[settings(&[(setting::HEADER_TABLE_SIZE, 0)]), open(1), open(3)].concat());
     peer.output();
     for (id, first) in [(1, 0x20), (3, 0x88)] {
         peer.send(id, 0);

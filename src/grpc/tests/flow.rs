@@ -39,15 +39,7 @@ fn an_empty_connection_window_holds_back_only_data() {
 #[test]
 fn a_large_response_starves_neither_pings_nor_other_streams() {
     let mut peer = Peer::new();
-    peer.feed(
-        &[
-            initial_window(1 << 30),
-            window(0, 1 << 30),
-            open(1),
-            open(3),
-        ]
-        .concat(),
-    );
+    peer.feed(&[initial_window(1 << 30), window(0, 1 << 30), open(1), open(3)].concat());
     peer.send(1, 10 << 20);
     assert!(peer.written(100_000).len() < 120_000);
     peer.send(3, 1);
@@ -67,11 +59,7 @@ fn messages_survive_any_window() {
         while peer.session.unsent() > 0 {
             peer.feed(&window(1, size));
             for frame in frames(&peer.written(usize::MAX)) {
-                data.extend_from_slice(if frame.kind == DATA {
-                    frame.payload
-                } else {
-                    &[]
-                });
+                data.extend_from_slice(if frame.kind == DATA { frame.payload } else { &[] });
             }
         }
         assert_eq!(data, [3, 0, 9].map(|len| prefixed(&vec![7; len])).concat());

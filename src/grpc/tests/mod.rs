@@ -121,11 +121,7 @@ struct Peer {
 impl Peer {
     fn unopened(limits: Limits) -> Self {
         let now = Instant::now();
-        Self {
-            session: Session::new(Arc::new(limits), now),
-            now,
-            input: Vec::new(),
-        }
+        Self { session: Session::new(Arc::new(limits), now), now, input: Vec::new() }
     }
 
     fn with(limits: Limits) -> Self {

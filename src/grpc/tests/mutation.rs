@@ -20,12 +20,7 @@ impl Dice {
 fn conversation() -> Vec<Vec<u8>> {
     let mut token = Vec::new();
     httlib_huffman::encode(b"Bearer 0123456789", &mut token).unwrap();
-    let indexed = [
-        &block("/b", &[])[..],
-        &[0x57, 0x80 | token.len() as u8],
-        &token,
-    ]
-    .concat();
+    let indexed = [&block("/b", &[])[..], &[0x57, 0x80 | token.len() as u8], &token].concat();
     let padded = [&[3], &prefixed(b"padded")[..], &[0; 3]].concat();
     vec![
         settings(&[(setting::INITIAL_WINDOW_SIZE, 100), (1, 0)]),
@@ -36,12 +31,7 @@ fn conversation() -> Vec<Vec<u8>> {
         open_with(5, "/c", &[("grpc-timeout", "5m")]),
         raw(DATA, 0, 5, &prefixed(&[1; 50])[..30]),
         window(3, 70_000),
-        raw(
-            HEADERS,
-            END_HEADERS,
-            7,
-            &[block("/d", &[]), vec![0xbe]].concat(),
-        ),
+        raw(HEADERS, END_HEADERS, 7, &[block("/d", &[]), vec![0xbe]].concat()),
         ping(),
         raw(DATA, 0, 5, &[1; 25]),
         cancel(3),
@@ -94,11 +84,8 @@ fn check_output(output: &[u8], ended: &mut BTreeSet<u32>) {
 
 /// Returns whether the connection survived.
 fn run(dice: &mut Dice) -> bool {
-    let mut peer = Peer::unopened(Limits {
-        max_streams: 4,
-        max_queued: 50_000,
-        ..Limits::default()
-    });
+    let mut peer =
+        Peer::unopened(Limits { max_streams: 4, max_queued: 50_000, ..Limits::default() });
     let (mut calls, mut ended) = (BTreeMap::new(), BTreeSet::new());
     for piece in mutated(dice).chunks(1 + dice.below(60)) {
         let result = peer.try_feed(piece);
@@ -132,8 +119,5 @@ fn damaged_input_breaks_no_invariant() {
         run(&mut Dice(ChaCha8Rng::seed_from_u64(*seed)))
     };
     let survivors = (0..SEEDS).filter(survives).count() as u64;
-    assert!(
-        (SEEDS / 4..SEEDS * 9 / 10).contains(&survivors),
-        "{survivors}"
-    );
+    assert!((SEEDS / 4..SEEDS * 9 / 10).contains(&survivors), "{survivors}");
 }

@@ -69,10 +69,7 @@ fn config() -> net::Config {
         peers: Vec::new(),
         reach: Default::default(),
         tls: None,
-        limits: net::Limits {
-            handshake: HANDSHAKE,
-            ..net::Limits::default()
-        },
+        limits: net::Limits { handshake: HANDSHAKE, ..net::Limits::default() },
     }
 }
 
@@ -94,16 +91,10 @@ impl Pair {
     fn connect(needs_login: bool) -> Self {
         let (opened, closed) = (bounded(64), bounded(64));
         let must_hurry = Arc::new(AtomicBool::new(needs_login));
-        let relay = Relay {
-            opened: opened.0,
-            closed: closed.0,
-            must_hurry: must_hurry.clone(),
-        };
+        let relay = Relay { opened: opened.0, closed: closed.0, must_hurry: must_hurry.clone() };
         let mut net = Net::bind(config()).unwrap();
         net.limit_client_buffers(64 << 20);
-        net.receive_guests(acceptor(Limits::default(), move |_| {
-            Box::new(relay.clone())
-        }));
+        net.receive_guests(acceptor(Limits::default(), move |_| Box::new(relay.clone())));
         let mut pair = Self {
             socket: TcpStream::connect(net.local_addr()).unwrap(),
             opened: opened.1,

@@ -51,9 +51,7 @@ impl Page {
     pub(super) fn etcd(&mut self, overview: &Overview, node: Option<&LocalNode>) {
         let (status, totals) = (&overview.status, &overview.totals);
         let store = status.for_database(0);
-        let (used, flag) = (store.gauge(gauge::USED_BYTES), |is: bool| {
-            Some(u64::from(is))
-        });
+        let (used, flag) = (store.gauge(gauge::USED_BYTES), |is: bool| Some(u64::from(is)));
         let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
         let index = |revision: u64| Some(revision.saturating_sub(offset));
         #[rustfmt::skip]
@@ -108,18 +106,12 @@ impl Page {
             self.line(&format_args!("{name}{{{}}} {}", it.labels(), it.started));
         }
         let name = "grpc_server_handled_total";
-        self.head((
-            name,
-            "counter",
-            "Calls of the etcd API that have ended, by status code.",
-        ));
+        self.head((name, "counter", "Calls of the etcd API that have ended, by status code."));
         for it in calls {
             let labels = it.labels();
             // A rate misses the first failures unless their series exists before them.
             for (code, count) in CODES.iter().zip(it.handled) {
-                self.line(&format_args!(
-                    "{name}{{grpc_code=\"{code}\",{labels}}} {count}"
-                ));
+                self.line(&format_args!("{name}{{grpc_code=\"{code}\",{labels}}} {count}"));
             }
         }
         let unary = calls.iter().filter(|it| it.kind == "unary");

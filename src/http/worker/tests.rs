@@ -16,9 +16,5 @@ fn a_put_leaves_a_silent_leader_without_a_timeout_and_is_executed_once() {
         acceptor.flush(&mut node);
         Some(client.receive().unwrap()).filter(|it| !it.is_empty())
     });
-    assert!(
-        response.starts_with(b"HTTP/1.1 20"),
-        "{}",
-        response.escape_ascii()
-    );
+    assert!(response.starts_with(b"HTTP/1.1 20"), "{}", response.escape_ascii());
 }

@@ -32,13 +32,7 @@ pub(crate) const FIRST_REVISION_QUERY: &[u8] = &[PREFIX, 2];
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Administration {
     /// Changes a database's settings exactly once; the numbers are those of `Command::Execute`.
-    Execute {
-        session: SessionId,
-        seq: u64,
-        lowest_unanswered: u64,
-        database: u8,
-        op: DatabaseOp,
-    },
+    Execute { session: SessionId, seq: u64, lowest_unanswered: u64, database: u8, op: DatabaseOp },
     /// Only nodes may submit it. A repeated copy changes nothing.
     AddTokenKey(TokenKey),
     /// Changes etcd's users or roles exactly once.
@@ -88,14 +82,12 @@ impl Administration {
         match op {
             DatabaseOp::ChangeUsers(change) => change.check_in(*database),
             _ if *database >= DATABASES => Err(format!("the databases are 0 to {}", DATABASES - 1)),
-            DatabaseOp::SetQuota {
-                quota: Some(Quota::Bytes(..MIN_QUOTA)),
-                ..
-            } => Err(format!("a quota has at least {MIN_QUOTA} bytes")),
-            DatabaseOp::SetQuota {
-                policy: Some(number),
-                ..
-            } if Policy::from_number(*number).is_none() => {
+            DatabaseOp::SetQuota { quota: Some(Quota::Bytes(..MIN_QUOTA)), .. } => {
+                Err(format!("a quota has at least {MIN_QUOTA} bytes"))
+            }
+            DatabaseOp::SetQuota { policy: Some(number), .. }
+                if Policy::from_number(*number).is_none() =>
+            {
                 Err(format!("there is no eviction policy {number}"))
             }
             DatabaseOp::SetQuota { .. } => Ok(()),
@@ -105,16 +97,9 @@ impl Administration {
     /// `None` for a command that needs no session.
     pub(in crate::kv) fn numbers(&self) -> Option<Numbers> {
         match *self {
-            Self::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                ..
-            } => Some(Numbers {
-                session,
-                seq,
-                lowest_unanswered,
-            }),
+            Self::Execute { session, seq, lowest_unanswered, .. } => {
+                Some(Numbers { session, seq, lowest_unanswered })
+            }
             Self::ChangeRoles(numbers, _) | Self::Import(numbers, _) => Some(numbers),
             Self::AddTokenKey(_) => None,
         }
@@ -131,11 +116,9 @@ impl Administration {
     /// The change of users in this command, and its database.
     pub(in crate::kv) fn user_change(&self) -> Option<(u8, &Change)> {
         match self {
-            Self::Execute {
-                database,
-                op: DatabaseOp::ChangeUsers(change),
-                ..
-            } => Some((*database, change)),
+            Self::Execute { database, op: DatabaseOp::ChangeUsers(change), .. } => {
+                Some((*database, change))
+            }
             _ => None,
         }
     }

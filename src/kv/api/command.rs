@@ -288,12 +288,7 @@ mod tests {
     use crate::kv::{Comparison, Condition, Life, OnFailure, Step, Test};
 
     fn execute(op: Op) -> Command {
-        Command::Execute {
-            session: 7,
-            seq: 300,
-            lowest_unanswered: 2,
-            op,
-        }
+        Command::Execute { session: 7, seq: 300, lowest_unanswered: 2, op }
     }
 
     /// Existing logs contain commands in this encoding, so these bytes must not change.
@@ -301,34 +296,15 @@ mod tests {
     fn commands_keep_the_encoding_of_old_logs() {
         let key = || Bytes::from_static(b"k");
         let value = || Bytes::from_static(b"vw");
-        let keep_alive = Command::KeepAlive {
-            session: 7,
-            lowest_unanswered: 2,
-        };
-        let cas = |expected| Op::Cas {
-            key: key(),
-            expected,
-            value: value(),
-        };
+        let keep_alive = Command::KeepAlive { session: 7, lowest_unanswered: 2 };
+        let cas = |expected| Op::Cas { key: key(), expected, value: value() };
         // The codec writes a number up to 250 as one byte. It writes 300 as the byte 251 and two
         // bytes of the number.
         let head = [3, 7, 251, 44, 1, 2];
         let tails: [(Op, &[u8]); 6] = [
             (Op::Get { key: key() }, b"\0\x01k"),
-            (
-                Op::Put {
-                    key: key(),
-                    value: value(),
-                },
-                b"\x01\x01k\x02vw",
-            ),
-            (
-                Op::Append {
-                    key: key(),
-                    value: value(),
-                },
-                b"\x02\x01k\x02vw",
-            ),
+            (Op::Put { key: key(), value: value() }, b"\x01\x01k\x02vw"),
+            (Op::Append { key: key(), value: value() }, b"\x02\x01k\x02vw"),
             (Op::Delete { key: key() }, b"\x03\x01k"),
             (cas(None), b"\x04\x01k\0\x02vw"),
             (cas(Some(key())), b"\x04\x01k\x01\x01k\x02vw"),
@@ -349,15 +325,8 @@ mod tests {
         let transaction = Transaction {
             conditions: vec![Condition::version(key(), 300), Condition::value(key(), "v")],
             then: vec![
-                Step::Put {
-                    key: key(),
-                    value: "v".into(),
-                    life: Life::For(5),
-                },
-                Step::Add {
-                    key: key(),
-                    amount: -1,
-                },
+                Step::Put { key: key(), value: "v".into(), life: Life::For(5) },
+                Step::Add { key: key(), amount: -1 },
             ],
             otherwise: vec![Step::DeleteRange { start, end }],
             on_failure: OnFailure::GoOn,
@@ -386,23 +355,10 @@ mod tests {
                 test: Test::TimeLeft(9),
             }],
             then: vec![
-                Step::Overwrite {
-                    key: key(),
-                    offset: 3,
-                    value: "v".into(),
-                },
-                Step::AddDecimal {
-                    key: key(),
-                    amount: "1".into(),
-                },
-                Step::Copy {
-                    from: key(),
-                    to: "l".into(),
-                },
-                Step::Rename {
-                    from: key(),
-                    to: "l".into(),
-                },
+                Step::Overwrite { key: key(), offset: 3, value: "v".into() },
+                Step::AddDecimal { key: key(), amount: "1".into() },
+                Step::Copy { from: key(), to: "l".into() },
+                Step::Rename { from: key(), to: "l".into() },
             ],
             ..Transaction::default()
         };
@@ -420,15 +376,8 @@ mod tests {
 
     #[test]
     fn a_command_is_decoded_without_copying() {
-        let bytes = execute(Op::Put {
-            key: "k".into(),
-            value: "value".into(),
-        })
-        .to_bytes();
-        let Ok(CommandOf::Execute {
-            op: OpOf::Put { key, value },
-            ..
-        }) = CommandOf::decode(&bytes)
+        let bytes = execute(Op::Put { key: "k".into(), value: "value".into() }).to_bytes();
+        let Ok(CommandOf::Execute { op: OpOf::Put { key, value }, .. }) = CommandOf::decode(&bytes)
         else {
             panic!("the command must decode");
         };

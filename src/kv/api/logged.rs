@@ -55,11 +55,7 @@ impl<'a> Logged<'a> {
             Self::Administration(_, command) => return command.numbers(),
             Self::Maintenance(..) | Self::Reads(_) => return None,
         };
-        Some(Numbers {
-            session,
-            seq,
-            lowest_unanswered,
-        })
+        Some(Numbers { session, seq, lowest_unanswered })
     }
 }
 
@@ -69,10 +65,7 @@ pub(in crate::kv) fn user_command(command: &[u8]) -> Option<(Principal, UserComm
     let found = match Logged::open(command) {
         Logged::Native => match CommandOf::decode(body).ok()? {
             CommandOf::Begin { .. } => UserCommand::Begin,
-            CommandOf::Execute {
-                op: OpOf::ChangeUsers(change),
-                ..
-            } => UserCommand::Change(change),
+            CommandOf::Execute { op: OpOf::ChangeUsers(change), .. } => UserCommand::Change(change),
             _ => return None,
         },
         Logged::Administration(Principal::Node, Administration::AddTokenKey(key)) => {

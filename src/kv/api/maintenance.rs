@@ -129,10 +129,7 @@ impl Maintenance {
     /// Decodes a command with its principal; `None` if it is not a valid one of this type.
     pub(in crate::kv) fn decode(command: &[u8]) -> Option<(Principal, Self)> {
         let (principal, command) = Principal::read(command).ok()?;
-        Some((
-            principal,
-            codec::decode(command.strip_prefix(&[PREFIX])?).ok()?,
-        ))
+        Some((principal, codec::decode(command.strip_prefix(&[PREFIX])?).ok()?))
     }
 }
 

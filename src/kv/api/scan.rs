@@ -74,13 +74,7 @@ impl Scan {
     /// assert!(!scan.contains(b"a") && !scan.contains(b"d"));
     /// ```
     pub fn range(start: impl Into<Bytes>, end: Option<Bytes>) -> Self {
-        Self {
-            start: start.into(),
-            end,
-            limit: 0,
-            limit_bytes: 0,
-            keys_only: false,
-        }
+        Self { start: start.into(), end, limit: 0, limit_bytes: 0, keys_only: false }
     }
 
     /// A scan of the keys that begin with `prefix`.
@@ -104,28 +98,19 @@ impl Scan {
     /// The same scan with at most `items` items on a page.
     #[must_use]
     pub fn with_limit(self, items: u32) -> Self {
-        Self {
-            limit: items,
-            ..self
-        }
+        Self { limit: items, ..self }
     }
 
     /// The same scan with at most `bytes` bytes of keys and values on a page.
     #[must_use]
     pub fn with_limit_bytes(self, bytes: u32) -> Self {
-        Self {
-            limit_bytes: bytes,
-            ..self
-        }
+        Self { limit_bytes: bytes, ..self }
     }
 
     /// The same scan without the values.
     #[must_use]
     pub fn keys_only(self) -> Self {
-        Self {
-            keys_only: true,
-            ..self
-        }
+        Self { keys_only: true, ..self }
     }
 
     /// The scan for the page that follows `page`, which is the answer to this scan; `None` if
@@ -133,10 +118,7 @@ impl Scan {
     #[must_use]
     pub fn next(&self, page: &Page) -> Option<Self> {
         let start = page.next.clone()?;
-        Some(Self {
-            start,
-            ..self.clone()
-        })
+        Some(Self { start, ..self.clone() })
     }
 
     /// Whether the key lies within the range.

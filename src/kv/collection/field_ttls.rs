@@ -37,11 +37,7 @@ fn end_in(bytes: &[u8]) -> Option<u64> {
 
 impl FieldTtls {
     pub fn of(by_name: Packed, by_end: Packed) -> Self {
-        Self {
-            by_name,
-            by_end,
-            now_ms: None,
-        }
+        Self { by_name, by_end, now_ms: None }
     }
 
     pub(super) fn size(&self) -> usize {
@@ -130,8 +126,7 @@ impl Collection {
 
     #[inline]
     pub(super) fn is_hidden(&self, name: &[u8]) -> bool {
-        self.view_ms()
-            .is_some_and(|now_ms| self.is_field_expired(name, now_ms))
+        self.view_ms().is_some_and(|now_ms| self.is_field_expired(name, now_ms))
     }
 
     #[inline]

@@ -120,9 +120,7 @@ impl Collection {
             return self.index.put(&index_key(name), value);
         }
         let end = self.items.len();
-        let ranks = self
-            .find_unindexed(name)
-            .map_or(end..end, |(rank, _)| rank..rank + 1);
+        let ranks = self.find_unindexed(name).map_or(end..end, |(rank, _)| rank..rank + 1);
         self.items.splice(ranks, Some((name, value)));
         let is_new = self.items.len() > end;
         if self.items.len() > MAX_UNINDEXED {
@@ -214,12 +212,7 @@ impl Collection {
 
     pub(super) fn has_valid_fields(&self) -> bool {
         let mut names = BTreeSet::new();
-        self.items.len()
-            <= if self.index.is_empty() {
-                MAX_UNINDEXED
-            } else {
-                0
-            }
+        self.items.len() <= if self.index.is_empty() { MAX_UNINDEXED } else { 0 }
             && self.items.iter().all(|(name, _)| names.insert(name))
             && self.has_valid_hashes()
     }

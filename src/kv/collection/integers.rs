@@ -91,10 +91,7 @@ impl Collection {
             return None;
         }
         match self.items.whole_range(0..1).next()? {
-            (&[width @ 1..=8], bytes @ [_, ..]) => Some(Integers {
-                width: width.into(),
-                bytes,
-            }),
+            (&[width @ 1..=8], bytes @ [_, ..]) => Some(Integers { width: width.into(), bytes }),
             _ => None,
         }
     }

@@ -53,13 +53,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [
-        Self::List,
-        Self::Hash,
-        Self::Set,
-        Self::SortedSet,
-        Self::Stream,
-    ];
+    const ALL: [Self; 5] = [Self::List, Self::Hash, Self::Set, Self::SortedSet, Self::Stream];
 
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
@@ -96,14 +90,7 @@ impl Collection {
     }
 
     pub(super) fn of(kind: Kind, items: Packed, index: Packed) -> Self {
-        Self {
-            kind,
-            items,
-            index,
-            ttls: None,
-            unpacked: OnceLock::new(),
-            is_changed: false,
-        }
+        Self { kind, items, index, ttls: None, unpacked: OnceLock::new(), is_changed: false }
     }
 
     /// Drops what only the current command needs. The quota does not count it, and a replica that

@@ -57,10 +57,7 @@ pub fn encode((key, value): Entry, out: &mut Vec<u8>) {
 
 #[inline]
 fn write_lengths((key, value): Entry, mut push: impl FnMut(u8)) {
-    write_number(
-        2 * key.len() as u64 + u64::from(!value.is_empty()),
-        &mut push,
-    );
+    write_number(2 * key.len() as u64 + u64::from(!value.is_empty()), &mut push);
     if !value.is_empty() {
         write_number(value.len() as u64, push);
     }
@@ -169,10 +166,7 @@ impl Packed {
     }
 
     fn branch(children: Vec<Self>) -> Self {
-        let mut branch = Self {
-            node: Some(Node::Branch(Arc::new(children))),
-            ..Self::default()
-        };
+        let mut branch = Self { node: Some(Node::Branch(Arc::new(children))), ..Self::default() };
         branch.recount();
         branch
     }
@@ -255,10 +249,7 @@ impl Packed {
         if !self.is_empty() {
             budget::search(self.len, 0);
         }
-        Iter {
-            is_charged: true,
-            ..self.whole_range(ranks)
-        }
+        Iter { is_charged: true, ..self.whole_range(ranks) }
     }
 
     /// As [`range`](Self::range), for a change or a lookup that must complete. The caller charges
@@ -403,17 +394,9 @@ impl Packed {
         if let Some(entry) = new.filter(|_| needs_leaf) {
             let mut own = Self::default();
             own.splice_leaf(0..0, Some(entry));
-            return vec![if ranks.start == 0 {
-                mem::replace(self, own)
-            } else {
-                own
-            }];
+            return vec![if ranks.start == 0 { mem::replace(self, own) } else { own }];
         }
-        let from = if ranks.start == self.len {
-            &[]
-        } else {
-            after(old, ranks.start)
-        };
+        let from = if ranks.start == self.len { &[] } else { after(old, ranks.start) };
         let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
         let mut buffer = [0; 2 * MAX_NUMBER_BYTES];
         let entry: [&[u8]; 3] = match new {
@@ -471,10 +454,7 @@ impl Packed {
         while level.len() > 1 {
             let mut rest = level.into_iter();
             let parent = |_| Self::branch(rest.by_ref().take(WIDTH).collect());
-            level = (0..usize::MAX)
-                .map(parent)
-                .take_while(|it| !it.is_empty())
-                .collect();
+            level = (0..usize::MAX).map(parent).take_while(|it| !it.is_empty()).collect();
         }
         level.pop().unwrap_or_default()
     }
@@ -621,8 +601,7 @@ impl Builder {
         let before = self.bytes.len();
         encode(entry, &mut self.bytes);
         if !fits(self.bytes.len(), self.len + 1) {
-            self.leaves
-                .push(Packed::leaf(&self.bytes[..before], self.len));
+            self.leaves.push(Packed::leaf(&self.bytes[..before], self.len));
             self.bytes.drain(..before);
             self.len = 0;
         }

@@ -114,9 +114,7 @@ impl RowType {
             (Self::IdleConsumer, [group, consumer, seen_ms, active_ms]) => {
                 let times = Consumer {
                     seen_ms: number(seen_ms)?,
-                    active_ms: (!active_ms.is_empty())
-                        .then(|| number(active_ms))
-                        .transpose()?,
+                    active_ms: (!active_ms.is_empty()).then(|| number(active_ms)).transpose()?,
                 };
                 Parsed::Consumer(name(group)?, name(consumer)?, times)
             }
@@ -134,10 +132,7 @@ impl RowType {
 }
 
 fn not(word: &[u8], what: &str) -> String {
-    format!(
-        "\"{}\" is not {what}",
-        crate::resp::shown(word).escape_ascii()
-    )
+    format!("\"{}\" is not {what}", crate::resp::shown(word).escape_ascii())
 }
 
 fn decimal(word: &[u8]) -> Option<u64> {
@@ -158,8 +153,7 @@ fn ttl(word: &[u8]) -> Result<u64, String> {
 pub(crate) fn id(word: &[u8]) -> Result<Id, String> {
     let mut parts = word.splitn(2, |byte| *byte == b'-').map(decimal);
     let id = parts.next().flatten().zip(parts.next().flatten());
-    id.map(|(ms, seq)| Id(ms, seq))
-        .ok_or_else(|| not(word, "a stream id such as 1700000000000-0"))
+    id.map(|(ms, seq)| Id(ms, seq)).ok_or_else(|| not(word, "a stream id such as 1700000000000-0"))
 }
 
 fn name(word: &[u8]) -> Result<&[u8], String> {
@@ -187,10 +181,7 @@ impl Collection {
     pub fn rows(&self) -> Box<dyn Iterator<Item = (RowType, Row<'_>)> + '_> {
         let all = 0..self.len();
         match self.kind {
-            Kind::List => Box::new(
-                self.elements(all)
-                    .map(|it| (RowType::List, vec![it.into()])),
-            ),
+            Kind::List => Box::new(self.elements(all).map(|it| (RowType::List, vec![it.into()]))),
             Kind::Set => Box::new(self.fields().map(|it| (RowType::Set, vec![it.0.into()]))),
             Kind::Hash => Box::new(self.fields().map(|(field, value)| {
                 let mut row = vec![field.into(), value.into()];

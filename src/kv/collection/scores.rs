@@ -30,11 +30,7 @@ fn sortable(score: f64) -> u64 {
 
 fn score_of(bytes: &[u8]) -> f64 {
     let bits = u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_default());
-    f64::from_bits(if bits & SIGN == 0 {
-        !bits
-    } else {
-        bits & !SIGN
-    })
+    f64::from_bits(if bits & SIGN == 0 { !bits } else { bits & !SIGN })
 }
 
 fn item_key(member: &[u8], score: f64) -> Vec<u8> {
@@ -174,11 +170,7 @@ impl Collection {
     pub(super) fn has_valid_scores(&self) -> bool {
         let is_score = |key: &[u8]| key.len() >= SCORE && !score_of(key).is_nan();
         let is_canonical = |key: &[u8]| key[..SCORE] == sortable(score_of(key)).to_be_bytes();
-        if !self
-            .items
-            .iter()
-            .all(|(key, _)| is_score(key) && is_canonical(key))
-        {
+        if !self.items.iter().all(|(key, _)| is_score(key) && is_canonical(key)) {
             return false;
         }
         let mut members = self.items.iter().map(scored);

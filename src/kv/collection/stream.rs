@@ -45,18 +45,12 @@ impl Id {
 
     pub fn next(self) -> Option<Self> {
         let carried = || Some(Self(self.0.checked_add(1)?, 0));
-        self.1
-            .checked_add(1)
-            .map(|it| Self(self.0, it))
-            .or_else(carried)
+        self.1.checked_add(1).map(|it| Self(self.0, it)).or_else(carried)
     }
 
     pub fn previous(self) -> Option<Self> {
         let borrowed = || Some(Self(self.0.checked_sub(1)?, u64::MAX));
-        self.1
-            .checked_sub(1)
-            .map(|it| Self(self.0, it))
-            .or_else(borrowed)
+        self.1.checked_sub(1).map(|it| Self(self.0, it)).or_else(borrowed)
     }
 
     /// `prefix`, then each number as its length and its significant bytes, which sort as ids do.
@@ -64,10 +58,7 @@ impl Id {
         let mut key = Vec::with_capacity(prefix.len() + 18);
         key.extend_from_slice(prefix);
         for number in [self.0, self.1] {
-            put_string(
-                &mut key,
-                &number.to_be_bytes()[number.leading_zeros() as usize / 8..],
-            );
+            put_string(&mut key, &number.to_be_bytes()[number.leading_zeros() as usize / 8..]);
         }
         key
     }
@@ -116,10 +107,7 @@ pub struct Consumer {
 impl Consumer {
     /// The only kind of consumer at cluster version 5.
     pub fn active_at(now_ms: u64) -> Self {
-        Self {
-            seen_ms: now_ms,
-            active_ms: Some(now_ms),
-        }
+        Self { seen_ms: now_ms, active_ms: Some(now_ms) }
     }
 
     /// Equal times are stored once, which is the format of cluster version 5.
@@ -132,12 +120,10 @@ impl Consumer {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        codec::decode(bytes)
-            .map(Self::active_at)
-            .unwrap_or_else(|_| {
-                let (seen_ms, active_ms) = decoded(bytes);
-                Self { seen_ms, active_ms }
-            })
+        codec::decode(bytes).map(Self::active_at).unwrap_or_else(|_| {
+            let (seen_ms, active_ms) = decoded(bytes);
+            Self { seen_ms, active_ms }
+        })
     }
 }
 
@@ -166,11 +152,7 @@ impl<'a> Fields<'a> {
             }
             _ => (entry, None),
         };
-        Self {
-            own: Reader(own),
-            names: Reader(names.unwrap_or_default()),
-            is_at_value: false,
-        }
+        Self { own: Reader(own), names: Reader(names.unwrap_or_default()), is_at_value: false }
     }
 }
 
@@ -260,14 +242,9 @@ impl Collection {
         let skipped = usize::from(list.is_some());
         let own = fields.iter().skip(skipped).step_by(1 + skipped);
         own.for_each(|field| put_string(&mut value, field));
-        self.items
-            .splice(self.len()..self.len(), Some((&id.after(b""), &value)));
+        self.items.splice(self.len()..self.len(), Some((&id.after(b""), &value)));
         let old = self.counters();
-        self.set_counters(Counters {
-            last: id,
-            added: incremented(old.added),
-            ..old
-        });
+        self.set_counters(Counters { last: id, added: incremented(old.added), ..old });
     }
 
     /// The ranks of the entries with these ids.
@@ -293,10 +270,7 @@ impl Collection {
     }
 
     pub(in crate::kv) fn entry(&self, id: Id) -> Option<Fields<'_>> {
-        self.items
-            .find(&id.after(b""))
-            .1
-            .map(|value| Fields::new(value, self.name_lists()))
+        self.items.find(&id.after(b"")).1.map(|value| Fields::new(value, self.name_lists()))
     }
 
     /// The ranks of the records whose keys begin with `prefix`.
@@ -319,8 +293,7 @@ impl Collection {
     }
 
     pub(in crate::kv) fn set_group(&mut self, name: &[u8], group: Group) {
-        self.index
-            .put(&[b"g", name].concat(), &codec::to_bytes(&group));
+        self.index.put(&[b"g", name].concat(), &codec::to_bytes(&group));
     }
 
     pub(in crate::kv) fn remove_group(&mut self, name: &[u8]) -> bool {
@@ -401,20 +374,13 @@ impl Collection {
     }
 
     pub(in crate::kv) fn pending(&self, group: &[u8], id: Id) -> Option<Pending> {
-        self.index
-            .find(&id.after(&prefix(b'p', &[group])))
-            .1
-            .map(decoded)
+        self.index.find(&id.after(&prefix(b'p', &[group]))).1.map(decoded)
     }
 
     pub(in crate::kv) fn set_pending(&mut self, group: &[u8], id: Id, pending: &Pending) {
         self.acknowledge(group, id);
-        self.index.put(
-            &id.after(&prefix(b'p', &[group])),
-            &codec::to_bytes(pending),
-        );
-        self.index
-            .put(&id.after(&prefix(b'o', &[group, &pending.consumer])), b"");
+        self.index.put(&id.after(&prefix(b'p', &[group])), &codec::to_bytes(pending));
+        self.index.put(&id.after(&prefix(b'o', &[group, &pending.consumer])), b"");
     }
 
     /// Returns whether the entry was pending.
@@ -422,8 +388,7 @@ impl Collection {
         let Some(old) = self.pending(group, id) else {
             return false;
         };
-        self.index
-            .remove(&id.after(&prefix(b'o', &[group, &old.consumer])));
+        self.index.remove(&id.after(&prefix(b'o', &[group, &old.consumer])));
         self.index.remove(&id.after(&prefix(b'p', &[group])))
     }
 }

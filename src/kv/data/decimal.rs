@@ -33,11 +33,7 @@ pub fn add(left: &[u8], right: &[u8]) -> Result<String, Failure> {
     // Printing the largest float takes this long.
     budget::work(30_000);
     let sum = left_float + right_float;
-    if sum.is_finite() {
-        Ok(trimmed(format!("{sum:.17}")))
-    } else {
-        Err(Failure::Infinite)
-    }
+    if sum.is_finite() { Ok(trimmed(format!("{sum:.17}"))) } else { Err(Failure::Infinite) }
 }
 
 /// Parses a number, in units of 10^-17 if it fits, and as a float.
@@ -78,11 +74,7 @@ fn exact(text: &str) -> Option<i128> {
         number = number.checked_mul(10_i128.checked_pow(zeros)?)?;
     }
     number = number.checked_add(is_rounded_up.into())?;
-    Some(if mantissa.starts_with('-') {
-        -number
-    } else {
-        number
-    })
+    Some(if mantissa.starts_with('-') { -number } else { number })
 }
 
 fn show(number: i128) -> String {
@@ -95,11 +87,7 @@ fn show(number: i128) -> String {
 /// Strips trailing zeros and a trailing point.
 fn trimmed(text: String) -> String {
     let text = text.trim_end_matches('0').trim_end_matches('.');
-    if text == "-0" {
-        "0".into()
-    } else {
-        text.into()
-    }
+    if text == "-0" { "0".into() } else { text.into() }
 }
 
 #[cfg(test)]
@@ -120,11 +108,7 @@ mod tests {
             ("1", "1e-30", "1"),
             ("1", "1.5e-17", "1.00000000000000002"),
             ("1", "-1.4e-17", "0.99999999999999999"),
-            (
-                "0",
-                "1.70141183460469231731687303715884105727",
-                "1.70141183460469232",
-            ),
+            ("0", "1.70141183460469231731687303715884105727", "1.70141183460469232"),
             (
                 "0",
                 "0.000000000000000015000000000000000000000000000000000000000",

@@ -34,18 +34,11 @@ pub(in crate::kv) struct Rope {
 
 impl Rope {
     pub fn from_tail(tail: &[u8]) -> Self {
-        Self {
-            len: tail.len(),
-            tail: tail.to_vec(),
-            ..Self::default()
-        }
+        Self { len: tail.len(), tail: tail.to_vec(), ..Self::default() }
     }
 
     pub fn from_chunk(chunk: Bytes) -> Self {
-        let mut rope = Self {
-            len: chunk.len(),
-            ..Self::default()
-        };
+        let mut rope = Self { len: chunk.len(), ..Self::default() };
         rope.push_chunk(chunk);
         rope
     }

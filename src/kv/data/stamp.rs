@@ -134,11 +134,7 @@ mod tests {
             until: Until::Lease(u64::MAX),
         };
         assert_eq!(encoded(longest).len(), Stamp::MAX_BYTES);
-        for stamp in [
-            stamp,
-            longest,
-            Stamp::next(Some(stamp), 6_000_000, Until::Time(7)),
-        ] {
+        for stamp in [stamp, longest, Stamp::next(Some(stamp), 6_000_000, Until::Time(7))] {
             assert_eq!(Stamp::decode(&encoded(stamp)), Some(stamp));
         }
     }

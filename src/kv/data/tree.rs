@@ -188,12 +188,7 @@ impl<K: TreeKey, V> Tree<K, V> {
 
     /// The entries from this rank on.
     pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V> {
-        let mut iter = Iter {
-            branches: Vec::new(),
-            keys: &self.node.keys,
-            values: &[],
-            place: 0,
-        };
+        let mut iter = Iter { branches: Vec::new(), keys: &self.node.keys, values: &[], place: 0 };
         if rank < self.len {
             iter.descend(self, rank);
         }

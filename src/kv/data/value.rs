@@ -126,14 +126,7 @@ fn flagged(flag: u8, stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
 /// Divides a small value into the stamp and the value itself.
 fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
     let (stamp, value) = bytes[1..].split_at(usize::from(bytes[0] & !COLLECTION));
-    (
-        stamp,
-        if bytes[0] & COLLECTION == 0 {
-            value
-        } else {
-            &[]
-        },
-    )
+    (stamp, if bytes[0] & COLLECTION == 0 { value } else { &[] })
 }
 
 /// The type and the leaf of a small value that is a collection.
@@ -175,13 +168,7 @@ impl Value {
 
     fn large(stamp: Option<Stamp>, content: Content) -> Self {
         let count = OnceLock::new();
-        Self::Large(Arc::new(Large {
-            stamp,
-            content,
-            count,
-            is_paged: false,
-            is_long: false,
-        }))
+        Self::Large(Arc::new(Large { stamp, content, count, is_paged: false, is_long: false }))
     }
 
     /// The same value, to be read.
@@ -294,11 +281,7 @@ impl Value {
         let is_paid =
             old.is_some_and(|old| old.is_paged() || revision(old.stamp()) == revision(stamp));
         let bytes = 2 * CHUNK + if is_paid { len - old_len } else { len };
-        budget::allocate(if len < MIN_MARKED {
-            bytes.min(len)
-        } else {
-            bytes
-        });
+        budget::allocate(if len < MIN_MARKED { bytes.min(len) } else { bytes });
         let mut rope = old.map(Self::to_rope).unwrap_or_default();
         rope.paginate(len);
         for (offset, part) in parts {
@@ -405,11 +388,7 @@ impl Value {
                 different => return different,
             }
         }
-        if bytes.is_empty() {
-            Ordering::Equal
-        } else {
-            Ordering::Less
-        }
+        if bytes.is_empty() { Ordering::Equal } else { Ordering::Less }
     }
 
     /// See [`ValueRef::digest`].
@@ -464,11 +443,7 @@ impl Value {
         match self {
             Self::Small(bytes) => {
                 let (kind, leaf) = inline_collection(bytes)?;
-                Some(Collection::of(
-                    kind,
-                    Packed::from_leaf(leaf),
-                    Packed::default(),
-                ))
+                Some(Collection::of(kind, Packed::from_leaf(leaf), Packed::default()))
             }
             Self::Large(large) => large.collection().cloned(),
         }
@@ -494,10 +469,7 @@ impl Value {
         if let Self::Large(large) = self
             && let Content::Collection(collection) = &mut Arc::make_mut(large).content
         {
-            return Some(std::mem::replace(
-                collection,
-                Collection::new(collection.kind),
-            ));
+            return Some(std::mem::replace(collection, Collection::new(collection.kind)));
         }
         self.collection()
     }
@@ -654,8 +626,7 @@ impl<'a> ValueRef<'a> {
             return bytes.clone();
         }
         let mut bytes = Vec::with_capacity(self.len());
-        self.pieces()
-            .for_each(|piece| bytes.extend_from_slice(piece));
+        self.pieces().for_each(|piece| bytes.extend_from_slice(piece));
         bytes.into()
     }
 
@@ -789,10 +760,7 @@ mod tests {
         let source = Bytes::from(vec![7; CHUNK + 10]);
         let mut value = whole(b"before");
         value.append(&source, &source[10..], None);
-        assert_eq!(
-            value.pieces().nth(1).unwrap().as_ptr(),
-            source[10..].as_ptr()
-        );
+        assert_eq!(value.pieces().nth(1).unwrap().as_ptr(), source[10..].as_ptr());
         assert_eq!(value.len(), CHUNK + 6);
     }
 

@@ -47,11 +47,7 @@ impl LogContext {
         let revision = index + self.offset;
         if let Some((Principal::Node, command)) = Maintenance::decode(command) {
             self.offset = command.revision(revision) - index;
-            if let Maintenance::Clock {
-                offset_ms,
-                may_go_back,
-            } = command
-            {
+            if let Maintenance::Clock { offset_ms, may_go_back } = command {
                 self.clock.set(offset_ms, may_go_back);
             }
         }
@@ -66,10 +62,7 @@ impl LogContext {
         }
         if let Ok(
             CommandOf::Begin { name, .. }
-            | CommandOf::Execute {
-                op: OpOf::ChangeUsers(Change::Add { name, .. }),
-                ..
-            },
+            | CommandOf::Execute { op: OpOf::ChangeUsers(Change::Add { name, .. }), .. },
         ) = CommandOf::decode(super::without_header(command))
         {
             self.names.insert(revision, name);

@@ -108,11 +108,7 @@ fn etcd_op(op: &etcd::request::Op) -> String {
             let Some((place, op)) = ops.max_by_key(|(_, op)| impact(op)) else {
                 return "transaction".into();
             };
-            let branch = if place < txn.failure.len() {
-                " in its else branch"
-            } else {
-                ""
-            };
+            let branch = if place < txn.failure.len() { " in its else branch" } else { "" };
             let others = match txn.success.len() + txn.failure.len() - 1 {
                 0 => String::new(),
                 count => format!(", and {count} more"),
@@ -129,13 +125,7 @@ fn impact(op: &etcd::request::Op) -> u8 {
         Op::Range(_) => 0,
         Op::Put(_) => 1,
         Op::Delete { keys, .. } => 2 + u8::from(!keys.is_one()) + u8::from(keys.is_all()),
-        Op::Txn(txn) => txn
-            .success
-            .iter()
-            .chain(&txn.failure)
-            .map(impact)
-            .max()
-            .unwrap_or(0),
+        Op::Txn(txn) => txn.success.iter().chain(&txn.failure).map(impact).max().unwrap_or(0),
     }
 }
 
@@ -227,10 +217,8 @@ pub(crate) fn each_part(bytes: &[u8], visit: &mut dyn FnMut(String)) {
         each_call(envelope.body, &mut |call, is_scripted| {
             visit(redis_call(call, is_scripted));
         });
-    } else if let Ok(CommandOf::Execute {
-        op: OpOf::Transact(transaction),
-        ..
-    }) = CommandOf::decode(without_header(bytes))
+    } else if let Ok(CommandOf::Execute { op: OpOf::Transact(transaction), .. }) =
+        CommandOf::decode(without_header(bytes))
     {
         transaction.then.iter().for_each(|it| visit(step(it)));
         let otherwise = transaction.otherwise.iter();
@@ -312,11 +300,7 @@ fn with_key(what: &str, key: &[u8]) -> String {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             let shown = &self.0[..self.0.len().min(SHOWN)];
             write!(f, "\"{}\"", shown.escape_ascii())?;
-            if self.0.len() > SHOWN {
-                f.write_str("…")
-            } else {
-                Ok(())
-            }
+            if self.0.len() > SHOWN { f.write_str("…") } else { Ok(()) }
         }
     }
 
@@ -330,18 +314,11 @@ mod tests {
 
     #[test]
     fn descriptions_show_the_start_of_the_key_and_never_a_value() {
-        let put = |key: &str| Op::Put {
-            key: key.to_string().into(),
-            value: "secret".into(),
-        };
+        let put = |key: &str| Op::Put { key: key.to_string().into(), value: "secret".into() };
         let transaction = Transaction {
             conditions: Vec::new(),
             then: vec![
-                Step::Put {
-                    key: "a\n".into(),
-                    value: "secret".into(),
-                    life: Life::AsBefore,
-                },
+                Step::Put { key: "a\n".into(), value: "secret".into(), life: Life::AsBefore },
                 Step::Delete { key: "b".into() },
             ],
             otherwise: Vec::new(),
@@ -354,22 +331,11 @@ mod tests {
             (Op::Transact(transaction), "put \"a\\n\" (2 steps)"),
         ];
         for (op, told) in cases {
-            let execute = Command::Execute {
-                session: 1,
-                seq: 1,
-                lowest_unanswered: 1,
-                op,
-            };
+            let execute = Command::Execute { session: 1, seq: 1, lowest_unanswered: 1, op };
             assert_eq!(command(&execute.to_bytes()), told);
-            assert_eq!(
-                command(&Principal::User(1).with_header(&execute.to_bytes())),
-                told
-            );
+            assert_eq!(command(&Principal::User(1).with_header(&execute.to_bytes())), told);
         }
-        assert_eq!(
-            query(&Query::Scan(Scan::all()).to_bytes()),
-            "scan from \"\""
-        );
+        assert_eq!(query(&Query::Scan(Scan::all()).to_bytes()), "scan from \"\"");
         assert_eq!(query(&Bytes::from_static(b"\xff")), "a query without a key");
     }
 }

@@ -62,10 +62,9 @@ impl<'a> Change<'a> {
     /// The key after the change. A deletion has only the key and the revision.
     pub fn now(&self) -> KeyValue {
         match self.event.now {
-            Now::Value(value) => KeyValue {
-                modified: self.revision(),
-                ..self.view.key_value(self.key(), value)
-            },
+            Now::Value(value) => {
+                KeyValue { modified: self.revision(), ..self.view.key_value(self.key(), value) }
+            }
             Now::Deleted | Now::Expired => KeyValue {
                 key: Bytes::copy_from_slice(self.key()),
                 modified: self.revision(),

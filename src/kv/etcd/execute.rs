@@ -116,14 +116,7 @@ impl<'a> Executor<'a> {
         'a: 's,
     {
         let view = self.state.view(details(store));
-        Reader {
-            store,
-            view,
-            past: None,
-            is_logged: true,
-            last,
-            reply_room: self.reply_room,
-        }
+        Reader { store, view, past: None, is_logged: true, last, reply_room: self.reply_room }
     }
 
     /// Answers a request that does not [write](Request::writes).
@@ -132,14 +125,7 @@ impl<'a> Executor<'a> {
             Request::Op(op) => {
                 let reader = self.reader(store, self.at.index);
                 let past = reader.past_of(op);
-                read(
-                    Reader {
-                        past: past.as_ref(),
-                        is_logged: false,
-                        ..reader
-                    },
-                    op,
-                )
+                read(Reader { past: past.as_ref(), is_logged: false, ..reader }, op)
             }
             Request::TimeToLive { id, with_keys } => self.time_to_live(store, *id, *with_keys),
             Request::Leases => self.leases(store),
@@ -186,10 +172,7 @@ impl<'a> Executor<'a> {
             _ => {
                 let before = self.reader(saved.get_or_insert_with(|| store.clone()), last);
                 let past = before.past_of(op);
-                let before = Reader {
-                    past: past.as_ref(),
-                    ..before
-                };
+                let before = Reader { past: past.as_ref(), ..before };
                 store.begin();
                 let outcomes = self.steps(store, before, ops)?;
                 store.settle(self.at, self.limits);
@@ -198,10 +181,7 @@ impl<'a> Executor<'a> {
         };
         store.trim(self.limits);
         Ok(match succeeded {
-            Some(succeeded) => Outcome::Txn {
-                succeeded,
-                outcomes,
-            },
+            Some(succeeded) => Outcome::Txn { succeeded, outcomes },
             None => outcomes.remove(0),
         })
     }
@@ -222,17 +202,11 @@ impl<'a> Executor<'a> {
             Op::Range(range) if range.revision != 0 => before().range(range),
             Op::Range(range) => self.reader(store, self.at.index).range(range),
             Op::Put(put) => self.put(store, put),
-            Op::Delete {
-                keys,
-                with_previous,
-            } => self.delete(store, keys, *with_previous),
+            Op::Delete { keys, with_previous } => self.delete(store, keys, *with_previous),
             Op::Txn(txn) => {
                 let succeeded = before().all_hold(&txn.compares)?;
                 let outcomes = self.steps(store, before(), txn.branch(succeeded))?;
-                Ok(Outcome::Txn {
-                    succeeded,
-                    outcomes,
-                })
+                Ok(Outcome::Txn { succeeded, outcomes })
             }
         }
     }
@@ -311,10 +285,7 @@ fn read(reader: Reader, op: &Op) -> Result<Outcome, Refusal> {
         Op::Txn(txn) => {
             let succeeded = reader.all_hold(&txn.compares)?;
             let outcomes = txn.branch(succeeded).iter().map(|op| read(reader, op));
-            Ok(Outcome::Txn {
-                succeeded,
-                outcomes: outcomes.collect::<Result<_, _>>()?,
-            })
+            Ok(Outcome::Txn { succeeded, outcomes: outcomes.collect::<Result<_, _>>()? })
         }
         Op::Put(_) | Op::Delete { .. } => Err(Refusal::TooManyOps),
     }

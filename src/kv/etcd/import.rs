@@ -101,9 +101,7 @@ impl Import {
         // Steps take far more memory than their encoding, so their number is checked first.
         let is_short = codec::decode_prefix::<usize>(body).is_ok_and(|it| it <= MAX_STEPS);
         let steps = is_short.then(|| codec::decode::<Vec<Step>>(body).ok());
-        let steps = steps
-            .flatten()
-            .ok_or("this is not an import of the store")?;
+        let steps = steps.flatten().ok_or("this is not an import of the store")?;
         if steps.iter().any(|it| it.revision() > Some(MAX_REVISION)) {
             return Err(format!("an import takes revisions up to {MAX_REVISION}"));
         }
@@ -200,9 +198,7 @@ fn put(store: &mut Store, at: At, put: &Put, limits: &Limits) -> Result<(), Stri
     store.set(at, &put.key, Some(until), |_, stamp| {
         let stamp = stamp.map(|stamp| Stamp {
             version: put.version.max(1),
-            created: put
-                .created
-                .map_or(stamp.created, |it| it.clamp(since, at.index)),
+            created: put.created.map_or(stamp.created, |it| it.clamp(since, at.index)),
             ..stamp
         });
         Value::new(&put.value, &put.value, stamp)

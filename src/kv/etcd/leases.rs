@@ -28,16 +28,11 @@ impl Executor<'_> {
     /// The lease with this id, if the principal may use it.
     fn own_lease(self, store: &Store, id: i64) -> Result<LeaseId, Refusal> {
         let id = lease_ids::find(&details(store).deadlines, id).ok_or(Refusal::LeaseNotFound)?;
-        self.authorize(store, |it| it.lease(id).is_ok())
-            .map(|()| id)
+        self.authorize(store, |it| it.lease(id).is_ok()).map(|()| id)
     }
 
     fn authorize(self, store: &Store, allows: impl Fn(&Authorizer) -> bool) -> Result<(), Refusal> {
-        let authorizer = Authorizer {
-            users: self.users,
-            principal: self.principal,
-            store,
-        };
+        let authorizer = Authorizer { users: self.users, principal: self.principal, store };
         let is_allowed = self.users.allow_all(self.principal).is_ok() || allows(&authorizer);
         is_allowed.then_some(()).ok_or(Refusal::PermissionDenied)
     }
@@ -103,11 +98,7 @@ impl Executor<'_> {
     pub fn renew(self, store: &mut Store, ids: &[i64]) -> Outcome {
         let mut renew = |id| {
             let id = self.current_lease(store, id).ok()?;
-            store
-                .details_mut()
-                .deadlines
-                .renew(id, self.at.time_ms)
-                .ok()
+            store.details_mut().deadlines.renew(id, self.at.time_ms).ok()
         };
         Outcome::Renewed(ids.iter().map(|id| renew(*id).map_or(0, seconds)).collect())
     }
@@ -121,11 +112,7 @@ impl Executor<'_> {
         let deadlines = &details(store).deadlines;
         let lease = lease_ids::find(deadlines, id).and_then(|id| deadlines.lease(id));
         let mut keys = Vec::new();
-        for (key, ()) in lease
-            .iter()
-            .filter(|_| with_keys)
-            .flat_map(|it| it.keys.iter())
-        {
+        for (key, ()) in lease.iter().filter(|_| with_keys).flat_map(|it| it.keys.iter()) {
             self.allow(Right::Read, Range::one(key))?;
             budget::allocate(ITEM + key.len());
             budget::check()?;
@@ -143,9 +130,7 @@ impl Executor<'_> {
         let deadlines = &details(store).deadlines;
         budget::allocate(ITEM * deadlines.leases());
         budget::check()?;
-        let ids = deadlines
-            .leases_from(0)
-            .map(|(id, _)| lease_ids::external(id));
+        let ids = deadlines.leases_from(0).map(|(id, _)| lease_ids::external(id));
         Ok(Outcome::Leases(ids.collect()))
     }
 }

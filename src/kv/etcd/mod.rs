@@ -50,11 +50,7 @@ pub(in crate::kv) struct State {
 
 impl State {
     pub fn new(since: Revision) -> Self {
-        Self {
-            since,
-            compacted: 0,
-            history_bytes: None,
-        }
+        Self { since, compacted: 0, history_bytes: None }
     }
 
     /// The state with the principal's own compaction.
@@ -125,10 +121,7 @@ impl View {
     }
 
     pub(in crate::kv) fn key_value(&self, key: &[u8], value: ValueRef) -> KeyValue {
-        KeyValue {
-            value: value.for_other_protocols().to_bytes(),
-            ..self.key_only(key, value)
-        }
+        KeyValue { value: value.for_other_protocols().to_bytes(), ..self.key_only(key, value) }
     }
 
     fn key_only(&self, key: &[u8], value: ValueRef) -> KeyValue {

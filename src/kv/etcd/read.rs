@@ -69,10 +69,7 @@ impl<'a> Reader<'a> {
         let count = ranks.map_or(usize::from(one.is_some()), |(_, count)| count);
         let map = self.store.map();
         let many = (ranks.into_iter()).flat_map(|(start, count)| map.iter_from(start).take(count));
-        let all = one
-            .map(|it| (MapKey::new(&keys.key), it))
-            .into_iter()
-            .chain(many);
+        let all = one.map(|it| (MapKey::new(&keys.key), it)).into_iter().chain(many);
         (count, all.take_while(|_| visit(0)))
     }
 
@@ -99,14 +96,9 @@ impl<'a> Reader<'a> {
         let later = details.history.since(oldest + 1, 0);
         for event in later.take_while(|event| visit(event.key.len())) {
             budget::search(wanted.len(), event.key.len());
-            if wanted
-                .binary_search_by(|key| key[..].cmp(event.key))
-                .is_ok()
-            {
+            if wanted.binary_search_by(|key| key[..].cmp(event.key)).is_ok() {
                 budget::allocate(2 * ITEM);
-                past.entry(event.key)
-                    .or_default()
-                    .push((event.revision, event.previous));
+                past.entry(event.key).or_default().push((event.revision, event.previous));
             }
         }
         Some(past)

@@ -180,11 +180,7 @@ impl Keys {
 
 impl Txn {
     pub fn branch(&self, succeeded: bool) -> &[Op] {
-        if succeeded {
-            &self.success
-        } else {
-            &self.failure
-        }
+        if succeeded { &self.success } else { &self.failure }
     }
 }
 
@@ -336,11 +332,7 @@ impl<'a> Envelope<'a> {
             lowest_unanswered: input.number()?,
         };
         let body = Some(input.0).filter(|body| !body.is_empty())?;
-        Some(Self {
-            principal,
-            numbers,
-            body,
-        })
+        Some(Self { principal, numbers, body })
     }
 
     pub fn may_grow(&self) -> bool {

@@ -65,19 +65,12 @@ impl State {
 
 /// The bytes that the history copies to record `value`. The history shares large values instead.
 fn copied_len(value: Option<&Value>) -> usize {
-    value
-        .map(Value::len)
-        .filter(|len| *len < CHUNK)
-        .unwrap_or(0)
+    value.map(Value::len).filter(|len| *len < CHUNK).unwrap_or(0)
 }
 
 impl Coalesced {
     pub fn new(version: u32) -> Self {
-        Self {
-            version,
-            changes: Vector::new(),
-            index: Tree::default(),
-        }
+        Self { version, changes: Vector::new(), index: Tree::default() }
     }
 
     /// Records a change. `value` is `None` for a removal.
@@ -124,12 +117,7 @@ impl Coalesced {
                 State::Deleted => Now::Deleted,
                 State::Expired => Now::Expired,
             };
-            push(Event::new(
-                revision,
-                &key,
-                now,
-                previous.as_ref().map(Value::by_ref),
-            ));
+            push(Event::new(revision, &key, now, previous.as_ref().map(Value::by_ref)));
         }
     }
 
@@ -163,41 +151,25 @@ mod tests {
         const MEMORY: usize = 1 << 17;
         let value = |number: u64| Value::copied(&number.to_le_bytes(), None);
         let mut store = BTreeMap::from_iter((0..keys / 2).map(|key| (key, value(key))));
-        let _unit = budget::start(Budget {
-            memory: MEMORY as u64,
-            ..Budget::UNLIMITED
-        });
+        let _unit = budget::start(Budget { memory: MEMORY as u64, ..Budget::UNLIMITED });
         let mut changes = Coalesced::new(version);
         for random in (0..200).map(|step| mix(seed << 8 | step)) {
             let (key, now) = (random % keys, (random >> 63 == 0).then(|| value(random)));
             let previous = store.remove(&key);
             store.extend(now.clone().map(|it| (key, it)));
             if previous.is_some() || now.is_some() {
-                changes.add(
-                    Key::new(&key.to_le_bytes()),
-                    previous,
-                    now,
-                    random >> 62 == 3,
-                );
+                changes.add(Key::new(&key.to_le_bytes()), previous, now, random >> 62 == 3);
             }
         }
         let mut events = Vec::new();
         changes.drain(1, |event| events.push(format!("{event:?}")));
-        (
-            events,
-            (0..MEMORY)
-                .find(|used| budget::has_memory(MEMORY - used))
-                .unwrap(),
-        )
+        (events, (0..MEMORY).find(|used| budget::has_memory(MEMORY - used)).unwrap())
     }
 
     #[test]
     fn a_mass_deletion_fits_into_half_the_memory_of_version_8() {
         let fitting = |version| {
-            let _unit = budget::start(Budget {
-                memory: 1 << 20,
-                ..Budget::UNLIMITED
-            });
+            let _unit = budget::start(Budget { memory: 1 << 20, ..Budget::UNLIMITED });
             let mut changes = Coalesced::new(version);
             let delete = |number: &u32| {
                 let key = Key::new(format!("{number:060}").as_bytes());

@@ -80,11 +80,7 @@ struct Record<'a> {
 
 impl Compacted {
     pub fn after(forgotten: Revision) -> Self {
-        let log = Log {
-            blocks: Vector::new(),
-            bytes: 0,
-            forgotten,
-        };
+        let log = Log { blocks: Vector::new(), bytes: 0, forgotten };
         Self {
             keys: log.clone(),
             values: log,
@@ -133,10 +129,9 @@ impl Compacted {
             self.edited_bytes += EDITED_OVERHEAD + value.len();
             self.edited.push_back((position, value.to_owned()));
         } else {
-            self.values
-                .push(position, version_of(value), value.len(), |out| {
-                    value.pieces().for_each(|it| out.extend_from_slice(it));
-                });
+            self.values.push(position, version_of(value), value.len(), |out| {
+                value.pieces().for_each(|it| out.extend_from_slice(it));
+            });
         }
     }
 
@@ -165,10 +160,7 @@ impl Compacted {
             Err(_) => {
                 let mut records = self.values.since(position).next()?.records();
                 let (_, put) = records.find(|(_, it)| it.position == position)?;
-                (
-                    has_value.then(|| Bytes::copy_from_slice(put.bytes)),
-                    put.kind,
-                )
+                (has_value.then(|| Bytes::copy_from_slice(put.bytes)), put.kind)
             }
         };
         let value = value.unwrap_or_default();
@@ -255,11 +247,7 @@ impl Log {
         };
         // Four numbers take at most 40 bytes.
         let is_open = |block: &&mut Block| block.records.len() + len + 40 <= BLOCK;
-        let open = self
-            .blocks
-            .back_mut()
-            .and_then(Arc::get_mut)
-            .filter(is_open);
+        let open = self.blocks.back_mut().and_then(Arc::get_mut).filter(is_open);
         let added = if let Some(block) = open {
             let before = block.records.capacity();
             encode(&mut block.records);
@@ -320,11 +308,7 @@ impl Block {
         });
         let start = sorted.partition_point(|offset| *self.at(*offset).bytes < *watch.start);
         let is_watched = |offset: &&u32| watch.contains(self.at(**offset).bytes);
-        let mut found: Vec<u32> = sorted[start..]
-            .iter()
-            .take_while(is_watched)
-            .copied()
-            .collect();
+        let mut found: Vec<u32> = sorted[start..].iter().take_while(is_watched).copied().collect();
         found.sort_unstable();
         found.into_iter().map(|offset| self.at(offset))
     }

@@ -67,9 +67,7 @@ impl Deletions {
             }
         }
         if self.len() > MAX_SPANS {
-            let spans = self
-                .spans()
-                .map(|(key, rest)| (key.convert(), rest.clone()));
+            let spans = self.spans().map(|(key, rest)| (key.convert(), rest.clone()));
             let mut merged = Vec::new();
             merge(&Vec::from_iter(spans), MAX_SPANS / 2, &mut merged);
             merged.sort_unstable();

@@ -72,9 +72,7 @@ impl Earned {
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         let periods = [&self.open].into_iter().chain(&self.closed);
         let periods = periods.flat_map(|it| [it.last_ms, it.changes, it.bytes]);
-        [self.expired, self.closed.len() as u64]
-            .into_iter()
-            .chain(periods)
+        [self.expired, self.closed.len() as u64].into_iter().chain(periods)
     }
 }
 
@@ -87,10 +85,7 @@ impl History {
             changes: 0,
             bytes: self.bytes.min(self.limit(size)).saturating_sub(size) as u64,
         };
-        self.earned.get_or_insert(Earned {
-            open,
-            ..Earned::default()
-        });
+        self.earned.get_or_insert(Earned { open, ..Earned::default() });
     }
 
     /// Adds the room that a change of the current command earns.

@@ -87,13 +87,7 @@ impl<'a> Event<'a> {
         now: Now<'a>,
         previous: Option<ValueRef<'a>>,
     ) -> Self {
-        let mut event = Self {
-            revision,
-            key,
-            now,
-            previous,
-            meta: Meta::default(),
-        };
+        let mut event = Self { revision, key, now, previous, meta: Meta::default() };
         event.meta.weight = event.size() as u32;
         event
     }

@@ -68,15 +68,8 @@ impl<'a> Published<'a> {
 
     fn from_tag(tag: u8, text: &'a [u8]) -> Self {
         let database = (tag >= 0x80).then_some(tag & 0x0f);
-        let origin = Origin {
-            database,
-            is_cluster_wide: database.is_none() || tag & 0x10 != 0,
-        };
-        Self {
-            text,
-            is_sharded: database.map_or(tag == b'h', |_| tag & 0x20 != 0),
-            origin,
-        }
+        let origin = Origin { database, is_cluster_wide: database.is_none() || tag & 0x10 != 0 };
+        Self { text, is_sharded: database.map_or(tag == b'h', |_| tag & 0x20 != 0), origin }
     }
 }
 
@@ -95,10 +88,7 @@ pub(crate) struct Cause<'a> {
 
 impl<'a> Cause<'a> {
     pub fn named(event: &'a str) -> Self {
-        Self {
-            event: event.as_bytes(),
-            ..Self::default()
-        }
+        Self { event: event.as_bytes(), ..Self::default() }
     }
 
     /// The flags share a number with the length of the name, so most causes take one byte.
@@ -196,8 +186,7 @@ impl Default for Cursor {
 impl Cursor {
     /// `None` while nobody reads.
     pub fn set(&self, next: Option<Revision>) {
-        self.0
-            .store(next.unwrap_or(Revision::MAX), Ordering::SeqCst);
+        self.0.store(next.unwrap_or(Revision::MAX), Ordering::SeqCst);
     }
 
     fn needs(&self, revision: Revision) -> bool {
@@ -232,10 +221,7 @@ fn weight(block: &[u8]) -> usize {
 
 impl Feed {
     pub(in crate::kv) fn after(forgotten: Revision) -> Self {
-        Self {
-            forgotten,
-            ..Self::default()
-        }
+        Self { forgotten, ..Self::default() }
     }
 
     pub fn cursor(&self) -> &Cursor {
@@ -246,11 +232,7 @@ impl Feed {
     /// What was dropped before it did so does not count. A snapshot install or a fork starts a feed
     /// with another cursor.
     pub fn lost_for(&self, cursor: &Cursor) -> Revision {
-        if *cursor == self.cursor {
-            self.lost
-        } else {
-            self.forgotten
-        }
+        if *cursor == self.cursor { self.lost } else { self.forgotten }
     }
 
     pub fn forgotten(&self) -> Revision {
@@ -285,8 +267,7 @@ impl Feed {
             self.blocks.pop_front();
         }
         self.bytes += weight(notices);
-        self.blocks
-            .push_back((revision, Arc::new(notices.to_vec())));
+        self.blocks.push_back((revision, Arc::new(notices.to_vec())));
     }
 
     /// The blocks of [`Notices`] from a revision on. The first may begin earlier.

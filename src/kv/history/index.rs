@@ -22,11 +22,7 @@ impl KeyIndex {
             let start = if block == 0 { history.start } else { 0 };
             for (offset, event) in (start..).zip(changes.events(start)) {
                 position = position.max(Position::before(event.revision));
-                let place = Place {
-                    position,
-                    block,
-                    offset,
-                };
+                let place = Place { position, block, offset };
                 keys.push((event.key, place));
                 position.skip += 1;
             }
@@ -54,10 +50,6 @@ impl KeyIndex {
         let places = self.0[start..end].iter().copied();
         let mut places: Vec<Place> = places.filter(|place| place.position >= from).collect();
         places.sort_unstable();
-        Some(
-            places
-                .into_iter()
-                .map(move |place| (place.position, event(&place))),
-        )
+        Some(places.into_iter().map(move |place| (place.position, event(&place))))
     }
 }

@@ -193,12 +193,7 @@ impl History {
     /// Records that a key was deleted or has expired.
     pub fn remove(&mut self, revision: Revision, key: &MapKey, now: Now, previous: Value) {
         if let Batch::Heavy(changes) = &mut self.batch {
-            return changes.add(
-                key.convert(),
-                Some(previous),
-                None,
-                matches!(now, Now::Expired),
-            );
+            return changes.add(key.convert(), Some(previous), None, matches!(now, Now::Expired));
         }
         let event = Event::new(revision, key, now, Some(previous.by_ref()));
         self.push_light(event, None);
@@ -240,10 +235,7 @@ impl History {
     pub fn begin(&mut self, version: u32) {
         self.version = version;
         self.batch = match self.retention {
-            Some(_) => Batch::Write {
-                count: 0,
-                weight: 0,
-            },
+            Some(_) => Batch::Write { count: 0, weight: 0 },
             None => Batch::Revision(self.bytes),
         };
     }
@@ -401,11 +393,7 @@ impl History {
     /// begins with an earlier revision may end with this one.
     fn block_of(&self, revision: Revision) -> usize {
         let is_earlier = |block: &Arc<Block>| {
-            if block.heads()[0].revision < revision {
-                Ordering::Less
-            } else {
-                Ordering::Greater
-            }
+            if block.heads()[0].revision < revision { Ordering::Less } else { Ordering::Greater }
         };
         let (Ok(later) | Err(later)) = self.blocks.binary_search_by(is_earlier);
         later.saturating_sub(1)

@@ -76,12 +76,8 @@ impl History {
         end: Option<&[u8]>,
         revision: Revision,
     ) -> Result<Past<'_>, Exceeded> {
-        let mut past = Past {
-            created: 0,
-            history: self,
-            spans: Vec::new(),
-            next: BinaryHeap::new(),
-        };
+        let mut past =
+            Past { created: 0, history: self, spans: Vec::new(), next: BinaryHeap::new() };
         let is_wanted = |it: &Event| {
             it.revision > revision && start <= it.key && end.is_none_or(|end| it.key < end)
         };
@@ -102,9 +98,7 @@ impl History {
     /// The place of the first block after the span of the block at `place`.
     fn end_of_span(&self, place: usize) -> usize {
         let next = (self.blocks[place].first_number / SPAN + 1) * SPAN;
-        let (Ok(end) | Err(end)) = self
-            .blocks
-            .binary_search_by_key(&next, |it| it.first_number);
+        let (Ok(end) | Err(end)) = self.blocks.binary_search_by_key(&next, |it| it.first_number);
         end
     }
 
@@ -119,14 +113,7 @@ impl History {
         for (block, place) in (0..).zip(blocks) {
             for (offset, event) in (0..).zip(self.blocks[place].events(0)) {
                 let created = created_by(&event);
-                changes.push((
-                    event.key,
-                    Indexed {
-                        block,
-                        offset,
-                        created,
-                    },
-                ));
+                changes.push((event.key, Indexed { block, offset, created }));
             }
         }
         budget::sort(changes.len(), changes.iter().map(|it| it.0.len()).sum())?;
@@ -135,10 +122,7 @@ impl History {
         let mut created = 0;
         let index = changes.chunk_by(|a, b| a.0 == b.0).map(|of_key| {
             created += of_key.iter().map(|(_, it)| it.created).sum::<i32>();
-            Indexed {
-                created,
-                ..of_key[0].1
-            }
+            Indexed { created, ..of_key[0].1 }
         });
         let index: SpanIndex = index.collect();
         Ok(&cached.get_or_init(|| index)[..])
@@ -157,12 +141,7 @@ impl Past<'_> {
                 budget::work(VISIT + event.key.len() / 8);
                 if is_wanted(&event) {
                     self.created += created_by(&event) as isize;
-                    self.next.push(Reverse(Change {
-                        key: event.key,
-                        block,
-                        offset,
-                        span: None,
-                    }));
+                    self.next.push(Reverse(Change { key: event.key, block, offset, span: None }));
                 }
             }
             budget::check()?;
@@ -208,12 +187,7 @@ impl Past<'_> {
             let block = span.first_block + usize::from(first.block);
             let offset = usize::from(first.offset);
             let key = history.blocks[block].key_at(offset);
-            self.next.push(Reverse(Change {
-                key,
-                block,
-                offset,
-                span: Some(place),
-            }));
+            self.next.push(Reverse(Change { key, block, offset, span: Some(place) }));
         }
     }
 }

@@ -89,19 +89,12 @@ impl Events {
     }
 
     pub(in crate::kv) fn with_etcd(self, etcd: Option<View>, compactions: &Compactions) -> Self {
-        Self {
-            etcd,
-            compactions: Some(compactions.clone()),
-            ..self
-        }
+        Self { etcd, compactions: Some(compactions.clone()), ..self }
     }
 
     /// An empty response that advances the position.
     fn nothing_for(&self, watch: &Watch) -> Changes {
-        Changes {
-            changes: Vec::new(),
-            next: watch.from.max(Position::before(self.last + 1)),
-        }
+        Changes { changes: Vec::new(), next: watch.from.max(Position::before(self.last + 1)) }
     }
 
     /// Answers a watch; `None` if no change matches. None matched up to the log index `looked`.
@@ -119,10 +112,7 @@ impl Events {
                 } else {
                     return compacted_page(history, watch, from);
                 }
-            } else if self
-                .last_dropped(watch)
-                .is_some_and(|it| it < from.revision)
-            {
+            } else if self.last_dropped(watch).is_some_and(|it| it < from.revision) {
                 from = Position::before(history.forgotten() + 1);
             } else {
                 return Some(Reply::Forgotten(history.forgotten() + 1));
@@ -158,10 +148,7 @@ impl Events {
         let events = history.for_watchers(from.revision, from.skip as usize);
         let result = consume(&mut events.filter_map(|event| {
             let position = place.max(Position::before(event.revision));
-            place = Position {
-                skip: position.skip + 1,
-                ..position
-            };
+            place = Position { skip: position.skip + 1, ..position };
             read += 1;
             watch.contains(event.key).then_some((position, event))
         }));
@@ -266,11 +253,7 @@ impl machine::Events<Reply> for Events {
 
     fn names((_, watch): &(Principal, Watch)) -> Names {
         let (start, end) = (watch.start.clone(), watch.end.clone());
-        if watch.is_one_key() {
-            Names::One(start)
-        } else {
-            Names::Range { start, end }
-        }
+        if watch.is_one_key() { Names::One(start) } else { Names::Range { start, end } }
     }
 
     fn since(&self, index: Revision, tell: &mut dyn FnMut(&[u8])) -> bool {

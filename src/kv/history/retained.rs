@@ -61,11 +61,7 @@ impl Retained {
         if std::mem::replace(&mut self.seen_reads, reads) != reads {
             self.watched_until_ms = now_ms.saturating_add(GRACE_MS);
         }
-        self.room = if now_ms < self.watched_until_ms {
-            room
-        } else {
-            0
-        };
+        self.room = if now_ms < self.watched_until_ms { room } else { 0 };
         while (self.blocks.front()).is_some_and(|(dropped_ms, _)| now_ms - dropped_ms > GRACE_MS) {
             self.pop();
         }
@@ -101,8 +97,7 @@ impl Retained {
         if block.weight() > SMALL {
             let (event, mut empty) = (block.at(0), Block::new(false));
             empty.push(Event::new(event.revision, event.key, Now::Deleted, None));
-            self.emptied
-                .push_back((event.revision, Key::new(event.key)));
+            self.emptied.push_back((event.revision, Key::new(event.key)));
             self.bytes = self.bytes + empty.weight() - block.weight();
             *block = Arc::new(empty);
         }

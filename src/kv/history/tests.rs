@@ -100,9 +100,7 @@ fn small_values_are_copied_and_large_ones_shared() {
 #[test]
 fn trimming_the_history_frees_large_values() {
     let mut history = History::after(0);
-    let values: Vec<Value> = (0..100)
-        .map(|_| Value::restored(vec![0; 10_000], None))
-        .collect();
+    let values: Vec<Value> = (0..100).map(|_| Value::restored(vec![0; 10_000], None)).collect();
     for (revision, value) in (1..).zip(&values) {
         history.push(Event::new(revision, b"k", Now::Value(value.by_ref()), None));
         history.trim(50_000);

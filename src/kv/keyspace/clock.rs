@@ -39,11 +39,7 @@ impl Clock {
     /// writes instead: scripts use the time as a unique name.
     pub fn unix_us(&self, at: At, version: u32) -> Option<u64> {
         let range = self.range(at, version)?;
-        Some(if range.contains(&self.last_us) {
-            self.last_us
-        } else {
-            range.start
-        })
+        Some(if range.contains(&self.last_us) { self.last_us } else { range.start })
     }
 
     /// The values that `TIME` may return during an entry. From cluster version 9 the range spans a
@@ -51,11 +47,7 @@ impl Clock {
     /// takes over a microsecond, so cluster time catches up while the scripts run.
     fn range(&self, at: At, version: u32) -> Option<Range<u64>> {
         let start = self.unix_ms(at)? * 1000;
-        let span_us = if version < CORRECTIONS {
-            1000
-        } else {
-            1_000_000
-        };
+        let span_us = if version < CORRECTIONS { 1000 } else { 1_000_000 };
         Some(start..start + span_us)
     }
 

@@ -53,11 +53,8 @@ impl Division {
     }
 
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Self, E> {
-        let mut division = Self {
-            base: next()?,
-            unreserved: next()?,
-            lowered: [UNLIMITED; DATABASES as usize],
-        };
+        let mut division =
+            Self { base: next()?, unreserved: next()?, lowered: [UNLIMITED; DATABASES as usize] };
         for limit in &mut division.lowered {
             *limit = next()?;
         }
@@ -166,9 +163,7 @@ impl Keyspace {
     }
 
     fn note_unreserved(&mut self) {
-        let room = self
-            .divided_quota()
-            .and_then(|it| it.checked_sub(self.reserved()));
+        let room = self.divided_quota().and_then(|it| it.checked_sub(self.reserved()));
         if let Some(division) = &mut self.division {
             division.unreserved = room.unwrap_or(UNLIMITED);
         }
@@ -227,11 +222,7 @@ impl Keyspace {
                 [quota.min(cluster / FLOOR), needed, quota, 0, 0]
             };
             without_caches = without_caches.saturating_add(needed.max(targets[2]));
-            claims.push(Claim {
-                share,
-                targets,
-                granted: 0,
-            });
+            claims.push(Claim { share, targets, granted: 0 });
         }
         let room = unreserved.min(unevictable_bytes(self, Share::Shared) + cluster / HEADROOM);
         // Reservations that cannot be met anyway must not stop the databases without a quota.

@@ -68,11 +68,7 @@ impl Write {
     /// A step of the leader. If it draws only leased keys, the state stays the same, so the next
     /// step needs the index to draw others.
     pub fn step(usage_before: u64, at: At) -> Self {
-        Self {
-            usage_before,
-            keys: BTreeSet::new(),
-            seed: at.index,
-        }
+        Self { usage_before, keys: BTreeSet::new(), seed: at.index }
     }
 }
 
@@ -92,12 +88,7 @@ impl Group {
     fn all_in(keyspace: &Keyspace, share: Share) -> Vec<Self> {
         let group = |databases: u16, eviction: &Eviction| {
             let (scope, order) = eviction.policy().rule()?;
-            Some(Self {
-                databases,
-                scope,
-                order,
-                evicted: eviction.evicted,
-            })
+            Some(Self { databases, scope, order, evicted: eviction.evicted })
         };
         let (mut groups, mut others) = (Vec::new(), u16::MAX);
         for (database, eviction) in &keyspace.settings {
@@ -175,11 +166,8 @@ pub(in crate::kv) fn make_room(
     let least = least_overhead(keyspace.first.version);
     let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
     for group in Group::all_in(keyspace, share) {
-        let mut chooser = Chooser {
-            group,
-            spared: &write.keys,
-            random: mix(mix(write.seed) ^ group.evicted),
-        };
+        let mut chooser =
+            Chooser { group, spared: &write.keys, random: mix(mix(write.seed) ^ group.evicted) };
         let mut candidates = chooser.count(keyspace);
         while tries > 0 && candidates > 0 && keyspace.usage_in(share) > quota {
             tries -= 1;
@@ -217,17 +205,11 @@ struct Chooser<'a> {
 impl Chooser<'_> {
     /// How many keys can be chosen.
     fn count(&self, keyspace: &Keyspace) -> usize {
-        let all = self
-            .group
-            .stores(keyspace)
-            .map(|store| evictable(store, self.group.scope));
+        let all = self.group.stores(keyspace).map(|store| evictable(store, self.group.scope));
         let is_in_scope = |(database, key): &&Name| {
-            let store = keyspace
-                .database(*database)
-                .filter(|_| self.group.has(*database));
+            let store = keyspace.database(*database).filter(|_| self.group.has(*database));
             store.is_some_and(|store| {
-                self.score(keyspace, &(store, key.clone(), None), None)
-                    .is_some()
+                self.score(keyspace, &(store, key.clone(), None), None).is_some()
             })
         };
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()

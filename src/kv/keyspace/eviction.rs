@@ -146,14 +146,7 @@ pub(super) struct Savepoint {
 impl Eviction {
     pub(super) fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
-        let Self {
-            policy,
-            maxmemory,
-            evicted,
-            period,
-            uses,
-            sample,
-        } = self;
+        let Self { policy, maxmemory, evicted, period, uses, sample } = self;
         uses.save();
         Savepoint {
             policy: *policy,
@@ -239,11 +232,7 @@ impl Eviction {
             }
         };
         let count = before.saturating_add(count);
-        let now = Use {
-            revision,
-            count,
-            period,
-        };
+        let now = Use { revision, count, period };
         self.uses.insert(hash, now);
     }
 
@@ -322,11 +311,7 @@ impl Eviction {
             if former.replace(hash) >= Some(hash) || !policy.needs_reads() {
                 return Ok(None);
             }
-            let found = Use {
-                revision,
-                count: count as u32,
-                period: (count >> 32) as u32,
-            };
+            let found = Use { revision, count: count as u32, period: (count >> 32) as u32 };
             state.uses.insert(hash, found);
         }
         Ok(Some(state))

@@ -68,11 +68,7 @@ pub(in crate::kv) struct Keyspace {
 impl Keyspace {
     /// `None` if the database was never written to.
     pub fn database(&self, number: u8) -> Option<&Store> {
-        if number == 0 {
-            Some(&self.first)
-        } else {
-            self.others.get(&number)
-        }
+        if number == 0 { Some(&self.first) } else { self.others.get(&number) }
     }
 
     pub fn database_mut(&mut self, number: u8) -> &mut Store {
@@ -118,9 +114,7 @@ impl Keyspace {
     }
 
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Store> {
-        [&mut self.first]
-            .into_iter()
-            .chain(self.others.values_mut())
+        [&mut self.first].into_iter().chain(self.others.values_mut())
     }
 
     /// The bytes that count against the quota.
@@ -137,9 +131,7 @@ impl Keyspace {
 
     /// The earliest expiry time in any database.
     pub fn first_deadline(&self) -> Option<u64> {
-        self.all()
-            .filter_map(|store| store.details()?.deadlines.first())
-            .min()
+        self.all().filter_map(|store| store.details()?.deadlines.first()).min()
     }
 
     /// Deletes up to `count` expired keys and leases of each database.
@@ -170,8 +162,7 @@ impl Keyspace {
         let databases = firsts.filter(|first| *first <= at.time_ms).count();
         let share = EXPIRED_AT_ONCE / 2 / databases.max(1);
         self.expire(at, share, limits);
-        self.first
-            .expire_leases(at, EXPIRED_AT_ONCE - share, limits);
+        self.first.expire_leases(at, EXPIRED_AT_ONCE - share, limits);
     }
 
     fn age_uses(&mut self, at: At) {
@@ -229,16 +220,10 @@ impl Keyspace {
 
     /// Moves the databases' notices to `out`, and remembers the removals among them.
     pub fn take_notices(&mut self, out: &mut Vec<u8>) {
-        let changed = self
-            .all()
-            .filter(|it| !it.notices.is_empty())
-            .map(Store::database);
+        let changed = self.all().filter(|it| !it.notices.is_empty()).map(Store::database);
         let counted = changed.filter(|it| self.eviction_of(*it).policy().is_lfu());
         let mut room = counted.map(|it| self.room_for_uses(it)).min().unwrap_or(0);
-        for store in [&mut self.first]
-            .into_iter()
-            .chain(self.others.values_mut())
-        {
+        for store in [&mut self.first].into_iter().chain(self.others.values_mut()) {
             let mut has_lost_last_field = false;
             for notice in Notices(Reader(&store.notices)) {
                 match notice.effect {

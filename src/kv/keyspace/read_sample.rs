@@ -59,8 +59,7 @@ impl Reads {
             put_number(&mut command, count.into());
         }
         self.bytes = 0;
-        self.waiting
-            .push_back(Principal::Node.with_header(&command.into()));
+        self.waiting.push_back(Principal::Node.with_header(&command.into()));
     }
 }
 
@@ -86,11 +85,7 @@ impl ReadSample {
         if reads.waiting.is_empty() && !reads.counts.is_empty() {
             reads.make_command();
         }
-        let interval = if evicted == reads.evicted {
-            INTERVAL_MS
-        } else {
-            EVICTING_INTERVAL_MS
-        };
+        let interval = if evicted == reads.evicted { INTERVAL_MS } else { EVICTING_INTERVAL_MS };
         let command = reads.waiting.front()?.clone();
         Some((reads.logged_ms.saturating_add(interval), command))
     }
@@ -99,11 +94,7 @@ impl ReadSample {
     pub fn applied(&self, command: &Bytes, time_ms: u64, evicted: u64) {
         let mut reads = self.0.lock();
         // Another database's sample must not postpone this one.
-        if reads
-            .waiting
-            .pop_front_if(|first| first == command)
-            .is_some()
-        {
+        if reads.waiting.pop_front_if(|first| first == command).is_some() {
             (reads.logged_ms, reads.evicted) = (time_ms, evicted);
         }
     }

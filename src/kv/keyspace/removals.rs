@@ -29,37 +29,17 @@ impl Removals {
     pub fn add(&mut self, database: u8, key: &[u8], revision: Revision) {
         let hash = hash_of(database, key);
         let Some(slot) = self.0.get_mut(&(hash % SLOTS)) else {
-            self.0.insert(
-                hash % SLOTS,
-                Slot {
-                    hash,
-                    revision,
-                    earlier: 0,
-                },
-            );
+            self.0.insert(hash % SLOTS, Slot { hash, revision, earlier: 0 });
             return;
         };
-        let earlier = if slot.hash == hash {
-            slot.earlier
-        } else {
-            slot.revision
-        };
-        *slot = Slot {
-            hash,
-            revision,
-            earlier,
-        };
+        let earlier = if slot.hash == hash { slot.earlier } else { slot.revision };
+        *slot = Slot { hash, revision, earlier };
     }
 
     pub fn has_since(&self, database: u8, key: &[u8], revision: Revision) -> bool {
         let hash = hash_of(database, key);
         let slot = self.0.get(&(hash % SLOTS)).copied().unwrap_or_default();
-        revision
-            < if slot.hash == hash {
-                slot.revision
-            } else {
-                slot.earlier
-            }
+        revision < if slot.hash == hash { slot.revision } else { slot.earlier }
     }
 
     pub fn size(&self) -> usize {
@@ -80,14 +60,7 @@ impl Removals {
         for _ in 0..input.count()? {
             let hash = u32::try_from(input.number()?).ok()?;
             let (revision, earlier) = (input.number()?, input.number()?);
-            slots.insert(
-                hash % SLOTS,
-                Slot {
-                    hash,
-                    revision,
-                    earlier,
-                },
-            );
+            slots.insert(hash % SLOTS, Slot { hash, revision, earlier });
         }
         Some(Self(slots))
     }

@@ -168,10 +168,7 @@ impl Unstamped {
             if database >= DATABASES.into() || former_name.replace(name) >= Some(name) {
                 return Ok(None);
             }
-            let mut records = Records {
-                forgotten: next()?,
-                ..Records::default()
-            };
+            let mut records = Records { forgotten: next()?, ..Records::default() };
             let mut former = 0;
             for place in 0..next()? {
                 let (hash, revision) = (next()?, next()?);

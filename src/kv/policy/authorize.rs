@@ -126,10 +126,7 @@ impl Authorizer<'_> {
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
                 self.lease_with_keys(*lease, Right::Write, usize::MAX)?;
-                let lease = self
-                    .store
-                    .details()
-                    .and_then(|it| it.deadlines.lease(*lease));
+                let lease = self.store.details().and_then(|it| it.deadlines.lease(*lease));
                 let mut keys = lease.into_iter().flat_map(|lease| lease.keys.iter());
                 keys.try_for_each(|(key, ())| self.one(Right::Write, key))
             }
@@ -173,11 +170,8 @@ impl Authorizer<'_> {
             return Ok(());
         };
         let grants = self.users.key_grants(user, Some(self.store.database()));
-        let mut prefixes = Vec::from_iter(
-            grants
-                .filter(|it| it.right >= right)
-                .map(|it| &it.prefix[..]),
-        );
+        let mut prefixes =
+            Vec::from_iter(grants.filter(|it| it.right >= right).map(|it| &it.prefix[..]));
         prefixes.sort();
         // Each prefix skips all its keys, so that attaching many keys does not take quadratic time.
         let mut covered = 0;
@@ -189,10 +183,7 @@ impl Authorizer<'_> {
             }
         }
         if covered < keys.len() {
-            return Err(format!(
-                "user \"{}\" may not {right} all keys of lease {id}",
-                user.name
-            ));
+            return Err(format!("user \"{}\" may not {right} all keys of lease {id}", user.name));
         }
         Ok(())
     }

@@ -41,17 +41,11 @@ pub(in crate::kv) struct Budget {
 
 impl Budget {
     /// For a unit that cannot be rolled back. Its work is only counted.
-    pub const UNLIMITED: Self = Self {
-        work: i64::MAX as u64,
-        memory: i64::MAX as u64,
-    };
+    pub const UNLIMITED: Self = Self { work: i64::MAX as u64, memory: i64::MAX as u64 };
 
     pub fn new(work: u64, quota: Option<QuotaState>) -> Self {
         let smallest = quota.and_then(|quota| quota.memory);
-        Self {
-            work,
-            memory: crate::memory::replicated::budget(smallest),
-        }
+        Self { work, memory: crate::memory::replicated::budget(smallest) }
     }
 }
 
@@ -334,10 +328,7 @@ pub(in crate::kv) fn collect<T, const SIZE: usize>(
 mod tests {
     use super::*;
 
-    const SMALL: Budget = Budget {
-        work: 10_000,
-        memory: 1000,
-    };
+    const SMALL: Budget = Budget { work: 10_000, memory: 1000 };
 
     #[test]
     fn temporary_memory_ends_with_its_command_and_retained_memory_with_the_unit() {
@@ -352,11 +343,7 @@ mod tests {
         assert_eq!(check(), Err(Exceeded::Memory(1000)));
         end_command(0);
         work(usize::MAX);
-        assert_eq!(
-            check(),
-            Err(Exceeded::Memory(1000)),
-            "the first error stays"
-        );
+        assert_eq!(check(), Err(Exceeded::Memory(1000)), "the first error stays");
         drop(unit);
         assert_eq!(check(), Ok(()));
     }

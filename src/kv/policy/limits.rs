@@ -236,12 +236,7 @@ impl Limits {
         let command = CommandOf::decode(bytes)
             .map_err(|error| format!("this is not a command of the store: {error}"))?;
         match &command {
-            CommandOf::Execute {
-                seq,
-                lowest_unanswered,
-                op,
-                ..
-            } => {
+            CommandOf::Execute { seq, lowest_unanswered, op, .. } => {
                 check_seq(*seq, *lowest_unanswered)?;
                 self.check_op(op)?;
             }
@@ -285,11 +280,7 @@ impl Limits {
                 self.check_key(key)?;
                 self.check_value("the value to append", value.len())
             }
-            OpOf::Cas {
-                key,
-                expected,
-                value,
-            } => {
+            OpOf::Cas { key, expected, value } => {
                 self.check_key(key)?;
                 self.check_value("the expected value", expected.map_or(0, <[u8]>::len))?;
                 self.check_value("the value", value.len())
@@ -348,12 +339,7 @@ impl Limits {
         &self,
         transaction: &TransactionOf<B>,
     ) -> Result<(), String> {
-        let TransactionOf {
-            conditions,
-            then,
-            otherwise,
-            ..
-        } = transaction;
+        let TransactionOf { conditions, then, otherwise, .. } = transaction;
         let count = conditions.len() + then.len() + otherwise.len();
         if count > MAX_STEPS {
             return Err(format!(
@@ -366,8 +352,7 @@ impl Limits {
         }
         for steps in [then, otherwise] {
             for (number, step) in (1..).zip(steps) {
-                self.check_step(step)
-                    .map_err(|reason| format!("step {number}: {reason}"))?;
+                self.check_step(step).map_err(|reason| format!("step {number}: {reason}"))?;
             }
             let count = |is: fn(&&StepOf<B>) -> bool| steps.iter().filter(is).count();
             if count(|step| matches!(step, StepOf::Grant { .. })) > 1 {
@@ -465,12 +450,7 @@ mod tests {
     use crate::kv::{Command, Op};
 
     fn execute(op: Op) -> Command {
-        Command::Execute {
-            session: 1,
-            seq: 1,
-            lowest_unanswered: 1,
-            op,
-        }
+        Command::Execute { session: 1, seq: 1, lowest_unanswered: 1, op }
     }
 
     fn gate(command: &Command) -> Result<(), String> {
@@ -495,21 +475,11 @@ mod tests {
             refusal(put(key(1), value(9_000_000))),
             "the value has 9000000 bytes; the limit is 8388608 (max_value_bytes)"
         );
-        let append = Op::Append {
-            key: key(1),
-            value: value(9_000_000),
-        };
+        let append = Op::Append { key: key(1), value: value(9_000_000) };
         assert!(refusal(append).starts_with("the value to append has 9000000 bytes"));
-        let cas = Op::Cas {
-            key: key(1),
-            expected: Some(value(9_000_000)),
-            value: value(1),
-        };
+        let cas = Op::Cas { key: key(1), expected: Some(value(9_000_000)), value: value(1) };
         assert!(refusal(cas).starts_with("the expected value has 9000000 bytes"));
-        for op in [
-            Op::Get { key: key(65_537) },
-            Op::Delete { key: key(65_537) },
-        ] {
+        for op in [Op::Get { key: key(65_537) }, Op::Delete { key: key(65_537) }] {
             assert!(refusal(op).starts_with("the key has 65537 bytes"));
         }
     }
@@ -540,12 +510,9 @@ mod tests {
     #[test]
     fn a_command_that_does_not_decode_is_refused() {
         let limits = Limits::default();
-        let whole = execute(Op::Cas {
-            key: "k".into(),
-            expected: Some("old".into()),
-            value: "new".into(),
-        })
-        .to_bytes();
+        let whole =
+            execute(Op::Cas { key: "k".into(), expected: Some("old".into()), value: "new".into() })
+                .to_bytes();
         for len in 0..whole.len() {
             assert!(limits.admit(&whole[..len]).is_err(), "{len} bytes");
         }
@@ -556,34 +523,17 @@ mod tests {
 
     #[test]
     fn invalid_limits_are_reported_by_name() {
-        let zero = Limits {
-            max_in_flight: 0,
-            ..Limits::default()
-        };
+        let zero = Limits { max_in_flight: 0, ..Limits::default() };
         assert_eq!(
             zero.validate().unwrap_err().to_string(),
             "max_in_flight is 0; it must be at least 1"
         );
-        let large = Limits {
-            max_value_bytes: 9 << 20,
-            ..Limits::default()
-        };
+        let large = Limits { max_value_bytes: 9 << 20, ..Limits::default() };
         let error = large.validate().unwrap_err().to_string();
         assert!(error.contains("compare-and-swap") && error.contains("lower max_value_bytes"));
-        let page = Limits {
-            max_scan_bytes: 17 << 20,
-            ..Limits::default()
-        };
-        assert!(
-            page.validate()
-                .unwrap_err()
-                .to_string()
-                .contains("a page of a scan")
-        );
-        let over = Limits {
-            max_reply_bytes: 1,
-            ..Limits::default()
-        };
+        let page = Limits { max_scan_bytes: 17 << 20, ..Limits::default() };
+        assert!(page.validate().unwrap_err().to_string().contains("a page of a scan"));
+        let over = Limits { max_reply_bytes: 1, ..Limits::default() };
         assert_eq!(over.validate(), Err(LimitsError::SessionOverAll));
         assert_eq!(Limits::default().validate(), Ok(()));
     }

@@ -41,20 +41,12 @@ pub(in crate::kv) fn least_overhead(version: u32) -> u64 {
 /// What cluster version 8 adds to the [`SHORT_KEY_OVERHEAD`] if the name is too long for the tree's
 /// leaf. The [`KEY_OVERHEAD`] covers that allocation.
 pub(crate) fn name_overhead(len: usize, has_short_value: bool) -> u64 {
-    if has_short_value && len > SHORT_NAME {
-        LONG_NAME_OVERHEAD
-    } else {
-        0
-    }
+    if has_short_value && len > SHORT_NAME { LONG_NAME_OVERHEAD } else { 0 }
 }
 
 /// What cluster version 8 charges for a string besides its length.
 pub(crate) fn string_overhead(len: usize) -> u64 {
-    if len < LARGE_STRING {
-        0
-    } else {
-        VALUE_OVERHEAD
-    }
+    if len < LARGE_STRING { 0 } else { VALUE_OVERHEAD }
 }
 
 /// The smallest quota that people can set. A smaller number has probably lost its unit.

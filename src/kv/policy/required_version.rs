@@ -74,10 +74,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
 fn of_user_change(command: &[u8]) -> u32 {
     match CommandOf::decode(command) {
         Ok(CommandOf::Begin { name, .. }) if !is_plain_name(&name) => ISOLATION,
-        Ok(CommandOf::Execute {
-            op: OpOf::ChangeUsers(change),
-            ..
-        }) => {
+        Ok(CommandOf::Execute { op: OpOf::ChangeUsers(change), .. }) => {
             if !is_plain_name(change.name()) {
                 ISOLATION
             } else if change.names_backup() {
@@ -101,11 +98,7 @@ fn of_administration(command: &[u8]) -> u32 {
         Administration::ChangeRoles(_, change) => change.user(),
         other => other.user_change().map(|(_, change)| change.name()),
     });
-    if name.is_none_or(is_plain_name) {
-        DATABASES
-    } else {
-        ISOLATION
-    }
+    if name.is_none_or(is_plain_name) { DATABASES } else { ISOLATION }
 }
 
 #[cfg(test)]
@@ -121,10 +114,7 @@ mod tests {
     #[test]
     fn the_backup_permission_needs_cluster_version_6() {
         let (right, prefix) = (Right::Admin, "".into());
-        for (grant, version) in [
-            (Grant::backup(), BUDGET),
-            (Grant { right, prefix }, DETAILED),
-        ] {
+        for (grant, version) in [(Grant::backup(), BUDGET), (Grant { right, prefix }, DETAILED)] {
             let add = Change::Add {
                 name: "ann".into(),
                 password: String::new(),
@@ -145,42 +135,22 @@ mod tests {
 
     #[test]
     fn only_commands_of_0_1_0_have_cluster_version_1() {
-        let execute = |op| Command::Execute {
-            session: u64::MAX,
-            seq: 300,
-            lowest_unanswered: 1,
-            op,
-        };
+        let execute =
+            |op| Command::Execute { session: u64::MAX, seq: 300, lowest_unanswered: 1, op };
         let key = || "k".into();
         let value = || "v".into();
         for op in [
             Op::Get { key: key() },
-            Op::Put {
-                key: key(),
-                value: value(),
-            },
-            Op::Append {
-                key: key(),
-                value: value(),
-            },
+            Op::Put { key: key(), value: value() },
+            Op::Append { key: key(), value: value() },
             Op::Delete { key: key() },
-            Op::Cas {
-                key: key(),
-                expected: None,
-                value: value(),
-            },
+            Op::Cas { key: key(), expected: None, value: value() },
         ] {
             assert_eq!(of(execute(op)), PLAIN);
         }
         assert_eq!(of(Command::OpenSession), PLAIN);
         assert_eq!(of(Command::CloseSession { session: 1 }), PLAIN);
-        assert_eq!(
-            of(Command::KeepAlive {
-                session: 1,
-                lowest_unanswered: 1
-            }),
-            PLAIN
-        );
+        assert_eq!(of(Command::KeepAlive { session: 1, lowest_unanswered: 1 }), PLAIN);
         assert_eq!(of(execute(Op::Transact(Transaction::default()))), DETAILED);
         assert_eq!(of(Command::Expire), DETAILED);
         assert_eq!(of(Command::Raise { level: 2 }), 2);

@@ -109,9 +109,7 @@ pub(super) struct Room(pub usize);
 
 impl Room {
     pub fn exceeded() -> Stop {
-        Stop::Limit(format!(
-            "ERR the reply exceeds {MAX_REPLY} bytes; ask for less at once"
-        ))
+        Stop::Limit(format!("ERR the reply exceeds {MAX_REPLY} bytes; ask for less at once"))
     }
 
     pub fn take(&mut self, bytes: usize) -> Outcome<()> {
@@ -269,10 +267,7 @@ impl Context<'_> {
     /// The cluster's Unix time. Below cluster version 6 there is none, and the wall clock of the
     /// client's node counts.
     pub fn unix_us_or(&self, sent_us: u64) -> u64 {
-        self.keyspace
-            .clock
-            .unix_us(self.at, self.version)
-            .unwrap_or(sent_us)
+        self.keyspace.clock.unix_us(self.at, self.version).unwrap_or(sent_us)
     }
 
     /// Requires a permission in the selected database.
@@ -307,9 +302,7 @@ impl Context<'_> {
 
     /// Refuses a name that no key can have.
     pub fn check_key(&self, key: &[u8]) -> Outcome<()> {
-        self.limits
-            .check_key(key)
-            .map_err(|why| Stop::Refused(format!("ERR {why}")))
+        self.limits.check_key(key).map_err(|why| Stop::Refused(format!("ERR {why}")))
     }
 
     /// A number below `bound`, from SplitMix64.
@@ -355,8 +348,7 @@ impl Context<'_> {
         if let Some(left) = self.uncounted.get().checked_sub(1) {
             self.uncounted.set(left);
             let is_hit = u64::from(value.is_some());
-            self.lookups
-                .update(|(hits, misses)| (hits + is_hit, misses + 1 - is_hit));
+            self.lookups.update(|(hits, misses)| (hits + is_hit, misses + 1 - is_hit));
         }
         Ok(value)
     }
@@ -412,9 +404,8 @@ impl Context<'_> {
     }
 
     pub fn growth_left_in(&self, share: Share) -> usize {
-        let left = self
-            .usage_and_quota(share)
-            .map(|(usage, quota)| ceiling(quota).saturating_sub(usage));
+        let left =
+            self.usage_and_quota(share).map(|(usage, quota)| ceiling(quota).saturating_sub(usage));
         (left.and_then(|left| left.try_into().ok())).unwrap_or(usize::MAX)
     }
 
@@ -547,18 +538,12 @@ impl Context<'_> {
         self.check_key(key)?;
         let (at, limits) = (self.at, self.limits);
         let keys = self.writing(key)?;
-        keys.with_event(event, |keys| {
-            keys.overwrite_parts(at, key, len, parts, limits)
-        });
+        keys.with_event(event, |keys| keys.overwrite_parts(at, key, len, parts, limits));
         Ok(())
     }
 
     pub fn check_length(&self, len: usize) -> Outcome<()> {
-        if len > self.max_string {
-            Err(TOO_LONG.into())
-        } else {
-            Ok(())
-        }
+        if len > self.max_string { Err(TOO_LONG.into()) } else { Ok(()) }
     }
 
     /// Returns whether the key existed.
@@ -610,9 +595,7 @@ impl Context<'_> {
 
     fn stored(&self, key: &[u8], kind: Kind) -> Outcome<Collection> {
         let found = self.collection(key)?.unwrap_or(Collection::new(kind));
-        (found.kind == kind)
-            .then_some(found)
-            .ok_or(WRONG_TYPE.into())
+        (found.kind == kind).then_some(found).ok_or(WRONG_TYPE.into())
     }
 
     /// A key's collection of any type, with its expired fields; `None` if the key is missing.
@@ -654,9 +637,7 @@ impl Context<'_> {
             }
             result
         };
-        self.writing(key)?
-            .update(at, (key, kind), event, change)
-            .ok_or(WRONG_TYPE)?
+        self.writing(key)?.update(at, (key, kind), event, change).ok_or(WRONG_TYPE)?
     }
 
     /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length.
@@ -669,12 +650,7 @@ impl Context<'_> {
         if len == 0 {
             self.delete(key)?;
         } else {
-            self.put(
-                key,
-                value::Value::of_collection(collection, None),
-                Until::Deleted,
-                event,
-            )?;
+            self.put(key, value::Value::of_collection(collection, None), Until::Deleted, event)?;
         }
         Ok(Value::count(len))
     }
@@ -693,11 +669,6 @@ impl Context<'_> {
         // The response repeats the keys, and may repeat the command.
         { self.room }.take(keys.iter().map(|key| 2 * key.len() + 64).sum())?;
         let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        Err(Stop::Blocked(Wait {
-            kind,
-            keys,
-            timeout_ms,
-            words: Vec::new(),
-        }))
+        Err(Stop::Blocked(Wait { kind, keys, timeout_ms, words: Vec::new() }))
     }
 }

@@ -168,16 +168,7 @@ impl<'a> Executor<'a> {
         state: &'a mut RedisState,
         setting: Setting<'a>,
     ) -> Self {
-        let Setting {
-            version,
-            limits,
-            users,
-            principal,
-            source,
-            at,
-            quota,
-            budget,
-        } = setting;
+        let Setting { version, limits, users, principal, source, at, quota, budget } = setting;
         let cx = Context {
             keyspace,
             state,
@@ -353,10 +344,7 @@ impl<'a> Executor<'a> {
             }
             Mode::Aborted(_) => End::Stopped,
             _ if self.is_full => {
-                *job = Job {
-                    mode: Mode::Pipeline,
-                    steps: Vec::new(),
-                };
+                *job = Job { mode: Mode::Pipeline, steps: Vec::new() };
                 End::Stopped
             }
             Mode::Transaction(watched) if watched.iter().any(|it| self.has_changed(it)) => {
@@ -469,26 +457,18 @@ impl<'a> Executor<'a> {
         let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
         (
             saved,
-            self.begin_unit(
-                may_exceed_budget || !estimate.is_write,
-                estimate.only_database(step),
-            ),
+            self.begin_unit(may_exceed_budget || !estimate.is_write, estimate.only_database(step)),
         )
     }
 
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
         let (saved, start) = (self.save(), self.out.len());
-        let may_grow = job
-            .calls()
-            .any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
+        let may_grow = job.calls().any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
             || job.calls().count() < job.steps.len()
             || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
         self.contents_before = if may_grow { self.contents() } else { u64::MAX };
         self.checks_ceiling = may_grow
-            || job
-                .steps
-                .iter()
-                .any(|it| Estimate::of(it, self.cx.version).exempt_growth > 0);
+            || job.steps.iter().any(|it| Estimate::of(it, self.cx.version).exempt_growth > 0);
         let unit = self.begin_unit(true, None);
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {
@@ -687,8 +667,7 @@ impl<'a> Executor<'a> {
         self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, &call.words);
         self.check_write(spec, &call.words)?;
         if self.cx.overdue == Overdue::IsMissing {
-            spec.keys(&call.words)
-                .try_for_each(|key| self.cx.expire(key))?;
+            spec.keys(&call.words).try_for_each(|key| self.cx.expire(key))?;
         }
         let result = handler(&mut self.cx, &call.words);
         self.audited.note(&self.cx, spec, &call.words, &result);
@@ -711,10 +690,7 @@ impl<'a> Executor<'a> {
         let has_values = spec.is(GROW) && !matches!(spec.group, "scripting" | "native");
         if has_values && words.iter().any(|word| word.len() > most) {
             let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();
-            for word in words
-                .iter()
-                .filter(|word| word.len() > most && !keys.contains(*word))
-            {
+            for word in words.iter().filter(|word| word.len() > most && !keys.contains(*word)) {
                 let checked = self.cx.limits.check_value("an argument", word.len());
                 checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
             }

@@ -57,10 +57,7 @@ impl Position {
     /// `None` outside the range that scores can represent.
     pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_valid = longitude.abs() <= MAX_LONGITUDE && latitude.abs() <= MAX_LATITUDE;
-        is_valid.then_some(Self {
-            longitude,
-            latitude,
-        })
+        is_valid.then_some(Self { longitude, latitude })
     }
 
     /// Any score gives a valid position, because `ZADD` can write to the same key.
@@ -149,10 +146,7 @@ impl Area {
         match self.shape {
             Shape::Circle { radius } => Some(centre.distance(position)).filter(|it| *it <= radius),
             Shape::Box { width, height } => {
-                let abreast = Position {
-                    longitude: centre.longitude,
-                    ..position
-                };
+                let abreast = Position { longitude: centre.longitude, ..position };
                 let is_inside = position.latitude_distance(centre) <= height / 2.0
                     && position.distance(abreast) <= width / 2.0;
                 is_inside.then(|| centre.distance(position))

@@ -164,10 +164,7 @@ mod tests {
             // Returns the replies, and whether the key has entered the log.
             let mut ask = |database: u8, command: &str| {
                 let start = node.log().len();
-                node.send(
-                    client,
-                    format!("SELECT {database}\r\n{command}\r\n").as_bytes(),
-                );
+                node.send(client, format!("SELECT {database}\r\n{command}\r\n").as_bytes());
                 node.run();
                 let mut parts = node.log()[start..].iter().flat_map(|it| it.1.windows(7));
                 let is_logged = parts.any(|part| part == b"the-key");

@@ -233,11 +233,7 @@ impl<'a> Envelope<'a> {
         }
         let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
         let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
-        let numbers = Numbers {
-            session,
-            seq,
-            lowest_unanswered,
-        };
+        let numbers = Numbers { session, seq, lowest_unanswered };
         Some(Self {
             principal,
             numbers,
@@ -291,16 +287,13 @@ impl<B: AsRef<[u8]>> Call<B> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.database);
         put_number(out, self.words.len() as u64);
-        self.words
-            .iter()
-            .for_each(|word| put_string(out, word.as_ref()));
+        self.words.iter().for_each(|word| put_string(out, word.as_ref()));
     }
 
     /// `None` if the command is unknown or has the wrong number of arguments.
     pub fn flags(&self) -> Option<Flags> {
         let spec = table::spec(self.words.first()?.as_ref())?;
-        spec.accepts(self.words.len())
-            .then(|| spec.flags_with(self.words.len()))
+        spec.accepts(self.words.len()).then(|| spec.flags_with(self.words.len()))
     }
 
     /// Whether it is a read, or runs a script that must not write.
@@ -318,20 +311,13 @@ impl<B: AsRef<[u8]>> Call<B> {
 
     /// An upper bound on the size of its encoding.
     pub fn size(&self) -> usize {
-        self.words
-            .iter()
-            .map(|word| word.as_ref().len() + 4)
-            .sum::<usize>()
-            + 4
+        self.words.iter().map(|word| word.as_ref().len() + 4).sum::<usize>() + 4
     }
 }
 
 impl Job {
     pub fn of(mode: Mode<Bytes>, calls: impl IntoIterator<Item = Call<Bytes>>) -> Self {
-        Self {
-            mode,
-            steps: calls.into_iter().map(Step::Call).collect(),
-        }
+        Self { mode, steps: calls.into_iter().map(Step::Call).collect() }
     }
 
     /// A job of one command.
@@ -342,10 +328,7 @@ impl Job {
 
 impl<B: AsRef<[u8]>> Job<B> {
     pub fn empty() -> Self {
-        Self {
-            mode: Mode::Pipeline,
-            steps: Vec::new(),
-        }
+        Self { mode: Mode::Pipeline, steps: Vec::new() }
     }
 
     /// The steps that are not effects.
@@ -465,11 +448,7 @@ impl<B: AsRef<[u8]>> Request<B> {
         put_number(&mut out, self.unix_us);
         put_number(&mut out, self.seed);
         for (number, job) in (1..).zip(&self.jobs) {
-            let more = if number == self.jobs.len() {
-                tail.count
-            } else {
-                0
-            };
+            let more = if number == self.jobs.len() { tail.count } else { 0 };
             job.encode(more, &mut out);
         }
         for piece in &tail.pieces {
@@ -488,11 +467,7 @@ struct Decoder<'a> {
 
 impl<'a> Decoder<'a> {
     fn new(bytes: &'a [u8]) -> Self {
-        Self {
-            input: Reader(bytes),
-            words: MAX_WORDS,
-            parts: MAX_PARTS,
-        }
+        Self { input: Reader(bytes), words: MAX_WORDS, parts: MAX_PARTS }
     }
 
     fn database(&mut self) -> Option<u8> {
@@ -532,16 +507,13 @@ impl<'a> Decoder<'a> {
             0 => Mode::Pipeline,
             1 => Mode::Blocking,
             2 => Mode::Transaction(
-                (0..self.count()?)
-                    .map(|_| self.watched())
-                    .collect::<Option<_>>()?,
+                (0..self.count()?).map(|_| self.watched()).collect::<Option<_>>()?,
             ),
             3 => Mode::Aborted(own(self.input.string()?)),
             4 => Mode::Woken,
             _ => return None,
         };
-        job.steps
-            .resize_with(self.count()?, || Step::Effects(Bytes::new()));
+        job.steps.resize_with(self.count()?, || Step::Effects(Bytes::new()));
         for step in &mut job.steps {
             *step = match (self.input.0, &mut *step) {
                 ([EFFECTS, rest @ ..], _) => {
@@ -607,11 +579,8 @@ impl<'a> Body<'a> {
         steps: usize,
         mut visit: impl FnMut(&mut [Job<&'a [u8]>]) -> Option<()>,
     ) -> Option<()> {
-        let mut decoder = Decoder {
-            input: Reader(self.jobs),
-            words: self.max_words,
-            parts: self.max_parts,
-        };
+        let mut decoder =
+            Decoder { input: Reader(self.jobs), words: self.max_words, parts: self.max_parts };
         let mut jobs = Vec::with_capacity(steps);
         while !decoder.input.0.is_empty() {
             let (mut count, mut decoded) = (0, 0);
@@ -644,11 +613,7 @@ impl<'a> Request<&'a [u8]> {
             jobs.push(std::mem::replace(job, Job::empty()));
             Some(())
         })?;
-        Some(Self {
-            unix_us: body.unix_us,
-            seed: body.seed,
-            jobs,
-        })
+        Some(Self { unix_us: body.unix_us, seed: body.seed, jobs })
     }
 }
 
@@ -668,10 +633,7 @@ impl<'a> Effects<'a> {
 
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut input = Reader(bytes);
-        Some(Self {
-            reply: input.string()?,
-            calls: input.0,
-        })
+        Some(Self { reply: input.string()?, calls: input.0 })
     }
 
     /// Visits the writes, each with its number among all the script's calls, which seeds its random

@@ -57,12 +57,7 @@ pub struct JobResult {
 
 impl JobResult {
     pub fn of(revision: Revision, replies: Vec<Value>, end: End) -> Self {
-        Self {
-            revision,
-            replies,
-            end,
-            lookups: (0, 0),
-        }
+        Self { revision, replies, end, lookups: (0, 0) }
     }
 }
 
@@ -144,11 +139,7 @@ pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<V
         // The jobs of a batch are mostly alike.
         let expected = results.last().map_or(1, |it: &JobResult| it.replies.len());
         let mut replies = Vec::with_capacity(expected);
-        let read = if is_relayed(results.len()) {
-            Reader::packed_value
-        } else {
-            Reader::value
-        };
+        let read = if is_relayed(results.len()) { Reader::packed_value } else { Reader::value };
         while *input.0.first()? != 0 {
             replies.push(read(&mut input, bytes)?);
         }

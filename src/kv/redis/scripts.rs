@@ -59,9 +59,7 @@ pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), V
     let count = usize::try_from(integer_arg(words[0].as_ref())?);
     let count = count.map_err(|_| Value::error("ERR Number of keys can't be negative"))?;
     let error = "ERR Number of keys can't be greater than number of args";
-    words[1..]
-        .split_at_checked(count)
-        .ok_or_else(|| Value::error(error))
+    words[1..].split_at_checked(count).ok_or_else(|| Value::error(error))
 }
 
 /// Answers a script's call if it needs no keys, or if scripts may not make it. `None` if the store
@@ -150,8 +148,7 @@ impl Recorder<'_, '_> {
         let seed = self.seed.wrapping_add(mix(self.calls));
         let result = self.executor.call(call, seed);
         self.executor.cx.room = room;
-        self.overtime
-            .count_call(&self.executor.cx, call, is_write, &result);
+        self.overtime.count_call(&self.executor.cx, call, is_write, &result);
         // A write that replies 0 may have changed a score, or deleted expired data.
         let is_silent = changes == self.executor.changes();
         if is_write && !(is_silent && reports_no_change(&self.executor.cx, call, &result)) {
@@ -174,9 +171,7 @@ impl Recorder<'_, '_> {
         Effects::add(&mut self.writes, self.calls, call);
         self.words += call.words.len();
         if self.words > MAX_WORDS && self.executor.cx.is_v5() {
-            return Err(format!(
-                "ERR the script's writes exceed {MAX_WORDS} arguments"
-            ));
+            return Err(format!("ERR the script's writes exceed {MAX_WORDS} arguments"));
         }
         if self.writes.len() > self.room {
             return Err(self.too_large());
@@ -185,10 +180,7 @@ impl Recorder<'_, '_> {
     }
 
     fn too_large(&self) -> String {
-        format!(
-            "ERR the script's writes and reply exceed {} bytes",
-            self.room
-        )
+        format!("ERR the script's writes and reply exceed {} bytes", self.room)
     }
 
     /// Executes and records an internal command.
@@ -223,10 +215,7 @@ impl Recorder<'_, '_> {
     /// `FUNCTION LOAD`. The policy is that of `FUNCTION RESTORE`.
     fn load_library(&mut self, code: &[u8], policy: &[u8], time: &mut TimeBudget) -> Outcome {
         self.executor.cx.allow_admin()?;
-        let script = Script {
-            name: &sha1_hex(code),
-            body: code,
-        };
+        let script = Script { name: &sha1_hex(code), body: code };
         let name = script.library_name()?;
         if policy != b"replace" && self.executor.cx.keyspace.libraries.contains(name) {
             return Err(format!("ERR Library '{}' already exists", name.escape_ascii()).into());
@@ -292,10 +281,7 @@ impl Recorder<'_, '_> {
         let input = keys_and_arguments(&call.words[2..])?;
         let name = name.map_or_else(|| self.load(subject, time), Ok)?;
         let body = self.executor.cx.state.scripts.get(name.as_bytes());
-        let script = Script {
-            name: &name,
-            body: &body.ok_or(NO_SCRIPT)?.clone(),
-        };
+        let script = Script { name: &name, body: &body.ok_or(NO_SCRIPT)?.clone() };
         self.renew(name.as_bytes(), false)?;
         self.execute(call, script.into(), script.flags()?, input, engine)
     }

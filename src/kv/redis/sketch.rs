@@ -65,10 +65,7 @@ impl Register {
     pub fn of_element(element: &[u8]) -> Self {
         let hash = murmur_hash_64a(element);
         let rest = hash >> INDEX_BITS | 1 << (MAX_RANK - 1);
-        Self {
-            index: (hash % REGISTERS as u64) as u16,
-            rank: rest.trailing_zeros() as u8 + 1,
-        }
+        Self { index: (hash % REGISTERS as u64) as u16, rank: rest.trailing_zeros() as u8 + 1 }
     }
 }
 
@@ -195,9 +192,9 @@ impl Sketch {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], packed)) if packed.len() == DENSE_BYTES => {
                 Ok(Self::Dense([packed, &[0]].concat()))
             }
-            Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => decode_runs(runs, 0..REGISTERS)
-                .map(Self::Sparse)
-                .ok_or(CORRUPT),
+            Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
+                decode_runs(runs, 0..REGISTERS).map(Self::Sparse).ok_or(CORRUPT)
+            }
             _ => Err(NOT_A_SKETCH),
         }
     }

@@ -87,10 +87,7 @@ impl Head {
         };
         let nests_pairs = version == Version::Three && matches!(reply, Value::Pairs(_));
         let len = elements / if nests_pairs || kind == b'%' { 2 } else { 1 };
-        Some(Self {
-            line: format!("{}{len}\r\n", char::from(kind)).into_bytes(),
-            nests_pairs,
-        })
+        Some(Self { line: format!("{}{len}\r\n", char::from(kind)).into_bytes(), nests_pairs })
     }
 }
 
@@ -128,11 +125,7 @@ pub(super) fn run<T>(
     send: Option<Sender>,
     pass: impl FnOnce() -> Outcome<T>,
 ) -> Outcome<T> {
-    SPOOL.set(Spool {
-        version,
-        send,
-        ..Spool::default()
-    });
+    SPOOL.set(Spool { version, send, ..Spool::default() });
     let result = pass();
     let mut spool = SPOOL.take();
     result.and_then(|result| spool.send_from(1).map(|()| result))

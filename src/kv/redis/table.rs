@@ -79,13 +79,7 @@ pub(super) const fn row(
     handler: Handler,
     summary: &'static str,
 ) -> Row<Handler> {
-    Row {
-        usage,
-        flags,
-        keys,
-        handler,
-        summary,
-    }
+    Row { usage, flags, keys, handler, summary }
 }
 
 /// What `COMMAND` reports of a command.
@@ -128,26 +122,9 @@ impl<H: Copy> Table<H> {
         for (group, rows) in groups {
             commands.extend(rows.iter().map(|row| {
                 let (name, syntax) = row.usage.split_once(' ').unwrap_or((row.usage, ""));
-                let Row {
-                    flags,
-                    keys,
-                    summary,
-                    ..
-                } = *row;
+                let Row { flags, keys, summary, .. } = *row;
                 let arity = arity(syntax);
-                (
-                    Spec {
-                        place: 0,
-                        name,
-                        arity,
-                        flags,
-                        keys,
-                        group,
-                        syntax,
-                        summary,
-                    },
-                    row.handler,
-                )
+                (Spec { place: 0, name, arity, flags, keys, group, syntax, summary }, row.handler)
             }));
         }
         commands.sort_by_key(|(spec, _)| spec.name);
@@ -212,11 +189,7 @@ impl Spec {
         let mut flags = self.flags;
         if words as u64 > self.arity.unsigned_abs() {
             flags |= if self.is(COUNTED) { SLOW } else { 0 };
-            flags |= if self.is(OPTION_SINCE_V6) {
-                SINCE_V6
-            } else {
-                0
-            };
+            flags |= if self.is(OPTION_SINCE_V6) { SINCE_V6 } else { 0 };
         }
         flags
     }
@@ -238,11 +211,9 @@ impl Spec {
         let (first, places, step) = match self.keys {
             Keys::Range(0, ..) => (None, 0..0, 1),
             Keys::Range(first, last @ 0.., step) => (None, first..last as usize + 1, step),
-            Keys::Range(first, last, step) => (
-                None,
-                first..words.len().saturating_add_signed(last + 1),
-                step,
-            ),
+            Keys::Range(first, last, step) => {
+                (None, first..words.len().saturating_add_signed(last + 1), step)
+            }
             Keys::Counted(place) => (None, counted(place), 1),
             Keys::StoreCounted => (words.get(1), counted(2), 1),
             Keys::Streams => {
@@ -276,9 +247,7 @@ impl Spec {
         let name = String::from_utf8_lossy(shown(name));
         match is_known {
             true => wrong_arity(&format!("{command}|{name}").to_ascii_lowercase()),
-            false => Value::error(format!(
-                "ERR unknown subcommand '{name}'. Try {command} HELP."
-            )),
+            false => Value::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP.")),
         }
     }
 }

@@ -33,10 +33,7 @@ impl Wanted {
     pub fn wrap(self, call: &Call<Bytes>) -> Call<Bytes> {
         let flags = [self.reads, self.calls, self.only_if_read_only].map(u8::from);
         let start = [COMMAND.into(), Bytes::copy_from_slice(&flags)];
-        Call {
-            database: call.database,
-            words: [&start[..], &call.words].concat(),
-        }
+        Call { database: call.database, words: [&start[..], &call.words].concat() }
     }
 }
 
@@ -70,10 +67,7 @@ impl Trace {
             calls: *calls != 0,
             only_if_read_only: *only_if_read_only != 0,
         };
-        let trace = Self {
-            wanted,
-            ..Self::default()
-        };
+        let trace = Self { wanted, ..Self::default() };
         let (database, words) = (call.database, words.to_vec());
         Some((trace, Call { database, words }))
     }
@@ -155,11 +149,7 @@ impl Traced {
             },
             words: strings(call),
         });
-        Some(Self {
-            reply,
-            reads,
-            calls: calls.collect(),
-        })
+        Some(Self { reply, reads, calls: calls.collect() })
     }
 }
 

@@ -28,21 +28,13 @@ pub struct Name {
 }
 
 pub enum Upload<'a> {
-    Part {
-        name: Name,
-        number: usize,
-        bytes: &'a [u8],
-    },
+    Part { name: Name, number: usize, bytes: &'a [u8] },
     Execute(Name),
 }
 
 impl Name {
     pub fn of(id: u64, body: &[u8]) -> Self {
-        Self {
-            id,
-            len: body.len(),
-            checksum: crc32c::crc32c(body),
-        }
+        Self { id, len: body.len(), checksum: crc32c::crc32c(body) }
     }
 
     /// The length of a part; `None` if the upload has no such part.

@@ -25,8 +25,7 @@ impl Context<'_> {
         let error =
             || format!("ERR the work exceeds {MAX_ELEMENTS} elements; process fewer at once");
         let left = self.elements_left.get().checked_sub(elements as u64);
-        self.elements_left
-            .set(left.ok_or_else(|| Stop::Limit(error()))?);
+        self.elements_left.set(left.ok_or_else(|| Stop::Limit(error()))?);
         Ok(())
     }
 

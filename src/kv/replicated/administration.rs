@@ -35,18 +35,8 @@ impl Kv {
             Administration::Import(numbers, body) => {
                 return self.import(at, principal, numbers, &body);
             }
-            Administration::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                database,
-                op,
-            } => {
-                let numbers = Numbers {
-                    session,
-                    seq,
-                    lowest_unanswered,
-                };
+            Administration::Execute { session, seq, lowest_unanswered, database, op } => {
+                let numbers = Numbers { session, seq, lowest_unanswered };
                 (numbers, database, op)
             }
         };

@@ -23,9 +23,7 @@ impl Kv {
     ) -> Option<Reply> {
         let query = codec::decode::<ChangedKeysQuery>(body).ok();
         let Some(query) = query.filter(|it| it.database < DATABASES) else {
-            return Some(Reply::Refused(
-                "the query for changed keys is malformed".into(),
-            ));
+            return Some(Reply::Refused("the query for changed keys is malformed".into()));
         };
         let database = Some(query.database);
         if let Err(why) = (self.users).allow_in(database, principal, Right::Read, Range::ALL) {

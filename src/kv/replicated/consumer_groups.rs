@@ -16,9 +16,6 @@ impl Kv {
         let value = self.keyspace.database(database)?.value(key)?;
         let stream = value.collection().filter(|it| it.kind == Kind::Stream)?;
         let next = stream.group(group)?.last_delivered.next()?;
-        stream
-            .ranks_of(next..=Id::MAX)
-            .is_empty()
-            .then_some(self.last.index)
+        stream.ranks_of(next..=Id::MAX).is_empty().then_some(self.last.index)
     }
 }

@@ -98,10 +98,9 @@ impl EarlyRenewals {
         // Only a success is sent early. The copy may refuse a renewal that the real state accepts,
         // because the user may have gained a permission since the copy was made.
         let is_success = match response::decode(&reply) {
-            Some(Ok(Response {
-                outcome: Outcome::Renewed(ttls),
-                ..
-            })) => ttls.iter().filter(|ttl| **ttl == 0).count() == ended,
+            Some(Ok(Response { outcome: Outcome::Renewed(ttls), .. })) => {
+                ttls.iter().filter(|ttl| **ttl == 0).count() == ended
+            }
             _ => matches!(reply, Reply::Opened(_) | Reply::Transacted(_)),
         };
         is_success.then_some(reply)
@@ -115,10 +114,7 @@ impl EarlyRenewals {
         let Some(copy) = &mut self.copy else {
             return false;
         };
-        let revision = At {
-            index: at.index + copy.index_offset(),
-            ..at
-        };
+        let revision = At { index: at.index + copy.index_offset(), ..at };
         let (session, lowest) = (numbers.session, numbers.lowest_unanswered);
         // The real session refuses duplicates below this bound, so the copy must learn it too.
         (copy.sessions).keep_alive(revision, sender, session, lowest, &copy.limits);
@@ -168,11 +164,8 @@ impl EarlyRenewals {
         if ![0, Lease::IMPORTED].contains(&lease.owner) {
             return Some(lease.owner) != sender.user();
         }
-        let authorizer = Authorizer {
-            users: &copy.users,
-            principal: sender,
-            store: &copy.keyspace.first,
-        };
+        let authorizer =
+            Authorizer { users: &copy.users, principal: sender, store: &copy.keyspace.first };
         let revocation = OpOf::Transact(TransactionOf {
             then: vec![StepOf::Revoke { lease: id }],
             ..TransactionOf::default()

@@ -21,10 +21,7 @@ use crate::wire::codec;
 
 /// The budget of a query on the leader. A larger read is left to the node that has the client, so
 /// that it delays no write.
-const QUERY: Budget = Budget {
-    work: 500_000,
-    memory: 256 << 10,
-};
+const QUERY: Budget = Budget { work: 500_000, memory: 256 << 10 };
 
 /// A page with at least this many keys is long. Kubernetes asks for 500.
 const LONG_PAGE: u64 = 256;
@@ -128,9 +125,7 @@ impl Kv {
             return None;
         }
         let result = match self.read_within(QUERY, now_ms, principal, &request) {
-            Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally {
-                index: self.last().index,
-            }),
+            Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally { index: self.last().index }),
             result => result,
         };
         match response::encode(&result) {
@@ -149,10 +144,7 @@ impl Kv {
         shares: u64,
     ) -> Result<Response, Refusal> {
         let Budget { work, memory } = self.budget();
-        let budget = Budget {
-            work: work / shares,
-            memory: memory / shares,
-        };
+        let budget = Budget { work: work / shares, memory: memory / shares };
         self.read_within(budget, self.last.time_ms, principal, request)
     }
 
@@ -169,10 +161,7 @@ impl Kv {
             users: &self.users,
             principal,
             state: (self.etcd.ok_or(Refusal::NotUpgraded)?).seen_by(principal, &self.compactions),
-            at: At {
-                index: revision,
-                time_ms,
-            },
+            at: At { index: revision, time_ms },
             reply_room: &Cell::new(usize::MAX),
         };
         let _running = budget::start(budget);
@@ -211,9 +200,7 @@ impl Write<'_> {
         executor.check(request)?;
         // A key's name is also in the index of a lease.
         let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
-        let guard = Guard::new(self.keyspace, self.quota, || {
-            request.may_grow().then_some(most)
-        });
+        let guard = Guard::new(self.keyspace, self.quota, || request.may_grow().then_some(most));
         let mut before = None;
         let result = self.change(executor, &mut before, request);
         let can_undo = guard.is_saved() || before.is_some();
@@ -255,13 +242,7 @@ impl Write<'_> {
 fn deletes_all(op: &Op, outcome: Option<&Outcome>) -> bool {
     let is_all = |op: &Op| matches!(op, Op::Delete { keys, .. } if keys.is_all());
     match (op, outcome) {
-        (
-            Op::Txn(txn),
-            Some(Outcome::Txn {
-                succeeded,
-                outcomes,
-            }),
-        ) => {
+        (Op::Txn(txn), Some(Outcome::Txn { succeeded, outcomes })) => {
             let mut steps = txn.branch(*succeeded).iter().zip(outcomes);
             steps.any(|(op, outcome)| deletes_all(op, Some(outcome)))
         }
@@ -272,23 +253,13 @@ fn deletes_all(op: &Op, outcome: Option<&Outcome>) -> bool {
 /// The first range in which the operation has deleted keys, and their number.
 fn deleted_range<'a>(op: &'a Op, outcome: &Outcome) -> Option<(&'a Keys, u64)> {
     match (op, outcome) {
-        (
-            Op::Txn(txn),
-            Outcome::Txn {
-                succeeded,
-                outcomes,
-            },
-        ) => {
+        (Op::Txn(txn), Outcome::Txn { succeeded, outcomes }) => {
             let mut steps = txn.branch(*succeeded).iter().zip(outcomes);
             steps.find_map(|(op, outcome)| deleted_range(op, outcome))
         }
-        (
-            Op::Delete { keys, .. },
-            Outcome::Delete {
-                deleted: count @ 1..,
-                ..
-            },
-        ) => (!keys.is_one()).then_some((keys, *count)),
+        (Op::Delete { keys, .. }, Outcome::Delete { deleted: count @ 1.., .. }) => {
+            (!keys.is_one()).then_some((keys, *count))
+        }
         _ => None,
     }
 }

@@ -92,10 +92,7 @@ impl Kv {
         }
         let source = Source::take(&mut self.redis, entry, &envelope)?;
         let input = Input {
-            at: At {
-                index: at.index + self.index_offset(),
-                ..at
-            },
+            at: At { index: at.index + self.index_offset(), ..at },
             envelope: &envelope,
             source: &source,
             may_split: true,
@@ -142,9 +139,7 @@ impl Kv {
     fn complete_entry(&mut self, at: At, command: &Bytes, envelope: &Envelope, reply: Bytes) {
         let at = self.advance(at);
         self.settle_time(&Logged::open(command), command);
-        let Envelope {
-            principal, numbers, ..
-        } = *envelope;
+        let Envelope { principal, numbers, .. } = *envelope;
         (self.sessions).once(at, principal, numbers, &self.limits, || response(reply));
         self.limit_replies();
         self.end_evaluated(command.len());
@@ -231,10 +226,7 @@ impl Speculative {
         // Nobody reads these here, and they would keep old data in memory.
         kv.local.feed = Feed::default();
         kv.local.checkpoint = None;
-        Self {
-            kv,
-            changed_bytes: 0,
-        }
+        Self { kv, changed_bytes: 0 }
     }
 
     /// The store's [`Factory`](crate::machine::speculation::Factory).

@@ -63,9 +63,7 @@ impl Kv {
     /// reservation cannot be the cause, and is kept whole.
     fn shrinkable_caches(&self) -> impl Iterator<Item = Cache> {
         let keyspace = &self.keyspace;
-        let shares = keyspace
-            .shares()
-            .filter(move |it| keyspace.may_evict_in(*it));
+        let shares = keyspace.shares().filter(move |it| keyspace.may_evict_in(*it));
         shares.filter_map(move |share| {
             let automatic = self.quota()?.automatic(&self.limits, self.version)?;
             let half = keyspace.quota_of(share, self.quota_bytes())?.min(automatic) / 2;
@@ -89,10 +87,7 @@ impl Kv {
         let caches = self.shrinkable_caches();
         let cache = caches.max_by_key(|it| (it.share == Share::Shared, it.surplus))?;
         let usage = self.keyspace.usage_in(cache.share);
-        Some((
-            cache.share,
-            usage - excess.min(cache.surplus).min(usage / 2),
-        ))
+        Some((cache.share, usage - excess.min(cache.surplus).min(usage / 2)))
     }
 
     pub(super) fn evict_to_threshold(&mut self, at: At) {

@@ -87,9 +87,7 @@ impl Kv {
             }
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
                 let revision = command.revision(self.last.index);
-                self.local
-                    .audited
-                    .push(audit::cluster_restore(self.last.index));
+                self.local.audited.push(audit::cluster_restore(self.last.index));
                 state.offset += revision - self.last.index;
                 state.imported = 0;
                 self.last.index = revision;
@@ -133,15 +131,10 @@ impl Kv {
                 quota.memory = bytes;
                 Reply::Done
             }
-            Maintenance::Clock {
-                offset_ms,
-                may_go_back,
-            } => self.set_clock(principal, offset_ms, may_go_back),
-            Maintenance::Restore {
-                database,
-                keys,
-                revision,
-            } => {
+            Maintenance::Clock { offset_ms, may_go_back } => {
+                self.set_clock(principal, offset_ms, may_go_back)
+            }
+            Maintenance::Restore { database, keys, revision } => {
                 let reply = match self.users.allow_some_write(principal, database) {
                     Ok(()) => self.empty_transaction(),
                     Err(why) => Reply::Denied(why),

@@ -152,10 +152,7 @@ impl Kv {
             keyspace: Keyspace::default(),
             users: Users::default(),
             sessions: Sessions::default(),
-            last: At {
-                index: 0,
-                time_ms: 0,
-            },
+            last: At { index: 0, time_ms: 0 },
             maintenance: None,
             redis: RedisState::default(),
             etcd: None,
@@ -223,10 +220,7 @@ impl Kv {
     /// The index and the cluster time of the last command that was applied; zeros if there was
     /// none.
     pub fn last(&self) -> At {
-        At {
-            index: self.last.index - self.index_offset(),
-            ..self.last
-        }
+        At { index: self.last.index - self.index_offset(), ..self.last }
     }
 
     /// The revision of the last command that was applied; 0 if there was none.
@@ -251,10 +245,7 @@ impl Kv {
 
     /// Applies the quota's limit on the replies that sessions keep.
     fn limit_replies(&mut self) {
-        if let Some(bytes) = self
-            .quota()
-            .and_then(|quota| quota.reply_bytes(&self.limits))
-        {
+        if let Some(bytes) = self.quota().and_then(|quota| quota.reply_bytes(&self.limits)) {
             self.sessions.limit_replies(bytes);
         }
     }
@@ -328,9 +319,8 @@ impl StateMachine for Kv {
 
     fn identity(&self) -> String {
         let limits = self.limits_with(None);
-        let limits: String = (limits.in_identity())
-            .map(|(name, limit)| format!(" {name}={limit}"))
-            .collect();
+        let limits: String =
+            (limits.in_identity()).map(|(name, limit)| format!(" {name}={limit}")).collect();
         format!("raftkv store, version 1:{limits}")
     }
 
@@ -382,11 +372,7 @@ impl StateMachine for Kv {
         } else {
             self.keyspace.first.move_notices(&mut self.local.notices);
         }
-        self.local.feed.push(
-            self.last.index,
-            &self.local.notices,
-            self.limits.history_bytes,
-        );
+        self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
         self.local.notices.clear();
         self.local.notices.shrink_to(4096);
         reply
@@ -396,15 +382,13 @@ impl StateMachine for Kv {
         match Logged::open(command) {
             Logged::Redis(envelope) => envelope.traits.are(SLOW) || envelope.traits.is_costly(),
             Logged::Etcd(envelope) => envelope.is_slow(),
-            Logged::Maintenance(_, command) => matches!(
-                command,
-                Maintenance::HistorySize { .. } | Maintenance::ReleaseHistory
-            ),
+            Logged::Maintenance(_, command) => {
+                matches!(command, Maintenance::HistorySize { .. } | Maintenance::ReleaseHistory)
+            }
             Logged::Native => native_requests::is_slow(command),
-            Logged::Administration(_, command) => matches!(
-                command,
-                Administration::Import(..) | Administration::ChangeRoles(..)
-            ),
+            Logged::Administration(_, command) => {
+                matches!(command, Administration::Import(..) | Administration::ChangeRoles(..))
+            }
             Logged::Reads(_) => false,
         }
     }
@@ -415,14 +399,11 @@ impl StateMachine for Kv {
 
     fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
         let result = self.evaluate_redis(at, command, false);
-        result
-            .and_then(|mut all| all.pop())
-            .unwrap_or_else(|| command.clone())
+        result.and_then(|mut all| all.pop()).unwrap_or_else(|| command.clone())
     }
 
     fn evaluate_in_parts(&self, at: At, command: &Bytes) -> Vec<Bytes> {
-        self.evaluate_redis(at, command, true)
-            .unwrap_or_else(|| vec![command.clone()])
+        self.evaluate_redis(at, command, true).unwrap_or_else(|| vec![command.clone()])
     }
 
     fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
@@ -494,10 +475,7 @@ impl StateMachine for Kv {
     }
 
     fn set_unix_clock(offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
-        let command = Maintenance::Clock {
-            offset_ms,
-            may_go_back,
-        };
+        let command = Maintenance::Clock { offset_ms, may_go_back };
         Some(Principal::Node.with_header(&command.to_bytes()))
     }
 
@@ -520,9 +498,7 @@ impl StateMachine for Kv {
     }
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
-        let offset = self
-            .maintenance
-            .map_or(0, MaintenanceState::offset_of_forks);
+        let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
         let details = self.keyspace.first.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
         let fork = match self.version {
@@ -641,9 +617,7 @@ impl StateMachine for Kv {
             &self.local.feed,
         )
         .with_etcd(
-            self.etcd
-                .zip(self.keyspace.first.details())
-                .map(|(it, details)| it.view(details)),
+            self.etcd.zip(self.keyspace.first.details()).map(|(it, details)| it.view(details)),
             &self.compactions,
         )
     }
@@ -752,34 +726,17 @@ impl StateMachine for Kv {
             ("replies", kept.replies),
             ("reply_bytes", kept.bytes),
             ("duplicates", self.sessions.duplicates()),
-            (
-                "expiring_keys",
-                details.map_or(0, |it| it.deadlines.keys() as u64),
-            ),
-            (
-                "leases",
-                details.map_or(0, |it| it.deadlines.leases() as u64),
-            ),
+            ("expiring_keys", details.map_or(0, |it| it.deadlines.keys() as u64)),
+            ("leases", details.map_or(0, |it| it.deadlines.leases() as u64)),
             ("changes", details.map_or(0, |it| it.history.len() as u64)),
-            (
-                "change_bytes",
-                details.map_or(0, |it| it.history.bytes() as u64),
-            ),
+            ("change_bytes", details.map_or(0, |it| it.history.bytes() as u64)),
             ("used_bytes", self.keyspace.usage()),
-            (
-                "quota_bytes",
-                quota.bytes(&self.limits, self.version).unwrap_or(0),
-            ),
-            (
-                "automatic_quota_bytes",
-                quota.automatic(&self.limits, self.version).unwrap_or(0),
-            ),
+            ("quota_bytes", quota.bytes(&self.limits, self.version).unwrap_or(0)),
+            ("automatic_quota_bytes", quota.automatic(&self.limits, self.version).unwrap_or(0)),
             ("memory_limit_bytes", self.local.memory_limit.unwrap_or(0)),
         ];
         if self.version >= cluster_version::DATABASES {
-            let offset = self
-                .maintenance
-                .map_or(0, MaintenanceState::offset_of_forks);
+            let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
             gauges.push(("fork_offset", offset));
         }
         let threshold = self.eviction_threshold().unwrap_or(0);

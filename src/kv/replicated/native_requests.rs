@@ -27,10 +27,7 @@ impl Kv {
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
         // to skip the command might make this replica differ from the others.
         let decoded = limits.admit(command).unwrap_or_else(|reason| {
-            panic!(
-                "the log holds a command at index {} that its gate refuses: {reason}",
-                at.index
-            )
+            panic!("the log holds a command at index {} that its gate refuses: {reason}", at.index)
         });
         let (principal, command_of) = decoded;
         match command_of {
@@ -39,28 +36,17 @@ impl Kv {
             CommandOf::OpenSession => self.sessions.open(at, principal, limits),
             // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
             // nothing.
-            CommandOf::KeepAlive {
-                session,
-                lowest_unanswered,
-            } => (self.sessions).keep_alive(at, principal, session, lowest_unanswered, limits),
+            CommandOf::KeepAlive { session, lowest_unanswered } => {
+                (self.sessions).keep_alive(at, principal, session, lowest_unanswered, limits)
+            }
             CommandOf::CloseSession { session } => {
                 self.sessions.close(at, principal, session, limits)
             }
-            CommandOf::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                op,
-            } => {
+            CommandOf::Execute { session, seq, lowest_unanswered, op } => {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
                 let (keyspace, users) = (&mut self.keyspace, &mut self.users);
-                let bounds = Bounds {
-                    version: self.version,
-                    limits,
-                    quota,
-                    budget,
-                };
+                let bounds = Bounds { version: self.version, limits, quota, budget };
                 let audited = &mut self.local.audited;
                 let is_renewal =
                     self.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
@@ -73,11 +59,7 @@ impl Kv {
                     }
                     reply
                 };
-                let numbers = Numbers {
-                    session,
-                    seq,
-                    lowest_unanswered,
-                };
+                let numbers = Numbers { session, seq, lowest_unanswered };
                 let reply = renewals::in_session(is_renewal, execute, |execute| {
                     self.sessions.once(at, principal, numbers, limits, execute)
                 });
@@ -130,13 +112,7 @@ impl Kv {
             return Some(Reply::Refused(reason));
         }
         let (users, store) = (&self.users, &self.keyspace.first);
-        if let Err(why) = (Authorizer {
-            users,
-            principal,
-            store,
-        })
-        .query(&query)
-        {
+        if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
             return Some(Reply::Denied(why));
         }
         if query.needs_level_2() && self.keyspace.first.details().is_none() {
@@ -152,15 +128,13 @@ impl Kv {
                     .or_else(|| self.keyspace.first.get_within(&key, room).map(Reply::Value)),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
-            Query::Scan(scan) => self
-                .keyspace
-                .first
-                .scan_within(&scan, &self.limits, room)
-                .map(Reply::Page),
+            Query::Scan(scan) => {
+                self.keyspace.first.scan_within(&scan, &self.limits, room).map(Reply::Page)
+            }
             Query::Transact(transaction) => self.read(now_ms, &transaction, room),
-            Query::Leases { from, limit } => Some(Reply::Leases(
-                self.keyspace.first.leases(now_ms, from, limit),
-            )),
+            Query::Leases { from, limit } => {
+                Some(Reply::Leases(self.keyspace.first.leases(now_ms, from, limit)))
+            }
             Query::Size => Some(Reply::Size {
                 keys: self.keyspace.first.len() as u64,
                 bytes: self.keyspace.first.bytes(),
@@ -177,9 +151,7 @@ impl Kv {
     /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
     fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
         let room = (room, &self.limits);
-        self.keyspace
-            .first
-            .read(self.last.index, now_ms, transaction, room)
+        self.keyspace.first.read(self.last.index, now_ms, transaction, room)
     }
 }
 
@@ -195,10 +167,7 @@ pub(super) fn is_slow(command: &[u8]) -> bool {
 
 fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {
     let (principal, query) = Principal::read(query)?;
-    Ok((
-        principal,
-        Query::decode(query).map_err(|error| error.to_string())?,
-    ))
+    Ok((principal, Query::decode(query).map_err(|error| error.to_string())?))
 }
 
 /// What limits an operation.
@@ -221,11 +190,7 @@ fn execute(
     bounds: Bounds,
 ) -> Reply {
     let (limits, quota) = (bounds.limits, bounds.quota);
-    let authorizer = Authorizer {
-        users,
-        principal,
-        store: &keyspace.first,
-    };
+    let authorizer = Authorizer { users, principal, store: &keyspace.first };
     match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
         (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, principal, &change) {
@@ -242,11 +207,8 @@ fn execute(
                 op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
             };
             let growth = || may_add().then(|| most_growth(command, &op, limits));
-            let mut guard = Guard::new(
-                keyspace,
-                quota.and_then(|it| it.bytes(limits, bounds.version)),
-                growth,
-            );
+            let mut guard =
+                Guard::new(keyspace, quota.and_then(|it| it.bytes(limits, bounds.version)), growth);
             let budget = bounds.budget.filter(|_| op.may_exceed_budget());
             let running = budget.map(budget::start);
             if running.is_some() {
@@ -285,10 +247,7 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
         native,
         Ok(Ok(CommandOf::Raise { .. }
             | CommandOf::Begin { .. }
-            | CommandOf::Execute {
-                op: OpOf::ChangeUsers(_),
-                ..
-            }))
+            | CommandOf::Execute { op: OpOf::ChangeUsers(_), .. }))
     )
 }
 
@@ -312,11 +271,7 @@ pub(crate) struct LoggedUsers<'a> {
 
 impl<'a> LoggedUsers<'a> {
     pub fn of(kv: &'a Kv) -> Self {
-        Self {
-            kv,
-            users: kv.users.clone(),
-            offset: kv.index_offset(),
-        }
+        Self { kv, users: kv.users.clone(), offset: kv.index_offset() }
     }
 
     pub fn note<'b>(&mut self, commands: impl IntoIterator<Item = (u64, &'b Bytes)>) {
@@ -347,13 +302,9 @@ impl<'a> LoggedUsers<'a> {
                 Ok((_, CommandOf::Begin { name, password })) => {
                     users.begin(revision, &name, &password)
                 }
-                Ok((
-                    principal,
-                    CommandOf::Execute {
-                        op: OpOf::ChangeUsers(change),
-                        ..
-                    },
-                )) => users.change(revision, principal, &change),
+                Ok((principal, CommandOf::Execute { op: OpOf::ChangeUsers(change), .. })) => {
+                    users.change(revision, principal, &change)
+                }
                 _ => Ok(()),
             };
         }

@@ -39,9 +39,7 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
         return Ok(());
     }
     let traits = Body::open(envelope.body).and_then(|body| body.traits());
-    (traits == Some(envelope.traits.of_commands()))
-        .then_some(())
-        .ok_or_else(|| MALFORMED.into())
+    (traits == Some(envelope.traits.of_commands())).then_some(()).ok_or_else(|| MALFORMED.into())
 }
 
 pub(super) fn response(bytes: Bytes) -> Reply {
@@ -82,9 +80,7 @@ impl Source {
         }
         let body = Body::open_uploaded(&self.bytes, memory).ok_or(MALFORMED)?;
         // A replica of an earlier release does not know the newer commands, and gives this refusal.
-        let traits = body
-            .traits()
-            .filter(|it| version >= DATABASES || !it.are(SINCE_V7));
+        let traits = body.traits().filter(|it| version >= DATABASES || !it.are(SINCE_V7));
         let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
         (traits == envelope.traits).then_some(body).ok_or(MALFORMED)
     }
@@ -106,12 +102,7 @@ impl Kv {
 
     pub(super) fn apply_redis(&mut self, at: At, entry: &Bytes, envelope: &Envelope) -> Reply {
         (self.local.redis_hook)(entry);
-        if let Some(Upload::Part {
-            name,
-            number,
-            bytes,
-        }) = Upload::open(envelope.body)
-        {
+        if let Some(Upload::Part { name, number, bytes }) = Upload::open(envelope.body) {
             return self.store_part(envelope.principal, name, (number, bytes));
         }
         let memory = self.budget().memory;
@@ -150,10 +141,7 @@ impl Kv {
             let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.local.audited);
             super::audit::set_session(&mut self.local.audited, envelope.numbers.session);
             match notices {
-                Some(notices) => self
-                    .local
-                    .feed
-                    .push(at.index, &notices, limits.history_bytes),
+                Some(notices) => self.local.feed.push(at.index, &notices, limits.history_bytes),
                 None => self.local.feed = Feed::after(at.index),
             }
             response(bytes)
@@ -183,10 +171,7 @@ impl Kv {
         if let Err(why) = self.users.allow_any(principal) {
             return Some(Reply::Denied(why));
         }
-        let at = At {
-            time_ms: now_ms,
-            ..self.last
-        };
+        let at = At { time_ms: now_ms, ..self.last };
         let setting = Setting {
             version: self.version,
             limits: &self.limits,
@@ -213,10 +198,7 @@ impl Kv {
         parts: u64,
     ) -> Option<Reply> {
         (self.local.redis_hook)(body);
-        let read = Read::Locally {
-            is_at_log_time: now_ms.is_none(),
-            parts,
-        };
+        let read = Read::Locally { is_at_log_time: now_ms.is_none(), parts };
         let now_ms = now_ms.map_or(self.settled().time_ms, |it| it.max(self.last.time_ms));
         self.query_redis(now_ms, principal, body, body, read)
     }

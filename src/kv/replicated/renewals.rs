@@ -84,10 +84,7 @@ impl Kv {
     /// The revision and the time for a read that counts overdue keys as missing.
     pub(super) fn settled(&self) -> At {
         match self.version {
-            DATABASES.. => At {
-                time_ms: self.keyspace.settled_ms,
-                ..self.last
-            },
+            DATABASES.. => At { time_ms: self.keyspace.settled_ms, ..self.last },
             _ => self.last,
         }
     }

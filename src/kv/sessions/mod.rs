@@ -106,11 +106,7 @@ impl Sessions {
             if !is_over(session.listed) {
                 return;
             }
-            if is_over(session.last_used) {
-                self.remove(id)
-            } else {
-                self.relist(id)
-            }
+            if is_over(session.last_used) { self.remove(id) } else { self.relist(id) }
         }
     }
 
@@ -164,11 +160,7 @@ impl Sessions {
         limits: &Limits,
         execute: impl FnOnce() -> Reply,
     ) -> Reply {
-        let Numbers {
-            session: id,
-            seq,
-            lowest_unanswered,
-        } = numbers;
+        let Numbers { session: id, seq, lowest_unanswered } = numbers;
         let mut duplicate = false;
         let reply = self.using(at, principal, id, limits, |session| {
             // Drop the replies that the client no longer waits for before `admit` checks whether
@@ -243,10 +235,7 @@ impl Sessions {
     /// Creates an empty set of sessions with the count of duplicates that a snapshot holds.
     /// [`restore`](Self::restore) adds the sessions.
     pub fn with_duplicates(duplicates: u64) -> Self {
-        Self {
-            duplicates,
-            ..Self::default()
-        }
+        Self { duplicates, ..Self::default() }
     }
 
     /// Adds a session from a snapshot of the state at `last`, the last command applied. The
@@ -273,10 +262,7 @@ impl Sessions {
             return Err("it has expired".into());
         }
         if self.len() >= limits.max_sessions {
-            return Err(format!(
-                "the limit is {} (max_sessions)",
-                limits.max_sessions
-            ));
+            return Err(format!("the limit is {} (max_sessions)", limits.max_sessions));
         }
         self.kept += session.kept();
         self.by_id.insert(id, Arc::new(session));
@@ -290,10 +276,7 @@ impl Sessions {
     /// uses cluster time does not go back, and that the sessions together keep no more than
     /// `max_reply_bytes`.
     pub fn check_restored(&self, limits: &Limits) -> Result<(), String> {
-        let times = self
-            .by_use
-            .values()
-            .map(|id| self.by_id[id].last_used.time_ms);
+        let times = self.by_use.values().map(|id| self.by_id[id].last_used.time_ms);
         if !times.is_sorted() {
             return Err("time goes back from one use of a session to the next".into());
         }

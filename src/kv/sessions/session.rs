@@ -100,10 +100,7 @@ impl SessionState {
         if lowest_unanswered == 0 {
             return Err("its lowest unanswered number is 0; the first number is 1".into());
         }
-        Ok(Self {
-            lowest_unanswered,
-            ..Self::new(last_used, owner)
-        })
+        Ok(Self { lowest_unanswered, ..Self::new(last_used, owner) })
     }
 
     /// Adds a reply from a snapshot. The replies must come in ascending order of their numbers.
@@ -141,9 +138,7 @@ impl SessionState {
             | Reply::Refused(_)
             | Reply::Denied(_) => (),
             _ => {
-                return Err(format!(
-                    "number {seq} has a reply that no operation returns"
-                ));
+                return Err(format!("number {seq} has a reply that no operation returns"));
             }
         }
         self.kept += Kept::of(&reply);
@@ -223,9 +218,8 @@ impl SessionState {
     /// nothing changes.
     pub fn forget_below(&mut self, lowest_unanswered: u64) {
         self.lowest_unanswered = self.lowest_unanswered.max(lowest_unanswered);
-        while let Some((_, reply)) = self
-            .replies
-            .pop_front_if(|(seq, _)| *seq < self.lowest_unanswered)
+        while let Some((_, reply)) =
+            self.replies.pop_front_if(|(seq, _)| *seq < self.lowest_unanswered)
         {
             self.kept -= Kept::of(&reply);
         }
@@ -260,10 +254,7 @@ impl Kept {
             Reply::Transacted(transacted) => transacted.weight(),
             _ => 0,
         };
-        Self {
-            replies: 1,
-            bytes: REPLY_OVERHEAD + bytes as u64,
-        }
+        Self { replies: 1, bytes: REPLY_OVERHEAD + bytes as u64 }
     }
 }
 
@@ -291,11 +282,7 @@ mod tests {
     }
 
     fn limits() -> Limits {
-        Limits {
-            max_in_flight: 4,
-            max_session_reply_bytes: 300,
-            ..Limits::default()
-        }
+        Limits { max_in_flight: 4, max_session_reply_bytes: 300, ..Limits::default() }
     }
 
     fn value(len: usize) -> Reply {

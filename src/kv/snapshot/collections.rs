@@ -140,9 +140,7 @@ impl Reader<'_> {
     ) -> io::Result<RedisState> {
         let mut former = 0;
         while let Some(number) = self.next_database(former)? {
-            keyspace
-                .others
-                .insert(number, self.detailed_store(last, false)?.numbered(number));
+            keyspace.others.insert(number, self.detailed_store(last, false)?.numbered(number));
             former = number;
         }
         let clock = self.is_v6().then(|| self.array()).transpose()?;

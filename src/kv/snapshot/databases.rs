@@ -14,12 +14,7 @@ use crate::users::roles::Roles;
 use crate::users::{DATABASES, DatabaseGrant, Principal, TokenKey, UserId};
 use crate::wire::codec;
 
-type OfUsers = (
-    Vec<(UserId, Vec<DatabaseGrant>)>,
-    Vec<TokenKey>,
-    Vec<(UserId, Revision)>,
-    Roles,
-);
+type OfUsers = (Vec<(UserId, Vec<DatabaseGrant>)>, Vec<TokenKey>, Vec<(UserId, Revision)>, Roles);
 
 impl Snapshot {
     /// The grants, the keys for tokens, the compactions and the roles.
@@ -64,9 +59,7 @@ impl Reader<'_> {
         }
         state.compactions = Arc::new(compactions.into_iter().collect());
         if state.encode_of_users() != bytes {
-            return Err(invalid(
-                "the grants are not in the form in which the store writes them",
-            ));
+            return Err(invalid("the grants are not in the form in which the store writes them"));
         }
         state.keyspace.settled_ms = self.u64()?;
         if state.keyspace.settled_ms > state.last.time_ms {

@@ -97,9 +97,7 @@ impl Reader<'_> {
     pub(super) fn details(&mut self, last: At, have_owners: bool) -> io::Result<Details> {
         let since = self.u64()?;
         if since == 0 || since > last.index {
-            return Err(invalid(format!(
-                "cluster version 2 starts at invalid revision {since}"
-            )));
+            return Err(invalid(format!("cluster version 2 starts at invalid revision {since}")));
         }
         let mut details = Details::new(since);
         if self.has_shared_history() {
@@ -211,11 +209,7 @@ impl Reader<'_> {
         }
         let told = history.len();
         history.trim(max_bytes);
-        if history.len() == told {
-            Ok(history)
-        } else {
-            Err(invalid(TOO_MANY))
-        }
+        if history.len() == told { Ok(history) } else { Err(invalid(TOO_MANY)) }
     }
 
     /// Reads one change and adds it to the history. Refuses a change that the store cannot have
@@ -238,9 +232,7 @@ impl Reader<'_> {
                 let len = self.value_len()?;
                 let stamp = self.stamp(since, last)?;
                 if stamp.is_none_or(|stamp| stamp.modified != revision) {
-                    return Err(invalid(
-                        "a change has another stamp than the one that it gave",
-                    ));
+                    return Err(invalid("a change has another stamp than the one that it gave"));
                 }
                 value = self.value(len, stamp)?;
                 Now::Value(value.by_ref())
@@ -259,9 +251,7 @@ impl Reader<'_> {
                 Some(self.value(len, stamp.flatten())?)
             }
             _ => {
-                return Err(invalid(
-                    "a change is not in the form in which the store writes it",
-                ));
+                return Err(invalid("a change is not in the form in which the store writes it"));
             }
         };
         let previous = previous.as_ref().map(Value::by_ref);
@@ -271,9 +261,7 @@ impl Reader<'_> {
 
     pub(super) fn value_len(&mut self) -> io::Result<usize> {
         let len = self.u32()?;
-        self.limits
-            .check_value("a value that has changed", len)
-            .map_err(invalid)?;
+        self.limits.check_value("a value that has changed", len).map_err(invalid)?;
         Ok(len)
     }
 }

@@ -52,11 +52,7 @@ impl Writer<'_> {
     pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
         let threshold = state.maintenance.and_then(|it| it.eviction_threshold);
         let earned = (state.keyspace.first.details()).and_then(|it| it.history.earned.as_ref());
-        let version = if state.version < CORRECTIONS {
-            WITH_ISOLATION
-        } else {
-            WITH_CORRECTIONS
-        };
+        let version = if state.version < CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
@@ -100,13 +96,7 @@ fn earned(mut next: impl FnMut() -> io::Result<u64>) -> io::Result<Earned> {
     if expired > MAX_EARNED || count > MAX_CLOSED as u64 {
         return Err(invalid(BAD_ROOM));
     }
-    let mut period = || {
-        Ok(Period {
-            last_ms: next()?,
-            changes: next()?,
-            bytes: next()?,
-        })
-    };
+    let mut period = || Ok(Period { last_ms: next()?, changes: next()?, bytes: next()? });
     Ok(Earned {
         expired,
         open: period()?,

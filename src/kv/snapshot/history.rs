@@ -104,12 +104,7 @@ impl Writer<'_> {
     }
 
     fn change(&mut self, event: &Event, is_shared: bool, stamp: Option<Stamp>) -> io::Result<()> {
-        let Meta {
-            time_ms,
-            weight,
-            edit,
-            begins_write,
-        } = event.meta;
+        let Meta { time_ms, weight, edit, begins_write } = event.meta;
         self.u64(event.revision)?;
         self.u64(time_ms)?;
         self.u32(weight as usize)?;
@@ -217,9 +212,7 @@ impl Reader<'_> {
                 self.with_bytes(len.into(), Key::new)
             };
             let (first, end, revision) = (key()?, key()?, self.u64()?);
-            if spans
-                .last()
-                .is_some_and(|(_, (former, _))| *former >= first)
+            if spans.last().is_some_and(|(_, (former, _))| *former >= first)
                 || first > end
                 || first.len().max(end.len()) > MAX_KEY
                 || revision > last.index
@@ -262,10 +255,7 @@ impl Reader<'_> {
                 }
                 match state {
                     VALUE => Some(Ok(self.value(len, stamp)?)),
-                    _ => later(&key)
-                        .map(|it| shared(it, len, stamp))
-                        .transpose()?
-                        .map(Ok),
+                    _ => later(&key).map(|it| shared(it, len, stamp)).transpose()?.map(Ok),
                 }
             }
             _ => return Err(invalid(MALFORMED)),
@@ -282,13 +272,7 @@ impl Reader<'_> {
             }
             _ => return Err(invalid(MALFORMED)),
         };
-        Ok(now.map(|now| Change {
-            revision,
-            key,
-            now,
-            previous,
-            meta,
-        }))
+        Ok(now.map(|now| Change { revision, key, now, previous, meta }))
     }
 
     /// `now` is `None` if the change is skipped.

@@ -197,14 +197,8 @@ impl Snapshot {
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
-        let mut keyspace = Keyspace {
-            first: store,
-            last_write: last.index,
-            ..Keyspace::default()
-        };
-        let redis = input
-            .has_collections()
-            .then(|| input.redis_state(&mut keyspace, last));
+        let mut keyspace = Keyspace { first: store, last_write: last.index, ..Keyspace::default() };
+        let redis = input.has_collections().then(|| input.redis_state(&mut keyspace, last));
         let redis = redis.transpose()?.unwrap_or_default();
         if (input.etcd).is_some_and(|it| it.since.max(it.compacted) > last.index) {
             return Err(invalid("its last compaction lies in the future"));
@@ -263,14 +257,7 @@ impl Writer<'_> {
             (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
             if state.version >= cluster_version::DATABASES {
                 self.u64(maintenance.imported)?;
-                self.u64(
-                    state
-                        .keyspace
-                        .clock
-                        .offset_ms
-                        .unwrap_or(i64::MIN)
-                        .cast_unsigned(),
-                )?;
+                self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
             }
         }
         let details = state.keyspace.first.details();
@@ -454,9 +441,7 @@ impl<'a> Reader<'a> {
         self.is_forked = maintenance.offset_of_forks() > 0;
         match self.u32()? {
             version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),
-            inner => Err(invalid(format!(
-                "version {version} cannot contain version {inner}"
-            ))),
+            inner => Err(invalid(format!("version {version} cannot contain version {inner}"))),
         }
     }
 
@@ -469,12 +454,10 @@ impl<'a> Reader<'a> {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> io::Result<()> {
-        self.input
-            .read_exact(bytes)
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => invalid(TOO_SHORT),
-                _ => error,
-            })
+        self.input.read_exact(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => invalid(TOO_SHORT),
+            _ => error,
+        })
     }
 
     fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
@@ -510,10 +493,7 @@ impl<'a> Reader<'a> {
     }
 
     fn at(&mut self) -> io::Result<At> {
-        Ok(At {
-            index: self.u64()?,
-            time_ms: self.u64()?,
-        })
+        Ok(At { index: self.u64()?, time_ms: self.u64()? })
     }
 
     /// Reads keys and values. `stamp` reads a stamp if the format has one; `noted` validates it.
@@ -594,9 +574,7 @@ impl<'a> Reader<'a> {
         let users = codec::decode::<Vec<User>>(&bytes);
         let users = users.map_err(|error| invalid(format!("the users: {error}")))?;
         if users.is_empty() || codec::to_bytes(&users) != bytes {
-            return Err(invalid(
-                "the users are not in the form in which the store writes them",
-            ));
+            return Err(invalid("the users are not in the form in which the store writes them"));
         }
         Users::restored(users, last.index).map_err(invalid)
     }
@@ -625,9 +603,7 @@ impl<'a> Reader<'a> {
         for _ in 0..self.u64()? {
             let seq = self.u64()?;
             let reply = self.reply()?;
-            session
-                .restore(seq, reply, self.limits, self.has_collections())
-                .map_err(in_session)?;
+            session.restore(seq, reply, self.limits, self.has_collections()).map_err(in_session)?;
         }
         Ok(session)
     }
@@ -635,11 +611,7 @@ impl<'a> Reader<'a> {
     fn reply(&mut self) -> io::Result<Reply> {
         let len = self.u32()?;
         let most = self.limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
-        let most = if self.has_collections() {
-            most.max(MAX_RESPONSE)
-        } else {
-            most
-        };
+        let most = if self.has_collections() { most.max(MAX_RESPONSE) } else { most };
         if len > most + REPLY_BESIDES_VALUE {
             return Err(invalid(format!("a reply of {len} bytes is too long")));
         }
@@ -651,9 +623,7 @@ impl<'a> Reader<'a> {
         if codec::to_bytes(&reply) == bytes {
             Ok(reply)
         } else {
-            Err(invalid(
-                "a reply is not in the form in which the store writes it",
-            ))
+            Err(invalid("a reply is not in the form in which the store writes it"))
         }
     }
 
@@ -662,11 +632,7 @@ impl<'a> Reader<'a> {
         let mut bytes = Vec::new();
         let mut input = self.input.by_ref().take(len as u64);
         input.read_to_end(&mut bytes)?;
-        if bytes.len() == len {
-            Ok(bytes)
-        } else {
-            Err(invalid(TOO_SHORT))
-        }
+        if bytes.len() == len { Ok(bytes) } else { Err(invalid(TOO_SHORT)) }
     }
 
     fn end(&mut self) -> io::Result<()> {
@@ -687,8 +653,5 @@ fn unknown_version(version: u64) -> io::Error {
 
 fn invalid(reason: impl Into<String>) -> io::Error {
     let reason: String = reason.into();
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("invalid store snapshot: {reason}"),
-    )
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid store snapshot: {reason}"))
 }

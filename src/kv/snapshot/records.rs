@@ -97,13 +97,7 @@ impl<'a> Records<'a> {
         let mut reader = Reader::new(input, limits)?;
         let (version, _) = reader.version()?;
         let last = reader.at()?;
-        let mut records = Self {
-            reader,
-            last,
-            details: None,
-            database: Some(0),
-            left: 0,
-        };
+        let mut records = Self { reader, last, details: None, database: Some(0), left: 0 };
         match version {
             PLAIN => records.left = records.reader.u64()?,
             DETAILED => records.begin_database(false)?,
@@ -138,11 +132,7 @@ impl<'a> Records<'a> {
                 (self.left, self.database) = (self.left - 1, Some(database));
                 return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
             }
-            if let Some(details) = self
-                .details
-                .as_ref()
-                .filter(|_| self.reader.has_collections())
-            {
+            if let Some(details) = self.details.as_ref().filter(|_| self.reader.has_collections()) {
                 self.reader.history(details, self.last, None)?;
                 self.database = self.reader.next_database(database)?;
             }
@@ -158,10 +148,7 @@ impl<'a> Records<'a> {
         let (key_len, value_len) = (reader.u32()?, reader.stored_len()?.0);
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
-        let stamp = self
-            .details
-            .as_ref()
-            .map(|it| reader.stamp(it.since, self.last));
+        let stamp = self.details.as_ref().map(|it| reader.stamp(it.since, self.last));
         let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
         let key = reader.bytes(key_len)?.into();
         let content = if value_len == COLLECTION && reader.has_collections() {
@@ -170,12 +157,7 @@ impl<'a> Records<'a> {
             reader.check_string(value_len).map_err(invalid)?;
             Content::String(reader.long(value_len)?.into())
         };
-        Ok(Record {
-            database,
-            key,
-            content,
-            expiry,
-        })
+        Ok(Record { database, key, content, expiry })
     }
 }
 

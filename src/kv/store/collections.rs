@@ -67,11 +67,7 @@ impl Store {
             let make = |_: Option<&Value>, stamp| Value::of_collection(collection, stamp);
             self.with_event(event, |keys| keys.set(at, key, None, make));
         } else if self.value(key).is_some() {
-            self.notify(
-                at,
-                key,
-                Effect::Changed(collection.kind, 0, event.as_bytes()),
-            );
+            self.notify(at, key, Effect::Changed(collection.kind, 0, event.as_bytes()));
             self.remove(at, key, Now::Deleted);
         }
     }
@@ -97,9 +93,7 @@ impl Store {
             return None;
         }
         let compared = transaction.conditions.iter();
-        let compared = compared
-            .filter(|it| matches!(it.test, TestOf::Value(_)))
-            .map(|it| &it.key);
+        let compared = compared.filter(|it| matches!(it.test, TestOf::Value(_))).map(|it| &it.key);
         let steps = transaction.then.iter().chain(&transaction.otherwise);
         let read = steps.filter_map(|step| match step {
             StepOf::Get { key }

@@ -22,10 +22,7 @@ impl Deadline {
     #[inline]
     pub fn new(end: u64, key: &MapKey) -> Self {
         let start = &key[..key.len().min(MAX_PACKED + 1)];
-        Self {
-            start: KeyOf::concat(&[&end.to_be_bytes(), start]),
-            long: key.long(),
-        }
+        Self { start: KeyOf::concat(&[&end.to_be_bytes(), start]), long: key.long() }
     }
 
     pub fn end(&self) -> u64 {

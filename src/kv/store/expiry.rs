@@ -250,11 +250,7 @@ impl Deadlines {
         self.index_bytes += bytes * u64::from(to != Until::Deleted);
         self.index_bytes -= bytes * u64::from(from != Until::Deleted);
         let end = |until| {
-            if let Until::Time(end) = until {
-                u128::from(end)
-            } else {
-                0
-            }
+            if let Until::Time(end) = until { u128::from(end) } else { 0 }
         };
         self.end_sum = self.end_sum + end(to) - end(from);
         self.leased_keys += usize::from(matches!(to, Until::Lease(_)));
@@ -297,13 +293,7 @@ impl Deadlines {
     /// As [`grant`](Self::grant), for a lease whose id need not be the revision `granted`.
     pub fn grant_as(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
         let keys = Tree::default();
-        let lease = Lease {
-            ttl_ms,
-            ends_ms,
-            keys,
-            owner: 0,
-            granted,
-        };
+        let lease = Lease { ttl_ms, ends_ms, keys, owner: 0, granted };
         self.leases.insert(id, Arc::new(lease));
         self.leases_by_end.insert((ends_ms, id), ());
     }

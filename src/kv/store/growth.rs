@@ -87,10 +87,7 @@ impl Store {
 /// An upper bound on what an operation adds to the usage.
 pub(in crate::kv) fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limits) -> u64 {
     let is_derived = |step: &StepOf<_>| {
-        matches!(
-            step,
-            StepOf::Overwrite { .. } | StepOf::Copy { .. } | StepOf::AddDecimal { .. }
-        )
+        matches!(step, StepOf::Overwrite { .. } | StepOf::Copy { .. } | StepOf::AddDecimal { .. })
     };
     let derived = match op {
         OpOf::Transact(it) if it.then.iter().chain(&it.otherwise).any(is_derived) => {

@@ -193,11 +193,9 @@ impl Store {
                 Err(reason) => Reply::Refused(reason),
             },
             OpOf::Delete { key } => Reply::Deleted(self.remove(at, key, Now::Deleted)),
-            OpOf::Cas {
-                key,
-                expected,
-                value,
-            } => Reply::Swapped(self.cas(at, source, key, expected, value)),
+            OpOf::Cas { key, expected, value } => {
+                Reply::Swapped(self.cas(at, source, key, expected, value))
+            }
             OpOf::Transact(transaction) => self.transact(at, source, transaction, limits),
             OpOf::ChangeUsers(_) => unreachable!("the store does not have the users"),
         };
@@ -236,9 +234,7 @@ impl Store {
         limits: &Limits,
     ) {
         while left > 0
-            && let Some(due) = self
-                .details()
-                .and_then(|it| next(&it.deadlines, at.time_ms))
+            && let Some(due) = self.details().and_then(|it| next(&it.deadlines, at.time_ms))
         {
             let removed = match due {
                 Due::Key(key) => usize::from(self.remove(at, &key, Now::Expired)),
@@ -316,9 +312,7 @@ impl Store {
         };
         let mut stamps = None;
         if let Some(details) = &self.details {
-            let former = place
-                .as_deref()
-                .map(|value| details.former_stamp(value, until));
+            let former = place.as_deref().map(|value| details.former_stamp(value, until));
             let stays = former.map_or(Until::Deleted, |former| former.until);
             let stamp = Stamp::next(former, at.index, until.unwrap_or(stays));
             stamps = Some((stamp, stays));
@@ -332,17 +326,12 @@ impl Store {
         let (new, old) = (value.placeholder(), previous.and_then(Value::placeholder));
         if let (Some(details), Some((stamp, stayed))) = (&mut self.details, stamps) {
             details.deadlines.moved(&key, stayed, stamp.until);
-            let (from, to) = (
-                previous.and_then(Value::first_field_end),
-                value.first_field_end(),
-            );
+            let (from, to) = (previous.and_then(Value::first_field_end), value.first_field_end());
             details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
                 let unshared = unshared.filter(|_| new.is_none());
                 let (value, previous) = (new.as_ref().unwrap_or(&value), old.as_ref().or(previous));
-                details
-                    .history
-                    .set((at.index, name), (value, previous), unshared);
+                details.history.set((at.index, name), (value, previous), unshared);
             }
         }
         let cause = Cause {
@@ -385,14 +374,7 @@ impl Store {
 
     fn notify_with(&mut self, at: At, name: &[u8], effect: Effect, cause: Cause) {
         let (revision, database, before) = (at.index, self.database, self.notices.len());
-        Notice {
-            revision,
-            database,
-            name,
-            effect,
-            cause,
-        }
-        .encode(&mut self.notices);
+        Notice { revision, database, name, effect, cause }.encode(&mut self.notices);
         // The notices' buffer doubles as it grows, and the feed copies it.
         budget::retain(3 * (self.notices.len() - before));
     }
@@ -430,11 +412,7 @@ impl Store {
         value.restamp(Some(Stamp { until, ..former }));
         details.deadlines.moved(&stored, former.until, until);
         if former.until != until {
-            let event = if until == Until::Deleted {
-                "persist"
-            } else {
-                "expire"
-            };
+            let event = if until == Until::Deleted { "persist" } else { "expire" };
             self.notify_with(at, key, Effect::Ttl, Cause::named(event));
         }
         true
@@ -541,14 +519,7 @@ impl Store {
             let value = Value::overwritten(old, len, parts, stamp, version);
             let value = value.marked_long(limits.max_value_bytes);
             let unshared = old.map(|old| unshared_by_overwrite(old, parts));
-            (
-                if marks_pages {
-                    value.into_paged()
-                } else {
-                    value
-                },
-                unshared,
-            )
+            (if marks_pages { value.into_paged() } else { value }, unshared)
         });
     }
 
@@ -585,11 +556,7 @@ impl Store {
 
     /// A store of cluster version 1 with these keys and values.
     pub fn restored(map: Map, totals: Totals) -> Self {
-        Self {
-            map: map.into(),
-            totals,
-            ..Self::default()
-        }
+        Self { map: map.into(), totals, ..Self::default() }
     }
 
     /// The number of the Redis database.

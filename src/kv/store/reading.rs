@@ -72,10 +72,7 @@ impl Store {
                 break;
             }
             room = room.saturating_sub(Item::OVERHEAD + key.len());
-            page.items.push(Item {
-                key: Bytes::copy_from_slice(key),
-                value: Bytes::new(),
-            });
+            page.items.push(Item { key: Bytes::copy_from_slice(key), value: Bytes::new() });
         }
         Ok(page)
     }
@@ -107,9 +104,7 @@ impl PageBuilder {
             None => ValuePart::Copied(0),
             Some((_, Some(shared))) => ValuePart::Shared(shared.clone()),
             Some((value, None)) => {
-                value
-                    .pieces()
-                    .for_each(|piece| self.bytes.extend_from_slice(piece));
+                value.pieces().for_each(|piece| self.bytes.extend_from_slice(piece));
                 ValuePart::Copied(self.bytes.len() - before)
             }
         };

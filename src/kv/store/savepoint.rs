@@ -13,31 +13,14 @@ impl Store {
     /// A rollback cannot undo a raise of the cluster version or a fork.
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
-        let Self {
-            map,
-            totals,
-            details,
-            version: _,
-            database: _,
-            notices,
-            event: _,
-        } = self;
+        let Self { map, totals, details, version: _, database: _, notices, event: _ } = self;
         map.save();
         let deadlines = details.as_mut().map(|details| {
-            let Details {
-                since: _,
-                ordered_since: _,
-                deadlines,
-                history,
-            } = details;
+            let Details { since: _, ordered_since: _, deadlines, history } = details;
             history.save();
             deadlines.save()
         });
-        Savepoint {
-            totals: *totals,
-            notices: notices.clone(),
-            deadlines,
-        }
+        Savepoint { totals: *totals, notices: notices.clone(), deadlines }
     }
 
     pub fn commit(&mut self) {

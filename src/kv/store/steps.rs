@@ -23,16 +23,10 @@ use crate::machine::At;
 
 /// Whether a step after the first write can fail the whole transaction.
 fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
-    let may_undo_all = if goes_on {
-        StepOf::can_exceed
-    } else {
-        StepOf::can_fail
-    };
+    let may_undo_all = if goes_on { StepOf::can_exceed } else { StepOf::can_fail };
     let first_write = steps.iter().position(|step| !step.only_reads());
     let last_doubtful = steps.iter().rposition(may_undo_all);
-    first_write
-        .zip(last_doubtful)
-        .is_some_and(|(write, it)| write < it)
+    first_write.zip(last_doubtful).is_some_and(|(write, it)| write < it)
 }
 
 impl Store {
@@ -50,11 +44,7 @@ impl Store {
             return Reply::NotYet;
         }
         let held = (transaction.conditions.iter()).all(|it| self.holds(at.time_ms, it));
-        let steps = if held {
-            transaction.then
-        } else {
-            transaction.otherwise
-        };
+        let steps = if held { transaction.then } else { transaction.otherwise };
         let goes_on = transaction.on_failure == OnFailure::GoOn;
         // Cloning is O(1), but makes each later write copy map nodes.
         let before = may_roll_back(&steps, goes_on).then(|| self.clone());
@@ -83,11 +73,7 @@ impl Store {
             }
         }
         self.settle(at, limits);
-        Reply::Transacted(Transacted {
-            revision: at.index,
-            held,
-            outcomes,
-        })
+        Reply::Transacted(Transacted { revision: at.index, held, outcomes })
     }
 
     /// Executes a transaction whose steps only read, in the state after the command at `last`.
@@ -104,11 +90,7 @@ impl Store {
             return Some(refusal);
         }
         let held = (transaction.conditions.iter()).all(|it| self.holds(now_ms, it));
-        let steps = if held {
-            &transaction.then
-        } else {
-            &transaction.otherwise
-        };
+        let steps = if held { &transaction.then } else { &transaction.otherwise };
         let mut allowance = Allowance::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
         for (number, step) in (1..).zip(steps) {
@@ -123,11 +105,7 @@ impl Store {
                 }
             }
         }
-        Some(Reply::Transacted(Transacted {
-            revision: last,
-            held,
-            outcomes,
-        }))
+        Some(Reply::Transacted(Transacted { revision: last, held, outcomes }))
     }
 
     /// At the first of each group of steps, loads their keys into the CPU's cache.
@@ -149,9 +127,8 @@ impl Store {
     pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
-            (self.map).prefetch(keys, |long, value| {
-                long.map_or(0, |it| it[0].into()) ^ value.sample()
-            });
+            (self.map)
+                .prefetch(keys, |long, value| long.map_or(0, |it| it[0].into()) ^ value.sample());
         }
     }
 
@@ -272,10 +249,7 @@ impl Store {
         for key in &keys {
             self.remove(at, key, Now::Deleted);
         }
-        Outcome::DeletedRange {
-            deleted: keys.len() as u64,
-            more,
-        }
+        Outcome::DeletedRange { deleted: keys.len() as u64, more }
     }
 
     /// Ends a lease and deletes its keys atomically. Returns the number of keys.
@@ -322,12 +296,7 @@ impl Store {
         limits: &Limits,
     ) -> Result<Outcome, Failure> {
         match step {
-            StepOf::Range {
-                start,
-                end,
-                limit,
-                keys_only,
-            } => {
+            StepOf::Range { start, end, limit, keys_only } => {
                 let range = (&**start, end.as_deref());
                 self.range(range, (*limit, *keys_only), now_ms, (allowance, limits))
             }
@@ -352,11 +321,7 @@ impl Store {
         let (mut records, mut next) = (Vec::new(), None);
         let most = at_most(requested, allowance.records);
         for (key, value) in self.map.range(start, end) {
-            let value_len = if keys_only {
-                0
-            } else {
-                value.by_ref().for_other_protocols().len()
-            };
+            let value_len = if keys_only { 0 } else { value.by_ref().for_other_protocols().len() };
             let weight = OUTCOME_OVERHEAD + key.len() + value_len;
             // There is always room left for the key where the next page starts.
             let is_full = allowance.is_whole && weight + limits.max_key_bytes > allowance.answers;

@@ -28,12 +28,7 @@ fn at(index: u64) -> At {
 /// command.
 fn execute(store: &mut Store, op: &Op, limits: &Limits) -> Reply {
     let op = op.clone();
-    let command = Command::Execute {
-        session: 1,
-        seq: 1,
-        lowest_unanswered: 1,
-        op,
-    };
+    let command = Command::Execute { session: 1, seq: 1, lowest_unanswered: 1, op };
     let source = command.to_bytes();
     match CommandOf::decode(&source) {
         Ok(CommandOf::Execute { op, .. }) => store.execute(at(1), &source, op, limits),
@@ -42,17 +37,11 @@ fn execute(store: &mut Store, op: &Op, limits: &Limits) -> Reply {
 }
 
 fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Op {
-    Op::Put {
-        key: key.into(),
-        value: value.into(),
-    }
+    Op::Put { key: key.into(), value: value.into() }
 }
 
 fn append(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Op {
-    Op::Append {
-        key: key.into(),
-        value: value.into(),
-    }
+    Op::Append { key: key.into(), value: value.into() }
 }
 
 fn naive_execute(map: &mut Naive, op: &Op, limits: &Limits) -> Reply {
@@ -77,11 +66,7 @@ fn naive_execute(map: &mut Naive, op: &Op, limits: &Limits) -> Reply {
             Reply::Appended(len as u64)
         }
         Op::Delete { key } => Reply::Deleted(map.remove(&key[..]).is_some()),
-        Op::Cas {
-            key,
-            expected,
-            value,
-        } => {
+        Op::Cas { key, expected, value } => {
             let present = map.get(&key[..]);
             if present.map(Vec::as_slice) != expected.as_deref() {
                 return Reply::Swapped(Err(present.map(bytes)));
@@ -124,18 +109,9 @@ fn a_scan() -> impl Strategy<Value = Scan> {
             .prop_map(Scan::prefix),
         (a_key(), a_key()).prop_map(|(start, end)| Scan::range(start, Some(end))),
     ];
-    (
-        range,
-        0..30u32,
-        prop_oneof![Just(0), 1..20_000u32],
-        any::<bool>(),
+    (range, 0..30u32, prop_oneof![Just(0), 1..20_000u32], any::<bool>()).prop_map(
+        |(scan, limit, limit_bytes, keys_only)| Scan { limit, limit_bytes, keys_only, ..scan },
     )
-        .prop_map(|(scan, limit, limit_bytes, keys_only)| Scan {
-            limit,
-            limit_bytes,
-            keys_only,
-            ..scan
-        })
 }
 
 /// A page without a limit on its weight.
@@ -158,17 +134,10 @@ fn check_scan(store: &Store, naive: &Naive, scan: Scan, limits: &Limits) {
         let bytes: usize = page.items.iter().map(weight).sum();
         assert!(bytes <= max_bytes || page.items.len() == 1, "{page:?}");
         if let Some(next) = &page.next {
-            let last = page
-                .items
-                .last()
-                .expect("a page with more to come has an item");
+            let last = page.items.last().expect("a page with more to come has an item");
             assert!(last.key < *next);
             // The page is full, or the next item would not have fitted.
-            let value = if scan.keys_only {
-                &[][..]
-            } else {
-                &naive[&next[..]]
-            };
+            let value = if scan.keys_only { &[][..] } else { &naive[&next[..]] };
             let full = page.items.len() == max_items;
             assert!(full || bytes + next.len() + value.len() > max_bytes);
         }
@@ -180,11 +149,7 @@ fn check_scan(store: &Store, naive: &Naive, scan: Scan, limits: &Limits) {
         .filter(|(key, _)| scan.contains(key))
         .map(|(key, value)| Item {
             key: key.clone().into(),
-            value: if scan.keys_only {
-                Bytes::new()
-            } else {
-                value.clone().into()
-            },
+            value: if scan.keys_only { Bytes::new() } else { value.clone().into() },
         })
         .collect();
     assert_eq!(read, expected);
@@ -192,10 +157,7 @@ fn check_scan(store: &Store, naive: &Naive, scan: Scan, limits: &Limits) {
 
 fn check_content(store: &Store, naive: &Naive) {
     assert_eq!(store.len(), naive.len());
-    let bytes: usize = naive
-        .iter()
-        .map(|(key, value)| key.len() + value.len())
-        .sum();
+    let bytes: usize = naive.iter().map(|(key, value)| key.len() + value.len()).sum();
     assert_eq!(store.bytes(), bytes as u64);
     for ((key, value), (naive_key, naive_value)) in store.map.iter().zip(naive) {
         assert_eq!(key[..], naive_key[..]);
@@ -260,10 +222,7 @@ fn keys(page: &Page) -> Vec<&[u8]> {
 
 #[test]
 fn an_append_beyond_the_limit_is_refused_and_changes_nothing() {
-    let limits = Limits {
-        max_value_bytes: 5,
-        ..Limits::default()
-    };
+    let limits = Limits { max_value_bytes: 5, ..Limits::default() };
     let mut store = store_of(&[(b"k", b"abc")]);
     let reply = execute(&mut store, &append("k", "def"), &limits);
     let reason = "the value after the append has 6 bytes; the limit is 5 (max_value_bytes)";
@@ -279,11 +238,7 @@ fn an_empty_value_is_not_a_missing_one() {
     let mut store = store_of(&[(b"k", b"")]);
     assert_eq!(store.get(b"k"), Some(Bytes::new()));
     assert_eq!(store.get(b"other"), None);
-    let cas = |expected| Op::Cas {
-        key: "k".into(),
-        expected,
-        value: "new".into(),
-    };
+    let cas = |expected| Op::Cas { key: "k".into(), expected, value: "new".into() };
     let reply = execute(&mut store, &cas(None), &Limits::default());
     assert_eq!(reply, Reply::Swapped(Err(Some(Bytes::new()))));
     let reply = execute(&mut store, &cas(Some(Bytes::new())), &Limits::default());
@@ -302,15 +257,7 @@ fn binary_keys_are_ordered_and_matched_by_prefix() {
         (b"b", b""),
     ]);
     let scan = |scan: Scan| page_of(&store, &scan, &Limits::default());
-    let all: [&[u8]; 7] = [
-        b"\x00",
-        b"\x00\x00",
-        b"a\x00",
-        b"a\xff",
-        b"b",
-        b"\xff",
-        b"\xff\xff",
-    ];
+    let all: [&[u8]; 7] = [b"\x00", b"\x00\x00", b"a\x00", b"a\xff", b"b", b"\xff", b"\xff\xff"];
     assert_eq!(keys(&scan(Scan::all())), all);
     assert_eq!(keys(&scan(Scan::prefix(""))), all);
     assert_eq!(keys(&scan(Scan::prefix("a"))), all[2..4]);
@@ -324,11 +271,7 @@ fn a_range_that_ends_before_it_starts_is_empty() {
     let store = store_of(&[(b"a", b""), (b"b", b"")]);
     for end in ["", "a", "b"] {
         let scan = Scan::range("b", Some(end.into()));
-        assert_eq!(
-            page_of(&store, &scan, &Limits::default()),
-            Page::default(),
-            "{end}"
-        );
+        assert_eq!(page_of(&store, &scan, &Limits::default()), Page::default(), "{end}");
     }
 }
 
@@ -340,12 +283,7 @@ fn an_item_larger_than_a_page_is_returned_whole_on_its_own_page() {
     let mut pages = Vec::new();
     loop {
         let page = page_of(&store, &scan, &Limits::default());
-        pages.push(
-            page.items
-                .iter()
-                .map(|item| item.value.len())
-                .collect::<Vec<_>>(),
-        );
+        pages.push(page.items.iter().map(|item| item.value.len()).collect::<Vec<_>>());
         match scan.next(&page) {
             Some(next) => scan = next,
             None => break,
@@ -375,10 +313,7 @@ fn pagination_resumes_correctly_when_the_next_key_is_deleted() {
     let mut store = store_of(&[(b"a", b""), (b"b", b""), (b"c", b""), (b"d", b"")]);
     let scan = Scan::all().with_limit(2);
     let page = page_of(&store, &scan, &limits);
-    assert_eq!(
-        (keys(&page), page.next.as_deref()),
-        (vec![&b"a"[..], b"b"], Some(&b"c"[..]))
-    );
+    assert_eq!((keys(&page), page.next.as_deref()), (vec![&b"a"[..], b"b"], Some(&b"c"[..])));
     execute(&mut store, &Op::Delete { key: "c".into() }, &limits);
     let page = page_of(&store, &scan.next(&page).unwrap(), &limits);
     assert_eq!((keys(&page), &page.next), (vec![&b"d"[..]], &None));

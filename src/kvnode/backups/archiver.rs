@@ -214,11 +214,7 @@ impl Archiver {
             }
             if !open.pending.is_empty() && !plan.may_append {
                 let awaits_backup = plan.wants_backup || link.writing.is_some();
-                return Ok(if awaits_backup {
-                    Progress::Waiting
-                } else {
-                    Progress::NoRoom
-                });
+                return Ok(if awaits_backup { Progress::Waiting } else { Progress::NoRoom });
             }
             self.append(open, plan.file_bytes)?;
             if !has_more {
@@ -290,10 +286,7 @@ impl Archiver {
     fn append(&mut self, open: &mut Open, file_bytes: u64) -> Result<(), String> {
         let entries = std::mem::take(&mut open.pending);
         open.pending_bytes = 0;
-        let result = open
-            .writer
-            .append(&entries, file_bytes)
-            .map_err(BackupError::from);
+        let result = open.writer.append(&entries, file_bytes).map_err(BackupError::from);
         self.is_full = result.as_ref().is_err_and(lacks_room);
         result.map_err(describe)
     }
@@ -314,30 +307,21 @@ impl Archiver {
             // Otherwise a quiet cluster would keep deleted data in one file for ever.
             open.writer.complete_file().map_err(failed)?;
         }
-        if let Some(oldest) = self
-            .catalog
-            .backups
-            .first()
-            .filter(|_| !self.catalog.is_partial)
-        {
+        if let Some(oldest) = self.catalog.backups.first().filter(|_| !self.catalog.is_partial) {
             // The backup's own last entry stays, for the time of the earliest point.
             open.writer.delete_before(oldest.index).map_err(failed)?;
         }
-        self.inspected
-            .refresh(open.writer.complete_files(), |path| {
-                let last = open.writer.read_last(&archive::span_of(path)?).ok()?;
-                if last.is_none() {
-                    log::error!("{} is damaged. Check that disk", path.display());
-                }
-                Some(last.is_some())
-            });
+        self.inspected.refresh(open.writer.complete_files(), |path| {
+            let last = open.writer.read_last(&archive::span_of(path)?).ok()?;
+            if last.is_none() {
+                log::error!("{} is damaged. Check that disk", path.display());
+            }
+            Some(last.is_some())
+        });
         // The other archives are known only by their names, and may have the same damage.
         if merged(open.writer.spans()).len() <= 1 || self.inspected.damaged().next().is_some() {
             open.others.clear();
-        } else if open
-            .others_read
-            .is_none_or(|at| at.elapsed() >= OTHERS_INTERVAL)
-        {
+        } else if open.others_read.is_none_or(|at| at.elapsed() >= OTHERS_INTERVAL) {
             open.others = Archive::open(&[], lineage.disks()).spans();
             open.others_read = Some(Instant::now());
         }
@@ -346,11 +330,8 @@ impl Archiver {
 
     /// A damaged file stays, so that a restore reports it instead of ending early.
     fn intact_spans(&self, open: &Open) -> impl Iterator<Item = Span> {
-        let damaged: HashSet<Span> = self
-            .inspected
-            .damaged()
-            .filter_map(archive::span_of)
-            .collect();
+        let damaged: HashSet<Span> =
+            self.inspected.damaged().filter_map(archive::span_of).collect();
         open.writer.spans().filter(move |it| !damaged.contains(it))
     }
 
@@ -371,24 +352,12 @@ impl Archiver {
         let newest = self.catalog.backups.last();
         let base = newest.filter(|it| self.leads_to_end(it, &runs, open));
         // Without a base, the backup in progress becomes one if the log after it is kept.
-        let from = base
-            .map(|it| it.index)
-            .or(link.writing.as_ref().map(|it| it.index));
+        let from = base.map(|it| it.index).or(link.writing.as_ref().map(|it| it.index));
         let current = from.map_or(0, |it| open.writer.bytes_after(it.saturating_sub(1)))
             + base.filter(|it| !it.is_scheduled).map_or(0, |it| it.bytes);
-        let free = open
-            .writer
-            .free_bytes()
-            .unwrap_or(u64::MAX)
-            .min(u64::MAX / 2);
-        let backup = link
-            .measured_backup
-            .or(newest.map(|it| it.bytes))
-            .unwrap_or(0);
-        let written = link
-            .writing
-            .as_ref()
-            .map_or(0, |it| written_bytes(&it.path));
+        let free = open.writer.free_bytes().unwrap_or(u64::MAX).min(u64::MAX / 2);
+        let backup = link.measured_backup.or(newest.map(|it| it.bytes)).unwrap_or(0);
+        let written = link.writing.as_ref().map_or(0, |it| written_bytes(&it.path));
         Volume {
             free,
             reserve: self.node.reserve_beside(open.series.directory()),
@@ -446,11 +415,7 @@ impl Archiver {
 
     /// Deletes the log file or the extra backup that ends first.
     fn delete_oldest(&mut self, open: &mut Open) -> Result<(), String> {
-        let log_end = open
-            .writer
-            .spans()
-            .next()
-            .map_or(Index::MAX, |it| *it.end());
+        let log_end = open.writer.spans().next().map_or(Index::MAX, |it| *it.end());
         let is_older = |it: &Backup| !it.is_scheduled && it.index <= log_end;
         match self.catalog.backups.iter().position(is_older) {
             Some(place) => delete(&self.catalog.backups.remove(place).path),
@@ -475,17 +440,12 @@ impl Archiver {
     /// An archive that is closed after an error promises nothing.
     fn report(&self, open: Option<&Open>) {
         let status = open.map_or(ArchiveStatus::empty(self.reached_at), |it| self.status(it));
-        self.node
-            .update_backup_status(|all| all.archive = Some(status));
+        self.node.update_backup_status(|all| all.archive = Some(status));
     }
 
     /// Another node's archive in the same directory fills a gap.
     fn status(&self, open: &Open) -> ArchiveStatus {
-        let start = open
-            .writer
-            .spans()
-            .next()
-            .map_or(Index::MAX, |it| *it.start());
+        let start = open.writer.spans().next().map_or(Index::MAX, |it| *it.start());
         let mut runs = merged(self.intact_spans(open).chain(open.others.iter().cloned()));
         runs.retain(|run| *run.end() >= start && *run.start() <= open.writer.last());
         let backups = &self.catalog.backups;
@@ -493,10 +453,7 @@ impl Archiver {
         let oldest = oldest.filter(|_| !open.is_foreign);
         let scheduled = self.catalog.scheduled().next_back();
         let is_trimmed = scheduled.is_some_and(|it| it.index < self.dropped.min(start - 1));
-        let unfinished = open
-            .writing
-            .as_ref()
-            .map_or(0, |it| written_bytes(&it.path));
+        let unfinished = open.writing.as_ref().map_or(0, |it| written_bytes(&it.path));
         let holds_space = self.held_bytes(open) + unfinished > 0;
         ArchiveStatus {
             window_ms: oldest.map_or(0, |it| self.window_ms(it)),
@@ -517,10 +474,7 @@ impl Archiver {
         let by_log = self.node.cluster_ms().saturating_sub(oldest.cluster_ms);
         let by_name = self.node.now_ms().checked_sub(oldest.time_ms);
         let lag_ms = self.reached_at.elapsed().as_millis() as u64;
-        by_name
-            .map_or(by_log, |it| it.min(by_log))
-            .saturating_sub(lag_ms)
-            .max(1)
+        by_name.map_or(by_log, |it| it.min(by_log)).saturating_sub(lag_ms).max(1)
     }
 }
 

@@ -95,11 +95,7 @@ impl Catalog {
             let covered = Duration::from_millis(new.cluster_ms.saturating_sub(kept[1].cluster_ms));
             // A backup that only the wall clock has made due replaces its predecessor. Otherwise a
             // few starts with a wrong clock would delete the whole history.
-            let place = if retention.is_early(covered) {
-                kept.len() - 2
-            } else {
-                0
-            };
+            let place = if retention.is_early(covered) { kept.len() - 2 } else { 0 };
             obsolete.push(kept.remove(place));
         }
         let oldest = kept.first().map_or(0, |it| it.index);

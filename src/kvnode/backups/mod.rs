@@ -165,12 +165,7 @@ impl Schedule {
     fn series(&self, node: &Handle<Kv>) -> Option<Series> {
         let status = node.status();
         let lineage = status.gauge(gauge::LINEAGE).filter(|it| *it != 0)?;
-        Some(Series::new(
-            &self.directory,
-            &status.cluster,
-            status.id,
-            lineage,
-        ))
+        Some(Series::new(&self.directory, &status.cluster, status.id, lineage))
     }
 
     pub fn start(self, node: Arc<Handle<Kv>>) -> io::Result<BackupThread> {
@@ -185,19 +180,15 @@ impl Schedule {
         if self.archive_bytes > 0 {
             let archiver = Archiver::new(self.clone(), node.clone(), link.clone());
             let (stopped, running) = (stopped.clone(), running.clone());
-            thread::Builder::new()
-                .name("archive".into())
-                .spawn(move || {
-                    archiver.run(&stopped);
-                    drop(running);
-                })?;
-        }
-        thread::Builder::new()
-            .name("backup".into())
-            .spawn(move || {
-                Scheduler::new(self, node, link).run(&stopped);
+            thread::Builder::new().name("archive".into()).spawn(move || {
+                archiver.run(&stopped);
                 drop(running);
             })?;
+        }
+        thread::Builder::new().name("backup".into()).spawn(move || {
+            Scheduler::new(self, node, link).run(&stopped);
+            drop(running);
+        })?;
         Ok(BackupThread { stop, ended })
     }
 }
@@ -261,11 +252,9 @@ fn lacks_room(error: &BackupError) -> bool {
 /// Replaces the advice of a storage error, which is about a data directory.
 fn describe(error: BackupError) -> String {
     match error {
-        BackupError::Storage(StorageError::Io {
-            path,
-            operation,
-            source,
-        }) => failure(operation, &path, &source),
+        BackupError::Storage(StorageError::Io { path, operation, source }) => {
+            failure(operation, &path, &source)
+        }
         BackupError::Storage(StorageError::Damaged { path, problem, .. }) => {
             let path = path.display();
             format!("{path} failed its verification: {problem}. Check that disk")

@@ -143,8 +143,7 @@ impl Scheduler {
             Err(_) if self.node.is_stopping() => {}
             Err(error) => {
                 self.retry.start(MAX_RETRY.min(self.schedule.interval));
-                self.node
-                    .update_backup_status(|status| status.failures += 1);
+                self.node.update_backup_status(|status| status.failures += 1);
                 let wait = self.retry.delay;
                 log::error!("the scheduled backup failed: {error}. Next attempt in {wait:?}");
             }
@@ -177,12 +176,7 @@ impl Scheduler {
         let rejected = std::mem::take(&mut self.catalog.rejected);
         let had_backups = !self.catalog.backups.is_empty();
         let listed = self.catalog.refresh(series, self.node.now_ms());
-        for why in self
-            .catalog
-            .rejected
-            .iter()
-            .filter(|it| !rejected.contains(it))
-        {
+        for why in self.catalog.rejected.iter().filter(|it| !rejected.contains(it)) {
             log::warn!("a file does not count as a backup: {why}");
         }
         let directory = DirectoryId::of(series.directory());
@@ -201,10 +195,7 @@ impl Scheduler {
         }
         let is_empty = self.catalog.backups.is_empty();
         if had_backups && is_empty {
-            log::warn!(
-                "{} no longer has a backup of this node",
-                series.directory().display()
-            );
+            log::warn!("{} no longer has a backup of this node", series.directory().display());
         }
         self.node.update_backup_status(|status| {
             status.age = age;
@@ -222,11 +213,7 @@ impl Scheduler {
     fn age(&self) -> Option<Age> {
         let backups = &self.catalog.backups;
         let newest = self.catalog.scheduled().next_back().or(backups.last())?;
-        let own = if newest.is_scheduled {
-            &self.last_scheduled
-        } else {
-            &self.last_extra
-        };
+        let own = if newest.is_scheduled { &self.last_scheduled } else { &self.last_extra };
         if let Some(own) = own
             && backups.iter().any(|it| it.path == own.path)
         {
@@ -269,14 +256,8 @@ impl Scheduler {
         };
         target.create_directory()?;
         let path = target.path(self.node.now_ms());
-        let written = Some(Written {
-            path: path.clone(),
-            at: Instant::now(),
-        });
-        let previous = self
-            .last_scheduled
-            .as_ref()
-            .map_or(self.started, |it| it.at);
+        let written = Some(Written { path: path.clone(), at: Instant::now() });
+        let previous = self.last_scheduled.as_ref().map_or(self.started, |it| it.at);
         let retention = Retention {
             keep: self.schedule.keep,
             interval: self.schedule.interval,
@@ -315,10 +296,7 @@ impl Scheduler {
         }
         let mut link = self.link.lock();
         let since = link.shortage.map_or_else(Instant::now, |it| it.since);
-        link.shortage = is_full.then(|| Shortage {
-            since,
-            last: Instant::now(),
-        });
+        link.shortage = is_full.then(|| Shortage { since, last: Instant::now() });
         link.measured_backup = measured;
         link.wants_backup &= written.is_err();
         drop(link);
@@ -343,8 +321,7 @@ impl Scheduler {
                  its name. If that is not intended, see kvcli doctor"
             );
         }
-        self.node
-            .update_backup_status(|status| status.earlier = count);
+        self.node.update_backup_status(|status| status.earlier = count);
         Ok(())
     }
 

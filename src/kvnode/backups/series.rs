@@ -57,10 +57,7 @@ impl Series {
     pub fn of_archive(&self) -> Self {
         let stem = self.suffix[1..].trim_end_matches(BACKUP);
         let name = format!("{}{stem}{ARCHIVE}", self.prefix);
-        Self {
-            directory: self.directory.join(name),
-            ..self.clone()
-        }
+        Self { directory: self.directory.join(name), ..self.clone() }
     }
 
     pub fn path(&self, time_ms: u64) -> PathBuf {

@@ -100,11 +100,8 @@ pub(super) fn plan(it: Volume) -> Plan {
         for_entries
     };
 
-    let required = if is_due && it.next_backup == NextBackup::Blocked {
-        for_backup
-    } else {
-        for_node
-    };
+    let required =
+        if is_due && it.next_backup == NextBackup::Blocked { for_backup } else { for_node };
     // The other nodes append the same entries, and the node's own files can grow quickly.
     let wanted = (for_append + it.other_nodes * it.pending).max(2 * it.reserve);
     let delete = lack(wanted).min(it.history).max(lack(required).min(held));
@@ -116,9 +113,7 @@ pub(super) fn plan(it: Volume) -> Plan {
     } else {
         // Each archive leaves a seventh of its history free, which divides a shared volume evenly.
         let ample = 2 * it.reserve + (1 + it.other_nodes) * it.backup;
-        (lack(ample + it.history / 7) * 7)
-            .div_ceil(8)
-            .min(it.history)
+        (lack(ample + it.history / 7) * 7).div_ceil(8).min(it.history)
     };
 
     let room = (it.free + held).saturating_sub(for_node);
@@ -129,9 +124,7 @@ pub(super) fn plan(it: Volume) -> Plan {
         may_append: lack(for_append) <= delete,
         wants_backup,
         wants_compaction: it.reserve > 0 && lack(for_extra + it.reserve / 4 + it.pending) > held,
-        file_bytes: (room / 16)
-            .min(it.limit / 8)
-            .clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
+        file_bytes: (room / 16).min(it.limit / 8).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
     }
 }
 

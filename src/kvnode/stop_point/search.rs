@@ -41,10 +41,7 @@ impl Interval {
     }
 
     pub fn describe(&self) -> String {
-        format!(
-            "at entry {}, from {} to {}",
-            self.to.index, self.from.time, self.to.time
-        )
+        format!("at entry {}, from {} to {}", self.to.index, self.from.time, self.to.time)
     }
 
     fn jumps_over(&self, time: UnixMs) -> bool {
@@ -138,10 +135,7 @@ impl Search {
         let obstacle = self.obstacle.take();
         let is_reached = to.time >= self.time;
         let from = self.last.replace(to);
-        let interval = Interval {
-            from: from.unwrap_or(to),
-            to,
-        };
+        let interval = Interval { from: from.unwrap_or(to), to };
         if is_reached && !self.has_passed && (from.is_some() || obstacle.is_some()) {
             self.crossings.push(Crossing { interval, obstacle });
         }
@@ -170,10 +164,7 @@ impl Search {
     }
 
     pub fn place(&self) -> Place {
-        let runs = self
-            .crossings
-            .iter()
-            .filter(|it| !it.interval.jumps_over(self.time));
+        let runs = self.crossings.iter().filter(|it| !it.interval.jumps_over(self.time));
         let crossing = match (&Vec::from_iter(runs)[..], &self.crossings[..]) {
             ([only], _) => *only,
             ([], [outage]) if self.setback().is_none() => outage,

@@ -142,11 +142,7 @@ struct Splitter {
 
 impl Splitter {
     fn finish(&mut self, chain: &mut Chain) -> bool {
-        let Chain {
-            start,
-            operators,
-            cuts,
-        } = std::mem::take(chain);
+        let Chain { start, operators, cuts } = std::mem::take(chain);
         let Some(start) = start.filter(|_| operators >= self.length) else {
             return false;
         };

@@ -86,13 +86,7 @@ struct Instruction {
 
 impl Instruction {
     fn plain(word: u32, line: i32) -> Self {
-        Self {
-            word,
-            extra: None,
-            line,
-            target: None,
-            is_far: false,
-        }
+        Self { word, extra: None, line, target: None, is_far: false }
     }
 
     fn len(&self) -> usize {
@@ -133,10 +127,9 @@ fn convert_operands(concat: u32, constant: u32, line: i32) -> impl Iterator<Item
         (GETGLOBAL | first << 8, Some(constant)),
         (CALL | first << 8 | size << 16 | size << 24, None),
     ];
-    moves.chain(call).map(move |(word, extra)| Instruction {
-        extra,
-        ..Instruction::plain(word, line)
-    })
+    moves
+        .chain(call)
+        .map(move |(word, extra)| Instruction { extra, ..Instruction::plain(word, line) })
 }
 
 impl Code {
@@ -185,10 +178,7 @@ impl Code {
             }
             place += len;
         }
-        Some(Self {
-            instructions,
-            indexes,
-        })
+        Some(Self { instructions, indexes })
     }
 
     /// The words and their lines.

@@ -108,11 +108,8 @@ impl Compiler {
     fn start(time_limit: Duration) -> io::Result<Self> {
         // Unlike the executable's path, this link still leads to the running release after an
         // upgrade has replaced the file.
-        let program = if cfg!(target_os = "linux") {
-            "/proc/self/exe".into()
-        } else {
-            env::current_exe()?
-        };
+        let program =
+            if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
         let (socket, other) = UnixStream::pair()?;
         let child = Command::new(program)
             .arg0("raftkv")
@@ -198,9 +195,7 @@ fn try_loading(bytecode: &[u8]) -> Result<(), String> {
 /// Limits the memory of this process, and makes its crash harmless.
 fn confine() -> io::Result<()> {
     let lower = |resource, bytes: u64| {
-        let limit = getrlimit(resource)
-            .current
-            .map_or(bytes, |it| it.min(bytes));
+        let limit = getrlimit(resource).current.map_or(bytes, |it| it.min(bytes));
         let (current, maximum) = (Some(limit), Some(limit));
         setrlimit(resource, Rlimit { current, maximum })
     };

@@ -6,9 +6,7 @@ use super::{Script, Value, budget, error_of, eval, sha1_hex};
 
 #[test]
 fn chains_of_operators_on_many_levels_do_not_overflow_the_stack() {
-    for link in [
-        "+a", " or a", " and a", "<a", ".a", "()", "''", "[a]", ":a()",
-    ] {
+    for link in ["+a", " or a", " and a", "<a", ".a", "()", "''", "[a]", ":a()"] {
         let chain = format!("{})", link.repeat(900)).repeat(20);
         let body = format!("local a = #ARGV return {}a{chain}", "(".repeat(20));
         match eval(&body) {
@@ -79,10 +77,7 @@ fn errors_name_their_line() {
     let lines = "n = n + 1 + n * 0\n".repeat(700);
     for (fault, error) in [
         ("n = n + {}", "ERR user_script:702: attempt to perform"),
-        (
-            "string.format('%d', {})",
-            "ERR user_script:702: bad argument",
-        ),
+        ("string.format('%d', {})", "ERR user_script:702: bad argument"),
         ("n = = 1", "(new function): user_script:702: Expected"),
     ] {
         let text = error_of(&format!("local n = 0\n{lines}{fault}\n{lines}"));
@@ -132,10 +127,7 @@ fn long_chains_of_arithmetic_keep_their_meaning() {
         };
         let value = eval(&script(&format!("1000 + 100 * ({term})"))).unwrap();
         let product = format!("1000{}", " * 1".repeat(300));
-        let chain = format!(
-            "{product}{}",
-            format!(" + {term} - {term} + {term}").repeat(100)
-        );
+        let chain = format!("{product}{}", format!(" + {term} - {term} + {term}").repeat(100));
         assert_eq!(eval(&script(&chain)), Ok(value), "{term} in {context}");
     }
 }

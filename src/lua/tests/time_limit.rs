@@ -40,29 +40,14 @@ const CASES: &[(&str, &[&str])] = &[
          redis.log redis.replicate_commands redis.set_repl redis.setresp redis.status_reply",
         &["f(unpack(all))", "f(all, unpack(all))"],
     ),
-    (
-        "math.max math.min string.char bit.band bit.bor bit.bxor",
-        &["f(unpack(all))"],
-    ),
+    ("math.max math.min string.char bit.band bit.bor bit.bxor", &["f(unpack(all))"]),
     (
         "redis.call redis.pcall redis.acl_check_cmd cmsgpack.pack",
         &["f(unpack(all))", "f(s:byte(1, 999000))"],
     ),
-    (
-        "string.format",
-        &[
-            "f(('%d'):rep(#all), unpack(all))",
-            "f(('%s'):rep(#all), unpack(all))",
-        ],
-    ),
-    (
-        "string.pack struct.pack",
-        &["f(('d'):rep(#all), unpack(all))", "f(('x'):rep(2^22))"],
-    ),
-    (
-        "string.unpack struct.unpack string.packsize struct.size",
-        &["f(('b'):rep(2^20), s)"],
-    ),
+    ("string.format", &["f(('%d'):rep(#all), unpack(all))", "f(('%s'):rep(#all), unpack(all))"]),
+    ("string.pack struct.pack", &["f(('d'):rep(#all), unpack(all))", "f(('x'):rep(2^22))"]),
+    ("string.unpack struct.unpack string.packsize struct.size", &["f(('b'):rep(2^20), s)"]),
     ("string.rep", &["f('', 2^31 - 1)", "f(s, 1000)"]),
     (
         "string.find string.match",
@@ -75,10 +60,7 @@ const CASES: &[(&str, &[&str])] = &[
     ),
     (
         "string.gmatch string.gfind",
-        &[
-            "f(s, '.-.-.-x')()",
-            "f(s, '[' .. ('x'):rep(2^14) .. '0]*')()",
-        ],
+        &["f(s, '.-.-.-x')()", "f(s, '[' .. ('x'):rep(2^14) .. '0]*')()"],
     ),
     (
         "string.gsub",
@@ -91,10 +73,7 @@ const CASES: &[(&str, &[&str])] = &[
     ("redis.error_reply", &["f(('\\n'):rep(2^20) .. 'x')"]),
     ("redis.sha1hex", &["f(s:rep(8))"]),
     ("table.concat", &["f(all)", "f(all, s)"]),
-    (
-        "table.sort",
-        &["f(all, math.ldexp)", "f(all, math.randomseed)"],
-    ),
+    ("table.sort", &["f(all, math.ldexp)", "f(all, math.randomseed)"]),
     ("table.foreach table.foreachi", &["f(all, math.randomseed)"]),
     (
         "cjson.encode cmsgpack.pack",
@@ -106,10 +85,7 @@ const CASES: &[(&str, &[&str])] = &[
     ),
     (
         "cjson.decode",
-        &[
-            "f('[' .. ('1,'):rep(2^22) .. '1]')",
-            "f('\"' .. ('\\\\n'):rep(2^23) .. '\"')",
-        ],
+        &["f('[' .. ('1,'):rep(2^22) .. '1]')", "f('\"' .. ('\\\\n'):rep(2^23) .. '\"')"],
     ),
     (
         "cmsgpack.unpack cmsgpack.unpack_one cmsgpack.unpack_limit",
@@ -152,10 +128,7 @@ fn every_function_of_the_sandbox_has_a_case() {
     let tested = CASES.iter().flat_map(|(names, _)| names.split(' '));
     let tested: BTreeSet<_> = tested.collect();
     let differing: Vec<_> = offered.symmetric_difference(&tested).collect();
-    assert!(
-        differing.is_empty(),
-        "no case or no function: {differing:?}"
-    );
+    assert!(differing.is_empty(), "no case or no function: {differing:?}");
 }
 
 #[test]
@@ -192,14 +165,9 @@ fn the_time_limit_holds_without_loops_and_calls() {
 fn a_long_list_is_concatenated_in_steps_with_the_same_result() {
     for (first, last) in [(1, 4097), (1, 4098), (3, 8194), (2, 9000)] {
         let list = "local t = {} for i = 1, 9000 do t[i] = i end";
-        let reply = eval(&format!(
-            "{list} return table.concat(t, ',', {first}, {last})"
-        ));
+        let reply = eval(&format!("{list} return table.concat(t, ',', {first}, {last})"));
         let numbers: Vec<_> = (first..=last).map(|it| it.to_string()).collect();
-        assert!(
-            reply == Ok(Value::text(numbers.join(","))),
-            "{first} to {last}"
-        );
+        assert!(reply == Ok(Value::text(numbers.join(","))), "{first} to {last}");
     }
 }
 
@@ -222,19 +190,15 @@ fn sets_in_patterns_are_measured_as_luau_reads_them() {
 
 #[test]
 fn time_without_a_cpu_counts_only_towards_the_limit_on_wall_time() {
-    let script = crate::lua::Script {
-        name: "waits",
-        body: b"while true do redis.call('PING') end",
-    };
+    let script =
+        crate::lua::Script { name: "waits", body: b"while true do redis.call('PING') end" };
     let mut calls = 0;
     let mut wait = |_: &[&[u8]]| {
         calls += 1;
         std::thread::sleep(3 * TIME_LIMIT);
         Ok(Value::OK)
     };
-    let error = super::budget(TIME_LIMIT)
-        .run(script, (&[], &[]), &mut wait)
-        .unwrap_err();
+    let error = super::budget(TIME_LIMIT).run(script, (&[], &[]), &mut wait).unwrap_err();
     assert!(error.contains("time limit"), "{error}");
     assert!((2..=11).contains(&calls), "stopped after {calls} calls");
 }

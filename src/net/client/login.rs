@@ -27,11 +27,7 @@ impl LoginClient {
     /// A client of which only the address is known. It is taken to stay.
     pub fn at(address: SocketAddr) -> Self {
         let (protocol, writer) = (NATIVE, None);
-        Self {
-            address,
-            protocol,
-            writer,
-        }
+        Self { address, protocol, writer }
     }
 
     /// Attributes the login to another protocol than the native one.
@@ -42,11 +38,7 @@ impl LoginClient {
 
     pub(crate) fn of(address: SocketAddr, protocol: &'static str, writer: &Arc<Writer>) -> Self {
         let writer = Some(writer.clone());
-        Self {
-            address,
-            protocol,
-            writer,
-        }
+        Self { address, protocol, writer }
     }
 
     /// The protocol's name in the audit log.

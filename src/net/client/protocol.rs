@@ -28,11 +28,7 @@ const TURN_TIME: Duration = Duration::from_millis(5);
 const MAX_READ_AHEAD: usize = 128 << 20;
 
 fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, token: Token) -> Next {
-    if input.is_admitted(admission, token) {
-        Next::Read
-    } else {
-        Next::Suspend
-    }
+    if input.is_admitted(admission, token) { Next::Read } else { Next::Suspend }
 }
 
 /// Passes native requests to the service, pausing while the client is throttled.
@@ -49,11 +45,7 @@ impl ClientProtocol {
         speaks: Version,
         slot: Slot,
     ) -> Self {
-        Self {
-            client: turn.new_client(who, turn.local.limits.max_in_flight),
-            speaks,
-            slot,
-        }
+        Self { client: turn.new_client(who, turn.local.limits.max_in_flight), speaks, slot }
     }
 
     fn next(&self, input: &mut ReadBuffer) -> Result<Option<Request>, Close> {
@@ -72,11 +64,7 @@ impl Protocol for ClientProtocol {
                 return Ok(Next::Suspend);
             }
             let Some(request) = self.next(input)? else {
-                return Ok(read_if_admitted(
-                    input,
-                    &turn.local.native_admission,
-                    turn.token,
-                ));
+                return Ok(read_if_admitted(input, &turn.local.native_admission, turn.token));
             };
             self.client.knows(Routing::decode(request.known).1);
             // A watch may wait for minutes, and needs no more memory meanwhile.
@@ -146,12 +134,7 @@ impl PluginProtocol {
             port: turn.port,
             output_bytes: None,
         };
-        Self {
-            client: line.client.clone(),
-            handler: server.receive(line),
-            admitted,
-            permit: None,
-        }
+        Self { client: line.client.clone(), handler: server.receive(line), admitted, permit: None }
     }
 
     fn take_permit(&mut self, input: &mut ReadBuffer) {
@@ -219,11 +202,7 @@ impl PluginProtocol {
                     return Ok(Next::Read);
                 }
                 ReadOutcome::Incomplete => {
-                    return Ok(read_if_admitted(
-                        input,
-                        &turn.local.plugin_admission,
-                        turn.token,
-                    ));
+                    return Ok(read_if_admitted(input, &turn.local.plugin_admission, turn.token));
                 }
                 ReadOutcome::Message => {
                     self.take_permit(input);

@@ -94,11 +94,7 @@ impl Client {
 
     /// The response to the request with this id.
     fn response(&self, id: u64, answer: Answer) -> Response {
-        Response {
-            id,
-            answer,
-            members: self.news(),
-        }
+        Response { id, answer, members: self.news() }
     }
 
     /// Decides whether to throttle the client. If so, returns true, and the thread whose answer
@@ -221,27 +217,16 @@ impl ReplyTo {
     /// For a request that this node makes itself: the response goes to `take`, which is called on
     /// any thread and must not block.
     pub fn function(take: impl FnOnce(Answer, &mut Replies) + Send + 'static) -> Self {
-        Self::by(
-            Destination::Function(Box::new(take)),
-            ConnectionIdentity::Node,
-        )
+        Self::by(Destination::Function(Box::new(take)), ConnectionIdentity::Node)
     }
 
     fn by(destination: Destination, who: ConnectionIdentity) -> Self {
         let asked = None;
-        Self {
-            destination,
-            who,
-            asked,
-            _permit: None,
-        }
+        Self { destination, who, asked, _permit: None }
     }
 
     pub(crate) fn holding(self, permit: Option<Permit>) -> Self {
-        Self {
-            _permit: permit,
-            ..self
-        }
+        Self { _permit: permit, ..self }
     }
 
     /// Attributes the request to `who`.

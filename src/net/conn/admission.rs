@@ -57,10 +57,7 @@ struct Admitted {
 
 impl Admitted {
     fn is_stalled(&self, now: Instant) -> bool {
-        let Some(elapsed) = self
-            .arriving_since
-            .map(|it| now.saturating_duration_since(it))
-        else {
+        let Some(elapsed) = self.arriving_since.map(|it| now.saturating_duration_since(it)) else {
             return false;
         };
         let needed = self.bytes as u128 * elapsed.as_millis();
@@ -112,11 +109,7 @@ impl Permit {
         for other in state.admitted.values() {
             let is_slow = other.arriving_since.is_some_and(|it| now >= it + SLOW);
             prompt += if is_slow { 0 } else { other.bytes };
-            all += if other.is_stalled(now) {
-                0
-            } else {
-                other.bytes
-            };
+            all += if other.is_stalled(now) { 0 } else { other.bytes };
         }
         let share = BUDGET.max(self.admission.buffers.pool.limit() / 4);
         let exceeds = |used: usize, limit| used > 0 && used + bytes > limit;
@@ -124,12 +117,7 @@ impl Permit {
             return false;
         }
         state.waiting.pop_first();
-        let admitted = Admitted {
-            bytes,
-            received,
-            arriving_since: Some(now),
-            progressed: now,
-        };
+        let admitted = Admitted { bytes, received, arriving_since: Some(now), progressed: now };
         state.admitted.insert(self.id, admitted);
         self.wake_next(&state);
         true

@@ -124,11 +124,7 @@ impl Protocol for Handshake {
 
     /// Taken before the login, so that clients that keep reconnecting do not evict an operator.
     fn slot(&self) -> Slot {
-        if self.is_reserved && self.login.is_some() {
-            Slot::Reserved
-        } else {
-            Slot::Spare
-        }
+        if self.is_reserved && self.login.is_some() { Slot::Reserved } else { Slot::Spare }
     }
 }
 
@@ -149,9 +145,7 @@ fn start_tls(bytes: &[u8], turn: &Turn<'_>) -> Result<Next, Close> {
     let serves_http2 = turn.port == Port::Main
         && turn.room_for_client
         && servers.any(|it| it.name() == crate::audit::ETCD);
-    let session = credentials
-        .answer(bytes, serves_http2)
-        .map_err(Close::Tls)?;
+    let session = credentials.answer(bytes, serves_http2).map_err(Close::Tls)?;
     turn.writer.encrypt(session);
     Ok(Next::Decrypt)
 }
@@ -176,12 +170,10 @@ fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
     let member = String::from_utf8_lossy(member).into_owned();
     input.consume(TUNNEL.len() + len);
     let own = turn.local.announced.address();
-    Ok(
-        match member == *own.as_ref().unwrap_or(&turn.local.address) {
-            true => Next::Become(Box::new(Handshake::default())),
-            false => Next::Tunnel(member),
-        },
-    )
+    Ok(match member == *own.as_ref().unwrap_or(&turn.local.address) {
+        true => Next::Become(Box::new(Handshake::default())),
+        false => Next::Tunnel(member),
+    })
 }
 
 /// Why this plug-in protocol is not allowed on the connection, if it is not.
@@ -224,8 +216,7 @@ pub(crate) fn turn_away(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Box<dyn
 }
 
 fn say_last(bytes: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
-    turn.writer
-        .queue_bytes(|buffer| buffer.extend_from_slice(bytes));
+    turn.writer.queue_bytes(|buffer| buffer.extend_from_slice(bytes));
     turn.writer.finish();
     Box::new(Refused)
 }
@@ -253,11 +244,7 @@ impl Handshake {
         };
         turn.writer.set_version(hello.speaks());
         if turn.port != Port::Main {
-            let why = if turn.port == Port::Admin {
-                OPERATORS_ONLY
-            } else {
-                METRICS_ONLY
-            };
+            let why = if turn.port == Port::Admin { OPERATORS_ONLY } else { METRICS_ONLY };
             return Some(refuse(&who, Welcome::Refused(why.into()), turn));
         }
         if let Err(why) = check_tls(hello, turn) {
@@ -319,9 +306,7 @@ impl Handshake {
             return begun.lock().take();
         }
         if login.password.is_empty()
-            && let Err(why) = turn
-                .writer
-                .check_user(turn.local.tls.as_deref(), &login.user)
+            && let Err(why) = turn.writer.check_user(turn.local.tls.as_deref(), &login.user)
         {
             let record =
                 Record::failed_login_as(&login.user, false, "no certificate for this user");
@@ -332,10 +317,8 @@ impl Handshake {
         let begun = Arc::new(Mutex::new(None));
         self.login = Some(begun.clone());
         let tell = Box::new(move |result| *begun.lock() = Some(result));
-        let (client, resume) = (
-            LoginClient::of(turn.address, NATIVE, turn.writer),
-            (&turn.local.signals, turn.token),
-        );
+        let (client, resume) =
+            (LoginClient::of(turn.address, NATIVE, turn.writer), (&turn.local.signals, turn.token));
         client.log_in(turn.service, login.clone(), resume, tell);
         None
     }
@@ -378,11 +361,7 @@ fn must_encrypt(is_client: bool, turn: &Turn<'_>) -> bool {
 fn check_tls(hello: &Hello, turn: &Turn<'_>) -> Result<(), String> {
     let is_client = matches!(hello.caller, Caller::Client | Caller::User(_));
     if must_encrypt(is_client, turn) {
-        return Err(if is_client {
-            ENCRYPTED_ONLY.into()
-        } else {
-            NODES_ENCRYPTED.into()
-        });
+        return Err(if is_client { ENCRYPTED_ONLY.into() } else { NODES_ENCRYPTED.into() });
     }
     let has_secret = |tls: &Credentials| tls.settings().is_none();
     let tls = turn.local.tls.as_ref();

@@ -309,9 +309,7 @@ impl Connection {
             return Ok(());
         }
         self.has_late_input = false;
-        let room = admission::LARGE
-            .saturating_sub(self.input.bytes().len())
-            .min(scratch.len());
+        let room = admission::LARGE.saturating_sub(self.input.bytes().len()).min(scratch.len());
         match (&*self.socket).read(&mut scratch[..room]) {
             Ok(len @ 1..) => self.receive(&scratch[..len]),
             // The turn finds the end of the input again, after the requests that are buffered.

@@ -23,17 +23,11 @@ pub(crate) struct Charge {
 impl BufferUsage {
     /// Without a limit, until a node adopts the pool.
     pub fn new(signals: &Arc<LoopSignals>) -> Arc<Self> {
-        Arc::new(Self {
-            pool: Pool::of(Purpose::ConnectionBuffers),
-            signals: signals.clone(),
-        })
+        Arc::new(Self { pool: Pool::of(Purpose::ConnectionBuffers), signals: signals.clone() })
     }
 
     pub fn charge(self: &Arc<Self>) -> Charge {
-        Charge {
-            usage: self.clone(),
-            claim: self.pool.charge(0),
-        }
+        Charge { usage: self.clone(), claim: self.pool.charge(0) }
     }
 }
 

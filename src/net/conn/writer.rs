@@ -156,10 +156,7 @@ impl Writer {
     /// Whether a TLS handshake is in progress.
     pub(crate) fn is_handshaking(&self) -> bool {
         let state = self.state.lock();
-        state
-            .session
-            .as_ref()
-            .is_some_and(|session| session.is_opening())
+        state.session.as_ref().is_some_and(|session| session.is_opening())
     }
 
     /// Whether the TLS handshake has failed for the other side's certificate, or its absence.
@@ -181,9 +178,7 @@ impl Writer {
     pub(crate) fn check_user(&self, tls: Option<&Credentials>, name: &str) -> Result<(), String> {
         match (tls, &self.state.lock().session) {
             (Some(tls), Some(session)) => tls.check_user(session, name),
-            _ => Err(format!(
-                "user \"{name}\" gives no password, and shows no certificate"
-            )),
+            _ => Err(format!("user \"{name}\" gives no password, and shows no certificate")),
         }
     }
 
@@ -456,10 +451,7 @@ impl State {
             // If `shutdown` fails, the other side has closed the connection already.
             let _ = socket.shutdown(Shutdown::Both);
         }
-        *self = State {
-            broken: Some(why),
-            ..State::default()
-        };
+        *self = State { broken: Some(why), ..State::default() };
     }
 }
 
@@ -476,11 +468,7 @@ mod tests {
         drop(client);
         socket.peek(&mut [0]).unwrap_err();
 
-        let writer = Writer::new(Bounds {
-            queue: 1024,
-            when_full: WhenFull::Abort,
-            keep: 0,
-        });
+        let writer = Writer::new(Bounds { queue: 1024, when_full: WhenFull::Abort, keep: 0 });
         let socket = Arc::new(TcpStream::from_std(socket));
         writer.open(socket, Version::default(), None, b"reply");
         assert!(writer.close().unwrap().is_ordinary());

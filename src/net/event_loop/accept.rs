@@ -39,13 +39,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     pub(crate) fn new(listener: TcpListener) -> Self {
-        Self {
-            listener,
-            ready: false,
-            paused_until: None,
-            failing: false,
-            full: false,
-        }
+        Self { listener, ready: false, paused_until: None, failing: false, full: false }
     }
 
     /// When connections are accepted again after a failure; `None` if there is no pause.
@@ -115,10 +109,7 @@ impl Acceptor {
         }
         self.full = true;
         let mut refusal = Vec::new();
-        frame::put(
-            &Welcome::Refused("too many connections".into()),
-            &mut refusal,
-        );
+        frame::put(&Welcome::Refused("too many connections".into()), &mut refusal);
         // If the refusal cannot be sent, the other side sees the connection close without a reason.
         let _ = socket.write(&refusal);
     }

@@ -191,9 +191,7 @@ impl EventLoop {
         let token = Token(self.next_token);
         self.next_token += 1;
         let interest = Interest::READABLE | Interest::WRITABLE;
-        self.poll
-            .registry()
-            .register(&mut socket, token, interest)?;
+        self.poll.registry().register(&mut socket, token, interest)?;
         Ok((token, Arc::new(socket)))
     }
 

@@ -77,11 +77,7 @@ impl EventLoop {
                 }
             }
             for (who, address) in wanted {
-                let contact = Contact {
-                    id: who.id,
-                    folder: Some(who.folder),
-                    address,
-                };
+                let contact = Contact { id: who.id, folder: Some(who.folder), address };
                 let target = self.target(contact, true);
                 called.push((who, target.address.clone(), !target.dialers.is_empty()));
                 lists.unknown_peers.insert(who, target);
@@ -107,9 +103,8 @@ impl EventLoop {
         directory.change(|lists| {
             let callers = self.connections.iter();
             let callers = callers.filter_map(|(token, c)| Some((*token, &c.caller()?.hello)));
-            let mut callers: Vec<_> = callers
-                .filter(|(_, hello)| !lists.is_contact(hello, newest))
-                .collect();
+            let mut callers: Vec<_> =
+                callers.filter(|(_, hello)| !lists.is_contact(hello, newest)).collect();
             // Existing routes have priority, and a node's newest connection sets its address.
             callers.sort_by_key(|(token, hello)| {
                 (!lists.unknown_peers.contains_key(&caller(hello)), *token)
@@ -160,11 +155,7 @@ impl EventLoop {
     /// Makes the writers and dialers for a node. A node whose address cannot be dialled gets no
     /// dialer, and messages to it are dropped.
     fn target(&mut self, contact: Contact, is_unknown: bool) -> Target {
-        let Contact {
-            id,
-            folder,
-            address,
-        } = contact;
+        let Contact { id, folder, address } = contact;
         let writer = peer_writer(&self.local.limits);
         let bulk = Arc::new(Bulk::new(peer_writer(&self.local.limits)));
         let mut dialers = Vec::new();
@@ -178,13 +169,7 @@ impl EventLoop {
                 dialers.push(number);
             }
         }
-        Target {
-            folder,
-            address,
-            dialers,
-            writer,
-            bulk,
-        }
+        Target { folder, address, dialers, writer, bulk }
     }
 
     /// Drops the dialers of nodes that are not sent to any more, and closes their connections.

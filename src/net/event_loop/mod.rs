@@ -178,9 +178,7 @@ impl EventLoop {
     }
 
     pub(super) fn admin_addr(&self) -> Option<SocketAddr> {
-        self.listeners[Port::Admin as usize]
-            .as_ref()
-            .map(|(address, _)| *address)
+        self.listeners[Port::Admin as usize].as_ref().map(|(address, _)| *address)
     }
 
     pub(super) fn max_clients(&self) -> usize {
@@ -188,10 +186,7 @@ impl EventLoop {
     }
 
     fn acceptors(&self) -> impl Iterator<Item = &Acceptor> {
-        self.listeners
-            .iter()
-            .flatten()
-            .map(|(_, acceptor)| acceptor)
+        self.listeners.iter().flatten().map(|(_, acceptor)| acceptor)
     }
 
     pub(super) fn add_server(&mut self, server: Box<dyn ProtocolServer>) {
@@ -199,10 +194,7 @@ impl EventLoop {
     }
 
     pub(super) fn peers(&self) -> Peers {
-        Peers {
-            directory: self.local.directory.clone(),
-            signals: self.local.signals.clone(),
-        }
+        Peers { directory: self.local.directory.clone(), signals: self.local.signals.clone() }
     }
 
     pub(super) fn announced(&self) -> Arc<Advertised> {
@@ -210,9 +202,7 @@ impl EventLoop {
     }
 
     pub(super) fn stopper(&self) -> Stopper {
-        Stopper {
-            signals: self.local.signals.clone(),
-        }
+        Stopper { signals: self.local.signals.clone() }
     }
 
     pub(super) fn run(mut self, service: &mut dyn Service) -> Result<(), NetError> {
@@ -659,16 +649,9 @@ fn first_contacts(config: &Config) -> Result<Vec<Contact>, NetError> {
     let mut contacts: BTreeMap<NodeId, Contact> = BTreeMap::new();
     for (id, address) in config.peers.iter().filter(|(id, _)| *id != config.id) {
         if !dial::is_valid(address) {
-            return Err(NetError::PeerAddress {
-                id: *id,
-                address: address.clone(),
-            });
+            return Err(NetError::PeerAddress { id: *id, address: address.clone() });
         }
-        let contact = Contact {
-            id: *id,
-            folder: None,
-            address: address.clone(),
-        };
+        let contact = Contact { id: *id, folder: None, address: address.clone() };
         if contacts.insert(*id, contact).is_some() {
             return Err(NetError::PeerTwice { id: *id });
         }

@@ -105,10 +105,7 @@ impl LoopSignals {
         if sequence <= left.newest {
             return;
         }
-        *left = PendingContacts {
-            newest: sequence,
-            list: Some(list),
-        };
+        *left = PendingContacts { newest: sequence, list: Some(list) };
         drop(left);
         self.wake();
     }

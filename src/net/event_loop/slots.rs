@@ -33,13 +33,7 @@ impl Slots {
     }
 
     fn new(max_clients: usize, spare: usize) -> Self {
-        Self {
-            max_clients,
-            spare,
-            accepted: 0,
-            clients: 0,
-            reserved: BTreeSet::new(),
-        }
+        Self { max_clients, spare, accepted: 0, clients: 0, reserved: BTreeSet::new() }
     }
 
     /// How many more connections can be accepted without an eviction.

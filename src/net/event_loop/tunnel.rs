@@ -104,11 +104,7 @@ impl EventLoop {
         let near = end(token, &client.writer, client.socket());
         let far = end(far_token, &writer, &socket);
         let pipe = |from: &Arc<End>, to: &Arc<End>| {
-            Box::new(Pipe {
-                from: from.clone(),
-                to: to.clone(),
-                _counted: self.tunnels.clone(),
-            })
+            Box::new(Pipe { from: from.clone(), to: to.clone(), _counted: self.tunnels.clone() })
         };
         client.switch_to(pipe(&near, &far));
         let far = Connection::new(socket, address, writer, pipe(&far, &near));
@@ -123,11 +119,7 @@ impl EventLoop {
     /// Where this node's own connection to a member goes. Clients can reach nothing else.
     fn connected_member(&self, advertised: &str) -> Option<SocketAddr> {
         let list = self.local.announced.list();
-        let is_listed = |id| {
-            list.members
-                .iter()
-                .any(|(it, at)| *it == id && at == advertised)
-        };
+        let is_listed = |id| list.members.iter().any(|(it, at)| *it == id && at == advertised);
         let members = self.dialers.values().filter(|it| it.is_for_contact());
         let mut found = members.filter(|it| it.text == advertised || is_listed(it.peer()));
         found.find_map(|dialer| dialer.connected_to())

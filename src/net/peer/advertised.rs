@@ -34,11 +34,7 @@ impl State {
 impl Advertised {
     /// Starts without members. `founding` is the founders' digest, or 0 if not bootstrapping.
     pub fn new(founding: u64) -> Self {
-        let list = MemberList {
-            index: 0,
-            lineage: 0,
-            members: Vec::new(),
-        };
+        let list = MemberList { index: 0, lineage: 0, members: Vec::new() };
         Self {
             newest: AtomicU64::new(0),
             state: RwLock::new(State {
@@ -111,11 +107,7 @@ mod tests {
     use super::*;
 
     fn list(index: Index) -> MemberList {
-        MemberList {
-            index,
-            lineage: 7,
-            members: Vec::new(),
-        }
+        MemberList { index, lineage: 7, members: Vec::new() }
     }
 
     #[test]

@@ -45,10 +45,7 @@ impl Bulk {
 
     /// An append without entries is included: it probes whether those before it have arrived.
     pub fn carries(envelope: &Envelope) -> bool {
-        matches!(
-            envelope.message,
-            Message::Append { .. } | Message::Snapshot { .. }
-        )
+        matches!(envelope.message, Message::Append { .. } | Message::Snapshot { .. })
     }
 
     /// Takes a message that came while the connection was not ready, unless the first connection

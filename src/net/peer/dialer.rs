@@ -95,11 +95,7 @@ impl Dialer {
     /// Chooses the protocol version for this attempt.
     pub(crate) fn choose_version(&mut self, local: &Local) -> Version {
         let has_older_peers = local.has_older_peers && local.announced.founding() != 0;
-        self.speaks = if self.is_older && has_older_peers {
-            Version::V3
-        } else {
-            Version::Present
-        };
+        self.speaks = if self.is_older && has_older_peers { Version::V3 } else { Version::Present };
         self.speaks
     }
 
@@ -145,8 +141,7 @@ impl Dialer {
 
     /// The address at which the peer has welcomed this node, while that connection is open.
     pub(crate) fn connected_to(&self) -> Option<SocketAddr> {
-        self.dialled
-            .filter(|_| matches!(self.state, State::Welcomed(_)))
+        self.dialled.filter(|_| matches!(self.state, State::Welcomed(_)))
     }
 
     /// The first bytes to send on an established connection: the magic and the hello.
@@ -277,11 +272,7 @@ mod tests {
     use crate::net::conn::writer::{Bounds, WhenFull};
 
     fn dialer() -> Dialer {
-        let bounds = Bounds {
-            queue: 1,
-            when_full: WhenFull::Abort,
-            keep: 0,
-        };
+        let bounds = Bounds { queue: 1, when_full: WhenFull::Abort, keep: 0 };
         let writer = Arc::new(Writer::new(bounds));
         Dialer::new(1, (2, None), "127.0.0.1:1", writer).unwrap()
     }
@@ -334,10 +325,7 @@ mod tests {
         let stalled = Close::Io(std::io::ErrorKind::TimedOut.into());
         for is_bulk in [false, true] {
             for other in [Close::Ended, Close::ConnectTimeout(LONGEST_PAUSE)] {
-                let mut dialer = Dialer {
-                    is_bulk,
-                    ..dialer()
-                };
+                let mut dialer = Dialer { is_bulk, ..dialer() };
                 dialer.lost(&stalled, Instant::now());
                 assert_eq!(dialer.needs_small_segments, is_bulk);
                 dialer.lost(&other, Instant::now());

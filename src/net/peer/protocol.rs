@@ -22,9 +22,9 @@ impl InboundPeer {
         let what = "peer's message";
         match self.called.speaks {
             Version::Present => input.next(what),
-            Version::V3 => input.next_by(what, |payload| {
-                v3::read_envelope(payload, self.called.hello.folder)
-            }),
+            Version::V3 => {
+                input.next_by(what, |payload| v3::read_envelope(payload, self.called.hello.folder))
+            }
         }
     }
 }
@@ -81,14 +81,7 @@ impl OutboundPeer {
         address: String,
         speaks: Version,
     ) -> Self {
-        Self {
-            peer,
-            folder,
-            address,
-            speaks,
-            welcomed: false,
-            is_bulk: false,
-        }
+        Self { peer, folder, address, speaks, welcomed: false, is_bulk: false }
     }
 
     /// Whether the node that has responded is the one that was dialled.
@@ -135,10 +128,6 @@ impl Protocol for OutboundPeer {
     }
 
     fn stage(&self) -> Stage {
-        if self.welcomed {
-            Stage::Peer
-        } else {
-            Stage::Handshake
-        }
+        if self.welcomed { Stage::Peer } else { Stage::Handshake }
     }
 }

@@ -8,10 +8,7 @@ const A_WHILE: Duration = Duration::from_millis(200);
 
 #[test]
 fn requests_in_flight_are_limited_per_client_without_blocking_others() {
-    let limits = Limits {
-        max_in_flight: 8,
-        ..Limits::default()
-    };
+    let limits = Limits { max_in_flight: 8, ..Limits::default() };
     let node = Node::with_limits(limits, false);
     let (mut flooding, mut other) = (node.client(), node.client());
     for id in 0..100 {
@@ -46,10 +43,7 @@ fn requests_in_flight_are_limited_per_client_without_blocking_others() {
 
 #[test]
 fn a_request_dropped_without_an_answer_frees_its_slot() {
-    let limits = Limits {
-        max_in_flight: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { max_in_flight: 1, ..Limits::default() };
     let node = Node::with_limits(limits, false);
     let mut client = node.client();
     for id in 0..50 {
@@ -67,11 +61,7 @@ fn a_client_that_does_not_read_gets_backpressure() {
     const ANSWER: usize = 64 << 10;
     const BOUND: usize = 1 << 20;
     const REQUESTS: u64 = 1000;
-    let limits = Limits {
-        client_queue_bytes: BOUND,
-        max_in_flight: 4,
-        ..Limits::default()
-    };
+    let limits = Limits { client_queue_bytes: BOUND, max_in_flight: 4, ..Limits::default() };
     let node = Node::with_limits(limits, false);
     let (mut deaf, mut other) = (node.client(), node.client());
     for id in 0..REQUESTS {
@@ -115,10 +105,7 @@ fn a_client_that_does_not_read_gets_backpressure() {
 
 #[test]
 fn a_reply_queue_overflow_closes_only_that_clients_connection() {
-    let limits = Limits {
-        client_queue_bytes: 1 << 20,
-        ..Limits::default()
-    };
+    let limits = Limits { client_queue_bytes: 1 << 20, ..Limits::default() };
     let node = Node::with_limits(limits, false);
     let (mut deaf, mut other) = (node.client(), node.client());
     for id in 0..100 {
@@ -130,11 +117,7 @@ fn a_reply_queue_overflow_closes_only_that_clients_connection() {
         reply.send(Answer::Reply(vec![0; 1 << 20].into()));
         assert!(client.writer.queued() <= 9 << 20);
     }
-    assert_eq!(
-        client.writer.queued(),
-        0,
-        "given up, and the memory with it"
-    );
+    assert_eq!(client.writer.queued(), 0, "given up, and the memory with it");
     deaf.expect_closed();
     other.ask(&submit(1, "x"));
     node.next_request().1.send(Answer::Busy);
@@ -158,10 +141,7 @@ fn a_flood_of_requests_does_not_keep_another_client_waiting() {
 
 #[test]
 fn clients_beyond_the_limit_are_refused_and_peers_are_still_accepted() {
-    let limits = Limits {
-        max_clients: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { max_clients: 2, ..Limits::default() };
     let node = Node::with_limits(limits, true);
     let mut clients = [node.client(), node.client()];
     let mut third = Remote::connect(node.address);
@@ -188,10 +168,7 @@ fn clients_beyond_the_limit_are_refused_and_peers_are_still_accepted() {
 
 #[test]
 fn connections_beyond_the_limit_are_closed_until_a_slot_is_free() {
-    let limits = Limits {
-        max_clients: 0,
-        ..Limits::default()
-    };
+    let limits = Limits { max_clients: 0, ..Limits::default() };
     let node = Node::with_limits(limits, true);
     let peers = (0..64).map(|_| Remote::open(node.address, &peer_hello(2)));
     let peers: Vec<Remote> = peers.collect();
@@ -208,11 +185,7 @@ fn connections_beyond_the_limit_are_closed_until_a_slot_is_free() {
 /// Otherwise a client that opens connections and sends nothing would keep all others out.
 #[test]
 fn silent_connections_are_evicted_oldest_first() {
-    let limits = Limits {
-        max_clients: 2,
-        beside_clients: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { max_clients: 2, beside_clients: 2, ..Limits::default() };
     let node = Node::with_limits(limits, true);
     let mut served = node.client();
     let mut silent: Vec<Remote> = (0..3).map(|_| Remote::connect(node.address)).collect();
@@ -243,11 +216,7 @@ fn a_stalled_full_writer_is_disconnected_and_reports_it() {
     let outlet_of = |when_full| {
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let writer = Writer::new(Bounds {
-            queue: 1000,
-            when_full,
-            keep: 0,
-        });
+        let writer = Writer::new(Bounds { queue: 1000, when_full, keep: 0 });
         let socket = Arc::new(mio::net::TcpStream::from_std(socket));
         writer.open(socket, Version::default(), None, &[]);
         writer

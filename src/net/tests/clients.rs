@@ -16,20 +16,12 @@ fn ten_thousand_requests_sent_at_once_are_all_answered_in_order() {
     let node = Node::echoing();
     let mut client = node.client();
     let mut sender = client.socket.try_clone().unwrap();
-    let bytes: Vec<u8> = (0..10_000)
-        .flat_map(|id: u64| frame_of(&submit(id, id.to_string())))
-        .collect();
+    let bytes: Vec<u8> =
+        (0..10_000).flat_map(|id: u64| frame_of(&submit(id, id.to_string()))).collect();
     let sending = thread::spawn(move || sender.write_all(&bytes).unwrap());
     for id in 0..10_000 {
         let answer = Answer::Reply(id.to_string().into());
-        assert_eq!(
-            client.answer(),
-            Response {
-                id,
-                answer,
-                members: None
-            }
-        );
+        assert_eq!(client.answer(), Response { id, answer, members: None });
     }
     sending.join().unwrap();
 }
@@ -58,11 +50,7 @@ fn requests_are_parsed_however_the_stream_is_split() {
         node.client().round_trip(0);
         client.write(&bytes[cut..]);
         let _: Welcome = client.read().unwrap();
-        assert_eq!(
-            (client.answer().id, client.answer().id),
-            (1, 2),
-            "cut at {cut}"
-        );
+        assert_eq!((client.answer().id, client.answer().id), (1, 2), "cut at {cut}");
     }
     let mut client = Remote::connect(node.address);
     for byte in bytes {
@@ -90,15 +78,9 @@ fn bad_bytes_close_their_connection_and_no_other() {
         ("magic wrong at its end", b"raftkv\0\r".to_vec()),
         ("a hello over its limit", long_hello),
         ("a hello that does not decode", no_hello),
-        (
-            "a length over the limit",
-            after_hello(&[0xff; frame::HEADER_LEN]),
-        ),
+        ("a length over the limit", after_hello(&[0xff; frame::HEADER_LEN])),
         ("a bad checksum", after_hello(&bad_checksum)),
-        (
-            "a request that does not decode",
-            after_hello(&frame_of(&"?")),
-        ),
+        ("a request that does not decode", after_hello(&frame_of(&"?"))),
     ];
     for (id, (what, bytes)) in cases.into_iter().enumerate() {
         eprintln!("{what}");
@@ -116,10 +98,7 @@ fn a_refused_client_reads_the_reason_and_is_disconnected() {
     wrong_cluster.cluster = "other".into();
     let mut wrong_version = hello(Caller::Client);
     wrong_version.version = VERSION + 1;
-    for (hello, why) in [
-        (wrong_cluster, "another cluster"),
-        (wrong_version, "version"),
-    ] {
+    for (hello, why) in [(wrong_cluster, "another cluster"), (wrong_version, "version")] {
         let mut client = Remote::connect(node.address);
         // The other side may send requests before it is welcomed. They must not keep it from
         // reading why it was refused.
@@ -135,10 +114,7 @@ fn a_refused_client_reads_the_reason_and_is_disconnected() {
 
 #[test]
 fn an_unfinished_handshake_is_disconnected_but_a_silent_client_is_awaited() {
-    let limits = Limits {
-        handshake: Duration::from_millis(30),
-        ..Limits::default()
-    };
+    let limits = Limits { handshake: Duration::from_millis(30), ..Limits::default() };
     let node = Node::with_limits(limits, true);
     let mut bystander = node.client();
     let mut silent = Remote::connect(node.address);
@@ -191,10 +167,7 @@ fn an_answer_to_a_disconnected_client_is_dropped() {
 
 #[test]
 fn shutdown_flushes_pending_answers_and_then_closes_promptly() {
-    let limits = Limits {
-        linger: 4 * PATIENCE,
-        ..Limits::default()
-    };
+    let limits = Limits { linger: 4 * PATIENCE, ..Limits::default() };
     let mut node = Node::with_limits(limits, false);
     let mut client = node.client();
     client.ask(&submit(1, "x"));
@@ -231,25 +204,16 @@ fn shutdown_waits_only_the_linger_time_for_a_client_that_does_not_read() {
 #[test]
 fn a_port_in_use_is_reported() {
     let node = Node::echoing();
-    let taken = Config {
-        listen: node.address,
-        ..config(2)
-    };
+    let taken = Config { listen: node.address, ..config(2) };
     let error = Net::bind(taken).err().expect("the port is taken");
     assert!(matches!(error, NetError::AddressInUse { .. }), "{error}");
-    assert!(
-        error.to_string().contains(&node.address.to_string()),
-        "{error}"
-    );
+    assert!(error.to_string().contains(&node.address.to_string()), "{error}");
 }
 
 #[test]
 fn an_idle_loop_sleeps() {
     let other = Node::start(config(2), true);
-    let with_peer = Config {
-        peers: vec![(2, other.address.to_string())],
-        ..config(1)
-    };
+    let with_peer = Config { peers: vec![(2, other.address.to_string())], ..config(1) };
     let node = Node::start(with_peer, false);
     let mut client = node.client();
     client.ask(&submit(1, "x"));

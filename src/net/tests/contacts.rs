@@ -8,11 +8,7 @@ use crate::raft::{Contact, FolderId};
 use crate::wire::members::MemberList;
 
 fn contact(id: NodeId, folder: Option<FolderId>, address: SocketAddr) -> Contact {
-    Contact {
-        id,
-        folder,
-        address: address.to_string(),
-    }
+    Contact { id, folder, address: address.to_string() }
 }
 
 /// Waits for the next node that dials a port, and takes its hello.
@@ -53,19 +49,12 @@ fn later(configuration: u64, address: SocketAddr) -> Hello {
 
 /// A list of members with this index.
 fn members(index: u64) -> MemberList {
-    MemberList {
-        index,
-        lineage: 7,
-        members: Vec::new(),
-    }
+    MemberList { index, lineage: 7, members: Vec::new() }
 }
 
 /// An answer to a node with this directory.
 fn answer(to: NodeId, folder: FolderId) -> Envelope {
-    Envelope {
-        to_folder: Some(folder),
-        ..heartbeat(1, to, 9)
-    }
+    Envelope { to_folder: Some(folder), ..heartbeat(1, to, 9) }
 }
 
 #[test]
@@ -144,16 +133,11 @@ fn nodes_with_swapped_addresses_get_nothing_until_the_addresses_are_right() {
     let (second, third) = (Node::start(config(2), false), Node::start(config(3), false));
     let first = node_with(&[], Limits::default());
     let list = |at_second: SocketAddr, at_third: SocketAddr| {
-        vec![
-            contact(2, Some(2), at_second),
-            contact(3, Some(3), at_third),
-        ]
+        vec![contact(2, Some(2), at_second), contact(3, Some(3), at_third)]
     };
     first.peers.set(1, list(third.address, second.address));
     for round in 0..20 {
-        first
-            .peers
-            .send(&[heartbeat(1, 2, round), heartbeat(1, 3, round)]);
+        first.peers.send(&[heartbeat(1, 2, round), heartbeat(1, 3, round)]);
         for node in [&second, &third] {
             let told = node.told.recv_timeout(Duration::from_millis(2));
             assert!(told.is_err(), "a message arrived at the wrong node");
@@ -183,10 +167,7 @@ fn a_non_member_is_answered_at_its_advertised_address_until_it_disconnects() {
 fn a_non_member_with_a_locally_configured_address_is_answered_there() {
     let (home, address) = listener();
     let dead = dead_address();
-    let config = Config {
-        reach: BTreeMap::from([(7, address.to_string())]),
-        ..config(1)
-    };
+    let config = Config { reach: BTreeMap::from([(7, address.to_string())]), ..config(1) };
     let node = Node::start(config, false);
     let _caller = Remote::open(node.address, &stranger(7, dead));
     let (mut back, hello) = called(&home);
@@ -279,9 +260,8 @@ fn a_non_member_beyond_the_limit_is_refused_until_another_one_leaves() {
     let (_home, address) = listener();
     let node = node_with(&[], Limits::default());
     let open = |id| Remote::open(node.address, &stranger(id, address));
-    let mut callers: Vec<Remote> = (0..MAX_UNKNOWN_PEERS)
-        .map(|n| open(100 + n as NodeId))
-        .collect();
+    let mut callers: Vec<Remote> =
+        (0..MAX_UNKNOWN_PEERS).map(|n| open(100 + n as NodeId)).collect();
     // One that is answered already may call again.
     callers.push(open(100));
     let ask = |id| {
@@ -297,10 +277,7 @@ fn a_non_member_beyond_the_limit_is_refused_until_another_one_leaves() {
     drop(callers.swap_remove(5));
     let deadline = std::time::Instant::now() + PATIENCE;
     while matches!(ask(99), Welcome::Refused(_)) {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "the place stays taken"
-        );
+        assert!(std::time::Instant::now() < deadline, "the place stays taken");
     }
 }
 
@@ -338,10 +315,7 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     };
     let stands = |configuration| {
         let known = None;
-        let standing = Standing::Stranger {
-            configuration,
-            known,
-        };
+        let standing = Standing::Stranger { configuration, known };
         *node.standing.lock().unwrap() = standing;
     };
     let mut member = Remote::open(node.address, &stranger(2, address));
@@ -363,10 +337,8 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     change();
     still_heard(&mut knows, 4);
     // Its id is added with a data directory that it has lost.
-    *node.standing.lock().unwrap() = Standing::Stranger {
-        configuration: 7,
-        known: Some((Some(9), address.to_string())),
-    };
+    *node.standing.lock().unwrap() =
+        Standing::Stranger { configuration: 7, known: Some((Some(9), address.to_string())) };
     change();
     knows.expect_closed();
     let mut rejoining = Remote::open(node.address, &stranger(2, address));

@@ -57,11 +57,7 @@ struct Outcome {
 fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let poll = Poll::new().unwrap();
     let local = local(&poll);
-    let writer = Arc::new(Writer::new(Bounds {
-        queue: 0,
-        when_full: WhenFull::Abort,
-        keep: 0,
-    }));
+    let writer = Arc::new(Writer::new(Bounds { queue: 0, when_full: WhenFull::Abort, keep: 0 }));
     let mut service = Collector::default();
     let (mut protocol, mut input) = (first, ReadBuffer::default());
     let mut closed = None;
@@ -122,27 +118,16 @@ fn good_streams() -> [Vec<u8>; 3] {
         founding: 9,
         admitted: false,
     }));
-    let messages = [
-        opening(&peer),
-        frame_of(&heartbeat(2, 1, 1)),
-        frame_of(&heartbeat(2, 1, 2)),
-    ];
+    let messages = [opening(&peer), frame_of(&heartbeat(2, 1, 1)), frame_of(&heartbeat(2, 1, 2))];
     let known = Some((Some(3), "127.0.0.1:1".into()));
-    let standing = Standing::Stranger {
-        configuration: 8,
-        known,
-    };
+    let standing = Standing::Stranger { configuration: 8, known };
     let dialled = welcome(&peer, 2, standing);
     [client.concat(), messages.concat(), frame_of(&dialled)]
 }
 
 fn protocol(stream: usize) -> Box<dyn Protocol> {
     match stream {
-        2 => Box::new(OutboundPeer::new(
-            (2, Some(2)),
-            String::new(),
-            Version::default(),
-        )),
+        2 => Box::new(OutboundPeer::new((2, Some(2)), String::new(), Version::default())),
         _ => Box::new(Handshake::default()),
     }
 }
@@ -195,9 +180,7 @@ proptest! {
 }
 
 fn local(poll: &Poll) -> Local {
-    let signals = Arc::new(LoopSignals::new(
-        Waker::new(poll.registry(), Token(0)).unwrap(),
-    ));
+    let signals = Arc::new(LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap()));
     let config = config(1);
     Local {
         id: 1,

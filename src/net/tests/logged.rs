@@ -57,10 +57,7 @@ fn bad_input_logs_one_line_with_the_caller_and_the_error() {
         let lines = lines_of(&node);
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].starts_with("WARN"), "{lines:?}");
-        assert!(
-            lines[0].contains(what) && lines[0].contains(&address),
-            "{lines:?}"
-        );
+        assert!(lines[0].contains(what) && lines[0].contains(&address), "{lines:?}");
     }
 }
 
@@ -69,10 +66,7 @@ fn a_peer_that_cannot_be_reached_or_refuses_is_logged_once_and_not_at_each_attem
     collect();
     let second = Node::start(config(2), false);
     second.refusing.store(true, Ordering::SeqCst);
-    let with_peer = Config {
-        peers: vec![(2, second.address.to_string())],
-        ..config(1)
-    };
+    let with_peer = Config { peers: vec![(2, second.address.to_string())], ..config(1) };
     let first = Node::start(with_peer, false);
     let refusals = |lines: &[String]| lines.iter().filter(|l| l.contains("refuse")).count();
     // Wait until the other node has refused several attempts.

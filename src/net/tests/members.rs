@@ -8,20 +8,13 @@ use crate::raft::{Contact, EntryId, Index};
 use crate::wire::members::MemberList;
 
 fn list(index: Index) -> MemberList {
-    MemberList {
-        index,
-        lineage: 77,
-        members: vec![(1, "one:1".into()), (4, "four:4".into())],
-    }
+    MemberList { index, lineage: 77, members: vec![(1, "one:1".into()), (4, "four:4".into())] }
 }
 
 /// Asks something with the list of this index at hand, and returns the list that comes with the
 /// answer.
 fn told(client: &mut Remote, known: Index) -> Option<MemberList> {
-    let request = Request {
-        known,
-        ..submit(1, "x")
-    };
+    let request = Request { known, ..submit(1, "x") };
     client.ask(&request);
     client.answer().members.map(|list| *list)
 }
@@ -64,18 +57,10 @@ fn batched_answers_carry_the_member_list_only_once() {
 fn the_handshake_identifies_the_calling_peer() {
     let second = Node::start(config(2), false);
     let (listener, address) = listener();
-    let announcing = Config {
-        address: dead_address().to_string(),
-        founding: 9,
-        ..config(1)
-    };
+    let announcing = Config { address: dead_address().to_string(), founding: 9, ..config(1) };
     let first = Node::start(announcing, false);
     let dial = |sequence, address: SocketAddr, folder| {
-        let contact = Contact {
-            id: 2,
-            folder,
-            address: address.to_string(),
-        };
+        let contact = Contact { id: 2, folder, address: address.to_string() };
         first.peers.set(sequence, vec![contact]);
     };
     dial(1, address, None);
@@ -99,13 +84,8 @@ fn the_handshake_identifies_the_calling_peer() {
     drop(first.client());
     drop(connection);
     let (_connection, logged) = called(&listener);
-    let expected = PeerHello {
-        to_folder: Some(2),
-        lineage: 77,
-        configuration: 5,
-        founding: 0,
-        ..expected
-    };
+    let expected =
+        PeerHello { to_folder: Some(2), lineage: 77, configuration: 5, founding: 0, ..expected };
     assert_eq!(logged, expected);
     dial(3, second.address, Some(2));
     deliver(&first, &second, 2);
@@ -118,18 +98,11 @@ fn the_handshake_identifies_the_calling_peer() {
 fn a_node_with_another_directory_than_expected_gets_no_message() {
     let second = Node::start(config(2), false);
     let first = Node::start(config(1), false);
-    let contact = Contact {
-        id: 2,
-        folder: Some(20),
-        address: second.address.to_string(),
-    };
+    let contact = Contact { id: 2, folder: Some(20), address: second.address.to_string() };
     first.peers.set(1, vec![contact]);
     // A message may arrive before the caller knows which node answers, so it names its target
     // directory, as the core's messages do.
-    let envelope = Envelope {
-        to_folder: Some(20),
-        ..heartbeat(1, 2, 0)
-    };
+    let envelope = Envelope { to_folder: Some(20), ..heartbeat(1, 2, 0) };
     for _ in 0..20 {
         first.peers.send(std::slice::from_ref(&envelope));
         let told = second.told.recv_timeout(Duration::from_millis(5));
@@ -141,24 +114,15 @@ fn a_node_with_another_directory_than_expected_gets_no_message() {
 #[test]
 fn a_message_with_other_directory_ids_than_the_handshake_ends_the_connection() {
     let node = Node::start(config(1), false);
-    let from_other = Envelope {
-        from_folder: 3,
-        ..heartbeat(2, 1, 0)
-    };
-    let to_other = Envelope {
-        to_folder: Some(7),
-        ..heartbeat(2, 1, 0)
-    };
+    let from_other = Envelope { from_folder: 3, ..heartbeat(2, 1, 0) };
+    let to_other = Envelope { to_folder: Some(7), ..heartbeat(2, 1, 0) };
     for wrong in [from_other, to_other] {
         let mut peer = Remote::open(node.address, &peer_hello(2));
         peer.write(&frame_of(&wrong));
         peer.expect_closed();
     }
     let mut good = Remote::open(node.address, &peer_hello(2));
-    let by_id = Envelope {
-        to_folder: None,
-        ..heartbeat(2, 1, 7)
-    };
+    let by_id = Envelope { to_folder: None, ..heartbeat(2, 1, 7) };
     good.write(&frame_of(&by_id));
     match node.told.recv_timeout(PATIENCE) {
         Ok(Told::Peer(envelope)) => assert_eq!(envelope, by_id),
@@ -171,10 +135,7 @@ fn a_poll_of_an_earlier_directory_is_dropped_and_the_next_one_is_delivered() {
     let node = Node::start(config(1), false);
     let poll = |folder| Envelope {
         to_folder: Some(folder),
-        message: Message::PreVote {
-            next_term: 0,
-            last: EntryId::ZERO,
-        },
+        message: Message::PreVote { next_term: 0, last: EntryId::ZERO },
         ..heartbeat(2, 1, 0)
     };
     let mut peer = Remote::open(node.address, &peer_hello(2));
@@ -196,9 +157,5 @@ fn a_probe_gets_the_node_identity_and_is_disconnected() {
     }
     probe.expect_closed();
     // It takes no slot among the non-members, and is not dialled.
-    assert!(
-        node.peers
-            .directory
-            .change(|lists| lists.unknown_peers.is_empty())
-    );
+    assert!(node.peers.directory.change(|lists| lists.unknown_peers.is_empty()));
 }

@@ -181,10 +181,7 @@ impl Node {
     }
 
     fn with_limits(limits: Limits, echo: bool) -> Self {
-        let config = Config {
-            limits,
-            ..config(1)
-        };
+        let config = Config { limits, ..config(1) };
         Self::start(config, echo)
     }
 
@@ -221,11 +218,7 @@ impl Drop for Node {
 }
 
 fn hello(caller: Caller) -> Hello {
-    Hello {
-        version: VERSION,
-        cluster: "test".into(),
-        caller,
-    }
+    Hello { version: VERSION, cluster: "test".into(), caller }
 }
 
 fn opening(hello: &Hello) -> Vec<u8> {
@@ -235,12 +228,7 @@ fn opening(hello: &Hello) -> Vec<u8> {
 }
 
 fn submit(id: u64, bytes: impl Into<Bytes>) -> Request {
-    Request {
-        id,
-        timeout_ms: 1000,
-        known: 0,
-        ask: Ask::Submit(bytes.into()),
-    }
+    Request { id, timeout_ms: 1000, known: 0, ask: Ask::Submit(bytes.into()) }
 }
 
 fn frame_of(value: &impl Serialize) -> Vec<u8> {
@@ -318,14 +306,7 @@ impl Remote {
     fn round_trip(&mut self, id: u64) {
         self.ask(&submit(id, "ping"));
         let answer = Answer::Reply("ping".into());
-        assert_eq!(
-            self.answer(),
-            Response {
-                id,
-                answer,
-                members: None
-            }
-        );
+        assert_eq!(self.answer(), Response { id, answer, members: None });
     }
 
     /// Reads until the server closes the connection, and fails if that takes too long.
@@ -340,20 +321,8 @@ impl Remote {
 }
 
 fn heartbeat(from: NodeId, to: NodeId, round: u64) -> Envelope {
-    let message = Message::Heartbeat {
-        commit: 0,
-        matched_by_all: 0,
-        round,
-        time_ms: 0,
-    };
-    Envelope {
-        from,
-        from_folder: from.into(),
-        to,
-        to_folder: Some(to.into()),
-        term: 1,
-        message,
-    }
+    let message = Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 };
+    Envelope { from, from_folder: from.into(), to, to_folder: Some(to.into()), term: 1, message }
 }
 
 /// An address that refuses connections. Its port stays bound, so no parallel test can take it.

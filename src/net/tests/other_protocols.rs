@@ -54,10 +54,7 @@ impl ConnectionHandler for Reader {
 fn a_client_that_gets_a_login_deadline_later_is_counted_once() {
     let hurry = Arc::new(AtomicBool::new(false));
     let mut net = Net::bind(config(1)).unwrap();
-    let host = Letters {
-        hurry: hurry.clone(),
-        work: Duration::ZERO,
-    };
+    let host = Letters { hurry: hurry.clone(), work: Duration::ZERO };
     net.receive_guests(Box::new(host));
     let (clients, node) = (net.clients(), Node::run(1, net, 1 << 10, true));
     let said = |socket: &mut TcpStream| {
@@ -105,10 +102,7 @@ fn a_handshake_that_waits_for_its_turn_does_not_time_out() {
     let sockets: Vec<_> = (0..20).map(connect).collect();
     let _node = Node::run(1, net, 1 << 10, true);
     for mut socket in sockets {
-        assert!(
-            socket.read_exact(&mut [0]).is_ok(),
-            "it timed out in the queue"
-        );
+        assert!(socket.read_exact(&mut [0]).is_ok(), "it timed out in the queue");
     }
 }
 

@@ -6,11 +6,7 @@ use crate::raft::{Entry, EntryId, Payload};
 /// A running node 1 with these peers.
 pub(super) fn node_with(peers: &[(NodeId, SocketAddr)], limits: Limits) -> Node {
     let peers = peers.iter().map(|(id, address)| (*id, address.to_string()));
-    let config = Config {
-        peers: peers.collect(),
-        limits,
-        ..config(1)
-    };
+    let config = Config { peers: peers.collect(), limits, ..config(1) };
     Node::start(config, false)
 }
 
@@ -33,15 +29,8 @@ fn large(to: NodeId, bytes: usize) -> Envelope {
         time_ms: 0,
         payload: Payload::Command(vec![1; bytes].into()),
     };
-    let message = Message::Append {
-        prev: EntryId::ZERO,
-        entries: vec![entry],
-        commit: 0,
-    };
-    Envelope {
-        message,
-        ..heartbeat(1, to, 0)
-    }
+    let message = Message::Append { prev: EntryId::ZERO, entries: vec![entry], commit: 0 };
+    Envelope { message, ..heartbeat(1, to, 0) }
 }
 
 pub(super) fn peer_hello(from: NodeId) -> Hello {
@@ -67,9 +56,8 @@ fn messages_arrive_in_order_at_the_right_node() {
     let first = node_with(&peers, Limits::default());
     deliver(&first, &second, 2);
     deliver(&first, &third, 3);
-    let envelopes: Vec<Envelope> = (1000..1100)
-        .flat_map(|round| [heartbeat(1, 2, round), heartbeat(1, 3, round)])
-        .collect();
+    let envelopes: Vec<Envelope> =
+        (1000..1100).flat_map(|round| [heartbeat(1, 2, round), heartbeat(1, 3, round)]).collect();
     first.peers.send(&envelopes);
     for (id, node) in [(2, &second), (3, &third)] {
         let arrived = node.told.iter().filter_map(|told| match told {
@@ -78,10 +66,8 @@ fn messages_arrive_in_order_at_the_right_node() {
         });
         // `deliver` may have sent more heartbeats than the one that it waited for. These come
         // first.
-        let arrived: Vec<Envelope> = arrived
-            .skip_while(|envelope| *envelope != heartbeat(1, id, 1000))
-            .take(100)
-            .collect();
+        let arrived: Vec<Envelope> =
+            arrived.skip_while(|envelope| *envelope != heartbeat(1, id, 1000)).take(100).collect();
         let expected: Vec<Envelope> = (1000..1100).map(|r| heartbeat(1, id, r)).collect();
         assert_eq!(arrived, expected);
     }
@@ -95,10 +81,7 @@ fn a_restarted_peer_is_reconnected() {
     for _ in 0..3 {
         deliver(&first, &second, 2);
         second.stop();
-        let again = Config {
-            listen: address,
-            ..config(2)
-        };
+        let again = Config { listen: address, ..config(2) };
         second = Node::start(again, false);
     }
     deliver(&first, &second, 2);
@@ -107,10 +90,8 @@ fn a_restarted_peer_is_reconnected() {
 #[test]
 fn a_peer_host_name_is_resolved() {
     let second = Node::start(config(2), false);
-    let by_name = Config {
-        peers: vec![(2, format!("localhost:{}", second.address.port()))],
-        ..config(1)
-    };
+    let by_name =
+        Config { peers: vec![(2, format!("localhost:{}", second.address.port()))], ..config(1) };
     let first = Node::start(by_name, false);
     deliver(&first, &second, 2);
 }
@@ -136,11 +117,7 @@ fn a_peer_that_does_not_read_is_bounded_and_redialled_and_delays_no_other() {
     const STALL: Duration = Duration::from_secs(4);
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
     let third = Node::start(config(3), false);
-    let limits = Limits {
-        peer_queue_bytes: BOUND,
-        peer_stall: STALL,
-        ..Limits::default()
-    };
+    let limits = Limits { peer_queue_bytes: BOUND, peer_stall: STALL, ..Limits::default() };
     let peers = [(2, deaf.local_addr().unwrap()), (3, third.address)];
     let first = node_with(&peers, limits);
     let _never_read = deaf.accept().unwrap();
@@ -164,10 +141,7 @@ fn a_peer_that_does_not_read_is_bounded_and_redialled_and_delays_no_other() {
     // them. The peer is given up after `STALL`, and a heartbeat is due after 50 ms.
     times.sort_unstable();
     let (usual, longest) = (times[times.len() / 2], times[times.len() - 1]);
-    assert!(
-        usual < Duration::from_millis(50),
-        "{usual:?} behind a deaf peer"
-    );
+    assert!(usual < Duration::from_millis(50), "{usual:?} behind a deaf peer");
     assert!(longest < STALL, "{longest:?} behind a deaf peer");
     assert!(fullest <= BOUND + MESSAGE + 64, "{fullest} bytes wait");
 }
@@ -197,10 +171,7 @@ fn a_different_node_at_a_peers_address_is_rejected() {
     for round in 0..50 {
         first.peers.send(&[heartbeat(1, 2, round)]);
         let told = third.told.recv_timeout(Duration::from_millis(5));
-        assert!(
-            told.is_err(),
-            "a message for node 2 was delivered to node 3"
-        );
+        assert!(told.is_err(), "a message for node 2 was delivered to node 3");
     }
 }
 

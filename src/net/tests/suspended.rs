@@ -71,10 +71,7 @@ fn start() -> (Node, Receiver<Held>, Arc<AtomicUsize>) {
     let (requests, received) = channel::bounded(1 << 10);
     let visits = Arc::new(AtomicUsize::new(0));
     let mut net = Net::bind(config(1)).unwrap();
-    net.receive_guests(Box::new(Server {
-        requests,
-        visits: visits.clone(),
-    }));
+    net.receive_guests(Box::new(Server { requests, visits: visits.clone() }));
     (Node::run(1, net, 1 << 10, true), received, visits)
 }
 
@@ -109,19 +106,14 @@ fn a_reply_resumes_its_own_connection_and_visits_no_other() {
         started += answered.len();
     }
     let visits = visits.load(Ordering::SeqCst);
-    assert!(
-        visits <= 2 * started,
-        "{visits} visits for {started} requests"
-    );
+    assert!(visits <= 2 * started, "{visits} visits for {started} requests");
 }
 
 #[test]
 fn a_client_that_is_blocked_in_sending_is_read_once_its_output_piles_up() {
     let (node, requests, _) = start();
     let mut socket = TcpStream::connect(node.address).unwrap();
-    socket
-        .set_write_timeout(Some(Duration::from_millis(100)))
-        .unwrap();
+    socket.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
     let chunk = vec![128; 1 << 20];
     assert!((0..64).any(|_| socket.write_all(&chunk).is_err()));
     let request = requests.recv_timeout(PATIENCE).unwrap();
@@ -171,10 +163,7 @@ fn input_that_arrives_during_a_request_is_read_before_the_next_one() {
 
 #[test]
 fn a_throttled_client_goes_on_although_most_of_its_requests_keep_waiting() {
-    let limits = Limits {
-        max_in_flight: 8,
-        ..Limits::default()
-    };
+    let limits = Limits { max_in_flight: 8, ..Limits::default() };
     let node = Node::with_limits(limits, false);
     let mut client = node.client();
     let frames = (0..9).flat_map(|id| frame_of(&submit(id, "x")));

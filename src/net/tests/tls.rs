@@ -76,10 +76,7 @@ fn nodes_and_clients_communicate_over_tls() {
 #[test]
 fn shared_replies_arrive_whole_and_in_order_with_and_without_tls() {
     let certificates = Certificates::new();
-    let optional = Settings {
-        is_optional: true,
-        ..certificates.node("127.0.0.1")
-    };
+    let optional = Settings { is_optional: true, ..certificates.node("127.0.0.1") };
     let node = Node::start(speaking(1, optional), false);
     let (encrypted, _) = welcomed(&node, certificates.settings()).unwrap();
     let plain = TcpStream::connect(node.address).unwrap();
@@ -106,11 +103,7 @@ fn shared_replies_arrive_whole_and_in_order_with_and_without_tls() {
                 reply.queue(answer.clone(), &mut replies);
             }
             let members = None;
-            expected.extend(frame_of(&Response {
-                id,
-                answer,
-                members,
-            }));
+            expected.extend(frame_of(&Response { id, answer, members }));
         }
         let mut heard = vec![0; expected.len()];
         (&stream).read_exact(&mut heard).unwrap();
@@ -129,10 +122,7 @@ fn a_plaintext_client_is_told_to_use_tls_unless_tls_is_optional() {
         other => panic!("{other:?}"),
     }
     client.expect_closed();
-    let optional = Settings {
-        is_optional: true,
-        ..certificates.node("127.0.0.1")
-    };
+    let optional = Settings { is_optional: true, ..certificates.node("127.0.0.1") };
     let node = Node::start(speaking(1, optional), true);
     node.client().round_trip(1);
     assert!(welcomed(&node, certificates.settings()).is_ok());
@@ -142,10 +132,7 @@ fn a_plaintext_client_is_told_to_use_tls_unless_tls_is_optional() {
 fn a_connected_client_does_not_wait_behind_queued_handshakes() {
     const CALLERS: u64 = 100;
     let certificates = Certificates::new();
-    let optional = Settings {
-        is_optional: true,
-        ..certificates.node("127.0.0.1")
-    };
+    let optional = Settings { is_optional: true, ..certificates.node("127.0.0.1") };
     let node = Node::start_with_room(1, speaking(1, optional), false);
     let connect = |_| Remote::connect(node.address);
     let mut callers: Vec<Remote> = (0..CALLERS).map(connect).collect();
@@ -166,10 +153,7 @@ fn a_connected_client_does_not_wait_behind_queued_handshakes() {
 #[test]
 fn nodes_switch_to_tls_one_at_a_time() {
     let certificates = Certificates::new();
-    let optional = || Settings {
-        is_optional: true,
-        ..certificates.node("127.0.0.1")
-    };
+    let optional = || Settings { is_optional: true, ..certificates.node("127.0.0.1") };
     let plain = Node::start(config(2), false);
     let changing = calling(plain.address, speaking(1, optional()));
     deliver(&changing, &plain, 2);

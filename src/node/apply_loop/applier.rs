@@ -23,11 +23,7 @@ impl Applier {
     pub fn after(snapshot: Option<&SnapshotMeta>) -> Self {
         let last = snapshot.map_or(EntryId::ZERO, |meta| meta.last);
         let time_ms = snapshot.map_or(0, |meta| meta.time_ms);
-        Self {
-            last,
-            time_ms,
-            reported: last,
-        }
+        Self { last, time_ms, reported: last }
     }
 
     /// The last applied entry.
@@ -46,10 +42,7 @@ impl Applier {
         let Payload::Command(command) = &entry.payload else {
             return None;
         };
-        let at = At {
-            index: entry.id.index,
-            time_ms: entry.time_ms,
-        };
+        let at = At { index: entry.id.index, time_ms: entry.time_ms };
         Some(machine.apply(at, command))
     }
 
@@ -97,8 +90,5 @@ pub fn restore<S: StateMachine>(
     let mut file = files.open(meta.last).map_err(NodeError::Storage)?;
     machine
         .restore(&mut file)
-        .map_err(|error| NodeError::Restore {
-            index: meta.last.index,
-            reason: error.to_string(),
-        })
+        .map_err(|error| NodeError::Restore { index: meta.last.index, reason: error.to_string() })
 }

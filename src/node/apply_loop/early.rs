@@ -48,11 +48,8 @@ pub(super) fn begin<S: StateMachine>(
         let is_candidate = matches!(&entry.payload, Payload::Command(it) if !S::is_slow(it));
         Some((entry.id.index, waiter.take_if(|_| is_candidate)?))
     });
-    *shared.execution.early.0.lock() = Some(Running {
-        replies,
-        next: index,
-        waiters: waiters.collect(),
-    });
+    *shared.execution.early.0.lock() =
+        Some(Running { replies, next: index, waiters: waiters.collect() });
     true
 }
 

@@ -82,11 +82,7 @@ impl Marker {
             Err(error) => warn_of_no_marker(disk.folder(), &error),
         }
         let (nudger, nudged) = sync::nudges();
-        let observed = Mutex::new(Observed {
-            clock,
-            is_changed: false,
-            last: None,
-        });
+        let observed = Mutex::new(Observed { clock, is_changed: false, last: None });
         let observations = &shared.execution.observations;
         observations.0.get_or_init(|| (nudger, observed));
         Self { disk, nudged }

@@ -268,9 +268,7 @@ fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
     gauges.extend(state.counters());
     *shared.execution.gauges.lock() = gauges;
     shared.known_users.set_applied(last, state.users());
-    shared
-        .history
-        .note_index_offset(last.index, state.index_offset());
+    shared.history.note_index_offset(last.index, state.index_offset());
     if let Some(checkpoint) = state.take_checkpoint() {
         shared.verification.put(checkpoint);
     }

@@ -168,11 +168,7 @@ impl<S: StateMachine> Machine<S> {
             let has_begun = !std::mem::take(&mut is_first);
             let is_overdue = || has_begun && elapsed() > LONGEST_INLINE;
             if is_inline && (is_slow || is_overdue()) {
-                let rest = ApplyBatch {
-                    install: None,
-                    entries: entries.collect(),
-                    ..work
-                };
+                let rest = ApplyBatch { install: None, entries: entries.collect(), ..work };
                 self.taken = Some((rest, ApplyBudgets::default().own));
                 self.apply_time += spent();
                 return ReadyReads::default();

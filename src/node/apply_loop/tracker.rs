@@ -67,10 +67,7 @@ impl File {
     }
 
     fn mark(&mut self, applying: EntryId) {
-        self.write(ApplyMark {
-            applying,
-            ..self.written
-        });
+        self.write(ApplyMark { applying, ..self.written });
     }
 
     fn marks(&self, index: Index) -> bool {
@@ -112,19 +109,13 @@ impl Tracker {
                 ended: None,
             }
         });
-        let written = ApplyMark {
-            is_replaying: replay.is_some(),
-            ..left.unwrap_or(ApplyMark::NONE)
-        };
+        let written =
+            ApplyMark { is_replaying: replay.is_some(), ..left.unwrap_or(ApplyMark::NONE) };
         if let Err(error) = marker.write(&written) {
             warn_of_no_marker(data, &error);
         }
         self.is_replaying.store(replay.is_some(), Relaxed);
-        *self.file.lock() = Some(File {
-            marker,
-            written,
-            replay,
-        });
+        *self.file.lock() = Some(File { marker, written, replay });
     }
 
     /// Tracks the entries of one batch.
@@ -135,10 +126,7 @@ impl Tracker {
     fn current(&self) -> EntryId {
         match self.index.load(Acquire) {
             0 => EntryId::ZERO,
-            index => EntryId {
-                term: self.term.load(Relaxed),
-                index,
-            },
+            index => EntryId { term: self.term.load(Relaxed), index },
         }
     }
 

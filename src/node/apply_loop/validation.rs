@@ -74,11 +74,7 @@ pub(crate) fn in_log(
 ) -> Result<(), InadmissibleInLog> {
     match first_refused(gate, entries) {
         None => Ok(()),
-        Some((id, reason)) => Err(InadmissibleInLog {
-            folder: folder.to_path_buf(),
-            id,
-            reason,
-        }),
+        Some((id, reason)) => Err(InadmissibleInLog { folder: folder.to_path_buf(), id, reason }),
     }
 }
 
@@ -93,18 +89,13 @@ fn first_refused(gate: &Gate, entries: &[Entry]) -> Option<(EntryId, String)> {
 /// message that carries the command.
 const MAX_COMMAND: usize = frame::MAX_PAYLOAD - (64 << 10);
 
-const _: () = assert!(
-    kv::MAX_MESSAGE <= MAX_COMMAND,
-    "the store's commands and replies fit a frame"
-);
+const _: () =
+    assert!(kv::MAX_MESSAGE <= MAX_COMMAND, "the store's commands and replies fit a frame");
 
 /// Checks a client's command: it must decode, and fit into a message to the followers.
 pub(crate) fn in_request(gate: &Gate, command: &[u8]) -> Result<(), String> {
     if command.len() > MAX_COMMAND {
-        return Err(format!(
-            "the command has {} bytes; the limit is {MAX_COMMAND}",
-            command.len()
-        ));
+        return Err(format!("the command has {} bytes; the limit is {MAX_COMMAND}", command.len()));
     }
     gate(command)
 }
@@ -123,11 +114,8 @@ mod tests {
             Payload::Command("bad".into()),
             Payload::Command("worse".into()),
         ];
-        let entry = |(index, payload)| Entry {
-            id: EntryId { term: 3, index },
-            time_ms: 0,
-            payload,
-        };
+        let entry =
+            |(index, payload)| Entry { id: EntryId { term: 3, index }, time_ms: 0, payload };
         (4..).zip(payloads).map(entry).collect()
     }
 
@@ -146,11 +134,7 @@ mod tests {
             to: 1,
             to_folder: Some(1),
             term: 7,
-            message: Message::Append {
-                prev: EntryId { term: 3, index: 3 },
-                entries,
-                commit: 3,
-            },
+            message: Message::Append { prev: EntryId { term: 3, index: 3 }, entries, commit: 3 },
         };
         let found = in_message(&gate(), &append(entries())).expect("one is bad");
         assert_eq!((found.leader, found.term, found.index), (2, 7, 6));

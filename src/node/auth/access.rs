@@ -73,11 +73,7 @@ pub fn identify<S: StateMachine>(
         // empty name, so this login is never confirmed.
         return Some(known.provisional("", None));
     }
-    let users = if is_current {
-        known.applied()
-    } else {
-        known.newest()
-    };
+    let users = if is_current { known.applied() } else { known.newest() };
     let (user, has_password) = (users.named(&login.user), !login.password.is_empty());
     if has_password && !is_password(user) {
         return None;
@@ -100,9 +96,7 @@ pub(crate) fn confirmed_as<S: StateMachine>(
     if !who.is_provisional() {
         return Ok(who);
     }
-    let user = shared
-        .known_users
-        .resolve(who, &shared.known_users.applied());
+    let user = shared.known_users.resolve(who, &shared.known_users.applied());
     user.ok_or_else(|| LoginError::Wrong(REPLACED.into()))
 }
 
@@ -135,10 +129,7 @@ pub fn authorize<S: StateMachine>(
 ) {
     if decides_at_once(shared, &ask, who) {
         let request = check_rights(shared, ask, who);
-        return then(Authorized {
-            request,
-            who: Some(who),
-        });
+        return then(Authorized { request, who: Some(who) });
     }
     let limit = timeout.min(MAX_WAIT);
     let patience = match &mut ask {
@@ -174,10 +165,7 @@ fn authorize_diagnostics<S: StateMachine>(
     let users = known.newest();
     let resolved = known.resolve(who, &users);
     if requires_login(shared) && resolved.is_none() {
-        return Authorized {
-            request: Err(Answer::Denied(REPLACED.into())),
-            who: None,
-        };
+        return Authorized { request: Err(Answer::Denied(REPLACED.into())), who: None };
     }
     // Taking a snapshot exposes no data, and frees disk space also without a quorum.
     let allowed = match (&ask, resolved) {
@@ -186,10 +174,7 @@ fn authorize_diagnostics<S: StateMachine>(
         }
         _ => Ok(()),
     };
-    Authorized {
-        request: allowed.map(|()| ask).map_err(Answer::Denied),
-        who: Some(who),
-    }
+    Authorized { request: allowed.map(|()| ask).map_err(Answer::Denied), who: Some(who) }
 }
 
 fn authorize_after<S: StateMachine>(
@@ -206,9 +191,7 @@ fn authorize_after<S: StateMachine>(
         Err(LoginError::NotNow(why)) => {
             // A client reports a denial only if every node that answers denies.
             let refusal = unconfirmed(shared, &ask, why);
-            let denial = check_rights(shared, ask, who)
-                .err()
-                .filter(|_| !who.is_provisional());
+            let denial = check_rights(shared, ask, who).err().filter(|_| !who.is_provisional());
             (Err(denial.unwrap_or(refusal)), Some(who))
         }
     };

@@ -139,8 +139,7 @@ impl Confirmations {
     fn change<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let result = change(&mut queue);
-        self.is_awaited
-            .store(!queue.waiting.is_empty(), Ordering::SeqCst);
+        self.is_awaited.store(!queue.waiting.is_empty(), Ordering::SeqCst);
         result
     }
 
@@ -154,14 +153,7 @@ impl Confirmations {
         is_stopping: impl FnOnce() -> bool,
         then: Box<dyn FnOnce(Result<(), Stale>) + Send>,
     ) {
-        let mut request = Waiting {
-            ticket: 0,
-            arrived,
-            patience,
-            subject,
-            revision: None,
-            then,
-        };
+        let mut request = Waiting { ticket: 0, arrived, patience, subject, revision: None, then };
         if let Some(stale) = request.failure(arrived, leader, Duration::ZERO) {
             return (request.then)(Err(stale));
         }

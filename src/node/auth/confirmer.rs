@@ -76,9 +76,7 @@ fn ask<S: StateMachine>(
         shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
-    let address = shared
-        .dial_address(read.leader)
-        .ok_or("its address is unknown")?;
+    let address = shared.dial_address(read.leader).ok_or("its address is unknown")?;
     link.ask(&address, &Ask::Query(query), timeout)
 }
 
@@ -115,11 +113,7 @@ pub(crate) fn confirm_for<S: StateMachine>(
 /// Implements [`Shared::begin_confirmation`].
 pub fn begin_confirmation<S: StateMachine>(shared: &Shared<S>) -> Option<LeaderRead> {
     let ticket = shared.confirmations.unanswered_ticket()?;
-    Some(LeaderRead {
-        leader: shared.followed_leader().ok()?,
-        query: S::revision_query()?,
-        ticket,
-    })
+    Some(LeaderRead { leader: shared.followed_leader().ok()?, query: S::revision_query()?, ticket })
 }
 
 /// Implements [`Shared::finish_confirmation`].

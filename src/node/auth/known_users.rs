@@ -47,10 +47,7 @@ impl KnownUsers {
     pub fn new(applied: Users) -> Self {
         Self {
             are_any: AtomicBool::new(!applied.is_empty()),
-            state: Mutex::new(State {
-                applied,
-                ..State::default()
-            }),
+            state: Mutex::new(State { applied, ..State::default() }),
             key: RandomState::new(),
         }
     }
@@ -59,8 +56,7 @@ impl KnownUsers {
     pub fn set_logged(&self, last: EntryId, users: Users) {
         let mut state = self.state.lock();
         state.logged = Some((last, users));
-        self.are_any
-            .store(!state.all().is_empty(), Ordering::SeqCst);
+        self.are_any.store(!state.all().is_empty(), Ordering::SeqCst);
     }
 
     pub fn set_configured(&self, users: Users) {
@@ -76,13 +72,11 @@ impl KnownUsers {
             users.add_token_key(*key);
         }
         // An entry of a later term means that the rest of that log was truncated.
-        let passed = state
-            .logged
-            .take_if(|(last, _)| at.index >= last.index || at.term > last.term);
+        let passed =
+            state.logged.take_if(|(last, _)| at.index >= last.index || at.term > last.term);
         if passed.is_some() || !state.applied.is_same(&users) {
             state.applied = users;
-            self.are_any
-                .store(!state.all().is_empty(), Ordering::SeqCst);
+            self.are_any.store(!state.all().is_empty(), Ordering::SeqCst);
         }
     }
 
@@ -121,15 +115,8 @@ impl KnownUsers {
     /// The newest users on this node, committed or not. Provisional logins are verified by them.
     pub fn newest(&self) -> Users {
         let state = self.state.lock();
-        let newest = state
-            .logged
-            .as_ref()
-            .map_or(&state.applied, |(_, logged)| logged);
-        if newest.is_empty() {
-            state.configured.clone()
-        } else {
-            newest.clone()
-        }
+        let newest = state.logged.as_ref().map_or(&state.applied, |(_, logged)| logged);
+        if newest.is_empty() { state.configured.clone() } else { newest.clone() }
     }
 
     /// The identity of a provisional login with this password hash; `None` for a certificate.
@@ -143,9 +130,6 @@ impl KnownUsers {
             who == self.provisional(&user.name, Some(&user.password))
                 || who == self.provisional(&user.name, None)
         };
-        users
-            .iter()
-            .find(has_it)
-            .map(|user| ConnectionIdentity::User(user.id))
+        users.iter().find(has_it).map(|user| ConnectionIdentity::User(user.id))
     }
 }

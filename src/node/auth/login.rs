@@ -127,13 +127,7 @@ impl Logins {
         };
         let subject = Subject::Name(login.user.clone());
         confirmer::confirm_for(shared, Some(subject), timeout, move |confirmed| {
-            let mut attempt = Attempt {
-                login,
-                client,
-                came,
-                confirmed,
-                respond: Some(respond),
-            };
+            let mut attempt = Attempt { login, client, came, confirmed, respond: Some(respond) };
             let mut arrived = logins.arrived.lock();
             if arrived.len() >= MAX_ARRIVED {
                 drop(arrived);
@@ -174,11 +168,7 @@ impl Verdicts {
             }
             self.passwords.insert(self.keys.0.hash_one(&login.password));
         }
-        let cache = if is_right {
-            &mut self.right
-        } else {
-            &mut self.wrong
-        };
+        let cache = if is_right { &mut self.right } else { &mut self.wrong };
         if cache.len() >= MAX_CACHED {
             cache.clear();
         }
@@ -237,13 +227,8 @@ impl Authenticator {
         let now = sync::now();
         let refusal = self.refusals.keys().next().map(|(due, _)| *due);
         let poll = (!self.early.is_empty()).then(|| now + FIRST_USER_POLL);
-        let next = [refusal, poll, self.queue.due()]
-            .into_iter()
-            .flatten()
-            .min();
-        next.map_or(Duration::from_secs(3600), |due| {
-            due.saturating_duration_since(now)
-        })
+        let next = [refusal, poll, self.queue.due()].into_iter().flatten().min();
+        next.map_or(Duration::from_secs(3600), |due| due.saturating_duration_since(now))
     }
 
     /// Hashes at most one password, so that cached ones never wait for more.
@@ -290,8 +275,7 @@ impl Authenticator {
         }
         self.last_refusal += 1;
         let error = denial(shared, attempt.confirmed, has_users);
-        self.audit_record(&attempt, &shared.known_users.newest())
-            .write();
+        self.audit_record(&attempt, &shared.known_users.newest()).write();
         (self.refusals).insert((due, self.last_refusal), (attempt, error));
     }
 

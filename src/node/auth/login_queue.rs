@@ -257,11 +257,7 @@ mod tests {
         let start = bench.1;
         bench.flood(0..8 + 160);
         (0..8 + 160).for_each(|_| assert!(!bench.step()));
-        assert_eq!(
-            bench.1 - start,
-            Duration::from_secs(10),
-            "guesses are paced"
-        );
+        assert_eq!(bench.1 - start, Duration::from_secs(10), "guesses are paced");
     }
 
     #[test]

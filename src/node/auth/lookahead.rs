@@ -48,9 +48,7 @@ impl Lookahead {
         {
             self.target = None;
             let is_unaffected = |subject: &Subject| self.is_unaffected(shared, subject);
-            shared
-                .confirmations
-                .release_logins(target.ticket, is_unaffected);
+            shared.confirmations.release_logins(target.ticket, is_unaffected);
         }
     }
 
@@ -75,13 +73,9 @@ impl Lookahead {
                 return false;
             }
             let raft = replica.raft();
-            let last = target
-                .min(raft.commit())
-                .min(self.scanned + ENTRIES_PER_TICK);
+            let last = target.min(raft.commit()).min(self.scanned + ENTRIES_PER_TICK);
             let unseen = self.scanned + 1..=last;
-            unseen
-                .map_while(|index| raft.entry(index).cloned())
-                .collect()
+            unseen.map_while(|index| raft.entry(index).cloned()).collect()
         };
         for entry in entries {
             self.scanned = entry.id.index;

@@ -127,9 +127,7 @@ impl Files {
         if result.is_err() {
             self.advance_members(MembersWrite::Taken, MembersWrite::Failed);
         }
-        let was_failing = self
-            .are_members_failing
-            .swap(result.is_err(), Ordering::Relaxed);
+        let was_failing = self.are_members_failing.swap(result.is_err(), Ordering::Relaxed);
         match result {
             Err(error) if !was_failing => log::warn!(
                 "cannot record the members for the next start: {error}. The node retries this \
@@ -142,8 +140,7 @@ impl Files {
 
     /// Queues a failed write of the members again. Returns whether there was one.
     pub fn retry_members(&self) -> bool {
-        self.advance_members(MembersWrite::Failed, MembersWrite::Queued)
-            .is_some()
+        self.advance_members(MembersWrite::Failed, MembersWrite::Queued).is_some()
     }
 
     /// Makes the node resume joining after a restart. On failure it still asks until it stops.
@@ -166,8 +163,7 @@ impl Files {
 
     /// Records the write in flight: handed out by the core and not durable yet.
     pub fn note_write(&self, write: Option<WriteId>) {
-        self.write
-            .store(write.unwrap_or(NO_WRITE), Ordering::Relaxed);
+        self.write.store(write.unwrap_or(NO_WRITE), Ordering::Relaxed);
     }
 
     pub fn verified(&self, bytes: u64) {
@@ -299,21 +295,14 @@ mod tests {
 
     #[test]
     fn the_newest_members_are_retried_after_several_failures() {
-        let identity = Identity {
-            cluster: "c".into(),
-            node: 1,
-            machine: "m".into(),
-        };
+        let identity = Identity { cluster: "c".into(), node: 1, machine: "m".into() };
         let disk = Arc::new(SimDisk::new(1));
         let (storage, _) = Storage::open(disk.clone(), &identity, Options::default()).unwrap();
         let files = Files::of(&storage).unwrap();
         disk.stop_at(0);
         for index in [5, 6] {
             let configuration = Configuration::of_voters([1]);
-            files.note_members(LoggedConfiguration {
-                index,
-                configuration,
-            });
+            files.note_members(LoggedConfiguration { index, configuration });
             let members = files.next_members().unwrap();
             assert!(!files.retry_members(), "a retry overlaps a write");
             files.write_members(&members);

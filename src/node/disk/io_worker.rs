@@ -317,8 +317,5 @@ fn report_stored<S: StateMachine>(
 }
 
 pub(crate) fn stored_as(info: SnapshotInfo) -> StoredSnapshot {
-    StoredSnapshot {
-        meta: info.meta,
-        bytes: info.bytes,
-    }
+    StoredSnapshot { meta: info.meta, bytes: info.bytes }
 }

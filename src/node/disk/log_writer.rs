@@ -28,11 +28,7 @@ pub struct LogWriter {
 
 impl LogWriter {
     pub(crate) fn new(storage: Storage) -> Self {
-        Self {
-            storage,
-            in_flight: None,
-            waits: false,
-        }
+        Self { storage, in_flight: None, waits: false }
     }
 
     /// The write that the next step makes durable.
@@ -65,9 +61,7 @@ impl LogWriter {
             Some(write) if self.waits && !shared.files.take_retry() => Some(write),
             Some(write) => self.try_to_write(shared, write)?,
         };
-        shared
-            .files
-            .note_write(self.in_flight.as_ref().map(|write| write.id));
+        shared.files.note_write(self.in_flight.as_ref().map(|write| write.id));
         self.compact(shared);
         Ok(self.in_flight.is_some() && !self.waits)
     }

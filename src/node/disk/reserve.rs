@@ -19,10 +19,7 @@ const LOG_RESERVE: u64 = 256 << 20;
 pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
     let files = &shared.files;
     // Read before the free space, which then includes whatever an empty archive has freed.
-    let archive = shared
-        .backup_status
-        .lock()
-        .and_then(BackupStatus::responsive_archive);
+    let archive = shared.backup_status.lock().and_then(BackupStatus::responsive_archive);
     files.note_free_bytes();
     let outlook = shared.replica().snapshot_outlook();
     let (Some(free), Some(outlook)) = (files.free_bytes(), outlook) else {
@@ -66,14 +63,7 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
         || give_up_fallback(shared)
         || shared.replica().snapshot_pending()
         || is_worthwhile && shared.update(|replica| replica.want_snapshot());
-    set(
-        shared,
-        if goes_on {
-            Space::Compacting
-        } else {
-            Space::Low
-        },
-    );
+    set(shared, if goes_on { Space::Compacting } else { Space::Low });
 }
 
 /// Frees spare segments and the older snapshot if the next one would not fit. The next [`check`]

@@ -51,11 +51,7 @@ struct Repair {
 
 impl Scrubber {
     pub(crate) fn new(scrub: Scrub, period: Option<Duration>) -> Self {
-        Self {
-            scrub,
-            period,
-            repair: None,
-        }
+        Self { scrub, period, repair: None }
     }
 
     /// Verifies a little more, or continues a repair. Returns the delay until the next step; `None`
@@ -132,12 +128,7 @@ impl Scrubber {
                 }
             }
         }
-        self.repair = Some(Repair {
-            part,
-            error,
-            asked: None,
-            failed: 0,
-        });
+        self.repair = Some(Repair { part, error, asked: None, failed: 0 });
     }
 
     /// Requests snapshots until the damaged file is obsolete or replaced.

@@ -90,10 +90,7 @@ impl State {
     }
 
     fn next(&self, time_ms: u64) -> At {
-        At {
-            index: self.index + 1,
-            time_ms,
-        }
+        At { index: self.index + 1, time_ms }
     }
 
     fn count(&mut self, command: &Bytes) {
@@ -147,10 +144,7 @@ mod tests {
             session: 1,
             seq: 1,
             lowest_unanswered: 1,
-            op: Op::Put {
-                key: "k".into(),
-                value: vec![0; len].into(),
-            },
+            op: Op::Put { key: "k".into(), value: vec![0; len].into() },
         };
         let command = put.to_bytes();
         state.apply(0, &command);
@@ -169,11 +163,7 @@ mod tests {
 
     #[test]
     fn an_idle_or_diverged_state_is_dropped_once_its_entries_are_applied() {
-        for (len, now, is_kept) in [
-            (1, IDLE, true),
-            (1, 2 * IDLE, false),
-            (1 << 19, IDLE, false),
-        ] {
+        for (len, now, is_kept) in [(1, IDLE, true), (1, 2 * IDLE, false), (1 << 19, IDLE, false)] {
             let (mut replica, state) = ahead_by(len);
             assert!(state.should_stay(&replica, now), "writes would be repeated");
             apply_all(&mut replica);

@@ -49,10 +49,7 @@ mod tests {
     /// Node 1 as a follower in term 2.
     fn follower(voters: &[u64]) -> Raft {
         let config = Config::new(1, Configuration::of_voters(voters.iter().copied()), 1);
-        let hard_state = HardState {
-            term: 2,
-            vote: None,
-        };
+        let hard_state = HardState { term: 2, vote: None };
         Raft::new(config, hard_state, Vec::new())
     }
 
@@ -69,23 +66,11 @@ mod tests {
     }
 
     fn from_2(term: u64, message: Message) -> Envelope {
-        Envelope {
-            from: 2,
-            from_folder: 2,
-            to: 1,
-            to_folder: Some(1),
-            term,
-            message,
-        }
+        Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message }
     }
 
     fn heartbeat(term: u64) -> Envelope {
-        let message = Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        };
+        let message = Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 };
         from_2(term, message)
     }
 

@@ -41,10 +41,7 @@ pub fn judge_hello<S: StateMachine>(
             }
         }
         let claims = hello.cluster == shared.config.cluster && is_claimed(peer, raft);
-        (
-            judged,
-            claims.then(|| shared.config.dials(peer.from, &peer.address)),
-        )
+        (judged, claims.then(|| shared.config.dials(peer.from, &peer.address)))
     });
     if claimant.is_some() {
         *history.claimant.lock() = claimant;
@@ -112,12 +109,7 @@ impl History {
         }
         if peer.lineage != 0 {
             self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
-        } else if raft
-            .configuration()
-            .configuration
-            .contact(peer.from)
-            .is_some()
-        {
+        } else if raft.configuration().configuration.contact(peer.from).is_some() {
             self.of_same_origin.lock().insert(peer.from, peer.folder);
         }
     }
@@ -173,9 +165,7 @@ impl History {
                  itself. If a node stays outside, start it on an empty data directory"
             ));
         }
-        let is_replaced = seated
-            .or(witnessed)
-            .is_some_and(|known| known != peer.folder);
+        let is_replaced = seated.or(witnessed).is_some_and(|known| known != peer.folder);
         ((they_found && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced).then(
             || {
                 format!(
@@ -231,10 +221,7 @@ fn seat(raft: &Raft, id: NodeId) -> Option<FolderId> {
 /// That cluster has to have a leader, unless this node is alone. Otherwise one forgotten node of a
 /// dismantled cluster could stop all nodes of its successor.
 fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<FolderId> {
-    let (theirs, ours) = (
-        &report.configuration.configuration,
-        &raft.configuration().configuration,
-    );
+    let (theirs, ours) = (&report.configuration.configuration, &raft.configuration().configuration);
     let size = ours.contacts().count();
     let is_larger = theirs.lineage() != ours.lineage() && theirs.contacts().count() > size;
     let is_live = report.leader == Some(report.id);
@@ -251,11 +238,7 @@ mod tests {
     use crate::storage::{Identity, Options, Origin, SimDisk, Storage};
 
     fn history(checksum: u32) -> History {
-        let identity = Identity {
-            cluster: "c".into(),
-            node: 1,
-            machine: "m".into(),
-        };
+        let identity = Identity { cluster: "c".into(), node: 1, machine: "m".into() };
         let (storage, _) =
             Storage::open(Arc::new(SimDisk::new(1)), &identity, Options::default()).unwrap();
         History {
@@ -266,18 +249,8 @@ mod tests {
 
     fn core(admitted: bool, log: Vec<Entry>) -> Raft {
         let founders = Configuration::founding((1..=5).map(|id| (id, format!("n{id}:1"))));
-        let config = Config {
-            admitted,
-            ..Config::new(1, founders, 1)
-        };
-        Raft::new(
-            config,
-            HardState {
-                term: 1,
-                vote: None,
-            },
-            log,
-        )
+        let config = Config { admitted, ..Config::new(1, founders, 1) };
+        Raft::new(config, HardState { term: 1, vote: None }, log)
     }
 
     fn peer(origin: u32, founds: bool, admitted: bool) -> PeerHello {
@@ -299,9 +272,7 @@ mod tests {
     fn a_founder_from_another_restore_of_the_same_backup_is_refused() {
         let raft = core(true, Vec::new());
         let refuses = |origin, witnessed| {
-            history(origin)
-                .objection(&peer(origin, true, false), witnessed, &raft)
-                .is_some()
+            history(origin).objection(&peer(origin, true, false), witnessed, &raft).is_some()
         };
         assert!(refuses(7, Some(54)), "two restores mix");
         assert!(!refuses(7, Some(55)) && !refuses(7, None));

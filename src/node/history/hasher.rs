@@ -28,10 +28,7 @@ impl Hasher {
         if store.is_some_and(kv::Snapshot::has_xxh3_digest) {
             Self::Xxh3(Box::new(Xxh3Default::new()))
         } else {
-            Self::Sha256 {
-                context: Box::new(Context::new(&SHA256)),
-                is_empty: true,
-            }
+            Self::Sha256 { context: Box::new(Context::new(&SHA256)), is_empty: true }
         }
     }
 

@@ -106,8 +106,7 @@ impl History {
 
     /// The lineage that is known to be committed; 0 if none is.
     pub fn lineage(&self, raft: &Raft) -> u64 {
-        self.committed_members(raft)
-            .map_or(0, Configuration::lineage)
+        self.committed_members(raft).map_or(0, Configuration::lineage)
     }
 
     /// The leader of a cluster that still runs although this one was made to replace it.
@@ -137,11 +136,7 @@ impl History {
 
     /// A log index as clients see it: comparable with revisions. 0, for no entry, stays 0.
     pub fn to_client(&self, index: Index) -> Index {
-        if index == 0 {
-            0
-        } else {
-            index + self.index_offset()
-        }
+        if index == 0 { 0 } else { index + self.index_offset() }
     }
 
     /// As [`to_client`](Self::to_client), with the offset that held at this index. With the current

@@ -51,9 +51,7 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
     }
     let is_proven = shared.with_raft(|raft| history.is_proven_foreign(raft, envelope));
     if is_proven {
-        history
-            .foreign_leader
-            .store(envelope.from, Ordering::SeqCst);
+        history.foreign_leader.store(envelope.from, Ordering::SeqCst);
     }
     if !is_unverified {
         history.unverified_requests.store(0, Ordering::SeqCst);
@@ -134,10 +132,7 @@ impl History {
     /// may itself have rejoined with a new directory since.
     fn is_vouched_for(&self, raft: &Raft, envelope: &Envelope) -> bool {
         let (newest, callers) = (&raft.configuration().configuration, self.callers.lock());
-        let Some(&Call {
-            folder, lineage, ..
-        }) = callers.get(&envelope.from)
-        else {
+        let Some(&Call { folder, lineage, .. }) = callers.get(&envelope.from) else {
             return false;
         };
         let mut named =
@@ -187,11 +182,7 @@ mod tests {
     /// Node 5 after a restart without a snapshot or a `members` file. Its log has configurations of
     /// lineage 1 with these voters, whose directory ids equal their node ids.
     fn restarted(logged: &[&[NodeId]]) -> (History, Raft) {
-        let identity = Identity {
-            cluster: "c".into(),
-            node: 5,
-            machine: "m".into(),
-        };
+        let identity = Identity { cluster: "c".into(), node: 5, machine: "m".into() };
         let (storage, _) =
             Storage::open(Arc::new(SimDisk::new(1)), &identity, Options::default()).unwrap();
         let log = (1..).zip(logged).map(|(index, voters)| Entry {
@@ -200,10 +191,7 @@ mod tests {
             payload: Payload::Configuration(Configuration::of_voters(voters.to_vec()).into()),
         });
         let founders = Configuration::founding((1..=5).map(|id| (id, format!("n{id}:1"))));
-        let hard_state = HardState {
-            term: 1,
-            vote: None,
-        };
+        let hard_state = HardState { term: 1, vote: None };
         let raft = Raft::new(Config::new(5, founders, 1), hard_state, log.collect());
         (History::of(&storage).unwrap(), raft)
     }
@@ -251,11 +239,7 @@ mod tests {
         let is_foreign_after = |calls: &[(NodeId, FolderId, u64)]| {
             let (history, raft) = restarted(&[&[1, 2, 3, 4, 5]]);
             for &(id, folder, lineage) in calls {
-                let call = Call {
-                    folder,
-                    lineage,
-                    is_founder: false,
-                };
+                let call = Call { folder, lineage, is_founder: false };
                 history.note_caller(id, call, &raft);
             }
             history.is_foreign(&raft, &request(1, 11))
@@ -272,10 +256,7 @@ mod tests {
     fn a_sender_is_foreign_if_it_was_removed_or_has_another_data_directory() {
         let committed = Configuration::of_voters([4, 5]);
         let is_foreign = |own_folder, from, from_folder| {
-            let me = MemberId {
-                id: 5,
-                folder: own_folder,
-            };
+            let me = MemberId { id: 5, folder: own_folder };
             is_foreign_to(&committed, me, &request(from, from_folder))
         };
         assert!(is_foreign(5, 4, 44));

@@ -171,11 +171,7 @@ impl Verifier {
         if theirs == digest {
             return;
         }
-        if results
-            .layout
-            .as_ref()
-            .is_some_and(|ours| !ours.is_comparable(layout))
-        {
+        if results.layout.as_ref().is_some_and(|ours| !ours.is_comparable(layout)) {
             drop(results);
             log::warn!(
                 "the state of node {member} has other fields. Unless it runs another release of \
@@ -216,10 +212,7 @@ impl Verifier {
             "at revision {index} its state digest was {digest:013x}, and that of a majority \
              {agreed:013x}"
         );
-        shared
-            .history
-            .quarantine(QuarantineCause::Diverged, &evidence)
-            .map_or(Ok(()), Err)
+        shared.history.quarantine(QuarantineCause::Diverged, &evidence).map_or(Ok(()), Err)
     }
 
     /// Runs until the node stops.
@@ -269,21 +262,14 @@ mod tests {
         let mut store = kv::Kv::new(kv::Limits::default());
         for level in 2..=8 {
             let index = u64::from(level);
-            store.apply(
-                At { index, time_ms: 0 },
-                &kv::Command::Raise { level }.to_bytes(),
-            );
+            store.apply(At { index, time_ms: 0 }, &kv::Command::Raise { level }.to_bytes());
             let mut hasher = Hasher::of(Some(&store.snapshot()));
             io::Write::write_all(&mut hasher, b"abc").unwrap();
             let expected = match level {
                 8 => xxhash_rust::xxh3::xxh3_64(b"abc"),
                 _ => 0xba78_16bf_8f01_cfea,
             };
-            assert_eq!(
-                hasher.finish().unwrap().0,
-                gauge::shorten(expected),
-                "at {level}"
-            );
+            assert_eq!(hasher.finish().unwrap().0, gauge::shorten(expected), "at {level}");
         }
     }
 
@@ -293,10 +279,6 @@ mod tests {
         let of = |digests: &[(NodeId, u64)]| agreed(&digests.iter().copied().collect(), &members);
         assert_eq!(of(&[(1, 7), (2, 8), (3, 8), (4, 8)]), Some(8));
         assert_eq!(of(&[(1, 7), (2, 8), (3, 8)]), None, "a minority decides");
-        assert_eq!(
-            of(&[(1, 7), (2, 8), (3, 8), (6, 8)]),
-            None,
-            "a non-voter counts"
-        );
+        assert_eq!(of(&[(1, 7), (2, 8), (3, 8), (6, 8)]), None, "a non-voter counts");
     }
 }

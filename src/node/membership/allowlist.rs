@@ -71,9 +71,7 @@ impl Allowlist {
     /// Copies a configuration, and clears the addresses that are not allowed. Callers skip empty
     /// addresses, so a starting node does not dial the cluster that it was copied from.
     pub fn filter(&self, logged: &LoggedConfiguration) -> LoggedConfiguration {
-        with_addresses(logged, |it| {
-            Some(it.address.clone()).filter(|it| self.allows(it))
-        })
+        with_addresses(logged, |it| Some(it.address.clone()).filter(|it| self.allows(it)))
     }
 }
 
@@ -81,11 +79,7 @@ impl Allowlist {
 pub(super) fn named(config: &Config) -> BTreeSet<String> {
     let listed = config.members.iter().chain(&config.reach);
     let others = listed.filter(|(id, _)| **id != config.id);
-    others
-        .map(|(_, address)| address)
-        .chain(&config.join)
-        .cloned()
-        .collect()
+    others.map(|(_, address)| address).chain(&config.join).cloned().collect()
 }
 
 /// The change to a node's settings that allows a member's address. `--reach` would allow it too,
@@ -104,12 +98,13 @@ pub(super) fn with_addresses(
     address_of: impl Fn(&Member) -> Option<String>,
 ) -> LoggedConfiguration {
     let configuration = &logged.configuration;
-    let [members, outgoing] = [configuration.members(), configuration.outgoing()].map(|members| {
-        Vec::from_iter(members.iter().map(|member| Member {
-            address: address_of(member).unwrap_or_default(),
-            ..*member
-        }))
-    });
+    let [members, outgoing] =
+        [configuration.members(), configuration.outgoing()].map(|members| {
+            Vec::from_iter(members.iter().map(|member| Member {
+                address: address_of(member).unwrap_or_default(),
+                ..*member
+            }))
+        });
     LoggedConfiguration {
         index: logged.index,
         configuration: Configuration::of(configuration.lineage(), members, outgoing),

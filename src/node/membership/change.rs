@@ -53,22 +53,11 @@ impl Target {
     fn change(&self, folder: FolderId, address: &str) -> Change {
         let (id, address) = (self.id, address.to_string());
         match self.kind {
-            Kind::Add(role) | Kind::Join { role, .. } => Change::Add(Member {
-                id,
-                folder: Some(folder),
-                address,
-                role,
-            }),
-            Kind::Replace => Change::Replace {
-                id,
-                folder,
-                address,
-            },
-            Kind::Move => Change::Move {
-                id,
-                folder,
-                address,
-            },
+            Kind::Add(role) | Kind::Join { role, .. } => {
+                Change::Add(Member { id, folder: Some(folder), address, role })
+            }
+            Kind::Replace => Change::Replace { id, folder, address },
+            Kind::Move => Change::Move { id, folder, address },
         }
     }
 }
@@ -116,11 +105,7 @@ enum Precheck {
     /// No probe is needed.
     Ended(Result<Changed, Refused>),
     /// If the probe fails, `refusal` is the more helpful error to report.
-    Probe {
-        target: Target,
-        address: String,
-        refusal: Option<String>,
-    },
+    Probe { target: Target, address: String, refusal: Option<String> },
 }
 
 /// Implements [`Shared::change`].
@@ -130,13 +115,7 @@ pub fn change<S: StateMachine>(
     force: bool,
     respond: AnswerCallback,
 ) {
-    let of = |id, kind, address| Target {
-        id,
-        kind,
-        address,
-        folder: None,
-        force,
-    };
+    let of = |id, kind, address| Target { id, kind, address, folder: None, force };
     let target = match request {
         ChangeRequest::Promote(id) => return respond(make(shared, &Change::Promote(id), force)),
         ChangeRequest::Demote(id) => return respond(make(shared, &Change::Demote(id), force)),
@@ -159,10 +138,7 @@ pub fn join<S: StateMachine>(
 ) {
     let target = Target {
         id: request.id,
-        kind: Kind::Join {
-            role: request.role,
-            only_back: request.only_back,
-        },
+        kind: Kind::Join { role: request.role, only_back: request.only_back },
         address: Some(request.address),
         folder: Some(request.folder),
         force: false,
@@ -179,11 +155,9 @@ fn begin<S: StateMachine>(shared: &Arc<Shared<S>>, target: Target, respond: Answ
     }
     match shared.update_and_send(|replica| precheck(replica, target)) {
         Precheck::Ended(result) => respond(answer_to_change(shared, result)),
-        Precheck::Probe {
-            target,
-            address,
-            refusal,
-        } => probe(shared, target, address, refusal, respond),
+        Precheck::Probe { target, address, refusal } => {
+            probe(shared, target, address, refusal, respond)
+        }
     }
 }
 
@@ -228,15 +202,11 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
         return None;
     }
     let configuration = shared.with_raft(|raft| raft.configuration().configuration.clone());
-    let mut kept = configuration
-        .contacts()
-        .filter(|it| it.id != target.id || target.address.is_none());
+    let mut kept =
+        configuration.contacts().filter(|it| it.id != target.id || target.address.is_none());
     let Member { id, address, .. } = kept.find(|it| !shared.membership.allows(&it.address))?;
     if *id == shared.config.id {
-        let current = shared
-            .membership
-            .address_of(*id)
-            .unwrap_or_else(|| "HOST:PORT".into());
+        let current = shared.membership.address_of(*id).unwrap_or_else(|| "HOST:PORT".into());
         return Some(format!(
             "the leader, node {id}, has a new address, but is still recorded at {address}. Record \
              the new one first: kvcli member move {id}={current}"
@@ -252,11 +222,7 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
 
 fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
     let lineage = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
-    Identity {
-        cluster: &shared.config.cluster,
-        machine: &shared.identity,
-        lineage,
-    }
+    Identity { cluster: &shared.config.cluster, machine: &shared.identity, lineage }
 }
 
 /// Makes the change for a probed node that supports cluster versions up to `level`.
@@ -267,9 +233,7 @@ fn admit<S: StateMachine>(
     level: u32,
     address: &str,
 ) -> Answer {
-    shared
-        .membership
-        .allow_owner(target.id, address, shared.transport());
+    shared.membership.allow_owner(target.id, address, shared.transport());
     let change = target.change(folder, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.
@@ -354,11 +318,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
         }
         Err(error) => return refused(replica, error),
     };
-    Precheck::Probe {
-        target,
-        address,
-        refusal,
-    }
+    Precheck::Probe { target, address, refusal }
 }
 
 /// What a node must have in common with this one.
@@ -421,20 +381,10 @@ mod tests {
     use super::*;
     use crate::wire::handshake::Standing;
 
-    const HERE: Identity<'static> = Identity {
-        cluster: "blue",
-        machine: "a machine",
-        lineage: 7,
-    };
+    const HERE: Identity<'static> = Identity { cluster: "blue", machine: "a machine", lineage: 7 };
 
     fn target(kind: Kind, folder: Option<FolderId>) -> Target {
-        Target {
-            id: 4,
-            kind,
-            address: None,
-            folder,
-            force: false,
-        }
+        Target { id: 4, kind, address: None, folder, force: false }
     }
 
     fn blank() -> PeerWelcome {
@@ -453,11 +403,7 @@ mod tests {
     #[test]
     fn the_node_at_an_address_is_accepted_only_if_it_is_the_intended_one() {
         let add = target(Kind::Add(MemberRole::Joining), None);
-        let used = |lineage| PeerWelcome {
-            lineage,
-            is_blank: false,
-            ..blank()
-        };
+        let used = |lineage| PeerWelcome { lineage, is_blank: false, ..blank() };
         let right = [(&add, blank()), (&add, used(7))];
         for (target, welcome) in right {
             assert_eq!(HERE.vet(target, "h:1", &welcome), Ok(44), "{welcome:?}");

@@ -77,11 +77,7 @@ impl CopyCheck {
             return Presence::Both;
         };
         if now > self.last && setting.is_pending() {
-            let also = if now == Presence::Recorded {
-                "not"
-            } else {
-                "and"
-            };
+            let also = if now == Presence::Recorded { "not" } else { "and" };
             log::warn!(
                 "node {} answers at its recorded address, {}, {also} at the one in the settings, \
                  so this node keeps the recorded addresses. If it runs on a copy of a data \
@@ -140,11 +136,7 @@ fn presence(tcp: &Tcp, member: &Member, listed: &str, is_own: bool) -> Presence 
     if !is_own && !answers_at(listed) {
         return Presence::Recorded;
     }
-    let process = if is_own {
-        Some(tcp.process)
-    } else {
-        tcp.process_at(listed)
-    };
+    let process = if is_own { Some(tcp.process) } else { tcp.process_at(listed) };
     if process.is_some() && process == tcp.process_at(&member.address) {
         Presence::Alias
     } else {

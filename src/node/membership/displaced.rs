@@ -46,9 +46,7 @@ fn newer_address<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> Option<Strin
     let (me, ours) = shared.with_raft(|raft| (raft.member(), raft.configuration().clone()));
     let recorded = &ours.configuration.contact(me.id)?.address;
     let peers = shared.with_raft(Raft::contacts);
-    let connected = peers
-        .iter()
-        .filter(|it| shared.is_stopping() || tcp.peers.is_connected(it.id));
+    let connected = peers.iter().filter(|it| shared.is_stopping() || tcp.peers.is_connected(it.id));
     let reports = connected.filter_map(|it| report_at(tcp, &shared.dial_address(it.id)?));
     reports
         .filter(|it| it.committed > ours.index)

@@ -57,10 +57,7 @@ enum Next {
 
 impl Addresses {
     fn of(all: Vec<String>) -> Self {
-        Self {
-            all,
-            left: Vec::new(),
-        }
+        Self { all, left: Vec::new() }
     }
 
     fn begin_round(&mut self) {
@@ -119,9 +116,7 @@ impl Joiner {
         let own = own.map(|member| member.address.clone());
         let own = own.filter(|address| !address.is_empty());
         // With `--join` the configured address counts: the logged one may be the old directory's.
-        let told = config
-            .advertised_address(None)
-            .filter(|_| !config.join.is_empty());
+        let told = config.advertised_address(None).filter(|_| !config.join.is_empty());
         let addresses = others_of(config, Some(members));
         let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
@@ -146,9 +141,7 @@ impl Joiner {
         if !self.at_once {
             // A joining node must not witness founders, even after a crash.
             let must_join = || shared.membership.must_join();
-            shared.wait_until(Duration::MAX, |replica| {
-                must_join() || is_member(replica.raft())
-            });
+            shared.wait_until(Duration::MAX, |replica| must_join() || is_member(replica.raft()));
             if !must_join() {
                 return Ok(());
             }

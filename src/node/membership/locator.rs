@@ -27,10 +27,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
     let leader = shared.with_raft(Raft::leader);
     let mut requested = membership.take_requested_addresses();
     let working = working_addresses(shared, tcp, &contacts);
-    for peer in contacts
-        .iter()
-        .filter(|it| !config.reach.contains_key(&it.id))
-    {
+    for peer in contacts.iter().filter(|it| !config.reach.contains_key(&it.id)) {
         let fallback = membership.fallback_of(peer.id);
         let mut candidates = BTreeSet::new();
         if !working.contains_key(&peer.id) {
@@ -125,11 +122,7 @@ mod tests {
 
     #[test]
     fn a_candidate_is_used_only_if_it_has_the_member_and_the_recorded_address_has_not() {
-        let peer = Contact {
-            id: 2,
-            folder: Some(7),
-            address: "recorded:1".into(),
-        };
+        let peer = Contact { id: 2, folder: Some(7), address: "recorded:1".into() };
         let candidates = BTreeSet::from(["listed:1".to_string()]);
         for (recorded, listed, expected) in [
             (Some(7), Some(7), Some("recorded:1")),

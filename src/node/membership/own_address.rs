@@ -120,8 +120,7 @@ impl AddressSetting {
     }
 
     pub fn allowlist(&self, config: &Config) -> Option<Allowlist> {
-        self.has_moved
-            .then(|| Allowlist::of(config, &self.address, Until::Relocated))
+        self.has_moved.then(|| Allowlist::of(config, &self.address, Until::Relocated))
     }
 
     /// Makes later starts use an allowlist too, if this one does. The log cannot tell them, because
@@ -178,10 +177,7 @@ impl AddressSetting {
             // An uncommitted entry may be lost with its leader.
             self.is_pending = committed < newest.index;
         } else if let Err(why) = self.request_move(shared, tcp) {
-            log::warn!(
-                "cannot record this node's new address, {}: {why}. Retrying",
-                self.address
-            );
+            log::warn!("cannot record this node's new address, {}: {why}. Retrying", self.address);
             self.paused_until = shared.uptime() + REFUSAL_PAUSE;
         }
         self.save();
@@ -190,15 +186,9 @@ impl AddressSetting {
     /// Asks every member that this node reaches. Those that do not lead learn from the request
     /// where to dial this node, which an election may need.
     fn request_move<S: StateMachine>(&self, shared: &Shared<S>, tcp: &Tcp) -> Result<(), String> {
-        let change = ChangeRequest::Move {
-            id: shared.config.id,
-            address: self.address.clone(),
-        };
+        let change = ChangeRequest::Move { id: shared.config.id, address: self.address.clone() };
         // Members that have swapped addresses would otherwise wait for each other.
-        let ask = Ask::Change {
-            change,
-            force: true,
-        };
+        let ask = Ask::Change { change, force: true };
         let mut addresses = vec![self.address.clone()];
         for peer in shared.with_raft(Raft::contacts) {
             if shared.membership.fallback_of(peer.id).is_some() || tcp.peers.is_connected(peer.id) {

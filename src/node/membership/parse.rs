@@ -17,11 +17,7 @@ use crate::raft::NodeId;
 pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
     let mut members = BTreeMap::new();
     let mut addresses = BTreeSet::new();
-    for part in list
-        .split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-    {
+    for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (id, address) = part
             .split_once('=')
             .ok_or_else(|| format!("\"{part}\" is not of the form ID=HOST:PORT"))?;
@@ -36,9 +32,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
         let address = crate::input::address(address);
         check_address(address)?;
         if members.insert(id, address.to_string()).is_some() {
-            return Err(format!(
-                "node {id} is listed twice: every node needs its own id"
-            ));
+            return Err(format!("node {id} is listed twice: every node needs its own id"));
         }
         if !addresses.insert(address) {
             return Err(format!("the address {address} is listed twice"));

@@ -78,10 +78,7 @@ pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) ->
     let known = known.into_iter().flat_map(|it| it.configuration.contacts());
     let others = known.filter(|member| member.id != config.id);
     let others = others.map(|member| config.dials(member.id, &member.address));
-    let told = config
-        .dialled_members()
-        .into_iter()
-        .map(|(_, address)| address);
+    let told = config.dialled_members().into_iter().map(|(_, address)| address);
     let all = others.chain(told).chain(config.join.iter().cloned());
     all.filter(|address| !address.is_empty()).collect()
 }
@@ -115,9 +112,7 @@ impl RejoinCheck {
         let ask = |address: &String| {
             let (cluster, tls) = (&*self.config.cluster, self.config.tls.as_ref());
             let own = self.config.advertised_address(None);
-            let caller = Caller::Node {
-                address: own.unwrap_or_default(),
-            };
+            let caller = Caller::Node { address: own.unwrap_or_default() };
             match call(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
                 Ok(Answer::Members(report)) => Ok(report),
                 Ok(_) => Err(format!("the node at {address} did not report its members")),
@@ -168,14 +163,8 @@ impl RejoinCheck {
             None => Verdict::NotNow(format!(
                 "{} of the others {}, and none of them leads{}",
                 reports.len(),
-                if reports.len() == 1 {
-                    "answers"
-                } else {
-                    "answer"
-                },
-                silent
-                    .iter()
-                    .fold(String::new(), |all, one| all + "; " + one)
+                if reports.len() == 1 { "answers" } else { "answer" },
+                silent.iter().fold(String::new(), |all, one| all + "; " + one)
             )),
         }
     }
@@ -192,9 +181,7 @@ impl RejoinCheck {
             ));
         }
         let Some(member) = configuration.contact(id) else {
-            return Verdict::Never(format!(
-                "node {id} is no longer a member, says node {leader}"
-            ));
+            return Verdict::Never(format!("node {id} is no longer a member, says node {leader}"));
         };
         if member.folder.is_some_and(|folder| folder != self.folder) {
             return Verdict::Never(format!(

@@ -32,12 +32,7 @@ pub(crate) struct Relocation {
 
 impl Relocation {
     pub fn new(setting: AddressSetting, former: Vec<Contact>) -> Self {
-        Self {
-            setting,
-            former,
-            copies: CopyCheck::default(),
-            reported: BTreeSet::new(),
-        }
+        Self { setting, former, copies: CopyCheck::default(), reported: BTreeSet::new() }
     }
 
     /// Probes the peers' possible addresses, and asks the leader to log this node's new address.
@@ -45,16 +40,9 @@ impl Relocation {
     /// loop must not call this.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
         let has_moved = self.setting.has_moved();
-        let known_at = if has_moved {
-            learn_addresses(shared, tcp)
-        } else {
-            BTreeSet::new()
-        };
+        let known_at = if has_moved { learn_addresses(shared, tcp) } else { BTreeSet::new() };
         // Without an unmoved member, even copies can only form a cluster of their own.
-        let has_unmoved_peer = self
-            .former
-            .iter()
-            .any(|it| shared.membership.allows(&it.address));
+        let has_unmoved_peer = self.former.iter().any(|it| shared.membership.allows(&it.address));
         if has_moved && has_unmoved_peer {
             match self.copies.probe(shared, tcp, &self.setting) {
                 Presence::Left => {}
@@ -63,10 +51,7 @@ impl Relocation {
             }
         }
         locate_peers(shared, tcp);
-        if !self
-            .copies
-            .finds_original(shared, tcp, &self.setting, known_at)
-        {
+        if !self.copies.finds_original(shared, tcp, &self.setting, known_at) {
             self.setting.record(shared, tcp);
         }
         if has_moved {
@@ -113,10 +98,7 @@ fn learn_addresses<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> BTreeSet<S
     for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
         if let Ok(Answer::Status(status)) = tcp.ask(address, &Ask::Status, TIMEOUT) {
             shared.membership.allow_recorded(&status.members, tcp);
-            let own = status
-                .members
-                .into_iter()
-                .find(|(id, _)| *id == shared.config.id);
+            let own = status.members.into_iter().find(|(id, _)| *id == shared.config.id);
             known_at.extend(own.map(|(_, address)| address));
         }
     }

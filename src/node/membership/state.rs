@@ -36,10 +36,7 @@ impl Published {
     fn send(&self, to: &dyn Transport) {
         let contacts = self.contacts.iter().filter_map(|contact| {
             let address = self.route(contact)?.clone();
-            Some(Contact {
-                address,
-                ..*contact
-            })
+            Some(Contact { address, ..*contact })
         });
         to.members(contacts.collect(), self.list_of(&self.committed));
     }
@@ -51,20 +48,15 @@ impl Published {
     /// Where a peer gets its Raft messages; `None` if nowhere.
     fn route<'a>(&'a self, peer: &'a Contact) -> Option<&'a String> {
         let recorded = Some(&peer.address).filter(|it| self.allows(it));
-        self.fallbacks
-            .get(&peer.id)
-            .or(recorded)
-            .or(self.reach.get(&peer.id))
+        self.fallbacks.get(&peer.id).or(recorded).or(self.reach.get(&peer.id))
     }
 
     /// A member's recorded address if that is allowed, and otherwise where it is known to be.
     fn usable(&self, id: NodeId, recorded: &str) -> Option<String> {
         match &self.allowlist {
-            Some(allowlist) if !allowlist.allows(recorded) => self
-                .fallbacks
-                .get(&id)
-                .or(allowlist.address_of(id))
-                .cloned(),
+            Some(allowlist) if !allowlist.allows(recorded) => {
+                self.fallbacks.get(&id).or(allowlist.address_of(id)).cloned()
+            }
             _ => Some(recorded.to_string()),
         }
     }
@@ -88,9 +80,7 @@ impl Published {
         MemberList {
             index: committed.index,
             lineage: committed.configuration.lineage(),
-            members: ids
-                .map(|id| (id, address_of(id).unwrap_or_default()))
-                .collect(),
+            members: ids.map(|id| (id, address_of(id).unwrap_or_default())).collect(),
         }
     }
 
@@ -194,23 +184,14 @@ impl Membership {
         let known = self.known.lock();
         let ids = known.fallbacks.keys();
         let mut all = Vec::from_iter(ids.map(|id| (gauges::fallback(*id), 1)));
-        if known
-            .allowlist
-            .as_ref()
-            .is_some_and(|list| list.until == Until::Relocated)
-        {
+        if known.allowlist.as_ref().is_some_and(|list| list.until == Until::Relocated) {
             all.push((gauges::MOVING.into(), 1));
         }
         all
     }
 
     pub fn peer_ids(&self) -> Vec<NodeId> {
-        self.known
-            .lock()
-            .contacts
-            .iter()
-            .map(|peer| peer.id)
-            .collect()
+        self.known.lock().contacts.iter().map(|peer| peer.id).collect()
     }
 
     pub fn note_requested_address(&self, id: NodeId, address: &str) {
@@ -251,9 +232,7 @@ impl Membership {
         let known = self.known.lock();
         let contact = known.contacts.iter().find(|contact| contact.id == id);
         let committed = known.latest(&known.committed).configuration.contact(id);
-        let recorded = contact
-            .map(|it| &it.address)
-            .or(committed.map(|it| &it.address));
+        let recorded = contact.map(|it| &it.address).or(committed.map(|it| &it.address));
         let fallback = known.fallbacks.get(&id).cloned();
         let address = fallback.or_else(|| known.usable(id, recorded?));
         address.filter(|address| !address.is_empty())
@@ -291,11 +270,7 @@ impl Membership {
     /// Allows the address at which a node says that it is, or has answered.
     pub fn allow_owner(&self, id: NodeId, address: &str, to: &dyn Transport) {
         let mut known = self.known.lock();
-        if known
-            .allowlist
-            .as_mut()
-            .is_some_and(|it| it.note_owner(id, address))
-        {
+        if known.allowlist.as_mut().is_some_and(|it| it.note_owner(id, address)) {
             known.send(to);
         }
     }
@@ -317,10 +292,7 @@ impl Membership {
     pub fn withheld(&self) -> Vec<Contact> {
         let known = self.known.lock();
         let contacts = known.contacts.iter();
-        contacts
-            .filter(|it| known.route(it).is_none())
-            .cloned()
-            .collect()
+        contacts.filter(|it| known.route(it).is_none()).cloned().collect()
     }
 
     /// Ends the allowlist if it has all recorded and `stored` addresses. Returns whether it has.
@@ -337,9 +309,7 @@ impl Membership {
 /// node is started at its new address first, and moved afterwards.
 fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
     let configuration = &committed.configuration;
-    let own = configuration
-        .contact(me.id)
-        .filter(|own| configuration.seats(own, me))?;
+    let own = configuration.contact(me.id).filter(|own| configuration.seats(own, me))?;
     (committed.index > 0 && !own.address.is_empty()).then_some(&own.address)
 }
 
@@ -377,17 +347,10 @@ mod tests {
             membership.set_fallback(&contacts[0], Some("found:2".into()), &Nowhere);
             contacts[0].address = recorded.into();
             let committed = raft.committed_configuration().clone();
-            let update = MembershipUpdate {
-                contacts,
-                committed,
-            };
+            let update = MembershipUpdate { contacts, committed };
             assert!(membership.publish(1, &update, &Nowhere, &config));
             let is_dialled = membership.withheld().is_empty();
-            assert_eq!(
-                is_dialled,
-                recorded == "found:2",
-                "wrong route to {recorded}"
-            );
+            assert_eq!(is_dialled, recorded == "found:2", "wrong route to {recorded}");
         }
     }
 }

@@ -118,12 +118,8 @@ mod tests {
     #[test]
     fn hearing_the_same_leader_again_is_not_a_leader_change() {
         let counters = Counters::default();
-        let event = |role, term, leader| Event {
-            role,
-            term,
-            leader,
-            reason: Reason::NoLeaderHeard,
-        };
+        let event =
+            |role, term, leader| Event { role, term, leader, reason: Reason::NoLeaderHeard };
         counters.changed(&[
             event(RoleName::Follower, 1, Some(2)),
             event(RoleName::PreCandidate, 1, None),

@@ -37,12 +37,7 @@ pub struct Recent {
 
 impl Recent {
     pub fn new(now: Instant) -> Self {
-        Self {
-            began: now,
-            present: times(),
-            previous: times(),
-            total: Total::default(),
-        }
+        Self { began: now, present: times(), previous: times(), total: Total::default() }
     }
 
     pub fn note(&mut self, from: Instant, to: Instant) {
@@ -85,11 +80,7 @@ pub fn sum_up(name: &str, [mut times, others]: [Times; 2]) -> Stage {
     times += others;
     // In an empty histogram, the search for a quantile reads every bucket.
     let quantile = |at| {
-        if times.is_empty() {
-            0
-        } else {
-            times.value_at_quantile(at)
-        }
+        if times.is_empty() { 0 } else { times.value_at_quantile(at) }
     };
     Stage {
         name: name.to_string(),
@@ -168,10 +159,7 @@ mod tests {
         assert!(shown(&mut recent, start).max_ns < 2 * SHORTEST_NS);
         let hour = start + Duration::from_secs(3600);
         recent.note(start, hour);
-        assert_close(
-            shown(&mut recent, hour).max_ns,
-            Duration::from_nanos(LONGEST_NS),
-        );
+        assert_close(shown(&mut recent, hour).max_ns, Duration::from_nanos(LONGEST_NS));
     }
 
     #[test]

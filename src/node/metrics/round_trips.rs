@@ -40,12 +40,7 @@ impl Acknowledged {
             }
             _ => return None,
         };
-        Some(Self {
-            from: envelope.from,
-            term: envelope.term,
-            kind,
-            up_to,
-        })
+        Some(Self { from: envelope.from, term: envelope.term, kind, up_to })
     }
 }
 
@@ -66,9 +61,7 @@ fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
 
 /// Whether any of these messages is to be timed.
 pub fn has_timed(messages: &[Envelope]) -> bool {
-    messages
-        .iter()
-        .any(|envelope| timed_range(&envelope.message).is_some())
+    messages.iter().any(|envelope| timed_range(&envelope.message).is_some())
 }
 
 /// The numbers and send times of the messages in flight to one follower, ascending.
@@ -99,10 +92,7 @@ impl Rounds {
     }
 
     pub fn sent(&mut self, messages: &[Envelope], now: Instant) {
-        for Envelope {
-            to, term, message, ..
-        } in messages
-        {
+        for Envelope { to, term, message, .. } in messages {
             let Some((kind, first, last)) = timed_range(message) else {
                 continue;
             };
@@ -155,11 +145,7 @@ mod tests {
 
     fn append(to: NodeId, term: Term, prev: u64, last: u64) -> Envelope {
         let id = |index| EntryId { term, index };
-        let entry = |index| Entry {
-            id: id(index),
-            time_ms: 0,
-            payload: Payload::Empty,
-        };
+        let entry = |index| Entry { id: id(index), time_ms: 0, payload: Payload::Empty };
         let message = Message::Append {
             prev: id(prev),
             entries: (prev + 1..=last).map(entry).collect(),
@@ -169,14 +155,7 @@ mod tests {
     }
 
     fn envelope(from: NodeId, to: NodeId, term: Term, message: Message) -> Envelope {
-        Envelope {
-            from,
-            from_folder: from.into(),
-            to,
-            to_folder: Some(to.into()),
-            term,
-            message,
-        }
+        Envelope { from, from_folder: from.into(), to, to_folder: Some(to.into()), term, message }
     }
 
     fn accepted(from: NodeId, term: Term, matched: u64) -> Acknowledged {
@@ -235,12 +214,7 @@ mod tests {
                 1,
                 2,
                 5,
-                Message::Heartbeat {
-                    commit: 0,
-                    matched_by_all: 0,
-                    round,
-                    time_ms: 0,
-                },
+                Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 },
             )
         };
         for round in [0, 0, 7] {

@@ -26,10 +26,7 @@ pub(crate) type Moments = (Instant, Instant, Instant);
 
 impl SlowLog {
     pub fn new(limit: Option<Duration>) -> Self {
-        Self {
-            limit,
-            last_write: Mutex::new(None),
-        }
+        Self { limit, last_write: Mutex::new(None) }
     }
 
     /// A write of the log is durable.
@@ -60,10 +57,7 @@ impl SlowLog {
         let (RequestInfo { kind, at }, bytes) = slowest;
         let (what, awaited) = match kind {
             Kind::Write => (S::describe(bytes), "until a majority had written it"),
-            Kind::Read => (
-                S::describe_query(bytes),
-                "until a majority had confirmed it",
-            ),
+            Kind::Read => (S::describe_query(bytes), "until a majority had confirmed it"),
         };
         let others = match slow.count() - 1 {
             0 => String::new(),

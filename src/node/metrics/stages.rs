@@ -39,15 +39,7 @@ pub(crate) struct Stages {
 }
 
 const NONE: u64 = u64::MAX;
-const NAMES: [&str; 7] = [
-    "queue",
-    "write",
-    "sync",
-    "round",
-    "heartbeat",
-    "apply",
-    "reply",
-];
+const NAMES: [&str; 7] = ["queue", "write", "sync", "round", "heartbeat", "apply", "reply"];
 
 /// The stages that the log writer measures.
 struct Writing {

@@ -18,9 +18,7 @@ pub(crate) fn leader_elsewhere<S: StateMachine>(shared: &Shared<S>) -> Option<St
     let raft = replica.raft();
     let leader = raft.leader().filter(|_| raft.hears_leader());
     drop(replica);
-    shared
-        .membership
-        .address_of(leader.filter(|leader| *leader != shared.config.id)?)
+    shared.membership.address_of(leader.filter(|leader| *leader != shared.config.id)?)
 }
 
 /// Implements [`Shared::status`].
@@ -73,10 +71,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
                 (gauge::DISK_RESERVE_BYTES, shared.files.reserve_bytes()),
                 (gauge::DISK_LOW, (replica.own_space() == Space::Low).into()),
                 (gauge::RESIDENT_BYTES, replica.resident()),
-                (
-                    gauge::MEMORY_LOW,
-                    (replica.memory_space() == Space::NoMemory).into(),
-                ),
+                (gauge::MEMORY_LOW, (replica.memory_space() == Space::NoMemory).into()),
                 (gauge::DEFRAGMENTATIONS, replica.defragmentations()),
             ])
             .map(|(name, value)| (name.to_string(), value))

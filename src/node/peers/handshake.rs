@@ -76,12 +76,7 @@ impl HandshakeHandler {
     pub fn answer(&self, judged: HelloVerdict) -> Option<Welcome> {
         match judged {
             HelloVerdict::Answered(welcome) => Some(welcome),
-            HelloVerdict::Peer {
-                who,
-                address,
-                greeted,
-                welcome,
-            } => {
+            HelloVerdict::Peer { who, address, greeted, welcome } => {
                 if welcome.lineage != 0 {
                     self.registry.settled();
                 }
@@ -109,20 +104,13 @@ impl HandshakeHandler {
         match learned {
             WelcomeVerdict::Nothing => return,
             WelcomeVerdict::Witness => {
-                self.witnesses
-                    .lock()
-                    .entry(welcome.id)
-                    .or_insert(welcome.folder);
+                self.witnesses.lock().entry(welcome.id).or_insert(welcome.folder);
                 return self.registry.welcomed_by(welcome.id);
             }
             WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}
         }
         self.log_once(learned, welcome, address);
-        let Standing::Stranger {
-            configuration,
-            known,
-        } = &welcome.standing
-        else {
+        let Standing::Stranger { configuration, known } = &welcome.standing else {
             return;
         };
         if learned == WelcomeVerdict::OtherFolder {
@@ -152,10 +140,9 @@ impl HandshakeHandler {
         logged.push(learned);
         let (by, own) = (welcome.id, &self.given.address);
         let how = match &welcome.standing {
-            Standing::Stranger {
-                known: Some((Some(folder), at)),
-                ..
-            } => format!("with another data directory, {} at {at}", short(*folder)),
+            Standing::Stranger { known: Some((Some(folder), at)), .. } => {
+                format!("with another data directory, {} at {at}", short(*folder))
+            }
             _ => "as a non-member".to_string(),
         };
         match learned {

@@ -72,10 +72,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
         }
         Caller::Probe { .. } => HelloVerdict::Answered(Welcome::Peer(view.welcome(None))),
         Caller::Peer(peer) => {
-            let who = MemberId {
-                id: peer.from,
-                folder: peer.folder,
-            };
+            let who = MemberId { id: peer.from, folder: peer.folder };
             let greeted = HelloFacts {
                 logged_here: view.newest.index > 0,
                 // A node of version 0.1.0 does not say which founders it was given.
@@ -85,12 +82,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
             let contact = view.newest.configuration.contact(who.id);
             let address = contact.map(|member| member.address.clone());
             let welcome = view.welcome(Some(who));
-            HelloVerdict::Peer {
-                who,
-                address,
-                greeted,
-                welcome,
-            }
+            HelloVerdict::Peer { who, address, greeted, welcome }
         }
     }
 }
@@ -339,11 +331,7 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
 }
 
 fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
-    let Standing::Stranger {
-        configuration,
-        known,
-    } = &welcome.standing
-    else {
+    let Standing::Stranger { configuration, known } = &welcome.standing else {
         return match welcome.standing {
             Standing::Witness => WelcomeVerdict::Witness,
             _ => WelcomeVerdict::Nothing,

@@ -91,12 +91,7 @@ impl PeerRegistry {
             is_stranger: false,
             is_settled: false,
         };
-        Arc::new(Self {
-            state: Mutex::new(state),
-            nudge,
-            needed,
-            others,
-        })
+        Arc::new(Self { state: Mutex::new(state), nudge, needed, others })
     }
 
     /// Whether this node's directory is durably admitted. Only then the core may be told so

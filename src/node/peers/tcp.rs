@@ -93,9 +93,7 @@ impl Transport for Tcp {
     }
 
     fn ask(&self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
-        let caller = Caller::Node {
-            address: self.address.clone(),
-        };
+        let caller = Caller::Node { address: self.address.clone() };
         let tls = self.tls.as_ref();
         call(&self.cluster, tls, caller, address, ask, timeout)
     }
@@ -129,9 +127,7 @@ impl Tcp {
         Link {
             cluster: self.cluster.clone(),
             tls: self.tls.clone(),
-            caller: Caller::Node {
-                address: self.address.clone(),
-            },
+            caller: Caller::Node { address: self.address.clone() },
             conn: None,
         }
     }
@@ -164,10 +160,7 @@ impl Link {
 
     fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, String> {
         let mut conn = Connection::open(address, self.tls.as_ref(), timeout)?;
-        conn.stream
-            .socket()
-            .set_nodelay(true)
-            .map_err(|error| conn.broken(&error))?;
+        conn.stream.socket().set_nodelay(true).map_err(|error| conn.broken(&error))?;
         conn.say(&self.cluster, self.caller.clone(), None)?;
         accepted(conn.receive(MAX_HELLO)?, &self.cluster)?;
         Ok(conn)
@@ -307,11 +300,7 @@ impl Connection {
     fn left(&self) -> Result<Duration, String> {
         let timeout = self.timeout + self.round_trip.allowance();
         let left = timeout.saturating_sub(self.began.elapsed());
-        if left.is_zero() {
-            Err(self.late())
-        } else {
-            Ok(left)
-        }
+        if left.is_zero() { Err(self.late()) } else { Ok(left) }
     }
 
     fn late(&self) -> String {
@@ -329,10 +318,7 @@ impl Connection {
     }
 
     fn foreign(&self, error: &dyn std::fmt::Display) -> String {
-        format!(
-            "the server at {} is not a node of this version: {error}",
-            self.address
-        )
+        format!("the server at {} is not a node of this version: {error}", self.address)
     }
 }
 

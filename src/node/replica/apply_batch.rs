@@ -107,12 +107,7 @@ impl<W> ApplyBatch<W> {
 
 impl<W> Default for ApplyBatch<W> {
     fn default() -> Self {
-        Self {
-            install: None,
-            entries: Vec::new(),
-            now_ms: 0,
-            reads: ReadyReads::default(),
-        }
+        Self { install: None, entries: Vec::new(), now_ms: 0, reads: ReadyReads::default() }
     }
 }
 
@@ -196,10 +191,7 @@ impl<W> ReadyReads<W> {
 
     pub(crate) fn into_waiters(self) -> impl Iterator<Item = W> {
         let large = self.large.into_iter().chain(self.found_large);
-        self.untried
-            .into_iter()
-            .chain(large)
-            .map(|read| read.waiter)
+        self.untried.into_iter().chain(large).map(|read| read.waiter)
     }
 }
 
@@ -235,10 +227,7 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     pub fn new(reply: Box<dyn Any + Send + Sync>, claim: Option<Claim>) -> Self {
-        Self {
-            reply: AssertUnwindSafe(reply),
-            _claim: claim,
-        }
+        Self { reply: AssertUnwindSafe(reply), _claim: claim }
     }
 }
 

@@ -194,10 +194,7 @@ impl<W> Replica<W> {
     /// the change.
     pub(crate) fn check_new_member(&self, newest: u32) -> Result<(), TooOld> {
         let term = self.raft().term();
-        let raising = self
-            .cluster_version
-            .raising
-            .filter(|(id, _)| id.term == term);
+        let raising = self.cluster_version.raising.filter(|(id, _)| id.term == term);
         let needed = raising.map_or(0, |(_, level)| level).max(self.level());
         if newest < needed {
             return Err(TooOld::Older { needed });

@@ -126,10 +126,7 @@ impl Defragmentation {
     pub fn ensure_pass_since(&mut self, since_ms: u64, now_ms: u64) -> bool {
         let has_run = self.ended_ms - self.took_ms > since_ms;
         if !has_run && self.effort().is_none() {
-            self.state = State::Running {
-                began_ms: now_ms,
-                effort: Effort::High,
-            };
+            self.state = State::Running { began_ms: now_ms, effort: Effort::High };
         }
         has_run && now_ms >= self.ended_ms + RELEASE_MS
     }
@@ -153,12 +150,7 @@ mod tests {
         now_ms: u64,
     ) -> Option<Effort> {
         let [limit, resident, state] = [1000, resident, state].map(|mib| mib << 20);
-        let usage = Usage {
-            limit,
-            resident,
-            state,
-            of_clients: 0,
-        };
+        let usage = Usage { limit, resident, state, of_clients: 0 };
         policy.note(usage, false, now_ms);
         policy.effort()
     }

@@ -134,8 +134,7 @@ impl<W> Evaluations<W> {
 
     /// Takes the user's oldest command if it meets the condition.
     fn pop_if(&mut self, user: User, is_due: impl FnOnce(&Queued<W>) -> bool) -> Option<Queued<W>> {
-        self.queue
-            .edit(user, |own| own.pop_front_if(|it| is_due(it)))
+        self.queue.edit(user, |own| own.pop_front_if(|it| is_due(it)))
     }
 
     /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
@@ -144,12 +143,8 @@ impl<W> Evaluations<W> {
         if !self.memory.is_exceeded() || self.queue.len() <= 1 {
             return None;
         }
-        let bytes = |user: &User| {
-            self.queue
-                .items(*user)
-                .map(|it| it.claim.amount())
-                .sum::<usize>()
-        };
+        let bytes =
+            |user: &User| self.queue.items(*user).map(|it| it.claim.amount()).sum::<usize>();
         let user = self.queue.users().into_iter().max_by_key(bytes)?;
         Some(self.queue.edit(user, VecDeque::pop_back)?.waiter)
     }
@@ -346,13 +341,8 @@ impl<W> Replica<W> {
 
     /// Refuses the queued commands that are overdue, or all if this node does not lead.
     pub(super) fn expire_evaluations(&mut self) {
-        let (now, leads) = (
-            self.ticks,
-            self.raft.role() == RoleName::Leader && !self.stopped,
-        );
-        self.evaluations
-            .reserved_until
-            .take_if(|until| !leads || *until <= now);
+        let (now, leads) = (self.ticks, self.raft.role() == RoleName::Leader && !self.stopped);
+        self.evaluations.reserved_until.take_if(|until| !leads || *until <= now);
         let end = match leads {
             true => End::Busy,
             false if self.stopped => End::Unknown(Doubt::ShuttingDown),

@@ -82,11 +82,8 @@ mod tests {
                 state: 400 * MIB,
                 of_clients: 0,
             };
-            let mut caches = Caches {
-                threshold: Some(400 * MIB),
-                can_shrink: true,
-                ..Caches::default()
-            };
+            let mut caches =
+                Caches { threshold: Some(400 * MIB), can_shrink: true, ..Caches::default() };
             disturb(&mut monitor, &mut usage, &mut caches, now_ms);
             passes.end_pass(now_ms);
             monitor.note(usage, caches, &mut passes, now_ms);
@@ -101,15 +98,9 @@ mod tests {
             after_a_minute(900, |_, usage, _, _| usage.of_clients = 100 * MIB),
             after_a_minute(900, |monitor, _, _, now_ms| monitor.copy_seen_ms = now_ms),
             after_a_minute(900, |_, _, caches, _| caches.is_evicting = true),
-            after_a_minute(800, |_, usage, _, now_ms| {
-                usage.resident += now_ms % 1000 * MIB / 5
-            }),
+            after_a_minute(800, |_, usage, _, now_ms| usage.resident += now_ms % 1000 * MIB / 5),
         ];
-        assert_eq!(
-            transient,
-            [(Headroom::Adequate, 0); 4],
-            "a passing shortage evicts keys"
-        );
+        assert_eq!(transient, [(Headroom::Adequate, 0); 4], "a passing shortage evicts keys");
     }
 
     #[test]

@@ -34,10 +34,7 @@ pub(super) struct Waiting<W> {
 
 impl<W> Held<W> {
     pub fn new(memory: &Pool) -> Self {
-        Self {
-            commands: Vec::new(),
-            memory: memory.clone(),
-        }
+        Self { commands: Vec::new(), memory: memory.clone() }
     }
 
     /// Finds the place that an earlier attempt at `command` has kept for its retry.
@@ -56,12 +53,7 @@ impl<W> Held<W> {
         let Some(claim) = claim.or_else(|| self.memory.claim(command.len() + HELD_OVERHEAD)) else {
             return Err(waiter);
         };
-        self.commands.push(Waiting {
-            command,
-            deadline,
-            waiter: Some(waiter),
-            claim,
-        });
+        self.commands.push(Waiting { command, deadline, waiter: Some(waiter), claim });
         Ok(())
     }
 }
@@ -70,10 +62,7 @@ impl<W> Replica<W> {
     /// Submits the held commands that need not wait any longer, and refuses those that may not.
     pub(super) fn release_held(&mut self) {
         for mut waiting in std::mem::take(&mut self.held.commands) {
-            match (
-                waiting.deadline.saturating_sub(self.ticks),
-                waiting.waiter.take(),
-            ) {
+            match (waiting.deadline.saturating_sub(self.ticks), waiting.waiter.take()) {
                 (0, None) => {}
                 (_, None) => self.held.commands.push(waiting),
                 (0, Some(waiter)) => match self.admission(&waiting.command, Source::Client) {

@@ -19,10 +19,7 @@ pub(super) struct LeaderWaiters<W> {
 
 impl<W> Default for LeaderWaiters<W> {
     fn default() -> Self {
-        Self {
-            waiting: Vec::new(),
-            checked: (0, 0),
-        }
+        Self { waiting: Vec::new(), checked: (0, 0) }
     }
 }
 

@@ -76,11 +76,7 @@ impl<W> Replica<W> {
         self.memory.note_resident(bytes);
         if let Some(usage) = self.usage() {
             let (has_copy, now_ms) = (self.has_copy(), self.elapsed_ms());
-            let Resident {
-                defragmentation,
-                monitor,
-                ..
-            } = &mut self.resident;
+            let Resident { defragmentation, monitor, .. } = &mut self.resident;
             defragmentation.note(usage, has_copy, now_ms);
             if has_copy {
                 monitor.copy_seen_ms = now_ms;
@@ -152,9 +148,7 @@ impl<W> Replica<W> {
 
     fn pressure_since(&self, before: u64) -> Pressure {
         let limit = self.plan().enforceable();
-        limit.map_or(Pressure::Low, |it| {
-            Pressure::of(it, before, self.resident.now)
-        })
+        limit.map_or(Pressure::Low, |it| Pressure::of(it, before, self.resident.now))
     }
 
     /// The pressure from a verification or a backup that began at `before` resident bytes.

@@ -158,10 +158,7 @@ impl<W> Replica<W> {
 
     /// Sets the cluster version. The default is for a state machine with a single version.
     pub fn with_levels(self, levels: ClusterVersion) -> Self {
-        Self {
-            cluster_version: levels,
-            ..self
-        }
+        Self { cluster_version: levels, ..self }
     }
 
     /// Enables the policies that depend on a state machine at the applied index.
@@ -176,8 +173,7 @@ impl<W> Replica<W> {
         self.slow_commands = SlowCommands::of::<S>();
         self.snapshot_policy.loads_whole_log = !super::store::replays_from_disk(machine);
         self.snapshot_policy.restored(machine.resources());
-        self.raft
-            .limit_log_memory(self.snapshot_policy.log_memory());
+        self.raft.limit_log_memory(self.snapshot_policy.log_memory());
         self
     }
 
@@ -251,11 +247,8 @@ impl<W> Replica<W> {
         self.ticks += 1;
         self.raft.defer_campaign_if_behind();
         self.raft.tick();
-        self.leaderless_ticks = if self.raft.hears_leader() {
-            0
-        } else {
-            self.leaderless_ticks + 1
-        };
+        self.leaderless_ticks =
+            if self.raft.hears_leader() { 0 } else { self.leaderless_ticks + 1 };
         let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
         let previous = self.raft.last();
         self.disk_health.tick(&mut self.raft, awaits_disk);
@@ -347,12 +340,7 @@ impl<W> Replica<W> {
     /// Whether this node leads a restored cluster that has no lineage yet. It logs no command until
     /// then: only the lineage tells two restores of one backup apart.
     pub(super) fn awaits_lineage(&self) -> bool {
-        self.is_forking()
-            && self
-                .raft
-                .committed_configuration()
-                .configuration
-                .is_founding()
+        self.is_forking() && self.raft.committed_configuration().configuration.is_founding()
     }
 
     /// A restored cluster serves nobody without a lineage, so it waits for an absent founder for
@@ -522,10 +510,7 @@ impl<W> Replica<W> {
     /// What a snapshot would take and free now; `None` if the state machine does not say.
     pub(crate) fn snapshot_outlook(&self) -> Option<Outlook> {
         let newest = self.raft.newest_snapshot().map_or(0, |newest| newest.bytes);
-        Some(
-            self.snapshot_policy
-                .outlook(self.resources.snapshot_bytes()?, newest),
-        )
+        Some(self.snapshot_policy.outlook(self.resources.snapshot_bytes()?, newest))
     }
 
     /// Whether so much has changed that the current snapshot should not be throttled.
@@ -559,11 +544,7 @@ impl<W> Replica<W> {
             self.snapshot_policy.failed();
             return None;
         };
-        Some(SnapshotMeta {
-            last: applied,
-            time_ms,
-            configuration,
-        })
+        Some(SnapshotMeta { last: applied, time_ms, configuration })
     }
 
     /// The snapshot that was being written is durable; see [`Raft::snapshot_taken`].
@@ -586,9 +567,7 @@ impl<W> Replica<W> {
             messages: wanted.messages,
             write: wanted.write,
             parts: wanted.errands,
-            install: wanted
-                .work
-                .is_some_and(|budget| budget.takes == ApplyScope::All),
+            install: wanted.work.is_some_and(|budget| budget.takes == ApplyScope::All),
             entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
         self.resources.add_reports(&mut output.messages);
@@ -615,10 +594,7 @@ impl<W> Replica<W> {
             fault: output.fault,
             messages: output.messages,
             write: output.write,
-            errands: SnapshotJobs {
-                to_store: output.to_store,
-                to_send: output.to_send,
-            },
+            errands: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
             work,
             ended: std::mem::take(&mut self.ended),
             news: output.news.map(|news| (self.membership_updates, news)),
@@ -640,11 +616,7 @@ impl<W> Replica<W> {
 
     /// The highest read index whose reads may join a batch.
     fn readable_index(&self) -> Index {
-        if self.awaits_own_version() {
-            0
-        } else {
-            self.applying
-        }
+        if self.awaits_own_version() { 0 } else { self.applying }
     }
 
     /// Pairs entries with their waiters, and adds the reads that are ready after them.
@@ -665,8 +637,7 @@ impl<W> Replica<W> {
             self.slow_commands.note_batch(self.elapsed_ms());
         }
         self.snapshot_policy.count_entries(entries.len());
-        self.snapshot_policy
-            .applied(entries.iter().map(Entry::weight).sum());
+        self.snapshot_policy.applied(entries.iter().map(Entry::weight).sum());
         let entries = entries.into_iter().map(|entry| {
             let waiter = match self.writes.take(entry.id) {
                 None => None,

@@ -25,37 +25,20 @@ pub struct ReadyFilter {
 
 impl ReadyFilter {
     /// No work. Events and ended requests are handed out regardless.
-    pub const NOTHING: Self = Self {
-        messages: false,
-        write: false,
-        errands: false,
-        work: None,
-    };
+    pub const NOTHING: Self = Self { messages: false, write: false, errands: false, work: None };
 
     /// Messages only.
-    pub const MESSAGES: Self = Self {
-        messages: true,
-        ..Self::NOTHING
-    };
+    pub const MESSAGES: Self = Self { messages: true, ..Self::NOTHING };
 
     /// The next write, and the messages to send before it begins.
-    pub const WRITE: Self = Self {
-        write: true,
-        ..Self::MESSAGES
-    };
+    pub const WRITE: Self = Self { write: true, ..Self::MESSAGES };
 
     /// Snapshot jobs and messages.
-    pub const ERRANDS: Self = Self {
-        errands: true,
-        ..Self::MESSAGES
-    };
+    pub const ERRANDS: Self = Self { errands: true, ..Self::MESSAGES };
 
     /// An apply batch only.
     pub const fn work(budget: ApplyBudget) -> Self {
-        Self {
-            work: Some(budget),
-            ..Self::NOTHING
-        }
+        Self { work: Some(budget), ..Self::NOTHING }
     }
 }
 

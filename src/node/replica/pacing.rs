@@ -25,12 +25,7 @@ pub(super) struct Pacing {
 
 impl Pacing {
     pub fn new(used: u64, most: u64) -> Self {
-        Self {
-            most,
-            target: most,
-            from: (used, -HEAD_START),
-            waiting_since_ms: None,
-        }
+        Self { most, target: most, from: (used, -HEAD_START), waiting_since_ms: None }
     }
 
     /// Paces the writes to end at `target` instead of at `most`. Without that margin, a burst of

@@ -92,9 +92,7 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
         let mut propose = |command| self.raft.propose_at(command, time_ms);
-        let proposed = parts
-            .iter()
-            .try_for_each(|it| propose(it.clone()).map(drop));
+        let proposed = parts.iter().try_for_each(|it| propose(it.clone()).map(drop));
         match proposed.and_then(|()| propose(command)) {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);

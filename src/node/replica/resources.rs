@@ -54,11 +54,7 @@ impl Report {
     fn new(space: Space, memory: Option<u64>) -> Self {
         let most = u64::from(u32::MAX >> Self::MEMORY_AT);
         let memory_mib = memory.map_or(0, |bytes| (bytes >> 20).clamp(1, most) as u32);
-        Self {
-            space,
-            memory_mib,
-            headroom: Headroom::Adequate,
-        }
+        Self { space, memory_mib, headroom: Headroom::Adequate }
     }
 
     fn pack(self) -> u32 {
@@ -86,11 +82,7 @@ impl Report {
             2 => Headroom::Ample,
             _ => Headroom::Adequate,
         };
-        (level & Self::MARK != 0).then_some(Self {
-            space,
-            memory_mib,
-            headroom,
-        })
+        (level & Self::MARK != 0).then_some(Self { space, memory_mib, headroom })
     }
 
     fn memory(self) -> Option<u64> {
@@ -201,10 +193,7 @@ impl MemberResources {
     /// `None` until the cluster version allows reports.
     fn own_report(&self) -> Option<Report> {
         let own = self.own.filter(|own| own.is_shared)?;
-        Some(Report {
-            headroom: self.headroom,
-            ..Report::new(self.space(), own.memory_limit)
-        })
+        Some(Report { headroom: self.headroom, ..Report::new(self.space(), own.memory_limit) })
     }
 
     pub fn add_reports(&self, messages: &mut [Envelope]) {
@@ -379,13 +368,9 @@ impl<W> Replica<W> {
             Space::Compacting => short_ms >= RELEASE_AFTER_MS,
             Space::NoMemory | Space::Low => true,
         };
-        let release = resources
-            .own
-            .and_then(|own| own.release.filter(|_| lacks_space));
+        let release = resources.own.and_then(|own| own.release.filter(|_| lacks_space));
         let command = if smallest == logged {
-            release
-                .or_else(|| self.threshold_command())
-                .map(Bytes::from_static)
+            release.or_else(|| self.threshold_command()).map(Bytes::from_static)
         } else {
             command(smallest)
         };

@@ -53,10 +53,7 @@ impl Default for SlowCommands {
 
 impl SlowCommands {
     pub fn of<S: StateMachine>() -> Self {
-        Self {
-            is_slow: S::is_slow,
-            ..Self::default()
-        }
+        Self { is_slow: S::is_slow, ..Self::default() }
     }
 
     pub fn must_wait(&self, command: &[u8]) -> bool {
@@ -86,10 +83,8 @@ impl SlowCommands {
 
     /// Returns whether a waiting command may have room now.
     pub fn note_applied(&mut self, applied: Index, now_ms: u64) -> bool {
-        let (before, was_slow) = (
-            self.unapplied.len(),
-            now_ms > self.batch_began_ms + SLOW_BATCH_MS,
-        );
+        let (before, was_slow) =
+            (self.unapplied.len(), now_ms > self.batch_began_ms + SLOW_BATCH_MS);
         while let Some((_, user)) = self.unapplied.pop_front_if(|(index, _)| *index <= applied) {
             let window = self.windows.entry(user).or_default();
             window.used -= 1;

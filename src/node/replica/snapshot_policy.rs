@@ -75,19 +75,12 @@ pub(crate) struct Outlook {
 
 impl SnapshotPolicy {
     pub fn new(log_bytes: Option<u64>) -> Self {
-        Self {
-            log_bytes,
-            ..Self::default()
-        }
+        Self { log_bytes, ..Self::default() }
     }
 
     /// For a node that starts with a snapshot of this size, followed by this many entries.
     pub fn after_restart(self, last_bytes: u64, to_replay: u64) -> Self {
-        Self {
-            last_bytes,
-            to_replay,
-            ..self
-        }
+        Self { last_bytes, to_replay, ..self }
     }
 
     pub fn count_entries(&mut self, count: usize) {
@@ -108,10 +101,7 @@ impl SnapshotPolicy {
 
     /// Records that bound for the snapshot that has just begun.
     pub fn mark(&mut self, bound: Option<u64>) {
-        self.marks.0 = Mark {
-            total: self.total,
-            bound: bound.unwrap_or(0),
-        };
+        self.marks.0 = Mark { total: self.total, bound: bound.unwrap_or(0) };
         self.peak = self.marks.0.bound;
     }
 
@@ -274,10 +264,7 @@ mod tests {
         for memory in (27..40).map(|it| 1_u64 << it) {
             let store = memory / 10 * 6;
             let mut policy = SnapshotPolicy::new(Some(64 << 20)).after_restart(store, 0);
-            policy.restored(Some(Resources {
-                memory_limit: Some(memory),
-                ..Resources::default()
-            }));
+            policy.restored(Some(Resources { memory_limit: Some(memory), ..Resources::default() }));
             let mut snapshots = 0;
             while policy.total() < 5 * store + store / 2 {
                 policy.applied((store / 100) as usize);

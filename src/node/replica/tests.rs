@@ -51,9 +51,7 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     let mut replica = Replica::new(raft, 10, None);
     replica.step(append(EntryId::ZERO));
     write(&mut replica);
-    let work = replica
-        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
-        .work;
+    let work = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
     assert_eq!(work.entries.len(), 1);
     assert!(replica.want_snapshot());
     let applied = EntryId { term: 1, index: 1 };
@@ -65,9 +63,7 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     }
     replica.step(second);
     write(&mut replica);
-    let work = replica
-        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
-        .work;
+    let work = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
     assert_eq!(work.entries.len(), 1);
     assert!(replica.want_snapshot());
     let applied = EntryId { term: 1, index: 2 };
@@ -75,18 +71,12 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     assert_eq!(meta.map(|meta| meta.configuration.index), Some(2));
 }
 
-const SHORT: ApplyBudget = ApplyBudget {
-    takes: ApplyScope::Short,
-    ..ApplyBudget::EVERYTHING
-};
+const SHORT: ApplyBudget = ApplyBudget { takes: ApplyScope::Short, ..ApplyBudget::EVERYTHING };
 
 /// An append of one entry after `after`, with a commit index that covers the entry.
 fn append(after: EntryId) -> Envelope {
     let entry = Entry {
-        id: EntryId {
-            term: 1,
-            index: after.index + 1,
-        },
+        id: EntryId { term: 1, index: after.index + 1 },
         time_ms: 0,
         payload: Payload::Command("command".into()),
     };
@@ -96,11 +86,7 @@ fn append(after: EntryId) -> Envelope {
         to: 1,
         to_folder: Some(1),
         term: 1,
-        message: Message::Append {
-            prev: after,
-            commit: entry.id.index,
-            entries: vec![entry],
-        },
+        message: Message::Append { prev: after, commit: entry.id.index, entries: vec![entry] },
     }
 }
 
@@ -121,28 +107,20 @@ fn a_latency_sensitive_thread_takes_neither_a_snapshot_nor_later_entries() {
     // A snapshot comes in after there was work that any thread could execute.
     assert!(replica.output(ReadyFilter::NOTHING).left.work);
     let last = EntryId { term: 1, index: 5 };
-    let meta = SnapshotMeta {
-        last,
-        time_ms: 0,
-        configuration: LoggedConfiguration::founding(founding),
-    };
+    let meta =
+        SnapshotMeta { last, time_ms: 0, configuration: LoggedConfiguration::founding(founding) };
     let bytes = 100;
     assert!(replica.install(StoredSnapshot { meta, bytes }));
     replica.step(append(last));
     write(&mut replica);
     assert!(replica.output(ReadyFilter::work(SHORT)).work.is_empty());
     assert!(replica.output(ReadyFilter::NOTHING).left.work);
-    let work = replica
-        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
-        .work;
+    let work = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
     assert_eq!(work.install.map(|meta| meta.last), Some(last));
     assert_eq!(work.entries.len(), 1);
     replica.step(append(EntryId { term: 1, index: 6 }));
     write(&mut replica);
-    assert_eq!(
-        replica.output(ReadyFilter::work(SHORT)).work.entries.len(),
-        1
-    );
+    assert_eq!(replica.output(ReadyFilter::work(SHORT)).work.entries.len(), 1);
 }
 
 #[test]
@@ -151,10 +129,7 @@ fn a_node_whose_core_detected_a_fault_has_no_work() {
     let raft = Raft::new(config, HardState::default(), Vec::new());
     let mut replica = Replica::new(raft, 10, None);
     let of_one_leader = append(EntryId::ZERO);
-    let of_another = Envelope {
-        from: 3,
-        ..of_one_leader.clone()
-    };
+    let of_another = Envelope { from: 3, ..of_one_leader.clone() };
     replica.step(of_one_leader);
     write(&mut replica);
     assert!(replica.output(ReadyFilter::NOTHING).left.work);
@@ -174,17 +149,12 @@ fn a_snapshot_holds_the_committed_members_as_of_its_last_entry() {
     let mut replica = Replica::new(raft, 10, None);
     replica.step(append(EntryId::ZERO));
     write(&mut replica);
-    let work = replica
-        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
-        .work;
+    let work = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
     let applied = work.entries.last().expect("it is committed").0.id;
     replica.applied(applied.index, None);
     // What follows is not committed.
     let mut change = append(applied);
-    if let Message::Append {
-        entries, commit, ..
-    } = &mut change.message
-    {
+    if let Message::Append { entries, commit, .. } = &mut change.message {
         let alone = Box::new(Configuration::of_voters([2]));
         (entries[0].payload, *commit) = (Payload::Configuration(alone), applied.index);
     }
@@ -201,11 +171,8 @@ fn a_snapshot_holds_the_committed_members_as_of_its_last_entry() {
 fn a_follower_with_unapplied_entries_campaigns_after_all_others() {
     let ticks_to_campaign = |seed, is_behind: bool| {
         let config = Config::new(1, Configuration::of_voters(1..=3), seed);
-        let mut replica = Replica::new(
-            Raft::new(config, HardState::default(), Vec::new()),
-            10,
-            None,
-        );
+        let mut replica =
+            Replica::new(Raft::new(config, HardState::default(), Vec::new()), 10, None);
         let mut envelope = append(EntryId::ZERO);
         if let Message::Append { commit, .. } = &mut envelope.message {
             *commit = is_behind.into();

@@ -47,19 +47,13 @@ impl TimedProposal {
         let (from_ms, command) = self.next.as_ref()?;
         let proposed = self.proposed;
         // An entry of an earlier term lies before the first one of this term, or is lost.
-        let awaited = if proposed.term == raft.term() {
-            Some(proposed.index)
-        } else {
-            raft.leads_since()
-        };
+        let awaited =
+            if proposed.term == raft.term() { Some(proposed.index) } else { raft.leads_since() };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
         let has_writers = proposed.term == raft.term()
             && (raft.last().index > proposed.index || raft.time_ms() < self.pauses_until_ms);
-        let pause_ends_ms = if has_writers {
-            self.applied_ms.map_or(0, |it| it + PAUSE_MS)
-        } else {
-            0
-        };
+        let pause_ends_ms =
+            if has_writers { self.applied_ms.map_or(0, |it| it + PAUSE_MS) } else { 0 };
         (is_up_to_date && raft.time_ms() >= pause_ends_ms.max(*from_ms)).then_some(command)
     }
 }
@@ -85,16 +79,11 @@ mod tests {
     impl Node {
         /// Starts with this log, and is elected.
         fn new(left: usize, hard_state: HardState, log: Vec<Entry>) -> Self {
-            let config = Config {
-                keeps_matched: true,
-                ..Config::new(1, Configuration::of_voters([1]), 1)
-            };
+            let config =
+                Config { keeps_matched: true, ..Config::new(1, Configuration::of_voters([1]), 1) };
             let raft = Raft::new(config, hard_state, log);
-            let mut node = Self {
-                replica: Replica::new(raft, 10, None),
-                clock: Duration::ZERO,
-                left,
-            };
+            let mut node =
+                Self { replica: Replica::new(raft, 10, None), clock: Duration::ZERO, left };
             while node.replica.raft().role() != RoleName::Leader {
                 node.tick();
                 node.write();
@@ -117,10 +106,7 @@ mod tests {
         /// Executes the next entry that is committed. Returns whether it was a command.
         fn execute(&mut self) -> bool {
             self.write();
-            let next = ApplyBudget {
-                log_bytes: 1,
-                ..ApplyBudget::EVERYTHING
-            };
+            let next = ApplyBudget { log_bytes: 1, ..ApplyBudget::EVERYTHING };
             let work = self.replica.output(ReadyFilter::work(next)).work;
             let Some((entry, _)) = work.entries.first() else {
                 return false;
@@ -144,10 +130,7 @@ mod tests {
         let last = node.replica.raft().last().index;
         (0..10).for_each(|_| node.tick());
         let now = node.replica.raft().last().index;
-        assert_eq!(
-            now, last,
-            "a command is proposed again before it is executed"
-        );
+        assert_eq!(now, last, "a command is proposed again before it is executed");
         // The next one follows at once: no tick is needed for it.
         assert_eq!([(); 4].map(|()| node.execute()), [true, true, true, false]);
         (0..10).for_each(|_| node.tick());

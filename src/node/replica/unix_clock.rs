@@ -147,8 +147,7 @@ impl<W> Replica<W> {
 
     /// For how many ticks this node has led and been able to log an offset.
     fn ticks_with_clock(&self) -> Option<u64> {
-        self.own_unix_us()
-            .filter(|_| self.raft.role() == RoleName::Leader)?;
+        self.own_unix_us().filter(|_| self.raft.role() == RoleName::Leader)?;
         let since = self.unix_clock.able_since;
         let since = since.filter(|(term, _)| *term == self.raft.term());
         Some(since.map_or(0, |(_, tick)| self.ticks - tick))
@@ -165,11 +164,7 @@ impl<W> Replica<W> {
     /// The index that a read must wait for to see the first offset of this term.
     pub(super) fn unix_offset_index(&self) -> Index {
         let first = self.unix_clock.first;
-        if first.term == self.raft.term() {
-            first.index
-        } else {
-            0
-        }
+        if first.term == self.raft.term() { first.index } else { 0 }
     }
 
     /// The latest time that a quorum has reached, in microseconds; `None` without their reports.
@@ -227,9 +222,6 @@ impl<W> Replica<W> {
         let members = self.raft.configuration().configuration.contacts();
         let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(right?) / 1000, id));
         let (skew_ms, id) = (members.filter_map(|it| skew_of(it.id)).max()).unwrap_or_default();
-        [
-            (gauge::CLOCK_SKEW_MS, skew_ms),
-            (gauge::CLOCK_SKEW_NODE, id),
-        ]
+        [(gauge::CLOCK_SKEW_MS, skew_ms), (gauge::CLOCK_SKEW_NODE, id)]
     }
 }

@@ -30,10 +30,7 @@ struct Write<W> {
 
 impl<W> Writes<W> {
     pub fn new() -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            earliest: u64::MAX,
-        }
+        Self { waiting: BTreeMap::new(), earliest: u64::MAX }
     }
 
     pub fn len(&self) -> usize {
@@ -43,11 +40,7 @@ impl<W> Writes<W> {
     /// Adds a write. Returns the waiter of a replaced entry at the same index.
     pub fn add(&mut self, id: EntryId, deadline: u64, waiter: W) -> Option<W> {
         self.earliest = self.earliest.min(deadline);
-        let write = Write {
-            term: id.term,
-            deadline,
-            waiter,
-        };
+        let write = Write { term: id.term, deadline, waiter };
         self.waiting.insert(id.index, write).map(|old| old.waiter)
     }
 
@@ -55,18 +48,12 @@ impl<W> Writes<W> {
     /// entry, `Err` if it waits for an entry of another term, which will never be applied.
     pub fn take(&mut self, id: EntryId) -> Option<Result<W, W>> {
         let write = self.waiting.remove(&id.index)?;
-        Some(if write.term == id.term {
-            Ok(write.waiter)
-        } else {
-            Err(write.waiter)
-        })
+        Some(if write.term == id.term { Ok(write.waiter) } else { Err(write.waiter) })
     }
 
     /// As [`take`](Self::take), but leaves the waiter of another entry.
     pub fn take_if_of(&mut self, id: EntryId) -> Option<W> {
-        self.waiting
-            .get(&id.index)
-            .filter(|it| it.term == id.term)?;
+        self.waiting.get(&id.index).filter(|it| it.term == id.term)?;
         self.take(id)?.ok()
     }
 
@@ -88,9 +75,7 @@ impl<W> Writes<W> {
         if now < self.earliest {
             return Vec::new();
         }
-        let late = self
-            .waiting
-            .extract_if(.., |_, write| write.deadline <= now);
+        let late = self.waiting.extract_if(.., |_, write| write.deadline <= now);
         let expired = late.map(|(_, write)| write.waiter).collect();
         let deadlines = self.waiting.values().map(|write| write.deadline);
         self.earliest = deadlines.min().unwrap_or(u64::MAX);
@@ -138,14 +123,7 @@ impl<W> Reads<W> {
 
     pub fn add(&mut self, id: ReadId, query: Bytes, deadline: u64, waiter: W) {
         self.earliest = self.earliest.min(deadline);
-        let read = Read {
-            id,
-            index: 0,
-            deadline,
-            query,
-            waiter,
-            prepared: None,
-        };
+        let read = Read { id, index: 0, deadline, query, waiter, prepared: None };
         self.unconfirmed.insert(id, read);
     }
 
@@ -217,13 +195,11 @@ impl<W> Reads<W> {
         }
         for read in left.large.into_iter().rev() {
             self.earliest = self.earliest.min(read.deadline);
-            self.large
-                .edit(user_of(&read.query), |own| own.push_front(read));
+            self.large.edit(user_of(&read.query), |own| own.push_front(read));
         }
         for read in left.found_large {
             self.earliest = self.earliest.min(read.deadline);
-            self.large
-                .edit(user_of(&read.query), |own| own.push_back(read));
+            self.large.edit(user_of(&read.query), |own| own.push_back(read));
         }
         if let Some((user, took)) = left.charge {
             self.large.charge(user, took);
@@ -235,13 +211,9 @@ impl<W> Reads<W> {
         if now < self.earliest {
             return Vec::new();
         }
-        let late = self
-            .unconfirmed
-            .extract_if(.., |_, read| read.deadline <= now);
+        let late = self.unconfirmed.extract_if(.., |_, read| read.deadline <= now);
         let mut expired: Vec<W> = late.map(|(_, read)| read.waiter).collect();
-        let late = self
-            .confirmed
-            .extract_if(.., |_, read| read.deadline <= now);
+        let late = self.confirmed.extract_if(.., |_, read| read.deadline <= now);
         expired.extend(late.map(|(_, read)| read.waiter));
         let late = self.take_large(now);
         expired.extend(late.into_iter().map(|read| read.waiter));
@@ -320,10 +292,7 @@ mod tests {
         assert!(!reads.has_ready(6) && reads.has_ready(7));
         assert!(reads.take_ready(6, ApplyBudget::EVERYTHING).is_empty());
         let ready = reads.take_ready(7, ApplyBudget::EVERYTHING).untried;
-        let ready: Vec<_> = ready
-            .iter()
-            .map(|read| (&read.query[..], read.waiter))
-            .collect();
+        let ready: Vec<_> = ready.iter().map(|read| (&read.query[..], read.waiter)).collect();
         assert_eq!(ready, [(&b"a"[..], "a")]);
         assert_eq!(reads.fail(b), Some("b"));
     }

@@ -114,8 +114,7 @@ impl<S: StateMachine> Intake<S> {
             Err(_) => return self.shared.end_all(vec![(waiter, End::Busy)]),
         };
         let ticks = self.shared.deadline(timeout);
-        self.inputs
-            .push(Input::Query(Routing::decode(known).0, query, ticks, waiter));
+        self.inputs.push(Input::Query(Routing::decode(known).0, query, ticks, waiter));
     }
 
     /// Feeds the inputs to the replica, sends messages and applies newly committed entries.

@@ -94,9 +94,7 @@ impl<S: StateMachine> NodeService<S> {
         }
         let mut status = status::status(&self.shared);
         self.clients.add_gauges(&mut status);
-        status
-            .gauges
-            .extend(self.tcp.gauges(&self.shared.membership.peer_ids()));
+        status.gauges.extend(self.tcp.gauges(&self.shared.membership.peer_ids()));
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
             client.queue(Answer::Status(Box::new(status.clone())), &mut replies);
@@ -109,9 +107,7 @@ impl<S: StateMachine> Service for NodeService<S> {
         let judged = judge_hello(&self.shared, &self.handshake, hello);
         if let (HelloVerdict::Peer { .. }, Caller::Peer(peer)) = (&judged, &hello.caller) {
             let shared = &self.shared;
-            shared
-                .membership
-                .allow_owner(peer.from, &peer.address, shared.transport());
+            shared.membership.allow_owner(peer.from, &peer.address, shared.transport());
         }
         self.handshake.answer(judged)
     }
@@ -151,8 +147,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
         self.shared.history.note_welcome(welcome);
         // The peer may have restarted. The `health` thread finds out when it can serve.
-        self.shared
-            .update(|replica| replica.set_replaying(welcome.id, true));
+        self.shared.update(|replica| replica.set_replaying(welcome.id, true));
         let handshake = &self.handshake;
         let learned = |raft: &Raft| handshake.learn(welcome, raft);
         let learned = self.shared.with_raft(learned);
@@ -161,8 +156,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn absent(&mut self, peer: NodeId) {
-        self.shared
-            .update(|replica| replica.set_replaying(peer, true));
+        self.shared.update(|replica| replica.set_replaying(peer, true));
         self.intake.absent(peer);
     }
 
@@ -173,10 +167,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
         if !access::decides_at_once(&self.shared, &request.ask, reply.who()) {
-            return match self
-                .unconfirmed
-                .claim_unless_short(codec::encoded_len(&request.ask))
-            {
+            return match self.unconfirmed.claim_unless_short(codec::encoded_len(&request.ask)) {
                 Ok(permit) => {
                     authorize_and_serve(&self.shared, request.ask, timeout, reply, permit)
                 }

@@ -15,9 +15,6 @@ pub struct Clock {
 
 impl Default for Clock {
     fn default() -> Self {
-        Self {
-            now: sync::now,
-            rest: sync::thread::sleep,
-        }
+        Self { now: sync::now, rest: sync::thread::sleep }
     }
 }

@@ -84,12 +84,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// For the calling thread.
     pub fn new() -> Self {
-        Self {
-            looked: None,
-            before: None,
-            is_batch: false,
-            is_fixed: !system::takes_part(),
-        }
+        Self { looked: None, before: None, is_batch: false, is_fixed: !system::takes_part() }
     }
 
     /// Measures the wait once an interval, and sets the policy. Call before each round of work.

@@ -26,11 +26,7 @@ pub(crate) struct Threads<S: StateMachine> {
 
 impl<S: StateMachine> Threads<S> {
     pub fn new(shared: Arc<Shared<S>>) -> Self {
-        Self {
-            shared,
-            ids: Vec::new(),
-            running: Mutex::default(),
-        }
+        Self { shared, ids: Vec::new(), running: Mutex::default() }
     }
 
     /// Starts a named thread, which stops the node if it fails or panics.

@@ -43,11 +43,7 @@ impl BackupQueue {
         if waiting.len() == MAX_WAITING {
             return Err(respond);
         }
-        waiting.push_back(BackupRead {
-            snapshot,
-            offset,
-            respond,
-        });
+        waiting.push_back(BackupRead { snapshot, offset, respond });
         Ok(())
     }
 }

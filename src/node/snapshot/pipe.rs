@@ -18,11 +18,7 @@ const POLL: Duration = Duration::from_millis(10);
 /// so that a truncated state is never taken as complete.
 pub(crate) fn pipe<F: Fn() -> bool>(must_give_up: F) -> (Input<F>, Output) {
     let (sender, receiver) = bounded(4);
-    let input = Input {
-        sender,
-        chunk: Vec::new(),
-        must_give_up,
-    };
+    let input = Input { sender, chunk: Vec::new(), must_give_up };
     (input, Output(receiver))
 }
 

@@ -51,11 +51,7 @@ impl ChunkReader {
             Err(error) => {
                 self.pass_over_unreadable(files, last, &error);
                 let snapshot = request.snapshot;
-                return Err(Box::new(Gone {
-                    to,
-                    snapshot,
-                    error,
-                }));
+                return Err(Box::new(Gone { to, snapshot, error }));
             }
         };
         if request.offset + request.length >= request.snapshot.bytes {

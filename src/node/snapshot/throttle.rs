@@ -50,13 +50,7 @@ pub(crate) struct Throttled<W, P> {
 
 impl<W: Write, P: Fn(u64) -> Pace> Throttled<W, P> {
     pub fn new(out: W, clock: Clock, pace: P) -> Self {
-        Self {
-            out,
-            clock,
-            pace,
-            since: (clock.now)(),
-            written: 0,
-        }
+        Self { out, clock, pace, since: (clock.now)(), written: 0 }
     }
 
     pub fn into_inner(self) -> W {

@@ -37,10 +37,7 @@ enum Stage<S: StateMachine> {
 
 impl<S: StateMachine> Snapshotter<S> {
     pub(crate) fn new() -> Self {
-        Self {
-            current: None,
-            since: None,
-        }
+        Self { current: None, since: None }
     }
 
     /// Advances the current snapshot, or begins the next. Returns false if there is none.

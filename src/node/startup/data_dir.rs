@@ -82,10 +82,7 @@ impl Opened {
     /// The allowlist of a node at `address` that has yet to receive the log.
     pub fn allowlist_of_joiner(&self, config: &Config, address: &str) -> Option<Allowlist> {
         let mut allowlist = Allowlist::of(config, address, Until::Joined);
-        let known = self
-            .rejoin
-            .iter()
-            .flat_map(|it| it.configuration.contacts());
+        let known = self.rejoin.iter().flat_map(|it| it.configuration.contacts());
         for address in known.map(|it| &it.address).chain(config.members.values()) {
             allowlist.allow(address);
         }
@@ -139,11 +136,8 @@ pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     machine: &impl StateMachine,
 ) -> Result<Opened, StorageError> {
-    let identity = Identity {
-        cluster: config.cluster.clone(),
-        node: config.id,
-        machine: machine.identity(),
-    };
+    let identity =
+        Identity { cluster: config.cluster.clone(), node: config.id, machine: machine.identity() };
     let options = storage::Options::default();
     let plan = Plan::new(machine.resources().and_then(|it| it.memory_limit));
     let abridger = if replays_from_disk(machine) {
@@ -156,9 +150,7 @@ pub(crate) fn open(
         log::warn!("{note}");
     }
     let book = storage.address_book()?;
-    let rejoin = book
-        .begins_anew()
-        .then(|| book.members().cloned().unwrap_or_default());
+    let rejoin = book.begins_anew().then(|| book.members().cloned().unwrap_or_default());
     Ok(Opened {
         rejoin,
         seated: book.seated(),
@@ -207,9 +199,7 @@ pub(crate) fn admin_address(
 pub(crate) fn resolve(text: &str) -> Result<SocketAddr, StartError> {
     let resolved = text.to_socket_addrs().ok().and_then(|mut all| all.next());
     resolved.ok_or_else(|| {
-        StartError::Config(format!(
-            "cannot listen on \"{text}\": not a HOST:PORT of this machine"
-        ))
+        StartError::Config(format!("cannot listen on \"{text}\": not a HOST:PORT of this machine"))
     })
 }
 
@@ -223,10 +213,9 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         let newer = opened.logged.as_ref().filter(|it| it.index > members.index);
         let members = opened.allowed(newer.unwrap_or(members));
         let joiner = Joiner::rejoining(config, folder, &members, had_place);
-        if let (None, Some(address)) = (
-            &joiner,
-            config.advertised_address(opened.own_address(config)),
-        ) {
+        if let (None, Some(address)) =
+            (&joiner, config.advertised_address(opened.own_address(config)))
+        {
             explain_waiting(config.id, &address);
         }
         return Ok(joiner);
@@ -319,10 +308,7 @@ mod tests {
         };
         assert!(reason(&config, true).contains("this data directory is new"));
         let begun = reason(&config, false);
-        assert!(
-            begun.contains("--cluster") && !begun.contains("new"),
-            "{begun}"
-        );
+        assert!(begun.contains("--cluster") && !begun.contains("new"), "{begun}");
         config.rejoins = false;
         assert!(check_bootstrap(&config, false).is_ok());
     }
@@ -333,30 +319,18 @@ mod tests {
         let mut config = Config::new(1, [], "in memory");
         let places = |config: &Config, logged: Option<&str>| {
             let logged = logged.map(str::to_string);
-            (
-                config.advertised_address(logged.clone()),
-                config.listens_at(logged),
-            )
+            (config.advertised_address(logged.clone()), config.listens_at(logged))
         };
         assert_eq!(places(&config, None), (None, None));
         assert_eq!(places(&config, Some("log:1")), (own("log:1"), own("log:1")));
         config.listen = own("listen:1");
         assert_eq!(places(&config, None), (own("listen:1"), own("listen:1")));
-        assert_eq!(
-            places(&config, Some("log:1")),
-            (own("log:1"), own("listen:1"))
-        );
+        assert_eq!(places(&config, Some("log:1")), (own("log:1"), own("listen:1")));
         config.listen = None;
         config.members.insert(1, "list:1".to_string());
         assert_eq!(places(&config, None), (own("list:1"), own("list:1")));
-        assert_eq!(
-            places(&config, Some("log:1")),
-            (own("log:1"), own("list:1"))
-        );
+        assert_eq!(places(&config, Some("log:1")), (own("log:1"), own("list:1")));
         config.address = own("told:1");
-        assert_eq!(
-            places(&config, Some("log:1")),
-            (own("told:1"), own("list:1"))
-        );
+        assert_eq!(places(&config, Some("log:1")), (own("told:1"), own("list:1")));
     }
 }

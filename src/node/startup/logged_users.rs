@@ -68,11 +68,7 @@ mod tests {
 
     #[test]
     fn imports_that_a_start_leaves_on_disk_still_decide_the_ids_of_users() {
-        let numbers = kv::Numbers {
-            session: 1,
-            seq: 1,
-            lowest_unanswered: 1,
-        };
+        let numbers = kv::Numbers { session: 1, seq: 1, lowest_unanswered: 1 };
         let entry = |index: Index| {
             let command = if index == 15 {
                 let name = "admin".into();
@@ -82,18 +78,11 @@ mod tests {
                 let steps = import::encode(&[Step::Compact(1000 * index)]);
                 kv::Administration::Import(numbers, steps).to_bytes()
             };
-            Entry {
-                id: EntryId { term: 1, index },
-                time_ms: 0,
-                payload: Payload::Command(command),
-            }
+            Entry { id: EntryId { term: 1, index }, time_ms: 0, payload: Payload::Command(command) }
         };
         let write = Write {
             id: 1,
-            hard_state: Some(HardState {
-                term: 1,
-                vote: None,
-            }),
+            hard_state: Some(HardState { term: 1, vote: None }),
             entries: (1..=20).map(entry).collect(),
             restart: None,
         };

@@ -169,12 +169,7 @@ impl Node {
         }
         let listens = config.listens_at(None);
         match listen_address(config, None) {
-            Ok(listen)
-                if config
-                    .admin_listen
-                    .as_deref()
-                    .is_none_or(|it| resolve(it).is_ok()) =>
-            {
+            Ok(listen) if config.admin_listen.as_deref().is_none_or(|it| resolve(it).is_ok()) => {
                 admin_address(config, listen).map(drop)
             }
             Err(error) if listens.map_or(is_new, |it| super::check_address(&it).is_err()) => {
@@ -262,19 +257,14 @@ impl Node {
             handle.shared.stop_founding();
         }
         let (writer, wake) = (RegistryWriter::new(registry.clone(), known), net.waker());
-        handle.threads.start("peers", move |shared| {
-            registry::write(shared, writer, &nudged, wake)
-        })?;
+        handle
+            .threads
+            .start("peers", move |shared| registry::write(shared, writer, &nudged, wake))?;
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
         let (threads, clients) = (&mut handle.threads, net.client_count());
-        let service = NodeService::start(
-            &handle.shared,
-            threads,
-            handshake,
-            transport.clone(),
-            clients,
-        )?;
+        let service =
+            NodeService::start(&handle.shared, threads, handshake, transport.clone(), clients)?;
         handle.threads.start("evaluate", |it| evaluator::run(it))?;
         let relocation = setting.map(|it| Relocation::new(it, handle.with_raft(Raft::contacts)));
         let survey =
@@ -398,11 +388,7 @@ fn add_protocols<S: StateMachine>(
     let (knowing, following) = (shared.clone(), shared.clone());
     let home = NodeContext {
         cluster: given.cluster.clone(),
-        address: if given.address.is_empty() {
-            listens.to_string()
-        } else {
-            given.address.clone()
-        },
+        address: if given.address.is_empty() { listens.to_string() } else { given.address.clone() },
         listens,
         admin: net.admin_addr(),
         names: shared.config.http_hosts.clone(),
@@ -418,20 +404,14 @@ fn add_protocols<S: StateMachine>(
         wake: Arc::new(net.waker()),
     };
     let hosts = shared.config.hosts.iter().map(|host| host(home.clone()));
-    let mut servers: Vec<_> = hosts
-        .collect::<Result<_, _>>()
-        .map_err(StartError::Thread)?;
+    let mut servers: Vec<_> = hosts.collect::<Result<_, _>>().map_err(StartError::Thread)?;
     if let Some(FrontEnds { start, .. }) = front_ends {
         servers.extend(start(home).map_err(StartError::Thread)?);
     }
     for server in servers {
         let node = shared.clone();
         server.set_dial_address(Arc::new(move |address| {
-            let is_there = |id| {
-                node.membership
-                    .address_of(id)
-                    .is_some_and(|it| it == address)
-            };
+            let is_there = |id| node.membership.address_of(id).is_some_and(|it| it == address);
             let mut overrides = node.config.reach.iter();
             overrides.find_map(|(id, other)| is_there(*id).then(|| other.clone()))
         }));
@@ -478,18 +458,13 @@ pub(super) fn launch<S: StateMachine>(
     }
     // The log that a recovery has copied is committed. Old founders are refused only once the
     // configuration in it is.
-    if parts
-        .hub
-        .with_raft(|raft| raft.commit() < origin && origin <= raft.last().index)
-    {
+    if parts.hub.with_raft(|raft| raft.commit() < origin && origin <= raft.last().index) {
         parts.hub.update(|replica| replica.restore_commit(origin));
     }
     let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(marker) = marker {
-        handle
-            .threads
-            .start("marker", |shared| marker.run(shared))?;
+        handle.threads.start("marker", |shared| marker.run(shared))?;
     }
     if let Some(joiner) = joiner {
         handle.threads.start("join", |shared| joiner.run(shared))?;

@@ -46,11 +46,8 @@ pub(crate) fn opening_once(
 /// Sets the directory aside if the other nodes can rebuild this replica. `error` is why the node
 /// did not start. A failure changes nothing, unless it is in the renaming itself.
 fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<(), StorageError> {
-    let identity = Identity {
-        cluster: config.cluster.clone(),
-        node: config.id,
-        machine: machine.to_string(),
-    };
+    let identity =
+        Identity { cluster: config.cluster.clone(), node: config.id, machine: machine.to_string() };
     let damaged = match DamagedFolder::find(&config.data, &identity) {
         Ok(Some(damaged)) => damaged,
         Err(failure @ StorageError::Io { .. }) => return Err(failure),

@@ -38,15 +38,9 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
         }
     });
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    let config = Config {
-        snapshot_log_bytes: None,
-        ..config()
-    };
-    let identity = Identity {
-        cluster: config.cluster.clone(),
-        node: 1,
-        machine: machine.identity(),
-    };
+    let config = Config { snapshot_log_bytes: None, ..config() };
+    let identity =
+        Identity { cluster: config.cluster.clone(), node: 1, machine: machine.identity() };
     let options = Options::of_sizes(SEGMENT, 4 << 10);
     let (storage, recovered) = Storage::open(disk, &identity, options).expect("a new folder opens");
     let opened = Opened {
@@ -73,10 +67,7 @@ fn take_snapshot(node: &Handle<Machine>) {
     // What is written is executed by other threads, which may be far behind this one.
     let is_executed =
         |raft: &Raft| raft.applied_index() > before && raft.applied_index() == raft.commit();
-    assert!(
-        node.wait_until(PATIENCE, is_executed),
-        "nothing is executed"
-    );
+    assert!(node.wait_until(PATIENCE, is_executed), "nothing is executed");
     assert!(node.take_snapshot(), "there is nothing new to be in it");
     let deadline = Instant::now() + PATIENCE;
     let is_newer = |raft: &Raft| {
@@ -109,18 +100,14 @@ fn a_continuously_written_log_is_compacted_and_its_size_reported() {
         if written < WRITES {
             go_on(&node, written);
         } else if written == WRITES {
-            let seen = Seen {
-                log_bytes: node.status().log_bytes,
-                written: (WRITES * COMMAND) as u64,
-            };
+            let seen =
+                Seen { log_bytes: node.status().log_bytes, written: (WRITES * COMMAND) as u64 };
             tell.send(seen).expect("room for one");
         }
     };
     assert!(during_sync.set(Box::new(hook)).is_ok());
     drop(start(&node, vec![0; COMMAND].into()));
-    let seen = told
-        .recv_timeout(PATIENCE)
-        .expect("the writes come to an end");
+    let seen = told.recv_timeout(PATIENCE).expect("the writes come to an end");
     // Two snapshots were taken, after a third and after two thirds of the writes. Of the log before
     // the first one only the segment in which the first one ends is needed.
     let needed = seen.written - seen.written / 3;

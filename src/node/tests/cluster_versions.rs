@@ -53,11 +53,7 @@ impl StateMachine for Sum {
     fn gate(&self) -> Gate {
         let newest = self.newest;
         Arc::new(move |command| {
-            if Self::level_of(command) <= newest {
-                Ok(())
-            } else {
-                Err("no such command".into())
-            }
+            if Self::level_of(command) <= newest { Ok(()) } else { Err("no such command".into()) }
         })
     }
 
@@ -114,10 +110,7 @@ fn submit(cluster: &Cluster<Sum>, command: &'static str) -> Answer {
     cluster.wait_for("an answer of the leader", |cluster| {
         let ask = Ask::Submit(command.into());
         let answer = cluster.node(cluster.leader()?).ask(&ask, PATIENCE);
-        let is_for_now = matches!(
-            answer,
-            Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_)
-        );
+        let is_for_now = matches!(answer, Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_));
         (!is_for_now).then_some(answer)
     })
 }
@@ -138,11 +131,8 @@ fn lead(cluster: &Cluster<Sum>, id: NodeId) {
 fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
     let newest = Arc::new(AtomicU32::new(1));
     let version = newest.clone();
-    let cluster = Cluster::start(3, move || Sum {
-        newest: version.load(Ordering::SeqCst),
-        level: 1,
-        sum: 0,
-    });
+    let cluster =
+        Cluster::start(3, move || Sum { newest: version.load(Ordering::SeqCst), level: 1, sum: 0 });
     assert_eq!(submit(&cluster, "add"), sum(1));
     newest.store(2, Ordering::SeqCst);
     for id in [1, 2] {
@@ -167,23 +157,13 @@ fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
 
     newest.store(1, Ordering::SeqCst);
     cluster.add(4, MemberRole::Joining);
-    let change = ChangeRequest::Add {
-        id: 4,
-        address: address(4),
-        role: MemberRole::Joining,
-    };
+    let change = ChangeRequest::Add { id: 4, address: address(4), role: MemberRole::Joining };
     let why = cluster.wait_for("the older node to be refused", |cluster| {
         let (change, force) = (change.clone(), false);
-        match cluster
-            .node(cluster.leader()?)
-            .ask(&Ask::Change { change, force }, PATIENCE)
-        {
+        match cluster.node(cluster.leader()?).ask(&Ask::Change { change, force }, PATIENCE) {
             Answer::Invalid(sentence) => Some(sentence),
             _ => None,
         }
     });
-    assert!(
-        why.contains("node 4 runs an older version than this"),
-        "{why}"
-    );
+    assert!(why.contains("node 4 runs an older version than this"), "{why}");
 }

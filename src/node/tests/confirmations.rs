@@ -15,19 +15,14 @@ fn store() -> Handle<Kv> {
 
 fn confirm(node: &Handle<Kv>) -> Receiver<Result<(), Stale>> {
     let (tell, told) = sync_channel(1);
-    node.shared
-        .confirm(ConfirmTimeout::WhileLed(PATIENCE), move |result| {
-            let _ = tell.send(result);
-        });
+    node.shared.confirm(ConfirmTimeout::WhileLed(PATIENCE), move |result| {
+        let _ = tell.send(result);
+    });
     told
 }
 
 fn leader_at(revision: u64) -> Answer {
-    let reply = Reply::Transacted(Transacted {
-        revision,
-        held: true,
-        outcomes: Vec::new(),
-    });
+    let reply = Reply::Transacted(Transacted { revision, held: true, outcomes: Vec::new() });
     Answer::Reply(codec::to_bytes(&reply))
 }
 
@@ -40,10 +35,7 @@ fn a_read_confirms_only_requests_that_arrived_before_it_began() {
     assert!(!node.shared.finish_confirmation(&read, &Answer::Busy));
     assert!(node.shared.finish_confirmation(&read, &leader_at(1)));
     assert_eq!(early.recv_timeout(PATIENCE), Ok(Ok(())));
-    assert!(
-        node.shared.begin_confirmation().is_some(),
-        "confirmed by an earlier read"
-    );
+    assert!(node.shared.begin_confirmation().is_some(), "confirmed by an earlier read");
     node.shutdown();
     assert_eq!(late.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));
 }
@@ -54,15 +46,9 @@ fn a_confirmation_waits_until_the_leaders_revision_is_applied() {
     let told = confirm(&node);
     let read = node.shared.begin_confirmation().unwrap();
     node.shared.finish_confirmation(&read, &leader_at(20));
-    assert!(
-        node.shared.confirmations.is_awaited(),
-        "confirmed while lagging"
-    );
+    assert!(node.shared.confirmations.is_awaited(), "confirmed while lagging");
     for _ in 0..20 {
-        assert!(
-            node.start(Command::OpenSession.to_bytes(), PATIENCE)
-                .is_ok()
-        );
+        assert!(node.start(Command::OpenSession.to_bytes(), PATIENCE).is_ok());
     }
     assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
 }
@@ -77,18 +63,8 @@ fn a_diverged_replica_confirms_nothing_and_lends_no_snapshot() {
     for told in [told, confirm(&node)] {
         assert_eq!(told.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));
     }
-    let answer = node.ask(
-        &Ask::Fetch {
-            snapshot: 1,
-            offset: 0,
-        },
-        PATIENCE,
-    );
-    assert_eq!(
-        answer,
-        Answer::Invalid(Stale::Stopping.refusal()),
-        "a diverged replica lends"
-    );
+    let answer = node.ask(&Ask::Fetch { snapshot: 1, offset: 0 }, PATIENCE);
+    assert_eq!(answer, Answer::Invalid(Stale::Stopping.refusal()), "a diverged replica lends");
 }
 
 #[test]

@@ -70,24 +70,13 @@ impl StateMachine for Eager {
 fn early_replies_see_each_committed_entry_once_and_no_uncommitted_one() {
     let (inner, go, begun, _) = held();
     let offered = Arc::new(Mutex::new(Vec::new()));
-    let machine = Eager {
-        inner,
-        offered: offered.clone(),
-    };
+    let machine = Eager { inner, offered: offered.clone() };
     let gate = Arc::new(Mutex::new(()));
     let hooked = gate.clone();
-    let disk: Arc<dyn Disk> = Arc::new(HookedDisk::new(SimDisk::new(1), move |_, _| {
-        drop(hooked.lock())
-    }));
+    let disk: Arc<dyn Disk> =
+        Arc::new(HookedDisk::new(SimDisk::new(1), move |_, _| drop(hooked.lock())));
     let opened = open(&config(), &disk, &machine).unwrap();
-    let node = launch(
-        config(),
-        machine,
-        opened,
-        Arc::new(Nowhere),
-        Box::new(|| {}),
-    )
-    .unwrap();
+    let node = launch(config(), machine, opened, Arc::new(Nowhere), Box::new(|| {})).unwrap();
     assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() > 0));
     let submit = |command: &'static str| node.start(Bytes::from(command), PATIENCE).unwrap();
 
@@ -100,11 +89,7 @@ fn early_replies_see_each_committed_entry_once_and_no_uncommitted_one() {
     let seen = offered.lock().clone();
     drop(hung_disk);
     drop(go);
-    assert_eq!(
-        seen,
-        ["slow", "committed"],
-        "the wrong entries are answered early"
-    );
+    assert_eq!(seen, ["slow", "committed"], "the wrong entries are answered early");
     for pending in [slow, uncommitted] {
         assert_eq!(pending.wait(PATIENCE), Outcome::Reply(()));
     }

@@ -23,11 +23,7 @@ impl Raw {
     pub fn open(node: &Handle<impl StateMachine>, caller: Caller) -> Self {
         let mut raw = Self::on(TcpStream::connect(node.address().unwrap()).unwrap());
         raw.0.write_all(&MAGIC).unwrap();
-        raw.send(&Hello {
-            version: VERSION,
-            cluster: "raftkv".to_string(),
-            caller,
-        });
+        raw.send(&Hello { version: VERSION, cluster: "raftkv".to_string(), caller });
         raw
     }
 
@@ -136,12 +132,7 @@ fn a_peer_is_welcomed_once_it_is_recorded_and_no_other_client_waits_for_that() {
     let mut third = Raw::open(&node, peer(3, 8));
     let mut client = Raw::open(&node, Caller::Client);
     assert!(matches!(client.receive(), Welcome::Accepted { id: 1, .. }));
-    client.send(&Request {
-        id: 5,
-        timeout_ms: 1000,
-        known: 0,
-        ask: Ask::Status,
-    });
+    client.send(&Request { id: 5, timeout_ms: 1000, known: 0, ask: Ask::Status });
     let response: Response = client.receive();
     assert_eq!(response.id, 5);
     assert!(second.has_nothing() && third.has_nothing());
@@ -176,12 +167,7 @@ fn concurrent_status_requests_share_one_computation() {
     assert!(matches!(client.receive(), Welcome::Accepted { id: 1, .. }));
     let mut requests = Vec::new();
     for id in 0..ASKED {
-        let request = Request {
-            id,
-            timeout_ms: 1000,
-            known: 0,
-            ask: Ask::Status,
-        };
+        let request = Request { id, timeout_ms: 1000, known: 0, ask: Ask::Status };
         frame::put(&request, &mut requests);
     }
     client.0.write_all(&requests).unwrap();

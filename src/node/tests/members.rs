@@ -46,11 +46,7 @@ fn refusal(cluster: &Cluster, change: ChangeRequest) -> String {
 }
 
 fn add(id: NodeId, address: &str) -> ChangeRequest {
-    ChangeRequest::Add {
-        id,
-        address: address.to_string(),
-        role: MemberRole::Joining,
-    }
+    ChangeRequest::Add { id, address: address.to_string(), role: MemberRole::Joining }
 }
 
 /// The addresses of these nodes.
@@ -108,15 +104,14 @@ fn a_removed_leader_steps_down_and_redirects_clients() {
     clerk.put("key", "value").unwrap();
     // It goes on, and sends clients to the others.
     let node = cluster.node(removed);
-    assert!(node.wait_until(PATIENCE, |raft| {
-        raft.is_removed() && raft.role() == RoleName::Follower
-    }));
+    assert!(
+        node.wait_until(PATIENCE, |raft| {
+            raft.is_removed() && raft.role() == RoleName::Follower
+        })
+    );
     assert_eq!(node.status().members, list(&left));
     let answer = node.ask(&Ask::Submit("".into()), PATIENCE);
-    assert!(
-        matches!(answer, Answer::NotLeader(_) | Answer::Invalid(_)),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, Answer::NotLeader(_) | Answer::Invalid(_)), "{answer:?}");
 }
 
 #[test]
@@ -200,29 +195,20 @@ fn a_member_can_move_to_a_new_address() {
     let cluster = Cluster::of_stores(3);
     // The second address of the same node.
     let address = format!("{}2", address(2));
-    let change = ChangeRequest::Move {
-        id: 2,
-        address: address.clone(),
-    };
+    let change = ChangeRequest::Move { id: 2, address: address.clone() };
     cluster.change(&change);
     cluster.wait_for("every status to show it", |cluster| {
         let shows = |id| cluster.node(id).status().members[1] == (2, address.clone());
         cluster.ids().all(shows).then_some(())
     });
     let again = asked(&cluster, change);
-    assert!(
-        matches!(again, Answer::Changed { is_new: false, .. }),
-        "{again:?}"
-    );
+    assert!(matches!(again, Answer::Changed { is_new: false, .. }), "{again:?}");
 }
 
 #[test]
 fn an_address_with_the_wrong_node_or_no_node_is_refused() {
     let cluster = Cluster::of_stores(3);
-    let moved = |id, address: &str| ChangeRequest::Move {
-        id,
-        address: address.to_string(),
-    };
+    let moved = |id, address: &str| ChangeRequest::Move { id, address: address.to_string() };
     let cases = [
         (add(4, "node-4:1"), "no answer from node-4:1"),
         (add(4, "node-2:17"), "at node-2:17 is node 2 of cluster"),
@@ -248,23 +234,14 @@ fn a_repeated_membership_request_is_idempotent() {
     let cluster = Cluster::of_stores(3);
     cluster.add(4, MemberRole::Joining);
     cluster.wait_for_members(&[1, 2, 3, 4], &[]);
-    let replace = ChangeRequest::Replace {
-        id: 3,
-        address: None,
-    };
+    let replace = ChangeRequest::Replace { id: 3, address: None };
     for change in [add(4, &address(4)), ChangeRequest::Promote(4), replace] {
         let answer = asked(&cluster, change);
-        assert!(
-            matches!(answer, Answer::Changed { is_new: false, .. }),
-            "{answer:?}"
-        );
+        assert!(matches!(answer, Answer::Changed { is_new: false, .. }), "{answer:?}");
     }
     cluster.change(&ChangeRequest::Remove(4));
     let again = asked(&cluster, ChangeRequest::Remove(4));
-    assert!(
-        matches!(again, Answer::Changed { is_new: false, .. }),
-        "{again:?}"
-    );
+    assert!(matches!(again, Answer::Changed { is_new: false, .. }), "{again:?}");
 }
 
 #[test]
@@ -301,12 +278,7 @@ fn estranged(
     known: Option<(Option<FolderId>, String)>,
     was_member: bool,
 ) -> Exclusion {
-    Exclusion {
-        by: (2, address(2)),
-        configuration,
-        known,
-        was_member,
-    }
+    Exclusion { by: (2, address(2)), configuration, known, was_member }
 }
 
 /// Waits until the log has the directories of the founders.
@@ -325,8 +297,7 @@ fn a_node_whose_directory_was_replaced_stops_with_advice() {
     let elsewhere = |folder| Some((folder, "elsewhere:1".to_string()));
     // It continues if it was removed and not replaced, or only a seat without a directory is left.
     for known in [None, elsewhere(None)] {
-        node.shared
-            .estranged(&estranged(report.committed + 1, known, true));
+        node.shared.estranged(&estranged(report.committed + 1, known, true));
     }
     assert!(!node.shared.is_stopping());
     let replaced = estranged(report.committed + 1, elsewhere(Some(own + 1)), true);
@@ -419,10 +390,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     let configuration = Configuration::of(7, members, Vec::new());
     let written = opened.storage.write(&Write {
         id: 1,
-        hard_state: Some(HardState {
-            term: 1,
-            vote: None,
-        }),
+        hard_state: Some(HardState { term: 1, vote: None }),
         entries: vec![Entry {
             id: EntryId { term: 1, index: 1 },
             time_ms: 0,
@@ -435,10 +403,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     let (_node, asked) = start(&[]);
     let (_, ask) = asked.recv_timeout(PATIENCE).expect("it asks again");
     // Without `--join`, an operator decides if the node turns out not to be a member.
-    assert!(
-        matches!(ask, Ask::Join(JoinRequest { id: 4, .. })),
-        "{ask:?}"
-    );
+    assert!(matches!(ask, Ask::Join(JoinRequest { id: 4, .. })), "{ask:?}");
 }
 
 #[test]
@@ -446,27 +411,12 @@ fn a_late_membership_update_does_not_replace_a_newer_one() {
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let node = super::leader(machine, Box::new(|| {}));
     let news = |number, address: &str| {
-        let contact = Contact {
-            id: 2,
-            folder: None,
-            address: address.to_string(),
-        };
-        let committed = node
-            .shared
-            .with_raft(|raft| raft.committed_configuration().clone());
+        let contact = Contact { id: 2, folder: None, address: address.to_string() };
+        let committed = node.shared.with_raft(|raft| raft.committed_configuration().clone());
         let contacts = vec![contact];
-        node.shared.announce(Some((
-            number,
-            MembershipUpdate {
-                contacts,
-                committed,
-            },
-        )));
+        node.shared.announce(Some((number, MembershipUpdate { contacts, committed })));
     };
     news(1002, "new:1");
     news(1001, "old:1");
-    assert_eq!(
-        node.shared.membership.address_of(2).as_deref(),
-        Some("new:1")
-    );
+    assert_eq!(node.shared.membership.address_of(2).as_deref(), Some("new:1"));
 }

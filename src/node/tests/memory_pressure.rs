@@ -20,10 +20,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// Reports the memory before each burst, because every tick replaces it with the real figure.
 fn write_while_growing(out: &mut dyn io::Write) -> io::Result<()> {
     let (shared, percent) = GROWTH.lock().take().unwrap();
-    let resources = Resources {
-        memory_limit: Some(LIMIT),
-        ..Resources::default()
-    };
+    let resources = Resources { memory_limit: Some(LIMIT), ..Resources::default() };
     for _ in 0..50 {
         std::thread::park_timeout(Duration::from_micros(100));
         shared.replica().note_resources(Some(resources));
@@ -34,10 +31,7 @@ fn write_while_growing(out: &mut dyn io::Write) -> io::Result<()> {
 }
 
 fn growing_to(percent: u64) -> Handle<Machine> {
-    let node = leader(
-        Machine(Box::new(|| {}), write_while_growing),
-        Box::new(|| {}),
-    );
+    let node = leader(Machine(Box::new(|| {}), write_while_growing), Box::new(|| {}));
     assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() > 0));
     *GROWTH.lock() = Some((node.shared.clone(), percent));
     node
@@ -48,13 +42,8 @@ fn a_backup_gives_up_under_memory_pressure_and_leaves_no_file() {
     let _turn = TURN.lock();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
-    let error = growing_to(83)
-        .back_up(&file)
-        .expect_err("the backup has kept its copy");
-    assert!(
-        error.to_string().contains("needs its remaining memory"),
-        "{error}"
-    );
+    let error = growing_to(83).back_up(&file).expect_err("the backup has kept its copy");
+    assert!(error.to_string().contains("needs its remaining memory"), "{error}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
     growing_to(82).back_up(&file).unwrap();
     assert!(file.exists());

@@ -130,26 +130,17 @@ fn a_panic_in_the_state_machine_stops_the_node_and_ends_every_request() {
     let refused = node.start(Bytes::new(), PATIENCE).err();
     assert_eq!(refused, Some(SHUTTING_DOWN));
     assert_eq!(node.query(Bytes::new(), PATIENCE), SHUTTING_DOWN);
-    assert!(
-        asked.elapsed() < PATIENCE / 2,
-        "they waited for their time to be up"
-    );
+    assert!(asked.elapsed() < PATIENCE / 2, "they waited for their time to be up");
 }
 
 #[test]
 fn a_panic_while_writing_a_snapshot_stops_the_node() {
     let machine = Machine(Box::new(|| {}), |_| panic!("as the test wants it"));
     let node = leader(machine, Box::new(|| {}));
-    assert_eq!(
-        start(&node, Bytes::new()).wait(PATIENCE),
-        Outcome::Reply(())
-    );
+    assert_eq!(start(&node, Bytes::new()).wait(PATIENCE), Outcome::Reply(()));
     assert!(node.take_snapshot());
     let end = node.wait();
-    assert!(
-        matches!(end, Err(NodeError::Panicked("snapshot"))),
-        "{end:?}"
-    );
+    assert!(matches!(end, Err(NodeError::Panicked("snapshot"))), "{end:?}");
 }
 
 /// A machine that waits within its first command until it gets a message, or until no sender of one
@@ -178,8 +169,7 @@ fn shutdown_ends_requests_while_clients_can_be_notified_and_executes_nothing_mor
     let on_stop = move || {
         // At this point a node tells its event loop to end.
         if let Some(pending) = pending.lock().take() {
-            tell.send(pending.wait(Duration::ZERO))
-                .expect("room for one");
+            tell.send(pending.wait(Duration::ZERO)).expect("room for one");
         }
         drop(go.lock().take());
     };

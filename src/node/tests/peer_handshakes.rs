@@ -69,16 +69,10 @@ fn refusal(mut raw: Raw) -> String {
 fn a_caller_that_expects_another_directory_or_machine_is_refused() {
     let node = node(&WatchedDisk::new());
     let folder = node.shared.with_raft(|raft| raft.member().folder);
-    let meant = |to_folder| PeerHello {
-        to_folder: Some(to_folder),
-        ..peer_hello(2, 7)
-    };
+    let meant = |to_folder| PeerHello { to_folder: Some(to_folder), ..peer_hello(2, 7) };
     let why = refusal(Raw::open(&node, Caller::Peer(meant(folder ^ 1))));
     assert!(why.contains("lost its directory, or runs twice"), "{why}");
-    let other = PeerHello {
-        machine: "another one".to_string(),
-        ..meant(folder)
-    };
+    let other = PeerHello { machine: "another one".to_string(), ..meant(folder) };
     let why = refusal(Raw::open(&node, Caller::Peer(other)));
     assert!(why.contains("\"another one\""), "{why}");
     let welcome = Raw::open(&node, Caller::Peer(meant(folder))).receive();
@@ -88,10 +82,7 @@ fn a_caller_that_expects_another_directory_or_machine_is_refused() {
 #[test]
 fn nodes_that_were_given_different_lists_refuse_each_other() {
     let node = node(&WatchedDisk::new());
-    let other_list = PeerHello {
-        founding: 7,
-        ..peer_hello(2, 7)
-    };
+    let other_list = PeerHello { founding: 7, ..peer_hello(2, 7) };
     let why = refusal(Raw::open(&node, Caller::Peer(other_list)));
     assert!(why.contains("the same list"), "{why}");
 }
@@ -176,14 +167,8 @@ fn a_node_moved_at_runtime_advertises_its_new_address() {
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let node = Node::serve(config, machine, &WatchedDisk::new().disk()).unwrap();
     let moved = node.address().unwrap().to_string();
-    let change = ChangeRequest::Move {
-        id: 1,
-        address: moved.clone(),
-    };
-    let ask = Ask::Change {
-        change,
-        force: false,
-    };
+    let change = ChangeRequest::Move { id: 1, address: moved.clone() };
+    let ask = Ask::Change { change, force: false };
     let deadline = Instant::now() + PATIENCE;
     while node.shared.membership.address_of(1).as_ref() != Some(&moved) {
         let answer = node.ask(&ask, PATIENCE);

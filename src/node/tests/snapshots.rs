@@ -27,11 +27,7 @@ fn files() -> Snapshots {
 }
 
 fn files_on(disk: Arc<dyn Disk>) -> Snapshots {
-    let identity = Identity {
-        cluster: "test".into(),
-        node: 1,
-        machine: "a machine".into(),
-    };
+    let identity = Identity { cluster: "test".into(), node: 1, machine: "a machine".into() };
     let opened = Storage::open(disk, &identity, Options::default());
     opened.expect("a new folder opens").0.snapshots()
 }
@@ -51,12 +47,7 @@ fn write(files: &Snapshots, index: u64) -> SnapshotInfo {
 }
 
 fn part(of: &SnapshotInfo, offset: u64, data: bytes::Bytes) -> SnapshotChunk {
-    SnapshotChunk {
-        meta: of.meta.clone(),
-        bytes: of.bytes,
-        offset,
-        data,
-    }
+    SnapshotChunk { meta: of.meta.clone(), bytes: of.bytes, offset, data }
 }
 
 /// Stores a part, and if it is the last one, verifies the file and gives it its final name.
@@ -78,10 +69,7 @@ fn a_snapshot_is_complete_after_its_last_chunk() {
     let read = |offset, max| sender.read_chunk(info.meta.last, offset, max).unwrap();
     let mut worker = IoWorker::default();
     let first = part(&info, 0, read(0, 5000));
-    assert!(matches!(
-        store(&mut worker, &receiver, first),
-        Ok(Stored::Partly(5000))
-    ));
+    assert!(matches!(store(&mut worker, &receiver, first), Ok(Stored::Partly(5000))));
     let rest = part(&info, 5000, read(5000, usize::MAX));
     let stored = store(&mut worker, &receiver, rest);
     assert!(matches!(stored, Ok(Stored::Whole(stored)) if stored.meta == info.meta));
@@ -173,10 +161,7 @@ fn header_damage_after_verification_is_detected_on_a_resend() {
     disk.flip_bit(&names[0], 2000, 3);
     let again = reader.fetch(&files, request(&info, 0, 10));
     let gone = again.expect_err("the header is not valid any more");
-    assert!(
-        matches!(gone.error, StorageError::Damaged { .. }),
-        "{gone:?}"
-    );
+    assert!(matches!(gone.error, StorageError::Damaged { .. }), "{gone:?}");
     assert!(files.newest().is_none(), "it is set aside");
 }
 
@@ -191,14 +176,9 @@ fn damage_after_verification_is_detected_when_the_follower_refuses_the_file() {
     let names = snapshots_on(&disk);
     disk.flip_bit(&names[0], info.bytes as usize / 2, 3);
     reader.fetch(&files, request(&info, 0, 10)).unwrap();
-    reader
-        .fetch(&files, request(&info, 10, info.bytes - 10))
-        .unwrap();
+    reader.fetch(&files, request(&info, 10, info.bytes - 10)).unwrap();
     let gone = reader.fetch(&files, request(&info, 0, 10)).unwrap_err();
-    assert!(
-        matches!(gone.error, StorageError::Damaged { .. }),
-        "{gone:?}"
-    );
+    assert!(matches!(gone.error, StorageError::Damaged { .. }), "{gone:?}");
     assert!(files.newest().is_none(), "it is set aside");
 }
 
@@ -212,10 +192,7 @@ fn a_file_that_replaced_a_verified_one_is_verified_too() {
     let new = write(&files, 7);
     disk.flip_bit(&snapshots_on(&disk)[0], new.bytes as usize / 2, 3);
     let gone = reader.fetch(&files, request(&new, 0, 10)).unwrap_err();
-    assert!(
-        matches!(gone.error, StorageError::Damaged { .. }),
-        "{gone:?}"
-    );
+    assert!(matches!(gone.error, StorageError::Damaged { .. }), "{gone:?}");
 }
 
 /// The missing parts would be empty, so no follower would ever have the whole file and refuse it.
@@ -232,10 +209,7 @@ fn a_file_truncated_after_verification_is_set_aside_at_the_next_chunk() {
     disk.set_contents(&names[0], &contents);
     let sent = reader.fetch(&files, request(&info, 10, 10));
     let gone = sent.expect_err("a part of a file that ends too early");
-    assert!(
-        matches!(gone.error, StorageError::Damaged { .. }),
-        "{gone:?}"
-    );
+    assert!(matches!(gone.error, StorageError::Damaged { .. }), "{gone:?}");
     assert!(files.newest().is_none(), "it is set aside");
 }
 
@@ -268,10 +242,7 @@ fn no_chunk_is_sent_from_a_different_file_with_the_same_index() {
     let files = files_on(Arc::new(SimDisk::new(1)));
     let there = write(&files, 7);
     for bytes in [there.bytes - 1, there.bytes + 1] {
-        let before = SnapshotInfo {
-            bytes,
-            ..there.clone()
-        };
+        let before = SnapshotInfo { bytes, ..there.clone() };
         let mut reader = ChunkReader::default();
         let gone = reader.fetch(&files, request(&before, 0, 10));
         let gone = gone.expect_err("the follower was told another size");

@@ -39,7 +39,5 @@ fn a_leader_takes_a_follower_as_replaying_until_it_has_applied_the_log() {
         });
         leader
     });
-    await_that("node 2 counts as replaying", &|| {
-        !leader.with_raft(|raft| raft.is_replaying(2))
-    });
+    await_that("node 2 counts as replaying", &|| !leader.with_raft(|raft| raft.is_replaying(2)));
 }

@@ -103,11 +103,7 @@ fn wait_for(node: &Handle<Bell>, watches: u64) {
     let deadline = Instant::now() + PATIENCE;
     let count = || node.shared.watches.count();
     while count() != watches {
-        assert!(
-            Instant::now() < deadline,
-            "{} questions wait, not {watches}",
-            count()
-        );
+        assert!(Instant::now() < deadline, "{} questions wait, not {watches}", count());
         // Pauses between polls.
         node.wait_until(Duration::from_millis(5), |_| false);
     }
@@ -154,10 +150,7 @@ fn identical_watches_share_one_answer_and_disconnected_clients_stop_waiting() {
         known: Index::MAX,
         ask: Ask::Watch(Bytes::new()),
     });
-    assert_eq!(
-        last.receive::<Response>().answer,
-        Answer::Invalid("no index".into())
-    );
+    assert_eq!(last.receive::<Response>().answer, Answer::Invalid("no index".into()));
     let rung = node.start("ring", PATIENCE);
     let rung = rung.unwrap_or_else(|end| panic!("refused: {end:?}"));
     let Outcome::Reply(index) = rung.wait(PATIENCE) else {

@@ -16,17 +16,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result does not keep the node alive, because the node holds its callbacks.
 pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode {
-    let [
-        watched,
-        confirmed,
-        copied,
-        timed,
-        led,
-        probed,
-        named,
-        indexed,
-        measured,
-    ] = [(); 9].map(|()| Arc::downgrade(shared));
+    let [watched, confirmed, copied, timed, led, probed, named, indexed, measured] =
+        [(); 9].map(|()| Arc::downgrade(shared));
     let logged_in = Arc::downgrade(shared);
     LocalNode {
         events: Arc::new(move |index, then| {
@@ -55,9 +46,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
         is_stalled: Arc::new(move || {
-            probed
-                .upgrade()
-                .is_some_and(|it| it.is_removed() || is_stalled(&it))
+            probed.upgrade().is_some_and(|it| it.is_removed() || is_stalled(&it))
         }),
         identity: Arc::new(move || {
             let shared = named.upgrade()?;

@@ -74,10 +74,7 @@ pub fn watch<S: StateMachine>(
     let arrival = Arrival {
         question,
         end: shared.uptime() + timeout - (timeout / EARLY).min(SWEEP_INTERVAL),
-        client: Client {
-            waiter,
-            _permit: permit,
-        },
+        client: Client { waiter, _permit: permit },
     };
     match shared.watches.put(arrival) {
         None => shared.wake(Task::Watch),
@@ -172,11 +169,7 @@ impl<S: StateMachine> Watcher<S> {
                 asked.extend(self.waiting.about(&std::mem::take(&mut names)));
             }
         });
-        asked.extend(if reaches_back {
-            self.waiting.about(&names)
-        } else {
-            self.waiting.all()
-        });
+        asked.extend(if reaches_back { self.waiting.about(&names) } else { self.waiting.all() });
         for asked in asked {
             let question = self.waiting.question(&asked);
             let looked = Some(self.looked);

@@ -29,11 +29,7 @@ struct Group<Q, W> {
 
 impl<Q, W> WatchRegistry<Q, W> {
     pub fn new() -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            index: WatchIndex::default(),
-            earliest: None,
-        }
+        Self { waiting: BTreeMap::new(), index: WatchIndex::default(), earliest: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -55,11 +51,7 @@ impl<Q, W> WatchRegistry<Q, W> {
         let ends = waiters.iter().map(|(end, _)| *end);
         self.earliest = self.earliest.into_iter().chain(ends).min();
         self.index.insert(names.clone(), asked.clone());
-        let new = || Group {
-            question,
-            names,
-            waiters: Vec::new(),
-        };
+        let new = || Group { question, names, waiters: Vec::new() };
         let group = self.waiting.entry(asked).or_insert_with(new);
         group.waiters.extend(waiters);
     }
@@ -83,11 +75,7 @@ impl<Q, W> WatchRegistry<Q, W> {
             return Vec::new();
         };
         self.index.remove(group.names, asked);
-        group
-            .waiters
-            .into_iter()
-            .map(|(_, waiter)| waiter)
-            .collect()
+        group.waiters.into_iter().map(|(_, waiter)| waiter).collect()
     }
 
     /// Drops disconnected waiters, and calls `expire` for each group's timed-out ones.

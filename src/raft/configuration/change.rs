@@ -143,16 +143,10 @@ impl Change {
                 }
             }
             Change::Demote(id) => find(members, *id)?.role = MemberRole::Learner,
-            Change::Replace {
-                id,
-                folder,
-                address,
-            } => replace(find(members, *id)?, *folder, address),
-            Change::Move {
-                id,
-                folder,
-                address,
-            } => {
+            Change::Replace { id, folder, address } => {
+                replace(find(members, *id)?, *folder, address)
+            }
+            Change::Move { id, folder, address } => {
                 let member = find(members, *id)?;
                 if member.folder.is_some_and(|its| its != *folder) {
                     let (id, address) = (*id, address.clone());
@@ -207,20 +201,13 @@ fn add(members: &mut Vec<Member>, new: &Member) -> Result<(), ChangeError> {
             && known.address == new.address
             && known.is_to_vote() == new.is_to_vote();
         let address = known.address.clone();
-        return if is_same {
-            Ok(())
-        } else {
-            Err(ChangeError::AlreadyMember { id, address })
-        };
+        return if is_same { Ok(()) } else { Err(ChangeError::AlreadyMember { id, address }) };
     }
     let role = match new.role {
         MemberRole::Learner => MemberRole::Learner,
         MemberRole::Joining | MemberRole::Voter => MemberRole::Joining,
     };
-    members.push(Member {
-        role,
-        ..new.clone()
-    });
+    members.push(Member { role, ..new.clone() });
     members.sort_by_key(|member| member.id);
     Ok(())
 }
@@ -244,10 +231,7 @@ fn check_addresses(members: &[Member], given: Option<(NodeId, &str)>) -> Result<
     let mut others = members.iter().filter(|member| member.id != id);
     match others.find(|member| member.address == address) {
         None => Ok(()),
-        Some(by) => Err(ChangeError::AddressTaken {
-            address: address.to_string(),
-            by: by.id,
-        }),
+        Some(by) => Err(ChangeError::AddressTaken { address: address.to_string(), by: by.id }),
     }
 }
 

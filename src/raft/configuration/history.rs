@@ -29,11 +29,7 @@ impl ConfigurationHistory {
     /// Starts from the snapshot's configuration, or else the initial one.
     pub fn found(founding: Configuration, snapshot: Option<&SnapshotMeta>) -> Self {
         let start = snapshot.map(|meta| meta.configuration.clone());
-        let mut found = Self {
-            list: VecDeque::new(),
-            founding,
-            version: 0,
-        };
+        let mut found = Self { list: VecDeque::new(), founding, version: 0 };
         let start = found.or_founding(start.unwrap_or_default());
         found.list.push_back(start);
         found
@@ -132,18 +128,13 @@ mod tests {
     /// With the configurations at 0, 3, 5 and 9.
     fn some() -> ConfigurationHistory {
         let mut some = ConfigurationHistory::found(Configuration::of_voters([1]), None);
-        [3, 5, 9]
-            .iter()
-            .for_each(|index| some.pushed(&entry(*index)));
+        [3, 5, 9].iter().for_each(|index| some.pushed(&entry(*index)));
         some
     }
 
     fn meta(last: Index, configuration: Index) -> SnapshotMeta {
         SnapshotMeta {
-            last: EntryId {
-                term: 1,
-                index: last,
-            },
+            last: EntryId { term: 1, index: last },
             time_ms: 0,
             configuration: LoggedConfiguration {
                 index: configuration,

@@ -99,22 +99,14 @@ impl LoggedConfiguration {
     /// The initial configuration, at index 0.
     pub fn founding(configuration: Configuration) -> Self {
         let index = 0;
-        Self {
-            index,
-            configuration,
-        }
+        Self { index, configuration }
     }
 }
 
 impl Configuration {
     /// An initial configuration of voters whose data directories are not known yet.
     pub fn founding(members: impl IntoIterator<Item = (NodeId, String)>) -> Self {
-        let voter = |(id, address)| Member {
-            id,
-            folder: None,
-            address,
-            role: MemberRole::Voter,
-        };
+        let voter = |(id, address)| Member { id, folder: None, address, role: MemberRole::Voter };
         Self::of(0, members.into_iter().map(voter).collect(), Vec::new())
     }
 
@@ -135,11 +127,7 @@ impl Configuration {
     pub fn of(lineage: u64, mut members: Vec<Member>, mut outgoing: Vec<Member>) -> Self {
         members.sort_by_key(|member| member.id);
         outgoing.sort_by_key(|member| member.id);
-        Self {
-            lineage,
-            members,
-            outgoing,
-        }
+        Self { lineage, members, outgoing }
     }
 
     /// The id shared by all configurations of this cluster; 0 during bootstrap.
@@ -210,9 +198,7 @@ impl Configuration {
     /// One member per id: those of `C_new`, then those only in `C_old`.
     pub fn contacts(&self) -> impl Iterator<Item = &Member> {
         let leaving = |member: &&Member| find(&self.members, member.id).is_none();
-        self.members
-            .iter()
-            .chain(self.outgoing.iter().filter(leaving))
+        self.members.iter().chain(self.outgoing.iter().filter(leaving))
     }
 
     /// Whether `who` counts in elections and for commits, in either half.
@@ -302,10 +288,7 @@ impl Configuration {
 
     /// The configuration after leaving joint consensus: `C_new`.
     pub fn left(&self) -> Self {
-        Self {
-            outgoing: Vec::new(),
-            ..self.clone()
-        }
+        Self { outgoing: Vec::new(), ..self.clone() }
     }
 
     /// An upper bound on the encoded size, in bytes.
@@ -326,19 +309,10 @@ impl Configuration {
                 in_order(&self.members) && in_order(&self.outgoing),
                 "its members are not in the order of their ids",
             ),
-            (
-                self.contacts().all(|member| member.id != 0),
-                "it has a member with the id 0",
-            ),
+            (self.contacts().all(|member| member.id != 0), "it has a member with the id 0"),
             (self.members.iter().any(votes), "it has no voter"),
-            (
-                self.outgoing.iter().all(votes),
-                "an outgoing member is not a voter",
-            ),
-            (
-                self.weight() <= MAX_CONFIGURATION_WEIGHT,
-                "its addresses are too long",
-            ),
+            (self.outgoing.iter().all(votes), "an outgoing member is not a voter"),
+            (self.weight() <= MAX_CONFIGURATION_WEIGHT, "its addresses are too long"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),

@@ -4,12 +4,7 @@ use super::*;
 use crate::raft::FolderId;
 
 fn member(id: NodeId, folder: Option<FolderId>, role: MemberRole) -> Member {
-    Member {
-        id,
-        folder,
-        address: String::new(),
-        role,
-    }
+    Member { id, folder, address: String::new(), role }
 }
 
 fn plain(id: NodeId, role: MemberRole) -> Member {
@@ -27,9 +22,7 @@ fn joint(incoming: &[NodeId], outgoing: &[NodeId], learners: &[NodeId]) -> Confi
 
 fn votes(answers: &[(NodeId, bool)]) -> BTreeMap<MemberId, bool> {
     let answers = answers.iter();
-    answers
-        .map(|(id, yes)| (MemberId::plain(*id), *yes))
-        .collect()
+    answers.map(|(id, yes)| (MemberId::plain(*id), *yes)).collect()
 }
 
 #[test]
@@ -58,10 +51,7 @@ fn an_empty_configuration_has_no_quorum() {
     // Not even if there was a voter before.
     let only_outgoing = joint(&[], &[1], &[]);
     assert_eq!(only_outgoing.quorum_value(|_| 7), 0);
-    assert_eq!(
-        only_outgoing.vote_result(&votes(&[(1, true)])),
-        VoteResult::Lost
-    );
+    assert_eq!(only_outgoing.vote_result(&votes(&[(1, true)])), VoteResult::Lost);
 }
 
 #[test]
@@ -80,14 +70,8 @@ fn both_directories_of_an_id_count_in_their_own_half() {
     let new = member(1, Some(11), MemberRole::Voter);
     let joint = Configuration::of(1, vec![new.clone()], vec![old]);
     let [a, b] = [10, 11].map(|folder| MemberId { id: 1, folder });
-    assert_eq!(
-        joint.vote_result(&BTreeMap::from([(a, true)])),
-        VoteResult::Pending
-    );
-    assert_eq!(
-        joint.vote_result(&BTreeMap::from([(a, true), (b, true)])),
-        VoteResult::Won
-    );
+    assert_eq!(joint.vote_result(&BTreeMap::from([(a, true)])), VoteResult::Pending);
+    assert_eq!(joint.vote_result(&BTreeMap::from([(a, true), (b, true)])), VoteResult::Won);
     assert_eq!(joint.contact(1), Some(&new));
     assert_eq!(joint.contacts().count(), 1);
 }
@@ -107,15 +91,9 @@ fn an_empty_seat_does_not_count_towards_a_quorum() {
 fn an_invalid_configuration_is_reported() {
     assert_eq!(Configuration::of_voters(1..=25).validate(), Ok(()));
     let voter = |id| plain(id, MemberRole::Voter);
-    let long = Member {
-        address: "x".repeat(MAX_CONFIGURATION_WEIGHT),
-        ..voter(1)
-    };
-    let unsorted = Configuration {
-        lineage: 1,
-        members: vec![voter(2), voter(1)],
-        outgoing: Vec::new(),
-    };
+    let long = Member { address: "x".repeat(MAX_CONFIGURATION_WEIGHT), ..voter(1) };
+    let unsorted =
+        Configuration { lineage: 1, members: vec![voter(2), voter(1)], outgoing: Vec::new() };
     let wrong = [
         (unsorted, "order"),
         (Configuration::of_voters([1, 1]), "order"),

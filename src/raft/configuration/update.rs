@@ -73,10 +73,6 @@ impl Reported {
 
 impl From<&Member> for Contact {
     fn from(member: &Member) -> Self {
-        Self {
-            id: member.id,
-            folder: member.folder,
-            address: member.address.clone(),
-        }
+        Self { id: member.id, folder: member.folder, address: member.address.clone() }
     }
 }

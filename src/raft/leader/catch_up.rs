@@ -43,13 +43,7 @@ pub(crate) enum RoundResult {
 impl CatchUp {
     /// Starts the first round, which ends at index `last`.
     pub fn new(last: Index) -> Self {
-        Self {
-            round: 1,
-            target: last,
-            ticks: 0,
-            pause: 0,
-            ready: false,
-        }
+        Self { round: 1, target: last, ticks: 0, pause: 0, ready: false }
     }
 
     pub fn is_ready(&self) -> bool {

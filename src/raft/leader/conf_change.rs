@@ -39,14 +39,12 @@ impl Leader {
         // Changes refer to data directories, so the founders' must be logged first.
         self.skip_absent_founders |= common.configuration().is_founding();
         match self.plan_change(common, change, force)? {
-            ChangePlan::Done => Ok(Changed {
-                index: common.log.configurations().newest().index,
-                is_new: false,
-            }),
-            ChangePlan::Append(next) => Ok(Changed {
-                index: self.append_configuration(common, next),
-                is_new: true,
-            }),
+            ChangePlan::Done => {
+                Ok(Changed { index: common.log.configurations().newest().index, is_new: false })
+            }
+            ChangePlan::Append(next) => {
+                Ok(Changed { index: self.append_configuration(common, next), is_new: true })
+            }
             ChangePlan::HandOver(to) => {
                 self.transfer(common, Some(to));
                 let event = ConfigurationEvent::HandingOver { to };

@@ -150,19 +150,16 @@ impl Progress {
     /// Whether the in-flight window has room. The next append may overshoot `max_bytes`.
     pub fn may_send(&self, max_messages: usize, max_bytes: usize) -> bool {
         match &self.flow {
-            ProgressState::Replicate {
-                in_flight, bytes, ..
-            } => in_flight.len() < max_messages && *bytes < max_bytes,
+            ProgressState::Replicate { in_flight, bytes, .. } => {
+                in_flight.len() < max_messages && *bytes < max_bytes
+            }
             ProgressState::Probe { .. } | ProgressState::Snapshot(_) => false,
         }
     }
 
     /// Records an append of `next..=last` with `weight` bytes.
     pub fn sent(&mut self, last: Index, weight: usize) {
-        if let ProgressState::Replicate {
-            in_flight, bytes, ..
-        } = &mut self.flow
-        {
+        if let ProgressState::Replicate { in_flight, bytes, .. } = &mut self.flow {
             in_flight.push_back((last, weight));
             *bytes += weight;
             self.next = last + 1;
@@ -182,11 +179,7 @@ impl Progress {
             ProgressState::Snapshot(sending) if self.next <= sending.last().index => {}
             // The probe matched, or the snapshot is installed or obsolete.
             ProgressState::Probe { .. } | ProgressState::Snapshot(_) => self.replicate(),
-            ProgressState::Replicate {
-                in_flight,
-                bytes,
-                moved,
-            } => {
+            ProgressState::Replicate { in_flight, bytes, moved } => {
                 // Acknowledgements are cumulative.
                 *moved |= is_newer;
                 while let Some((last, weight)) = in_flight.front().copied() {
@@ -203,11 +196,7 @@ impl Progress {
 
     /// Starts pipelining from `next`.
     fn replicate(&mut self) {
-        self.flow = ProgressState::Replicate {
-            in_flight: VecDeque::new(),
-            bytes: 0,
-            moved: true,
-        };
+        self.flow = ProgressState::Replicate { in_flight: VecDeque::new(), bytes: 0, moved: true };
     }
 
     /// Handles a rejection at `prev` by backing up to `next`. Returns false if it was stale.
@@ -247,9 +236,7 @@ impl Progress {
 
     /// Goes back to probing if `gone` is still the snapshot being sent.
     pub fn abandon_snapshot(&mut self, gone: &StoredSnapshot) {
-        let is_on_its_way = self
-            .sending()
-            .is_some_and(|sending| sending.snapshot() == gone);
+        let is_on_its_way = self.sending().is_some_and(|sending| sending.snapshot() == gone);
         if is_on_its_way {
             self.flow = ProgressState::Probe { probe_sent: false };
         }
@@ -290,9 +277,9 @@ impl Progress {
     pub fn heartbeat_due(&mut self) -> bool {
         match &mut self.flow {
             ProgressState::Probe { .. } => true,
-            ProgressState::Replicate {
-                in_flight, moved, ..
-            } => !std::mem::replace(moved, false) && !in_flight.is_empty(),
+            ProgressState::Replicate { in_flight, moved, .. } => {
+                !std::mem::replace(moved, false) && !in_flight.is_empty()
+            }
             // No chunk is sent to a follower that does not answer, so none counts as lost.
             ProgressState::Snapshot(_) if !self.active => false,
             ProgressState::Snapshot(sending) => {

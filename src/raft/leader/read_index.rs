@@ -83,9 +83,7 @@ impl ReadIndex {
 
     /// Takes all pending reads, on loss of leadership.
     pub fn abandon(&mut self) -> Vec<ReadId> {
-        let Self {
-            waiting, rounds, ..
-        } = std::mem::take(self);
+        let Self { waiting, rounds, .. } = std::mem::take(self);
         let in_rounds = rounds.into_iter().flat_map(|round| round.reads);
         in_rounds.chain(waiting).collect()
     }

@@ -52,12 +52,8 @@ impl Leader {
                 continue;
             }
             progress.announced = commit;
-            let heartbeat = Message::Heartbeat {
-                commit,
-                matched_by_all,
-                round,
-                time_ms: common.time.ms(),
-            };
+            let heartbeat =
+                Message::Heartbeat { commit, matched_by_all, round, time_ms: common.time.ms() };
             common.send_request(receiver(*id, progress), heartbeat);
         }
     }
@@ -97,10 +93,8 @@ impl Leader {
         let needed = sending.map(|sending| (sending.last(), sending.received()));
         // Cancel queued disk reads for chunks that the follower no longer needs.
         common.snapshots.keep_requests(id, needed);
-        let (chunk_bytes, window) = (
-            common.config.snapshot_part_bytes,
-            common.config.snapshot_window_bytes,
-        );
+        let (chunk_bytes, window) =
+            (common.config.snapshot_part_bytes, common.config.snapshot_window_bytes);
         while let Some((snapshot, chunk)) = progress.next_chunk(chunk_bytes, window) {
             common.request_chunk(to, snapshot, chunk);
         }
@@ -132,10 +126,7 @@ impl Leader {
 
     /// Takes the next read. The follower that is nearest to catching up comes first.
     pub(crate) fn take_log_read(&mut self, common: &Common) -> Option<LogRead> {
-        let ready = self
-            .progress
-            .iter_mut()
-            .filter(|it| needs_disk(common, it.1));
+        let ready = self.progress.iter_mut().filter(|it| needs_disk(common, it.1));
         let (id, progress) = ready.max_by_key(|it| it.1.next())?;
         progress.awaits_disk = true;
         Some(LogRead {
@@ -152,9 +143,7 @@ impl Leader {
             return;
         };
         progress.awaits_disk = false;
-        let is_next = entries
-            .first()
-            .is_some_and(|it| it.id.index == progress.next());
+        let is_next = entries.first().is_some_and(|it| it.id.index == progress.next());
         if is_next && needs_disk(common, progress) {
             send_entries(common, id, progress, entries);
         }
@@ -257,10 +246,6 @@ fn send_append(common: &mut Common, to: Receiver, next: Index, entries: Vec<Entr
     let term = log.term_at(index).or_else(|| log.on_disk.term_at(index));
     let term = term.expect("next is in the log");
     let prev = EntryId { term, index };
-    let append = Message::Append {
-        prev,
-        entries,
-        commit: common.log.committed(),
-    };
+    let append = Message::Append { prev, entries, commit: common.log.committed() };
     common.send_request(to, append);
 }

@@ -96,9 +96,8 @@ impl Leader {
         let configuration = common.configuration();
         let is_founding = configuration.is_founding();
         let empty = |member: &&Member| member.folder.is_none();
-        let seats: Vec<NodeId> = (configuration.members().iter().filter(empty))
-            .map(|member| member.id)
-            .collect();
+        let seats: Vec<NodeId> =
+            (configuration.members().iter().filter(empty)).map(|member| member.id).collect();
         let folder_of = |id: &NodeId| {
             if *id == common.id() {
                 // During bootstrap only an admitted node can have been elected.
@@ -124,10 +123,7 @@ impl Leader {
             && (seats.iter().any(cannot_read)
                 || !self.skip_absent_founders && seats.iter().any(is_awaited));
         let is_due = !folders.is_empty() && !waits;
-        is_due.then(|| Change::Settle {
-            folders,
-            lineage: common.lineage(),
-        })
+        is_due.then(|| Change::Settle { folders, lineage: common.lineage() })
     }
 
     /// The members that run 0.1.0, which cannot read configuration entries.
@@ -171,11 +167,7 @@ impl Leader {
         let all = self.progress.iter();
         all.filter_map(|(id, progress)| {
             let departing = progress.departing.as_ref()?;
-            Some(Contact {
-                id: *id,
-                folder: progress.folder,
-                address: departing.address.clone(),
-            })
+            Some(Contact { id: *id, folder: progress.folder, address: departing.address.clone() })
         })
     }
 

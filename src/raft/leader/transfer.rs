@@ -24,11 +24,7 @@ impl Leader {
             Some(to) => voters.contains(&to).then_some(to)?,
             None => self.best_successor(common, voters.into_iter())?,
         };
-        self.transfer = Some(Transfer {
-            to,
-            elapsed: 0,
-            timeout_now_sent: false,
-        });
+        self.transfer = Some(Transfer { to, elapsed: 0, timeout_now_sent: false });
         self.finish_transfer(common);
         Some(to)
     }
@@ -38,11 +34,7 @@ impl Leader {
         let Some(progress) = self.progress.get(&to) else {
             return;
         };
-        self.transfer = Some(Transfer {
-            to,
-            elapsed: 0,
-            timeout_now_sent: true,
-        });
+        self.transfer = Some(Transfer { to, elapsed: 0, timeout_now_sent: true });
         common.send_request(receiver(to, progress), Message::TimeoutNow);
     }
 
@@ -67,11 +59,7 @@ impl Leader {
     ) -> Option<(Reverse<u32>, bool, Index)> {
         let progress = self.progress.get(&id)?;
         let can_serve = !common.replaying.contains(&id);
-        Some((
-            Reverse(progress.failed_transfers),
-            can_serve,
-            progress.matched(),
-        ))
+        Some((Reverse(progress.failed_transfers), can_serve, progress.matched()))
     }
 
     /// Sends `TimeoutNow` once the target has the whole log, and so can win the election.
@@ -113,11 +101,7 @@ impl Leader {
             majority_writes.then(|| log.committed().max(log.durable() + 1))?
         };
         let heard = |p: &Progress| {
-            if p.silent_ticks < election_ticks {
-                p.matched()
-            } else {
-                0
-            }
+            if p.silent_ticks < election_ticks { p.matched() } else { 0 }
         };
         let matched = |member: &Member| self.reached(common, member, 0, heard);
         let voters = common.configuration().voters();

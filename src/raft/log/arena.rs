@@ -23,11 +23,7 @@ thread_local! {
 
 /// Copies a short command into a shared block, once the leader has accepted it.
 pub fn repack(command: Bytes) -> Bytes {
-    if command.len() <= SHORT {
-        pack(&command)
-    } else {
-        command
-    }
+    if command.len() <= SHORT { pack(&command) } else { command }
 }
 
 fn pack(bytes: &[u8]) -> Bytes {

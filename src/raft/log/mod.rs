@@ -153,12 +153,7 @@ impl Log {
         let mut terms = self.needs_read().then(|| self.on_disk.clone())?;
         terms.keep_through(self.committed);
         self.awaits_disk = true;
-        Some(LogRead {
-            to,
-            from: self.next_to_read(),
-            max_bytes: max_bytes.max(MIN_READ),
-            terms,
-        })
+        Some(LogRead { to, from: self.next_to_read(), max_bytes: max_bytes.max(MIN_READ), terms })
     }
 
     /// Ends the read for the replay. A snapshot may have made its entries obsolete.
@@ -298,9 +293,7 @@ impl Log {
         let start = from.checked_sub(self.base.index + 1)? as usize;
         let entries = self.entries.iter().skip(start);
         let mut wanted = entries.take_while(|entry| entry.id.index <= to);
-        wanted.try_fold(0, |sum, entry| {
-            Some(sum + entry.weight()).filter(|sum| *sum <= most)
-        })
+        wanted.try_fold(0, |sum, entry| Some(sum + entry.weight()).filter(|sum| *sum <= most))
     }
 
     /// Removes the oldest `count` entries: the log then begins after them.
@@ -342,9 +335,7 @@ impl Log {
         let up_to = self.matched_by_all.min(self.applied).min(self.durable);
         let count = up_to.saturating_sub(self.base.index) as usize;
         self.remove_first(count.min(self.entries.len()).min(MAX_EVICTED));
-        let mut excess = self
-            .memory_limit
-            .map_or(0, |most| self.bytes.saturating_sub(most));
+        let mut excess = self.memory_limit.map_or(0, |most| self.bytes.saturating_sub(most));
         // New entries would otherwise accumulate in memory for as long as a replay takes.
         let last = if self.is_replaying() {
             self.committed.min(self.durable)
@@ -484,10 +475,7 @@ impl Log {
         let possible = self.last_index_up_to_term(prev.term).min(prev.index);
         let is_held = possible == prev.index && prev.index > self.start();
         match self.term_at(prev.index).filter(|_| is_held) {
-            None => Conflict {
-                term: None,
-                first_index: possible + 1,
-            },
+            None => Conflict { term: None, first_index: possible + 1 },
             Some(term) => Conflict {
                 term: Some(term),
                 first_index: self.last_index_up_to_term(term.saturating_sub(1)) + 1,

@@ -25,11 +25,7 @@ struct Election {
 
 impl Election {
     fn new(common: &mut Common) -> Self {
-        Self {
-            answers: BTreeMap::new(),
-            elapsed: 0,
-            timeout: common.random_timeout(),
-        }
+        Self { answers: BTreeMap::new(), elapsed: 0, timeout: common.random_timeout() }
     }
 
     /// Advances the timer. Returns whether it has expired.
@@ -59,20 +55,14 @@ impl PreCandidate {
     pub fn start(common: &mut Common, leader_is_absent: bool) -> Self {
         let mut election = Election::new(common);
         election.answers.insert(common.me(), true);
-        let candidate = Self {
-            election,
-            leader_is_absent,
-        };
+        let candidate = Self { election, leader_is_absent };
         candidate.ask(common);
         candidate
     }
 
     /// Requests the pre-votes that have not been granted yet.
     pub fn ask(&self, common: &mut Common) {
-        let request = Message::PreVote {
-            next_term: common.term() + 1,
-            last: common.log.last(),
-        };
+        let request = Message::PreVote { next_term: common.term() + 1, last: common.log.last() };
         for voter in common.other_voters() {
             let mut answers = self.election.answers.iter();
             if !answers.any(|(from, granted)| from.id == voter.id && *granted) {
@@ -131,17 +121,11 @@ impl Candidate {
     pub fn campaign(common: &mut Common, transfer: bool, leader_is_absent: bool) -> Self {
         common.enter_term(common.term() + 1);
         common.vote_for(common.me());
-        let request = Message::Vote {
-            last: common.log.last(),
-            transfer,
-        };
+        let request = Message::Vote { last: common.log.last(), transfer };
         for voter in common.other_voters() {
             common.send_request((&voter).into(), request.clone());
         }
-        Self {
-            election: Election::new(common),
-            leader_is_absent,
-        }
+        Self { election: Election::new(common), leader_is_absent }
     }
 
     pub fn tick(&mut self, common: &Common) -> Option<Transition> {

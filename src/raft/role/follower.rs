@@ -160,48 +160,27 @@ impl Follower {
             return None;
         }
         match message {
-            Message::Append {
-                prev,
-                entries,
-                commit,
-            } => append(common, from, prev, entries, commit),
+            Message::Append { prev, entries, commit } => {
+                append(common, from, prev, entries, commit)
+            }
             // The leader caps the commit index at what this node's id has acknowledged. A directory
             // that may not respond has acknowledged nothing, so that index is its predecessor's.
             Message::Heartbeat { .. } if !common.may_respond(from) => {}
-            _ if let Some(Extension::ReadIndexReply {
-                id,
-                index,
-                commit,
-                time_ms,
-            }) = Extension::of(&message) =>
+            _ if let Some(Extension::ReadIndexReply { id, index, commit, time_ms }) =
+                Extension::of(&message) =>
             {
                 common.log.commit_to(commit.min(common.log.last().index));
                 common.read_index_received(id, index, time_ms);
             }
-            Message::Heartbeat {
-                commit,
-                matched_by_all,
-                round,
-                time_ms,
-            } => {
+            Message::Heartbeat { commit, matched_by_all, round, time_ms } => {
                 // All of this log is committed, so the leader has it, too.
                 if commit == common.log.last().index {
                     common.time.heard(time_ms);
                 }
                 heartbeat(common, from, commit, matched_by_all, round);
             }
-            Message::Snapshot {
-                meta,
-                bytes,
-                offset,
-                data,
-            } => {
-                let chunk = SnapshotChunk {
-                    meta,
-                    bytes,
-                    offset,
-                    data,
-                };
+            Message::Snapshot { meta, bytes, offset, data } => {
+                let chunk = SnapshotChunk { meta, bytes, offset, data };
                 receive_chunk(common, from, chunk);
             }
             // Leadership transfer. Skip pre-vote, which the others would refuse while they hear the
@@ -221,8 +200,7 @@ impl Follower {
 
     /// Whether this may be the leader of the term.
     fn may_lead(&self, from: Sender) -> bool {
-        self.leader
-            .is_none_or(|leader| leader.sender.member == from.member)
+        self.leader.is_none_or(|leader| leader.sender.member == from.member)
     }
 
     /// Records contact with the leader. Returns false on a second leader in the same term.
@@ -245,10 +223,7 @@ impl Follower {
             }
         }
         // Always refresh: the leader may have learned this node's data directory since.
-        self.leader = Some(KnownLeader {
-            sender: from,
-            is_absent: false,
-        });
+        self.leader = Some(KnownLeader { sender: from, is_absent: false });
         self.elapsed = 0;
         self.postponed = 0;
         self.deferred = 0;
@@ -275,12 +250,10 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
         None if prev.index < common.log.start() => {}
         // A conflict with a committed entry: one of the two logs was lost or corrupted.
         Some(_) if prev.index <= committed => {
-            common
-                .fault
-                .get_or_insert(Fault::CommittedEntryContradicted {
-                    leader: from.member.id,
-                    index: prev.index,
-                });
+            common.fault.get_or_insert(Fault::CommittedEntryContradicted {
+                leader: from.member.id,
+                index: prev.index,
+            });
             return;
         }
         // `prev` is missing or conflicts with an uncommitted entry: the leader must back up.
@@ -294,10 +267,7 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
     match merge_entries(common, entries) {
         Ok(()) => {}
         Err(AppendError::ContradictsCommitted(index)) => {
-            let fault = Fault::CommittedEntryContradicted {
-                leader: from.member.id,
-                index,
-            };
+            let fault = Fault::CommittedEntryContradicted { leader: from.member.id, index };
             common.fault.get_or_insert(fault);
             return;
         }
@@ -377,10 +347,7 @@ fn are_valid_entries(common: &Common, prev: EntryId, entries: &[Entry]) -> bool 
 fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: Index, round: u64) {
     let last = common.log.last().index;
     if commit > last {
-        common.fault.get_or_insert(Fault::AcknowledgedEntriesLost {
-            acknowledged: commit,
-            last,
-        });
+        common.fault.get_or_insert(Fault::AcknowledgedEntriesLost { acknowledged: commit, last });
         return;
     }
     common.log.commit_to(commit);

@@ -110,10 +110,7 @@ impl Role {
                 self.transition(common, next);
             }
             // Not even a sole voter wins the election before its own vote is durable.
-            Some(Transition::Campaign {
-                reason,
-                leader_is_absent,
-            }) => {
+            Some(Transition::Campaign { reason, leader_is_absent }) => {
                 let transfer = reason == Reason::AskedToLead;
                 *self = Role::Candidate(Candidate::campaign(common, transfer, leader_is_absent));
                 common.report(RoleName::Candidate, None, reason);
@@ -148,9 +145,9 @@ impl Role {
             }
             // Ignore the request and its term while the leader is alive, so that a partitioned or
             // removed node cannot disrupt the cluster (thesis 4.2.3).
-            Message::Vote {
-                transfer: false, ..
-            } if term > common.term() && self.hears_leader(common) => {
+            Message::Vote { transfer: false, .. }
+                if term > common.term() && self.hears_leader(common) =>
+            {
                 return;
             }
             _ => {}
@@ -160,12 +157,7 @@ impl Role {
         }
         if term > common.term() {
             common.enter_term(term);
-            self.step_down(
-                common,
-                Reason::HigherTerm {
-                    from: from.member.id,
-                },
-            );
+            self.step_down(common, Reason::HigherTerm { from: from.member.id });
         }
         self.step(common, from, message);
     }

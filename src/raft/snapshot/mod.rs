@@ -50,11 +50,7 @@ impl ChunkRequest {
     /// # Panics
     /// If there is more data than was asked for, or less.
     pub fn message(self, data: Bytes) -> Envelope {
-        assert_eq!(
-            data.len() as u64,
-            self.length,
-            "the chunk has the wrong length"
-        );
+        assert_eq!(data.len() as u64, self.length, "the chunk has the wrong length");
         Envelope {
             from: self.from,
             from_folder: self.from_folder,
@@ -97,11 +93,7 @@ struct ChunkId {
 
 impl SnapshotChunk {
     fn id(&self) -> ChunkId {
-        ChunkId {
-            last: self.meta.last,
-            bytes: self.bytes,
-            offset: self.offset,
-        }
+        ChunkId { last: self.meta.last, bytes: self.bytes, offset: self.offset }
     }
 
     /// Whether a correct leader of this term could have sent it.
@@ -217,8 +209,7 @@ impl Snapshots {
 
     pub fn take_received(&mut self) -> VecDeque<SnapshotChunk> {
         let parts = std::mem::take(&mut self.received);
-        self.being_stored
-            .extend(parts.iter().map(SnapshotChunk::id));
+        self.being_stored.extend(parts.iter().map(SnapshotChunk::id));
         parts
     }
 

@@ -190,11 +190,7 @@ mod tests {
 
     fn sending(bytes: u64) -> SnapshotSender {
         let configuration = LoggedConfiguration::default();
-        let meta = SnapshotMeta {
-            last: LAST,
-            time_ms: 0,
-            configuration,
-        };
+        let meta = SnapshotMeta { last: LAST, time_ms: 0, configuration };
         SnapshotSender::new(StoredSnapshot { meta, bytes })
     }
 

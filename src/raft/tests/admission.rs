@@ -71,16 +71,9 @@ fn acknowledged_writes_survive_a_new_node_that_loses_its_directory() {
         }
         if let Some(next) = cluster.leader().filter(|_| acknowledged) {
             let executed = cluster.executed(next);
-            assert_eq!(
-                executed,
-                ["e"],
-                "{size} nodes: an acknowledged write is gone"
-            );
+            assert_eq!(executed, ["e"], "{size} nodes: an acknowledged write is gone");
         }
-        assert!(
-            !acknowledged,
-            "{size} nodes: a majority counted a new folder"
-        );
+        assert!(!acknowledged, "{size} nodes: a majority counted a new folder");
     }
 }
 
@@ -145,14 +138,8 @@ struct Newcomer {
 
 impl Newcomer {
     fn new() -> Self {
-        let config = Config {
-            admitted: false,
-            ..Config::new(1, founding(), 1)
-        };
-        Self {
-            raft: Raft::new(config, HardState::default(), Vec::new()),
-            writes: Vec::new(),
-        }
+        let config = Config { admitted: false, ..Config::new(1, founding(), 1) };
+        Self { raft: Raft::new(config, HardState::default(), Vec::new()), writes: Vec::new() }
     }
 
     /// Hands the core a message of node 2. Its disk takes the write that follows, and reports it
@@ -167,8 +154,7 @@ impl Newcomer {
             term,
             message,
         });
-        self.writes
-            .extend(take_write(&mut self.raft).map(|write| write.id));
+        self.writes.extend(take_write(&mut self.raft).map(|write| write.id));
     }
 
     /// The disk reports all writes that it was given as durable.
@@ -189,22 +175,13 @@ fn append(term: Term) -> Message {
     let id = EntryId { term, index: 1 };
     Message::Append {
         prev: EntryId::ZERO,
-        entries: vec![Entry {
-            id,
-            time_ms: 0,
-            payload: Payload::Command("a".into()),
-        }],
+        entries: vec![Entry { id, time_ms: 0, payload: Payload::Command("a".into()) }],
         commit: 0,
     }
 }
 
 fn heartbeat() -> Message {
-    Message::Heartbeat {
-        commit: 0,
-        matched_by_all: 0,
-        round: 3,
-        time_ms: 0,
-    }
+    Message::Heartbeat { commit: 0, matched_by_all: 0, round: 3, time_ms: 0 }
 }
 
 /// What all nodes are told: five voters.
@@ -228,12 +205,7 @@ fn an_unadmitted_node_ignores_the_commit_index_of_a_heartbeat() {
         let mut new = Newcomer::new();
         // An entry of a deposed leader, which the leader of term 4 does not have.
         new.hears(3, append(3));
-        let heartbeat = Message::Heartbeat {
-            commit,
-            matched_by_all: 0,
-            round: 3,
-            time_ms: 0,
-        };
+        let heartbeat = Message::Heartbeat { commit, matched_by_all: 0, round: 3, time_ms: 0 };
         new.hears(4, heartbeat);
         assert_eq!(new.raft.commit(), 0, "an unverified entry was committed");
         assert_eq!(new.raft.fault(), None);
@@ -252,22 +224,14 @@ fn an_unadmitted_node_accepts_messages_but_replies_only_to_stale_terms() {
         new.sync();
         assert_eq!(new.says(), []);
     }
-    let unknown = Message::Append {
-        prev: EntryId { term: 4, index: 7 },
-        entries: Vec::new(),
-        commit: 0,
-    };
+    let unknown =
+        Message::Append { prev: EntryId { term: 4, index: 7 }, entries: Vec::new(), commit: 0 };
     new.hears(4, unknown);
     new.hears(4, Message::TimeoutNow);
     (0..100).for_each(|_| new.raft.tick());
     let StoredSnapshot { meta, bytes } = snapshot(4);
     let data = "a part".into();
-    let part = Message::Snapshot {
-        meta,
-        bytes,
-        offset: 0,
-        data,
-    };
+    let part = Message::Snapshot { meta, bytes, offset: 0, data };
     new.hears(4, part);
     new.raft.part_stored(snapshot(4).meta.last, 6);
     new.sync();
@@ -306,9 +270,7 @@ fn an_acknowledgement_waits_for_the_disk_across_the_admission() {
 fn an_outdated_reply_does_not_count_for_the_leaders_quorum_check() {
     let (mut cluster, leader, new) = with_a_new_node(3);
     let term = cluster.node(leader).term();
-    others(&cluster, &[leader])
-        .iter()
-        .for_each(|id| cluster.isolate(*id));
+    others(&cluster, &[leader]).iter().for_each(|id| cluster.isolate(*id));
     for _ in 0..60 {
         cluster.node(leader).step(Envelope {
             from: new,

@@ -27,30 +27,14 @@ fn describe_members(configuration: &Configuration) -> String {
 }
 
 pub fn describe(envelope: &Envelope) -> String {
-    let Envelope {
-        from,
-        to,
-        term,
-        message,
-        ..
-    } = envelope;
+    let Envelope { from, to, term, message, .. } = envelope;
     let text = match message {
         Message::PreVote { next_term, last } => format!("pre-vote for t{next_term}? last {last}"),
         Message::PreVoteReply { granted, .. } => format!("pre-vote {}", yes(*granted)),
-        Message::Vote {
-            last,
-            transfer: false,
-        } => format!("vote? last {last}"),
-        Message::Vote {
-            last,
-            transfer: true,
-        } => format!("vote, the leader wants it? last {last}"),
+        Message::Vote { last, transfer: false } => format!("vote? last {last}"),
+        Message::Vote { last, transfer: true } => format!("vote, the leader wants it? last {last}"),
         Message::VoteReply { granted } => format!("vote {}", yes(*granted)),
-        Message::Append {
-            prev,
-            entries,
-            commit,
-        } => {
+        Message::Append { prev, entries, commit } => {
             let entries: Vec<String> = entries
                 .iter()
                 .map(|entry| match &entry.payload {
@@ -68,16 +52,9 @@ pub fn describe(envelope: &Envelope) -> String {
         }
         Message::Heartbeat { .. } => describe_heartbeat(message),
         Message::HeartbeatReply { round, .. } => format!("heartbeat heard, round {round}"),
-        Message::Snapshot {
-            meta,
-            bytes,
-            offset,
-            data,
-        } => format!(
-            "snapshot up to {}, {} bytes at {offset} of {bytes}",
-            meta.last,
-            data.len()
-        ),
+        Message::Snapshot { meta, bytes, offset, data } => {
+            format!("snapshot up to {}, {} bytes at {offset} of {bytes}", meta.last, data.len())
+        }
         Message::SnapshotReply { last, received } => {
             format!("snapshot up to {last} received up to {received}")
         }
@@ -89,12 +66,9 @@ pub fn describe(envelope: &Envelope) -> String {
 
 fn describe_heartbeat(message: &Message) -> String {
     match message {
-        Message::Heartbeat {
-            commit,
-            matched_by_all,
-            round,
-            ..
-        } => format!("heartbeat commit {commit} matched by all {matched_by_all} round {round}"),
+        Message::Heartbeat { commit, matched_by_all, round, .. } => {
+            format!("heartbeat commit {commit} matched by all {matched_by_all} round {round}")
+        }
         other => panic!("{other:?} is no heartbeat"),
     }
 }

@@ -21,10 +21,7 @@ fn tick(cluster: &mut Cluster, candidate: NodeId, keep: impl Fn(&Envelope) -> bo
         cluster.nodes.get_mut(&id).expect("it is there").raft.tick();
     }
     cluster.settle_for(|envelope| {
-        let asks = matches!(
-            envelope.message,
-            Message::PreVote { .. } | Message::Vote { .. }
-        );
+        let asks = matches!(envelope.message, Message::PreVote { .. } | Message::Vote { .. });
         (!asks || envelope.from == candidate) && keep(envelope)
     });
 }
@@ -78,10 +75,7 @@ fn up_to_step_c(cluster: &mut Cluster) -> [Term; 3] {
     let third = lead(cluster, 1, only_old);
     (0..100).for_each(|_| tick(cluster, 1, only_old));
     assert_eq!(cluster.node(1).role(), RoleName::Leader);
-    let old = EntryId {
-        term: first,
-        index: CONTESTED,
-    };
+    let old = EntryId { term: first, index: CONTESTED };
     for holder in [1, 2, 3] {
         assert_eq!(id_at(cluster, holder, CONTESTED), Some(old), "{holder}");
     }
@@ -131,7 +125,6 @@ fn a_current_term_entry_on_a_majority_commits_the_earlier_entries() {
         tick(&mut cluster, 5, |_| true);
         assert_ne!(cluster.node(5).role(), RoleName::Leader);
     }
-    cluster.until("the rest executes it", |cluster| {
-        (2..=5).all(|id| cluster.executed(id) == ["old"])
-    });
+    cluster
+        .until("the rest executes it", |cluster| (2..=5).all(|id| cluster.executed(id) == ["old"]));
 }

@@ -77,9 +77,7 @@ fn reads_fail_when_the_follower_stops_hearing_its_leader() {
     let (mut cluster, _, follower, _) = settled(3);
     cluster.isolate(follower);
     cluster.node(follower).read_at_follower(1).unwrap();
-    cluster.until("the failure", |it| {
-        it.nodes[&follower].decided.failed == [1]
-    });
+    cluster.until("the failure", |it| it.nodes[&follower].decided.failed == [1]);
     assert!(cluster.node(follower).read_at_follower(2).is_err());
     assert_eq!(ready(&cluster, follower), []);
 }

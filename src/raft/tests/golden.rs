@@ -45,10 +45,7 @@ impl Story {
         let mut words = line.split_whitespace();
         let name = words.next().unwrap_or_default();
         let rest: Vec<&str> = words.collect();
-        let number = |at: usize| {
-            rest.get(at)
-                .and_then(|word: &&str| word.parse::<u64>().ok())
-        };
+        let number = |at: usize| rest.get(at).and_then(|word: &&str| word.parse::<u64>().ok());
         let id = number(0).unwrap_or(0);
         let second = number(1).unwrap_or(0);
         match name {
@@ -112,20 +109,13 @@ impl Story {
     fn change(&mut self, at: NodeId, what: &str, id: NodeId) {
         let (folder, address) = (self.cluster.folder(id), format!("node-{id}"));
         let change = match what {
-            "add" => Change::Add(Member {
-                id,
-                folder: Some(folder),
-                address,
-                role: MemberRole::Joining,
-            }),
+            "add" => {
+                Change::Add(Member { id, folder: Some(folder), address, role: MemberRole::Joining })
+            }
             "promote" => Change::Promote(id),
             "demote" => Change::Demote(id),
             "remove" => Change::Remove(id),
-            "replace" => Change::Replace {
-                id,
-                folder,
-                address,
-            },
+            "replace" => Change::Replace { id, folder, address },
             other => panic!("no such change: {other}"),
         };
         match self.cluster.node(at).change(&change, false) {
@@ -236,11 +226,7 @@ impl Story {
 
 /// The script with the trace that the core makes now. Comments and empty lines stay.
 fn play(script: &str) -> String {
-    let mut story = Story {
-        cluster: Cluster::new(1),
-        trace: String::new(),
-        commits: vec![0; 2],
-    };
+    let mut story = Story { cluster: Cluster::new(1), trace: String::new(), commits: vec![0; 2] };
     for line in script.lines() {
         if line.starts_with('#') || line.is_empty() {
             story.line(line);
@@ -263,12 +249,7 @@ fn every_golden_script_matches_its_expected_output() {
     for path in paths {
         let told = std::fs::read_to_string(&path).expect("a story is text");
         let played = play(&told);
-        assert_eq!(
-            played,
-            play(&told),
-            "{} goes differently each time",
-            path.display()
-        );
+        assert_eq!(played, play(&told), "{} goes differently each time", path.display());
         if update {
             std::fs::write(&path, played).expect("the story can be written");
         } else {

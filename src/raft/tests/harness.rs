@@ -25,19 +25,10 @@ pub const TICK: Duration = Duration::from_millis(10);
 /// How large the file of each snapshot is said to be, in bytes.
 pub const SNAPSHOT_BYTES: u64 = 1000;
 
-pub const WRITE: Capacity = Capacity {
-    write: true,
-    ..Capacity::NOTHING
-};
-pub const PARTS: Capacity = Capacity {
-    parts: true,
-    ..Capacity::NOTHING
-};
-pub const EXECUTION: Capacity = Capacity {
-    install: true,
-    entry_bytes: usize::MAX,
-    ..Capacity::NOTHING
-};
+pub const WRITE: Capacity = Capacity { write: true, ..Capacity::NOTHING };
+pub const PARTS: Capacity = Capacity { parts: true, ..Capacity::NOTHING };
+pub const EXECUTION: Capacity =
+    Capacity { install: true, entry_bytes: usize::MAX, ..Capacity::NOTHING };
 
 /// The next write of a core that stands alone. This function and those below drop whatever else the
 /// core hands out with it.
@@ -50,10 +41,7 @@ pub fn take_messages(raft: &mut Raft) -> Vec<Envelope> {
 }
 
 pub fn take_entries(raft: &mut Raft, entry_bytes: usize) -> Vec<Entry> {
-    let room = Capacity {
-        entry_bytes,
-        ..Capacity::NOTHING
-    };
+    let room = Capacity { entry_bytes, ..Capacity::NOTHING };
     raft.output(room).entries
 }
 
@@ -123,8 +111,7 @@ impl Node {
         self.decided.ready.append(&mut output.reads.ready);
         self.decided.failed.append(&mut output.reads.failed);
         self.events.append(&mut output.events);
-        self.configuration_events
-            .append(&mut output.configuration_events);
+        self.configuration_events.append(&mut output.configuration_events);
         self.wants_snapshot |= output.wants_snapshot;
         self.to_store.append(&mut output.to_store);
         self.to_send.extend(output.to_send.take());
@@ -146,9 +133,7 @@ impl Node {
             self.pending.extend(write);
         }
         self.store_parts();
-        let Output {
-            install, entries, ..
-        } = self.output(EXECUTION);
+        let Output { install, entries, .. } = self.output(EXECUTION);
         if let Some(meta) = install {
             self.applied = self.library.borrow()[&meta.last].clone();
             self.raft.applied(meta.last.index);
@@ -176,10 +161,7 @@ impl Node {
                 self.raft.part_stored(last, received);
                 continue;
             }
-            let snapshot = StoredSnapshot {
-                meta: part.meta,
-                bytes: part.bytes,
-            };
+            let snapshot = StoredSnapshot { meta: part.meta, bytes: part.bytes };
             self.snapshot = Some(snapshot.clone());
             self.raft.install(snapshot);
         }
@@ -190,11 +172,7 @@ impl Node {
         let meta = SnapshotMeta {
             last: last.id,
             time_ms: last.time_ms,
-            configuration: self
-                .raft
-                .configuration_at(last.id.index)
-                .expect("it is known")
-                .clone(),
+            configuration: self.raft.configuration_at(last.id.index).expect("it is known").clone(),
         };
         let (last, bytes) = (meta.last, SNAPSHOT_BYTES);
         let executed = self.applied.clone();
@@ -247,10 +225,8 @@ impl Cluster {
         let founding = Configuration::of_voters(1..=size);
         let library = Library::default();
         let node = |id| {
-            let mut config = Config {
-                keeps_matched: true,
-                ..Config::new(id, founding.clone(), id)
-            };
+            let mut config =
+                Config { keeps_matched: true, ..Config::new(id, founding.clone(), id) };
             adjust(&mut config);
             (id, Node::new(config, library.clone()))
         };

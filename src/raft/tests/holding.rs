@@ -32,9 +32,7 @@ fn entries_that_all_members_have_are_released_and_any_leader_can_continue() {
     cluster.propose(next, "d");
     cluster.settle();
     cluster.restart(leader);
-    cluster.until("who was away has it too", |c| {
-        all_have(c, &["a", "b", "c", "d"])
-    });
+    cluster.until("who was away has it too", |c| all_have(c, &["a", "b", "c", "d"]));
     cluster.until("nobody holds anything again", nothing_is_held);
     let snapshots = (1..=3).filter_map(|id| cluster.nodes[&id].raft.newest_snapshot());
     assert_eq!(snapshots.count(), 0, "the log was enough");
@@ -93,15 +91,9 @@ fn a_member_that_lost_acknowledged_entries_gets_a_new_snapshot() {
     cluster.crash(leader);
     cluster.restart_with(forgetful, hard_state, Vec::new());
     cluster.until("the other one leads", |c| c.leader() == Some(other));
-    cluster.until("it sees that it needs a snapshot", |c| {
-        c.nodes[&other].wants_snapshot
-    });
+    cluster.until("it sees that it needs a snapshot", |c| c.nodes[&other].wants_snapshot);
     assert!(cluster.executed(forgetful).is_empty());
-    cluster
-        .nodes
-        .get_mut(&other)
-        .expect("a node")
-        .wants_snapshot = false;
+    cluster.nodes.get_mut(&other).expect("a node").wants_snapshot = false;
     cluster.take_snapshot(other);
     cluster.until("it has all", |c| c.executed(forgetful) == ["a", "b"]);
     assert!(!cluster.nodes[&other].wants_snapshot);

@@ -66,15 +66,9 @@ fn consecutive(prev: EntryId, terms: Vec<u64>) -> Vec<Entry> {
     let mut last = prev;
     let mut entries = Vec::new();
     for more in terms {
-        last = EntryId {
-            term: last.term.saturating_add(more),
-            index: last.index.saturating_add(1),
-        };
-        entries.push(Entry {
-            id: last,
-            time_ms: last.index,
-            payload: Payload::Empty,
-        });
+        last =
+            EntryId { term: last.term.saturating_add(more), index: last.index.saturating_add(1) };
+        entries.push(Entry { id: last, time_ms: last.index, payload: Payload::Empty });
     }
     entries
 }
@@ -88,11 +82,7 @@ fn append() -> impl Strategy<Value = Message> {
                 true => consecutive(prev, tame),
                 false => wild,
             };
-            Message::Append {
-                prev,
-                entries,
-                commit,
-            }
+            Message::Append { prev, entries, commit }
         },
     )
 }
@@ -192,11 +182,7 @@ fn handle(raft: &mut Raft, input: Input, written: &mut Option<u64>, reads: &mut 
 }
 
 fn core(founding: Configuration) -> Raft {
-    Raft::new(
-        Config::new(ME, founding, 7),
-        HardState::default(),
-        Vec::new(),
-    )
+    Raft::new(Config::new(ME, founding, 7), HardState::default(), Vec::new())
 }
 
 /// Leads a fresh core into a role, as correct nodes would.

@@ -33,11 +33,7 @@ fn a_node_that_returns_from_isolation_does_not_depose_the_leader() {
     let away = another(leader);
     cluster.isolate(away);
     pass(&mut cluster, LONG);
-    assert_eq!(
-        cluster.node(away).term(),
-        term,
-        "it only asks whether it could win"
-    );
+    assert_eq!(cluster.node(away).term(), term, "it only asks whether it could win");
     cluster.heal();
     pass(&mut cluster, LONG);
     assert_eq!(cluster.leader(), Some(leader));
@@ -120,9 +116,7 @@ fn a_node_that_alone_loses_the_leader_does_not_depose_it_and_follows_again() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.node(leader).term(), term);
     // It does not matter either that nodes other than the leader are reported absent.
-    cluster
-        .node(another(leader))
-        .absent(another(another(leader)));
+    cluster.node(another(leader)).absent(another(another(leader)));
     cluster.node(leader).absent(another(leader));
     pass(&mut cluster, LONG);
     assert_eq!(cluster.node(leader).term(), term);
@@ -136,10 +130,7 @@ fn a_node_stuck_at_a_higher_term_rejoins() {
         cluster.propose(leader, "a");
         cluster.settle();
         let stuck = leader % size + 1;
-        let hard_state = HardState {
-            term: 50,
-            vote: Some(MemberId::plain(stuck)),
-        };
+        let hard_state = HardState { term: 50, vote: Some(MemberId::plain(stuck)) };
         cluster.restart_with(stuck, hard_state, vec![]);
         cluster.until("it has executed what the others have", |cluster| {
             cluster.executed(stuck) == ["a"]
@@ -156,9 +147,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
     for other in (1..=3).filter(|id| *id != deaf) {
         cluster.cut.insert((other, deaf));
     }
-    soon(&mut cluster, "another leads", |cluster| {
-        cluster.leader().is_some_and(|id| id != deaf)
-    });
+    soon(&mut cluster, "another leads", |cluster| cluster.leader().is_some_and(|id| id != deaf));
     let new = cluster.elect();
     cluster.propose(new, "a");
     pass(&mut cluster, LONG);
@@ -173,9 +162,7 @@ fn a_leader_that_can_receive_but_not_send_is_replaced() {
     for other in (1..=3).filter(|id| *id != mute) {
         cluster.cut.insert((mute, other));
     }
-    soon(&mut cluster, "another leads", |cluster| {
-        cluster.leader().is_some_and(|id| id != mute)
-    });
+    soon(&mut cluster, "another leads", |cluster| cluster.leader().is_some_and(|id| id != mute));
     cluster.elect();
     cluster.heal();
     cluster.until("the old one follows", |cluster| {
@@ -193,10 +180,7 @@ fn a_chain_topology_keeps_its_leader() {
     let (a, b) = (leader, another(leader));
     cluster.cut.extend([(a, b), (b, a)]);
     pass(&mut cluster, 5 * LONG);
-    assert_eq!(
-        (cluster.leader(), cluster.node(leader).term()),
-        (Some(leader), term)
-    );
+    assert_eq!((cluster.leader(), cluster.node(leader).term()), (Some(leader), term));
 }
 
 #[test]
@@ -219,10 +203,7 @@ fn an_isolated_leader_confirms_no_read_and_reports_the_failed_ones() {
     let mut cluster = Cluster::new(3);
     let old = cluster.elect();
     cluster.isolate(old);
-    cluster
-        .node(old)
-        .read(7)
-        .expect("it still thinks that it leads");
+    cluster.node(old).read(7).expect("it still thinks that it leads");
     cluster.until("another leads", |cluster| cluster.leader() != Some(old));
     let new = cluster.elect();
     cluster.propose(new, "a");
@@ -242,10 +223,7 @@ fn a_leader_that_was_paused_confirms_no_read_when_it_wakes_up() {
     cluster.propose(new, "a");
     cluster.settle();
     cluster.down.remove(&old);
-    cluster
-        .node(old)
-        .read(7)
-        .expect("it has not learnt of the new term yet");
+    cluster.node(old).read(7).expect("it has not learnt of the new term yet");
     cluster.settle();
     let decided = cluster.nodes[&old].decided.clone();
     assert_eq!((decided.ready, decided.failed), (vec![], vec![7]));
@@ -286,9 +264,8 @@ fn responses_from_before_a_restart_are_harmless() {
     assert_eq!(cluster.node(leader).role(), RoleName::Follower);
     cluster.elect();
     cluster.queue.extend(late);
-    cluster.until("all have executed it", |cluster| {
-        (1..=3).all(|id| cluster.executed(id) == ["a"])
-    });
+    cluster
+        .until("all have executed it", |cluster| (1..=3).all(|id| cluster.executed(id) == ["a"]));
 }
 
 #[test]
@@ -300,9 +277,8 @@ fn leadership_is_handed_over_within_one_exchange_and_nothing_is_lost() {
     assert_eq!(cluster.node(old).transfer(Some(to)), Some(to));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(to), "without a single tick");
-    cluster.until("all have executed it", |cluster| {
-        (1..=3).all(|id| cluster.executed(id) == ["a"])
-    });
+    cluster
+        .until("all have executed it", |cluster| (1..=3).all(|id| cluster.executed(id) == ["a"]));
 }
 
 #[test]

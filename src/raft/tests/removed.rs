@@ -39,14 +39,8 @@ fn entry(term: Term, index: Index) -> Entry {
 
 /// A follower of node 2 in term 1, with four entries.
 fn follower() -> Raft {
-    let config = Config {
-        trailing_bytes: 0,
-        ..Config::new(1, Configuration::of_voters(1..=3), 1)
-    };
-    let hard_state = HardState {
-        term: 1,
-        vote: None,
-    };
+    let config = Config { trailing_bytes: 0, ..Config::new(1, Configuration::of_voters(1..=3), 1) };
+    let hard_state = HardState { term: 1, vote: None };
     let entries = (1..=4).map(|index| entry(1, index)).collect();
     let mut raft = Raft::new(config, hard_state, entries);
     hear(&mut raft, 1, heartbeat(0, 0));
@@ -54,23 +48,11 @@ fn follower() -> Raft {
 }
 
 fn hear(raft: &mut Raft, term: Term, message: Message) {
-    raft.step(Envelope {
-        from: 2,
-        from_folder: 2,
-        to: 1,
-        to_folder: Some(1),
-        term,
-        message,
-    });
+    raft.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message });
 }
 
 fn heartbeat(commit: Index, matched_by_all: Index) -> Message {
-    Message::Heartbeat {
-        commit,
-        matched_by_all,
-        round: 0,
-        time_ms: 0,
-    }
+    Message::Heartbeat { commit, matched_by_all, round: 0, time_ms: 0 }
 }
 
 fn snapshot(index: Index) -> StoredSnapshot {

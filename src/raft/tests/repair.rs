@@ -16,10 +16,7 @@ fn log(terms: &[Term]) -> Vec<Entry> {
 /// the log `follower`.
 fn questions(leader: &[Term], follower: &[Term]) -> usize {
     let mut cluster = Cluster::new(3);
-    let hard_state = HardState {
-        term: 100,
-        vote: None,
-    };
+    let hard_state = HardState { term: 100, vote: None };
     for (id, terms) in [(1, leader), (2, follower), (3, leader)] {
         cluster.restart_with(id, hard_state, log(terms));
     }
@@ -37,9 +34,7 @@ fn questions(leader: &[Term], follower: &[Term]) -> usize {
     assert_eq!(cluster.leader(), Some(1 as NodeId));
     assert_eq!(cluster.node(2).last(), last);
     let held = |cluster: &mut Cluster, id| -> Vec<_> {
-        (1..=last.index)
-            .map(|i| cluster.node(id).entry(i).cloned())
-            .collect()
+        (1..=last.index).map(|i| cluster.node(id).entry(i).cloned()).collect()
     };
     assert_eq!(held(&mut cluster, 1), held(&mut cluster, 2));
     asked

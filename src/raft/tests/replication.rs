@@ -76,10 +76,7 @@ fn each_entry_is_sent_immediately_until_the_window_is_full() {
     let mut cluster = Cluster::with(3, |config| config.max_inflight_messages = 3);
     let leader = cluster.elect();
     let follower = leader % 3 + 1;
-    assert_eq!(
-        appended(&mut cluster, follower, &["a", "b", "c", "d", "e"]),
-        [1, 1, 1]
-    );
+    assert_eq!(appended(&mut cluster, follower, &["a", "b", "c", "d", "e"]), [1, 1, 1]);
     // These messages were lost.
     cluster.until("the follower has all", |cluster| {
         cluster.executed(follower) == ["a", "b", "c", "d", "e"]

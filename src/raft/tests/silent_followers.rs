@@ -33,20 +33,14 @@ fn an_interrupted_snapshot_transfer_resumes_when_the_follower_answers_again() {
     let (leader, behind) = fall_behind(&mut cluster);
     cluster.heal();
     parts(&mut cluster, |number| number > 4);
-    let received = cluster
-        .node(leader)
-        .snapshots_sending()
-        .first()
-        .map(|of| of.1);
+    let received = cluster.node(leader).snapshots_sending().first().map(|of| of.1);
     assert_eq!(received, Some(400));
     cluster.isolate(behind);
     // Until the leader notices that the follower is gone, it sends a part now and then.
     (0..60).for_each(|_| cluster.tick());
     assert!(parts(&mut cluster, |_| false).is_empty());
     cluster.heal();
-    cluster.until("the snapshot has arrived", |c| {
-        all_have(c, &["a", "b", "c", "d"])
-    });
+    cluster.until("the snapshot has arrived", |c| all_have(c, &["a", "b", "c", "d"]));
 }
 
 #[test]
@@ -60,7 +54,5 @@ fn a_leader_reports_its_followers_as_heard_right_after_a_quorum_check() {
     }
     let follower = leader % 3 + 1;
     cluster.crash(follower);
-    cluster.until("the follower is not heard", |cluster| {
-        cluster.node(leader).heard().len() == 2
-    });
+    cluster.until("the follower is not heard", |cluster| cluster.node(leader).heard().len() == 2);
 }

@@ -62,19 +62,12 @@ pub(super) fn parts(cluster: &mut Cluster, lose: impl Fn(u64) -> bool) -> Vec<u6
 fn a_follower_behind_the_compacted_log_gets_the_snapshot_and_later_entries() {
     let mut cluster = cluster();
     let (leader, _) = fall_behind(&mut cluster);
-    assert_eq!(
-        cluster.node(leader).first_index(),
-        cluster.node(leader).commit() + 1
-    );
+    assert_eq!(cluster.node(leader).first_index(), cluster.node(leader).commit() + 1);
     cluster.heal();
-    cluster.until("the snapshot has arrived", |c| {
-        all_have(c, &["a", "b", "c", "d"])
-    });
+    cluster.until("the snapshot has arrived", |c| all_have(c, &["a", "b", "c", "d"]));
     let leader = cluster.elect();
     cluster.propose(leader, "e");
-    cluster.until("the log flows again", |c| {
-        all_have(c, &["a", "b", "c", "d", "e"])
-    });
+    cluster.until("the log flows again", |c| all_have(c, &["a", "b", "c", "d", "e"]));
 }
 
 #[test]
@@ -129,12 +122,7 @@ fn an_outdated_snapshot_is_refused_before_its_data_is_stored() {
         to: follower,
         to_folder: Some(follower.into()),
         term: leader_term,
-        message: Message::Snapshot {
-            meta,
-            bytes,
-            offset: 0,
-            data: vec![0; 100].into(),
-        },
+        message: Message::Snapshot { meta, bytes, offset: 0, data: vec![0; 100].into() },
     });
     let raft = cluster.node(follower);
     let output = raft.output(Capacity::EVERYTHING);
@@ -170,11 +158,7 @@ fn an_append_from_below_the_snapshot_counts_as_matching_and_drops_nothing() {
     let (term, last) = (cluster.node(leader).term(), cluster.node(follower).last());
     let entries = Vec::new();
     let prev = EntryId { term: 1, index: 1 };
-    let append = Message::Append {
-        prev,
-        entries,
-        commit: 1,
-    };
+    let append = Message::Append { prev, entries, commit: 1 };
     cluster.node(follower).step(Envelope {
         from: leader,
         from_folder: leader.into(),
@@ -204,9 +188,7 @@ fn a_node_restarts_twice_from_a_snapshot_with_its_log_after_it() {
     }
     let leader = cluster.elect();
     cluster.propose(leader, "e");
-    cluster.until("the work goes on", |c| {
-        all_have(c, &["a", "b", "c", "d", "e"])
-    });
+    cluster.until("the work goes on", |c| all_have(c, &["a", "b", "c", "d", "e"]));
 }
 
 #[test]
@@ -231,11 +213,7 @@ fn log_entries_after_a_matching_snapshot_are_kept() {
         to: behind,
         to_folder: Some(behind.into()),
         term,
-        message: Message::Append {
-            prev: own,
-            entries,
-            commit: 0,
-        },
+        message: Message::Append { prev: own, entries, commit: 0 },
     });
     let raft = cluster.node(behind);
     assert_eq!(raft.last().index, last.index + 1);
@@ -259,10 +237,7 @@ fn applied_entries_are_kept_until_they_are_handed_to_the_disk() {
     let follower = (1..=3).find(|id| *id != leader).expect("two followers");
     let prev = cluster.node(leader).last();
     let entry = |index| crate::raft::Entry {
-        id: EntryId {
-            term: prev.term,
-            index,
-        },
+        id: EntryId { term: prev.term, index },
         time_ms: u64::MAX,
         payload: crate::raft::Payload::Empty,
     };
@@ -380,27 +355,14 @@ fn nothing_of_a_term_is_executed_or_stored_before_the_term_is_durable() {
     cluster.settle();
     let follower = (1..=3).find(|id| *id != leader).expect("two followers");
     /// Room for everything but a write.
-    const NO_WRITE: Capacity = Capacity {
-        write: false,
-        ..Capacity::EVERYTHING
-    };
+    const NO_WRITE: Capacity = Capacity { write: false, ..Capacity::EVERYTHING };
     let raft = cluster.node(follower);
     while !take_entries(raft, usize::MAX).is_empty() {}
     let (prev, term) = (raft.last(), raft.term() + 1);
-    let last = EntryId {
-        term,
-        index: prev.index + 1,
-    };
-    let entry = crate::raft::Entry {
-        id: last,
-        time_ms: u64::MAX,
-        payload: crate::raft::Payload::Empty,
-    };
-    let append = Message::Append {
-        prev,
-        entries: vec![entry],
-        commit: last.index,
-    };
+    let last = EntryId { term, index: prev.index + 1 };
+    let entry =
+        crate::raft::Entry { id: last, time_ms: u64::MAX, payload: crate::raft::Payload::Empty };
+    let append = Message::Append { prev, entries: vec![entry], commit: last.index };
     let snapshot = Message::Snapshot {
         meta: SnapshotMeta {
             last: EntryId { term, index: 9 },
@@ -456,10 +418,7 @@ fn chunk_reads_for_a_slow_disk_are_queued_once_and_dropped_when_obsolete() {
     };
     for _ in 0..100 {
         // The follower answers, and its log ends before the first entry that the leader holds.
-        let conflict = crate::raft::Conflict {
-            term: None,
-            first_index: 1,
-        };
+        let conflict = crate::raft::Conflict { term: None, first_index: 1 };
         let prev = raft.last().index;
         hear(raft, Message::Rejected { prev, conflict });
         raft.tick();
@@ -494,12 +453,7 @@ fn a_repeated_chunk_is_not_stored_twice_while_the_disk_is_slow() {
             to: behind,
             to_folder: Some(behind.into()),
             term,
-            message: Message::Snapshot {
-                meta,
-                bytes,
-                offset,
-                data,
-            },
+            message: Message::Snapshot { meta, bytes, offset, data },
         });
     };
     let to_store = |raft: &mut crate::raft::Raft| -> Vec<u64> {

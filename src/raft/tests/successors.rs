@@ -29,11 +29,7 @@ fn a_leader_with_a_hung_disk_has_a_successor_only_if_a_majority_can_write() {
             let Some(successor) = successor else { continue };
             cluster.node(leader).transfer(Some(successor));
             cluster.settle();
-            assert_eq!(
-                cluster.leader(),
-                Some(successor),
-                "{size} nodes, {held} held"
-            );
+            assert_eq!(cluster.leader(), Some(successor), "{size} nodes, {held} held");
             cluster.propose(successor, "b");
             cluster.settle();
             assert_eq!(cluster.executed(successor), ["a", "b"]);
@@ -70,10 +66,7 @@ fn a_fully_synced_leader_picks_a_responsive_successor_with_the_whole_log() {
     cluster.propose(leader, "a");
     cluster.settle();
     assert_eq!(cluster.node(leader).successor_by_disk(None), Some(other));
-    assert_eq!(
-        cluster.node(leader).successor_by_disk(Some(other)),
-        Some(other)
-    );
+    assert_eq!(cluster.node(leader).successor_by_disk(Some(other)), Some(other));
     assert_eq!(cluster.node(other).successor_by_disk(None), None);
 
     // It lacks an entry, or is not heard.
@@ -99,10 +92,7 @@ fn a_leader_rotates_through_transfer_targets() {
     let leader = cluster.elect();
     cluster.propose(leader, "a");
     cluster.settle();
-    let first = cluster
-        .node(leader)
-        .successor_by_disk(None)
-        .expect("both are level");
+    let first = cluster.node(leader).successor_by_disk(None).expect("both are level");
     let second = cluster.node(leader).successor_by_disk(Some(first));
     assert!(second.is_some_and(|second| second != first));
 }

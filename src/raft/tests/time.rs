@@ -82,22 +82,13 @@ fn a_new_leader_of_an_idle_cluster_continues_the_time_of_the_last_heartbeat() {
 /// depends on the entry would end early if this node went on from the time of that leader.
 #[test]
 fn a_follower_adopts_the_leaders_time_only_if_their_logs_match() {
-    let from_leader = |message| Envelope {
-        from: 2,
-        from_folder: 2,
-        to: 1,
-        to_folder: Some(1),
-        term: 1,
-        message,
-    };
+    let from_leader =
+        |message| Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term: 1, message };
     for (commit, expected) in [(0, 100), (1, 5000)] {
         let config = Config::new(1, Configuration::of_voters(1..=3), 7);
         let mut raft = Raft::new(config, HardState::default(), Vec::new());
-        let entry = Entry {
-            id: EntryId { term: 1, index: 1 },
-            time_ms: 100,
-            payload: Payload::Empty,
-        };
+        let entry =
+            Entry { id: EntryId { term: 1, index: 1 }, time_ms: 100, payload: Payload::Empty };
         raft.step(from_leader(Message::Append {
             prev: EntryId::ZERO,
             entries: vec![entry],

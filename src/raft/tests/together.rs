@@ -36,10 +36,7 @@ fn nodes_that_time_out_in_the_same_tick_elect_a_leader_soon() {
             longest = longest.max(soon(&mut cluster, "a leader", somebody_leads));
         }
     }
-    assert!(
-        longest > 0,
-        "the votes are never split: this is not the case"
-    );
+    assert!(longest > 0, "the votes are never split: this is not the case");
 }
 
 #[test]

@@ -61,10 +61,8 @@ fn a_follower_whose_next_entry_is_compacted_during_a_probe_gets_a_snapshot() {
     let mut answer = None;
     for _ in 0..30 {
         tick(&mut cluster, |envelope| {
-            let answers = matches!(
-                envelope.message,
-                Message::Accepted { .. } | Message::Rejected { .. }
-            );
+            let answers =
+                matches!(envelope.message, Message::Accepted { .. } | Message::Rejected { .. });
             let late = envelope.from == behind && answers;
             if late {
                 answer = Some(envelope.clone());
@@ -75,28 +73,14 @@ fn a_follower_whose_next_entry_is_compacted_during_a_probe_gets_a_snapshot() {
     let answer = answer.expect("the probe was answered");
     let next = cluster.node(behind).last().index + 1;
     cluster.take_snapshot(leader);
-    assert!(
-        next < cluster.node(leader).first_index(),
-        "its next entry is gone"
-    );
+    assert!(next < cluster.node(leader).first_index(), "its next entry is gone");
     cluster.node(leader).step(answer);
     let sent = parts(&mut cluster, |_| false);
     assert!(all_have(&cluster, &["a", "b", "c", "d"]));
-    assert!(
-        sent.is_sorted() && sent[0] == 0,
-        "once from its start: {sent:?}"
-    );
-    assert_eq!(
-        cluster.leader(),
-        Some(leader),
-        "nobody had to stand for election"
-    );
+    assert!(sent.is_sorted() && sent[0] == 0, "once from its start: {sent:?}");
+    assert_eq!(cluster.leader(), Some(leader), "nobody had to stand for election");
     cluster.propose(leader, "e");
-    assert_eq!(
-        parts(&mut cluster, |_| false),
-        [0; 0],
-        "it is the log that flows"
-    );
+    assert_eq!(parts(&mut cluster, |_| false), [0; 0], "it is the log that flows");
     assert!(all_have(&cluster, &["a", "b", "c", "d", "e"]));
 }
 
@@ -105,10 +89,7 @@ fn entries_after_a_snapshot_in_flight_are_kept_until_it_arrives() {
     let mut cluster = cluster();
     let (leader, _, last) = midway(&mut cluster);
     go_on(&mut cluster, leader, "e");
-    let newest = cluster
-        .node(leader)
-        .newest_snapshot()
-        .map(|newest| newest.meta.last);
+    let newest = cluster.node(leader).newest_snapshot().map(|newest| newest.meta.last);
     assert!(newest > Some(last), "there is a newer one");
     assert_eq!(cluster.node(leader).first_index(), last.index + 1);
     parts(&mut cluster, |_| false);
@@ -117,11 +98,7 @@ fn entries_after_a_snapshot_in_flight_are_kept_until_it_arrives() {
     cluster.settle();
     cluster.take_snapshot(leader);
     let raft = cluster.node(leader);
-    assert_eq!(
-        raft.first_index(),
-        raft.commit() + 1,
-        "nothing holds it any more"
-    );
+    assert_eq!(raft.first_index(), raft.commit() + 1, "nothing holds it any more");
 }
 
 #[test]
@@ -157,10 +134,7 @@ fn a_late_snapshot_gone_report_does_not_affect_a_new_file_at_the_same_index() {
     let raft = cluster.node(leader);
     let gone = raft.newest_snapshot().cloned().expect("it was taken");
     raft.snapshot_gone(behind, &gone);
-    let another = StoredSnapshot {
-        bytes: gone.bytes + 1,
-        ..gone.clone()
-    };
+    let another = StoredSnapshot { bytes: gone.bytes + 1, ..gone.clone() };
     raft.snapshot_taken(another.clone());
     raft.snapshot_gone(behind, &gone);
     assert_eq!(raft.newest_snapshot(), Some(&another));
@@ -175,23 +149,14 @@ fn a_transfer_whose_snapshot_is_gone_restarts_with_the_newest_one() {
     assert_eq!(gone.meta.last, last);
     go_on(&mut cluster, leader, "e");
     go_on(&mut cluster, leader, "f");
-    let newest = cluster
-        .node(leader)
-        .newest_snapshot()
-        .expect("it was taken")
-        .meta
-        .last;
+    let newest = cluster.node(leader).newest_snapshot().expect("it was taken").meta.last;
     cluster.node(leader).snapshot_gone(behind, &gone);
     let mut of_old: Vec<u64> = Vec::new();
     let mut of_new = Vec::new();
     for _ in 0..100 {
         tick(&mut cluster, |envelope| {
             if let Message::Snapshot { meta, offset, .. } = &envelope.message {
-                let list = if meta.last == newest {
-                    &mut of_new
-                } else {
-                    &mut of_old
-                };
+                let list = if meta.last == newest { &mut of_new } else { &mut of_old };
                 list.push(*offset);
             }
             false
@@ -226,13 +191,7 @@ fn trailing_entries_stay_within_their_byte_limit() {
     let of_one = weight(&mut whole, leader, first, first);
     let mut cluster = Cluster::with(3, |config| config.trailing_bytes = 3 * of_one);
     let (leader, _) = fall_behind(&mut cluster);
-    let (from, to) = (
-        cluster.node(leader).first_index(),
-        cluster.node(leader).commit(),
-    );
+    let (from, to) = (cluster.node(leader).first_index(), cluster.node(leader).commit());
     let kept = weight(&mut cluster, leader, from, to);
-    assert!(
-        from <= to && kept <= 3 * of_one,
-        "{kept} bytes from {from} to {to}"
-    );
+    assert!(from <= to && kept <= 3 * of_one, "{kept} bytes from {from} to {to}");
 }

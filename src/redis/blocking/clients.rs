@@ -118,11 +118,7 @@ impl Client {
             Some(Value::Bulk(key)) => key.clone(),
             _ => self.wait.keys[0].clone(),
         };
-        Outcome::Served {
-            revision,
-            key,
-            reply,
-        }
+        Outcome::Served { revision, key, reply }
     }
 
     fn probed(&self, result: JobResult) -> Outcome<Value> {
@@ -134,14 +130,10 @@ impl Client {
         let lengths: Option<Vec<u64>> = result.replies.iter().map(length).collect();
         match lengths.filter(|_| result.end == End::Committed) {
             None => Outcome::Failed(only_reply(Ok(result))),
-            Some(_) if matches!(self.wait.demand, Demand::Group(_)) => Outcome::Probed {
-                unseen: result.revision,
-                lengths: Vec::new(),
-            },
-            Some(lengths) => Outcome::Probed {
-                unseen: result.revision + 1,
-                lengths,
-            },
+            Some(_) if matches!(self.wait.demand, Demand::Group(_)) => {
+                Outcome::Probed { unseen: result.revision, lengths: Vec::new() }
+            }
+            Some(lengths) => Outcome::Probed { unseen: result.revision + 1, lengths },
         }
     }
 
@@ -208,12 +200,7 @@ pub fn record<R>(notice: &Notice, waiters: &mut Waiters<R>) {
 
 impl BlockedClients {
     pub fn new(notifier: Arc<Notifier>, router: Arc<Router>) -> Self {
-        Self {
-            waiters: Waiters::default(),
-            clients: BTreeMap::new(),
-            notifier,
-            router,
-        }
+        Self { waiters: Waiters::default(), clients: BTreeMap::new(), notifier, router }
     }
 
     pub fn waiters(&self) -> &Waiters<Value> {
@@ -234,10 +221,7 @@ impl BlockedClients {
         client.responder.resume_invalidations(replies);
         let deadline = client.timeout.map(|timeout| now.saturating_add(timeout));
         (self.waiters).block(client.id, client.wait.clone(), deadline, unseen);
-        client
-            .info
-            .conn
-            .on_hang_up(check_later(&self.notifier, client.id));
+        client.info.conn.on_hang_up(check_later(&self.notifier, client.id));
         client.end_if_gone(&mut self.waiters);
         self.clients.insert(client.id, (client, memory));
     }
@@ -313,34 +297,22 @@ impl BlockedClients {
 
     /// The client whose attempt has to be [checked](groups) first, if the output is one.
     fn woken_consumer(&self, output: &Output<Value>) -> Option<Consumer> {
-        let Output::Attempt {
-            id,
-            is_first: false,
-        } = *output
-        else {
+        let Output::Attempt { id, is_first: false } = *output else {
             return None;
         };
         let wait = &self.clients.get(&id)?.0.wait;
         let is_checked = matches!(wait.demand, Demand::Group(_)) && self.notifier.node().is_some();
-        is_checked.then(|| Consumer {
-            id,
-            wait: wait.clone(),
-            drained_at: None,
-        })
+        is_checked.then(|| Consumer { id, wait: wait.clone(), drained_at: None })
     }
 
     /// Sends the attempts that the check has not shown to be useless.
     fn on_checked(&mut self, consumers: &[Consumer]) {
         // One bound for all, or a later consumer could be sent without an earlier one.
-        let known = consumers
-            .iter()
-            .filter_map(|it| self.waiters.known_revision(it.id))
-            .max();
+        let known = consumers.iter().filter_map(|it| self.waiters.known_revision(it.id)).max();
         let mut has_sent = false;
         for consumer in consumers {
             if let Some(revision) = consumer.drained_at.filter(|it| Some(*it) >= known) {
-                self.waiters
-                    .result(consumer.id, Outcome::Empty(revision + 1));
+                self.waiters.result(consumer.id, Outcome::Empty(revision + 1));
             } else {
                 self.send(consumer.id, Purpose::Woken);
                 has_sent = true;
@@ -417,9 +389,7 @@ impl BlockedClients {
         match reply {
             Some(reply) => client.responder.send(std::slice::from_ref(reply), replies),
             None if client.info.conn.has_hung_up() => client.responder.close(LEFT),
-            None => client
-                .responder
-                .close("it is blocked, and no leader answers"),
+            None => client.responder.close("it is blocked, and no leader answers"),
         }
     }
 }

@@ -119,11 +119,7 @@ impl Blocking {
             }
             _ => return None,
         };
-        let wait = Wait {
-            database,
-            keys: keys.to_vec(),
-            demand,
-        };
+        let wait = Wait { database, keys: keys.to_vec(), demand };
         (timeout_ms <= MAX_TIMEOUT_MS).then_some(Self { wait, timeout_ms })
     }
 }

@@ -20,9 +20,7 @@ fn drained_at(state: &Kv, wait: &Wait) -> Option<Revision> {
         return None;
     };
     let mut keys = wait.keys.iter();
-    keys.try_fold(0, |_, key| {
-        state.group_drained_at(wait.database, key, group)
-    })
+    keys.try_fold(0, |_, key| state.group_drained_at(wait.database, key, group))
 }
 
 /// Checks the consumers against one state, and passes them to `then`.

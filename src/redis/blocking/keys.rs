@@ -28,9 +28,7 @@ pub struct Registration {
 impl Counts {
     fn of(&mut self, wait: &Wait) -> impl Iterator<Item = &mut BTreeMap<(u8, Bytes), usize>> {
         let is_group = matches!(wait.demand, Demand::Group(_));
-        [&mut self.all]
-            .into_iter()
-            .chain(is_group.then_some(&mut self.of_groups))
+        [&mut self.all].into_iter().chain(is_group.then_some(&mut self.of_groups))
     }
 }
 
@@ -43,17 +41,13 @@ impl BlockingKeys {
                 *counts.entry((wait.database, key)).or_default() += 1;
             }
         }
-        Registration {
-            keys: self.clone(),
-            wait: wait.clone(),
-        }
+        Registration { keys: self.clone(), wait: wait.clone() }
     }
 
     /// Whether a client is blocked on one of these keys.
     pub fn has_any(&self, database: u8, keys: &[Bytes]) -> bool {
         let all = &self.0.lock().all;
-        keys.iter()
-            .any(|key| all.contains_key(&(database, key.clone())))
+        keys.iter().any(|key| all.contains_key(&(database, key.clone())))
     }
 
     /// `total_blocking_keys` of `INFO`.

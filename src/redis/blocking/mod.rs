@@ -97,22 +97,14 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
 fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking) -> bool {
     let (wait, server) = (&command.wait, &state.server);
     if wait.demand == Demand::Entries
-        || !server
-            .notifier
-            .blocking_keys
-            .has_any(wait.database, &wait.keys)
+        || !server.notifier.blocking_keys.has_any(wait.database, &wait.keys)
     {
         return false;
     }
     // A probe only reads, so it would not notice that the user may not pop.
     let (users, principal) = ((server.context.users)(), state.info.principal());
     let may_write = |key: &Bytes| {
-        let allowed = users.allow_in(
-            Some(wait.database),
-            principal,
-            Right::Write,
-            Range::one(key),
-        );
+        let allowed = users.allow_in(Some(wait.database), principal, Right::Write, Range::one(key));
         allowed.is_ok()
     };
     table::spec(&call.words[0]).is_some_and(|spec| spec.keys(&call.words).all(may_write))

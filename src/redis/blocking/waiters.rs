@@ -350,11 +350,7 @@ impl<R> Waiters<R> {
         waiter.state = State::Waiting;
         let (wait, queues) = (&waiter.wait, &mut self.queues);
         match outcome {
-            Outcome::Served {
-                revision,
-                key,
-                reply,
-            } => {
+            Outcome::Served { revision, key, reply } => {
                 update(queues, wait, &key, |queue| queue.served(revision));
                 waiter.ending = Some(Output::Reply(id, reply));
             }
@@ -403,9 +399,7 @@ impl<R> Waiters<R> {
     /// Ends the wait of a client that has left or must leave. It makes no further attempt.
     pub fn disconnect(&mut self, id: Id) {
         if let Some(waiter) = self.all.get_mut(&id) {
-            waiter
-                .ending
-                .take_if(|it| matches!(it, Output::TimedOut(_)));
+            waiter.ending.take_if(|it| matches!(it, Output::TimedOut(_)));
         }
         self.interrupt(id, Output::Close(id));
     }

@@ -85,10 +85,7 @@ impl Coordinator {
 
     /// Drops all jobs, which closes their clients' connections.
     pub fn stop(&self) {
-        let stopped = Jobs {
-            is_stopping: true,
-            ..Jobs::default()
-        };
+        let stopped = Jobs { is_stopping: true, ..Jobs::default() };
         let jobs = mem::replace(&mut *self.jobs.lock(), stopped);
         drop(jobs);
         self.wake();
@@ -138,14 +135,12 @@ pub fn start(server: &Arc<Server>, multiplexer: Multiplexer) -> io::Result<JoinH
         in_flight: BTreeMap::new(),
         last_tag: 0,
     };
-    thread::Builder::new()
-        .name("clients".into())
-        .spawn(move || {
-            if let Err(error) = worker.run() {
-                log::error!("Redis CLIENT commands stopped: {error}");
-                worker.server.coordinator.stop();
-            }
-        })
+    thread::Builder::new().name("clients".into()).spawn(move || {
+        if let Err(error) = worker.run() {
+            log::error!("Redis CLIENT commands stopped: {error}");
+            worker.server.coordinator.stop();
+        }
+    })
 }
 
 impl Worker {
@@ -169,11 +164,7 @@ impl Worker {
                 self.begin(&operation, then);
             }
             let (pause, monitors) = (&self.server.pause, &self.server.monitors);
-            let waits = [
-                again,
-                pause.check(),
-                monitors.check(self.server.notifier.node()),
-            ];
+            let waits = [again, pause.check(), monitors.check(self.server.notifier.node())];
             let wait = waits.into_iter().flatten().min();
             let until = wait.map_or(Duration::MAX, |wait| self.multiplexer.now() + wait);
             self.multiplexer.wait(until, &mut completions)?;

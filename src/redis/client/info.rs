@@ -110,16 +110,11 @@ impl ClientInfo {
 
     /// The client as the owner of a subscription that it makes now.
     pub fn subscriber(&self) -> Subscriber {
-        Subscriber {
-            principal: self.principal(),
-            databases: 1 << self.database(),
-        }
+        Subscriber { principal: self.principal(), databases: 1 << self.database() }
     }
 
     pub fn who(&self) -> ConnectionIdentity {
-        self.principal()
-            .user()
-            .map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User)
+        self.principal().user().map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User)
     }
 
     /// `default` for an unauthenticated client, as in Redis.

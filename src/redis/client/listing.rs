@@ -93,12 +93,10 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
     let (watched_keys, watched_bytes) = (watched.keys.len(), watched.memory());
     drop(watched);
     let redirect = attrs.tracking.as_ref().map(|it| it.options().redirect);
-    let command = attrs
-        .last
-        .map_or("NULL".into(), |last| match last.subcommand {
-            Some(subcommand) => format!("{}|{}", last.name, subcommand.to_ascii_lowercase()),
-            None => last.name.into(),
-        });
+    let command = attrs.last.map_or("NULL".into(), |last| match last.subcommand {
+        Some(subcommand) => format!("{}|{}", last.name, subcommand.to_ascii_lowercase()),
+        None => last.name.into(),
+    });
     let idle_since = attrs.last.map_or(client.since, |last| last.at);
     // Writing into memory does not fail.
     let _ = writeln!(

@@ -67,10 +67,7 @@ impl Operation {
             let count = listeners.blocked.unblock(|it| it.id == id, &reply);
             // The client is no longer blocked when the administrator gets the reply.
             listeners.blocked.advance(listeners.now, replies);
-            then(Outcome {
-                count: count as u64,
-                ..Outcome::default()
-            });
+            then(Outcome { count: count as u64, ..Outcome::default() });
         });
     }
 

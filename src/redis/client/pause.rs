@@ -77,13 +77,8 @@ impl Pause {
         };
         client.set_blocked(true);
         let has_departures = current.has_departures.clone();
-        client
-            .conn
-            .on_hang_up(move || has_departures.store(true, Ordering::SeqCst));
-        current.waiting.push(Waiter {
-            client: client.clone(),
-            resume: Box::new(resume),
-        });
+        client.conn.on_hang_up(move || has_departures.store(true, Ordering::SeqCst));
+        current.waiting.push(Waiter { client: client.clone(), resume: Box::new(resume) });
     }
 
     /// Resumes all clients. Returns whether any were waiting.

@@ -21,10 +21,7 @@ pub struct Message {
 
 impl Message {
     pub fn new(parts: Vec<Value>) -> Self {
-        Self {
-            value: Value::Push(parts),
-            encoded: [None, None],
-        }
+        Self { value: Value::Push(parts), encoded: [None, None] }
     }
 
     fn encoded(&mut self, version: Version) -> &Arc<SharedBytes> {

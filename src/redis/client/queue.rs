@@ -48,11 +48,7 @@ pub struct Queue {
 
 impl Queue {
     pub fn new(database: u8, max_bytes: usize) -> Self {
-        Self {
-            database,
-            max_bytes,
-            ..Self::default()
-        }
+        Self { database, max_bytes, ..Self::default() }
     }
 
     /// Queues a command and returns its reply.
@@ -65,9 +61,7 @@ impl Queue {
             && let Err(limit) = self.push(command, args)
         {
             *self = Self {
-                excess: Some(Value::error(format!(
-                    "ERR a transaction is limited to {limit}"
-                ))),
+                excess: Some(Value::error(format!("ERR a transaction is limited to {limit}"))),
                 is_broken: true,
                 ..Self::default()
             };
@@ -99,9 +93,7 @@ impl Queue {
             return Ok(());
         }
         if self.commands.len() == MAX_QUEUED_LOCAL {
-            return Err(format!(
-                "{MAX_STEPS} commands about the connection or the node"
-            ));
+            return Err(format!("{MAX_STEPS} commands about the connection or the node"));
         }
         if command.spec.name == "select" {
             self.database = database(&args[1]).unwrap_or(self.database);

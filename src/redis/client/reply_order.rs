@@ -31,11 +31,7 @@ impl ReplyOrder {
     pub fn reserve(&mut self, is_muted: bool) {
         let offset = self.local.len();
         if is_muted || offset > self.marks.back().map_or(0, |it| it.offset) {
-            self.marks.push_back(Mark {
-                place: self.expected,
-                offset,
-                is_muted,
-            });
+            self.marks.push_back(Mark { place: self.expected, offset, is_muted });
         }
         self.expected += 1;
     }

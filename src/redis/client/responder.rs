@@ -55,11 +55,7 @@ impl Responder {
         let responder = Self {
             _hold: conn.hold(),
             conn: conn.clone(),
-            encoder: Encoder {
-                version,
-                is_muted,
-                order: None,
-            },
+            encoder: Encoder { version, is_muted, order: None },
             is_answered: false,
             outage_errors: OutageErrors::default(),
             tracking,
@@ -175,8 +171,7 @@ impl Drop for Responder {
     fn drop(&mut self) {
         self.timer.client.end_streaming();
         if !self.is_answered {
-            self.conn
-                .cut("its last command was dropped without a reply");
+            self.conn.cut("its last command was dropped without a reply");
         }
     }
 }

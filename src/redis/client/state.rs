@@ -114,10 +114,7 @@ impl ClientState {
 
     /// A command for the selected database.
     pub fn call(&self, words: Vec<Bytes>) -> Call<Bytes> {
-        Call {
-            database: self.info.database(),
-            words,
-        }
+        Call { database: self.info.database(), words }
     }
 
     pub fn needs_auth(&self) -> bool {

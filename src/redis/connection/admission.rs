@@ -124,10 +124,7 @@ fn is_paused(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
 
 /// Whether the command runs at once, even after `MULTI`.
 fn controls_transaction(name: &str) -> bool {
-    matches!(
-        name,
-        "exec" | "discard" | "multi" | "watch" | "quit" | "reset"
-    )
+    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
 /// Refuses a command, and with it the transaction that it belongs to.

@@ -147,10 +147,7 @@ impl Connection {
         }
         observers::admitted(client, command, args, gathered.since);
         observers::running(client, command, args, traced.is_some());
-        let mut executed = Executed {
-            label: command.label(args),
-            queued: Vec::new(),
-        };
+        let mut executed = Executed { label: command.label(args), queued: Vec::new() };
         if is_independent && command.is_of_store() {
             let args = self.start_first(executed, gathered);
             self.add_call(self.client.call(args), size, gathered);

@@ -84,15 +84,11 @@ impl Authenticator {
     fn read_revision(&self, client: &ClientState) {
         let (server, tell) = (&client.server, await_result(client, &self.failed_read));
         let job = Job::of(Mode::Pipeline, []);
-        server.router.run(Task::new(
-            server.router.own_principal(),
-            job,
-            move |result, _| {
-                if result.is_err() {
-                    tell(Err(LoginError::NotNow("no leader answers".into())));
-                }
-            },
-        ));
+        server.router.run(Task::new(server.router.own_principal(), job, move |result, _| {
+            if result.is_err() {
+                tell(Err(LoginError::NotNow("no leader answers".into())));
+            }
+        }));
     }
 
     /// The result of [`Self::confirm`].

@@ -26,11 +26,8 @@ pub fn admit(client: &mut ClientState, command: Command, args: &[Bytes]) -> Verd
     let is_open = client.server.has_open_sentinel
         && client.queue.is_none()
         && args.iter().map(Bytes::len).sum::<usize>() <= MAX_BYTES;
-    let is_lookup = |word: &Bytes| {
-        LOOKUPS
-            .iter()
-            .any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
-    };
+    let is_lookup =
+        |word: &Bytes| LOOKUPS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
     let verdict = match (command.spec.name, &args[1..]) {
         ("sentinel", [word, ..]) if is_open && is_lookup(word) => Verdict::Run(command),
         // Libraries check their connections with this.

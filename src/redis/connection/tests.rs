@@ -252,9 +252,7 @@ fn a_long_pipeline_is_parsed_in_parts() {
 #[test]
 fn a_large_command_is_not_parsed_before_those_ahead_of_it_have_run() {
     let echo = format!("*2\r\n$4\r\nECHO\r\n$99999\r\n{}\r\n", "v".repeat(99_999));
-    let replies = told(&format!(
-        "\r\n\r\n*2\r\n$4\r\nINFO\r\n$5\r\nstats\r\n{echo}"
-    ));
+    let replies = told(&format!("\r\n\r\n*2\r\n$4\r\nINFO\r\n$5\r\nstats\r\n{echo}"));
     let (_, parsed) = replies.split_once("total_net_input_bytes:").unwrap();
     let parsed: usize = parsed.lines().next().unwrap().parse().unwrap();
     assert!(parsed < 1000, "{parsed}");

@@ -106,11 +106,7 @@ impl<'a> Account<'a> {
     }
 
     fn flags(self) -> &'static str {
-        if self.user.is_some() {
-            "on"
-        } else {
-            "on nopass"
-        }
+        if self.user.is_some() { "on" } else { "on nopass" }
     }
 
     /// The user, unless it has full access.
@@ -136,14 +132,8 @@ impl<'a> Account<'a> {
     fn line(self) -> Value {
         let (keys, channels) = (self.patterns("%R~", "~"), self.patterns("&", "&"));
         let name = name_as_field(self.name());
-        let mut parts = vec![
-            "user",
-            name.as_str(),
-            self.flags(),
-            &keys,
-            &channels,
-            self.commands(),
-        ];
+        let mut parts =
+            vec!["user", name.as_str(), self.flags(), &keys, &channels, self.commands()];
         let commands = self.commands();
         let selector = |DatabaseGrant { database, grant }: &DatabaseGrant| {
             let keys = pattern(grant, "%R~", "~");
@@ -167,29 +157,19 @@ impl<'a> Account<'a> {
             ])
         };
         Value::map([
-            (
-                "flags",
-                Value::Set(self.flags().split(' ').map(Value::text).collect()),
-            ),
+            ("flags", Value::Set(self.flags().split(' ').map(Value::text).collect())),
             ("passwords", Value::Array(Vec::new())),
             ("commands", Value::text(self.commands())),
             ("keys", Value::text(self.patterns("%R~", "~"))),
             ("channels", Value::text(self.patterns("&", "&"))),
-            (
-                "selectors",
-                Value::Array(self.database_grants.iter().map(selector).collect()),
-            ),
+            ("selectors", Value::Array(self.database_grants.iter().map(selector).collect())),
         ])
     }
 }
 
 /// A grant as a glob pattern, after `read` or `write` for its permission.
 fn pattern(grant: &Grant, read: &str, write: &str) -> String {
-    let mut pattern = String::from(if grant.right == Right::Read {
-        read
-    } else {
-        write
-    });
+    let mut pattern = String::from(if grant.right == Right::Read { read } else { write });
     for byte in &grant.prefix {
         match byte {
             b'*' | b'?' | b'[' | b']' | b'\\' => pattern.extend(['\\', char::from(*byte)]),
@@ -203,10 +183,7 @@ fn pattern(grant: &Grant, read: &str, write: &str) -> String {
 /// `ACL DRYRUN username command...`
 fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
     let Some(Account { user, .. }) = account(users, name) else {
-        return Value::error(format!(
-            "ERR User '{}' not found",
-            shown(name).escape_ascii()
-        ));
+        return Value::error(format!("ERR User '{}' not found", shown(name).escape_ascii()));
     };
     let Some(entry) = catalog::called(call) else {
         let command = shown(&call[0]).escape_ascii();
@@ -239,11 +216,9 @@ fn check(
     let write_in = |number, range| users.allow_in(Some(number), principal, Right::Write, range);
     let number = |word: &Bytes| integer(word).and_then(|it| u8::try_from(it).ok());
     let each = |right, names: &[Bytes]| {
-        names.iter().try_for_each(|it| {
-            users
-                .allow_channel(database, principal, right, it)
-                .map(drop)
-        })
+        names
+            .iter()
+            .try_for_each(|it| users.allow_channel(database, principal, right, it).map(drop))
     };
     let matching = |pattern: &[u8]| {
         let pattern = Pattern::new(pattern).or(Err("the pattern is too complex"))?;
@@ -261,9 +236,7 @@ fn check(
             .into_iter()
             .try_for_each(|it| write_in(it, Range::one(&call[1]))),
         "copy" => {
-            let option = call[3..]
-                .windows(2)
-                .rfind(|it| it[0].eq_ignore_ascii_case(b"DB"));
+            let option = call[3..].windows(2).rfind(|it| it[0].eq_ignore_ascii_case(b"DB"));
             let target = option.and_then(|it| number(&it[1]));
             allow(Right::Read, Range::one(&call[1]))?;
             write_in(target.unwrap_or(database), Range::one(&call[2]))
@@ -275,22 +248,13 @@ fn check(
         "keys" => matching(&call[1]),
         "scan" => {
             let (options, _) = call[2..].as_chunks::<2>();
-            let found = options
-                .iter()
-                .rfind(|[name, _]| name.eq_ignore_ascii_case(b"MATCH"));
+            let found = options.iter().rfind(|[name, _]| name.eq_ignore_ascii_case(b"MATCH"));
             matching(found.map_or(&b"*"[..], |[_, pattern]| pattern))
         }
         "publish" | "spublish" => each(Right::Write, &call[1..2]),
         "subscribe" | "psubscribe" | "ssubscribe" => {
             let databases = 1 << database;
-            access::allow_command(
-                users,
-                Subscriber {
-                    principal,
-                    databases,
-                },
-                call,
-            )
+            access::allow_command(users, Subscriber { principal, databases }, call)
         }
         "pubsub|numsub" | "pubsub|shardnumsub" => each(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {
@@ -303,10 +267,7 @@ fn check(
         _ => {
             for (key, flags) in key_specs::keys(entry.spec, call) {
                 let is_read = flags.starts_with("RO") || entry.spec.is(READ);
-                allow(
-                    if is_read { Right::Read } else { Right::Write },
-                    Range::one(key),
-                )?;
+                allow(if is_read { Right::Read } else { Right::Write }, Range::one(key))?;
             }
             Ok(())
         }

@@ -161,10 +161,7 @@ pub fn info(client: &ClientState) -> Value {
     Value::map([
         ("flags", Value::Set(flags.collect())),
         ("redirect", redirect(client)),
-        (
-            "prefixes",
-            Value::Array(prefixes.map(Value::Bulk).collect()),
-        ),
+        ("prefixes", Value::Array(prefixes.map(Value::Bulk).collect())),
     ])
 }
 
@@ -237,9 +234,5 @@ fn target(client: &ClientState, id: &Bytes) -> Result<Redirect, Value> {
         let error = "NOPERM invalidations can be redirected only to a client of the same user";
         return Err(Value::error(error));
     }
-    Ok(Redirect {
-        id,
-        client: Arc::downgrade(&target),
-        is_broken: false,
-    })
+    Ok(Redirect { id, client: Arc::downgrade(&target), is_broken: false })
 }

@@ -20,9 +20,8 @@ pub const CATEGORIES: [&str; 21] = [
 ];
 
 /// The commands that Redis calls dangerous although they need no administrator.
-const DANGEROUS: [&str; 9] = [
-    "flushall", "flushdb", "info", "keys", "restore", "role", "sort", "sort_ro", "swapdb",
-];
+const DANGEROUS: [&str; 9] =
+    ["flushall", "flushdb", "info", "keys", "restore", "role", "sort", "sort_ro", "swapdb"];
 
 /// A command or a subcommand.
 #[derive(Clone, Copy)]
@@ -32,10 +31,7 @@ pub struct Entry {
 }
 
 static ENTRIES: LazyLock<BTreeMap<&'static str, Entry>> = LazyLock::new(|| {
-    let commands = all_commands().map(|command| Entry {
-        spec: command.spec,
-        subcommand: None,
-    });
+    let commands = all_commands().map(|command| Entry { spec: command.spec, subcommand: None });
     let all = commands.flat_map(|entry| entry.children().chain([entry]));
     all.map(|entry| (entry.name(), entry)).collect()
 });
@@ -83,10 +79,7 @@ impl Entry {
     pub fn children(self) -> impl Iterator<Item = Self> {
         let (spec, is_command) = (self.spec, self.subcommand.is_none());
         let all = subcommands::of(spec).iter().filter(move |_| is_command);
-        all.map(move |subcommand| Self {
-            spec,
-            subcommand: Some(subcommand),
-        })
+        all.map(move |subcommand| Self { spec, subcommand: Some(subcommand) })
     }
 
     pub fn has_keys(self) -> bool {
@@ -96,8 +89,7 @@ impl Entry {
 
     pub fn is_admin(self) -> bool {
         let is_simple = subcommands::of(self.spec).is_empty();
-        self.subcommand
-            .map_or(is_simple && self.spec.is(ADMIN), |it| it.is_admin)
+        self.subcommand.map_or(is_simple && self.spec.is(ADMIN), |it| it.is_admin)
     }
 
     /// Whether it reads or writes keys, given `READ` or `WRITE`.
@@ -117,10 +109,7 @@ impl Entry {
         let is_local = !spec.is(READ) && !spec.is(WRITE);
         chosen([
             ("write", self.accesses(WRITE)),
-            (
-                "readonly",
-                self.accesses(READ) || spec.name.ends_with("_ro"),
-            ),
+            ("readonly", self.accesses(READ) || spec.name.ends_with("_ro")),
             ("denyoom", self.accesses(GROW)),
             ("admin", self.is_admin()),
             ("pubsub", spec.group == "pubsub"),
@@ -129,10 +118,7 @@ impl Entry {
             ("loading", is_local),
             ("stale", is_local),
             ("fast", self.is_fast()),
-            (
-                "no_auth",
-                matches!(spec.name, "auth" | "hello" | "quit" | "reset"),
-            ),
+            ("no_auth", matches!(spec.name, "auth" | "hello" | "quit" | "reset")),
             ("no_mandatory_keys", spec.is(SCRIPT)),
             ("no_multi", spec.is(NO_MULTI)),
             ("movablekeys", key_specs::are_movable(spec)),
@@ -149,27 +135,23 @@ impl Entry {
             "transactions" => "transaction",
             group => group,
         };
-        CATEGORIES
-            .into_iter()
-            .filter(move |category| match *category {
-                "read" => self.accesses(READ),
-                "write" => self.accesses(WRITE),
-                "admin" => self.is_admin(),
-                "fast" => self.is_fast(),
-                "slow" => !self.is_fast(),
-                "blocking" => spec.is(BLOCK),
-                "dangerous" => self.is_admin() || DANGEROUS.contains(&spec.name),
-                category => category == group,
-            })
+        CATEGORIES.into_iter().filter(move |category| match *category {
+            "read" => self.accesses(READ),
+            "write" => self.accesses(WRITE),
+            "admin" => self.is_admin(),
+            "fast" => self.is_fast(),
+            "slow" => !self.is_fast(),
+            "blocking" => spec.is(BLOCK),
+            "dangerous" => self.is_admin() || DANGEROUS.contains(&spec.name),
+            category => category == group,
+        })
     }
 
     pub fn is_in(self, category: &[u8]) -> bool {
-        self.categories()
-            .any(|own| category.eq_ignore_ascii_case(own.as_bytes()))
+        self.categories().any(|own| category.eq_ignore_ascii_case(own.as_bytes()))
     }
 }
 
 fn chosen<const N: usize>(all: [(&'static str, bool); N]) -> impl Iterator<Item = &'static str> {
-    all.into_iter()
-        .filter_map(|(name, is_set)| is_set.then_some(name))
+    all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name))
 }

@@ -43,9 +43,7 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"NO-TOUCH", [arg]) => switch(arg, |is_on| client.info.attrs.lock().is_no_touch = is_on),
         (b"REPLY", [arg]) => return reply(client, arg),
         (b"CAPA", options) if !options.is_empty() => {
-            let redirect = options
-                .iter()
-                .any(|it| it.eq_ignore_ascii_case(b"redirect"));
+            let redirect = options.iter().any(|it| it.eq_ignore_ascii_case(b"redirect"));
             client.can_be_redirected |= redirect;
             Value::OK
         }

@@ -68,24 +68,18 @@ fn list(client: &ClientState, options: &[Bytes]) -> Result<Plan, Value> {
         [arg, ids @ ..] if arg.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
             let ids = ids.iter().map(|id| integer(id).map(|id| id as u64));
             let ids = ids.collect::<Option<_>>();
-            vec![Filter::Ids(
-                ids.ok_or(Value::error("ERR Invalid client ID"))?,
-            )]
+            vec![Filter::Ids(ids.ok_or(Value::error("ERR Invalid client ID"))?)]
         }
         _ => return Err(Value::error(SYNTAX)),
     };
-    Ok(where_possible(
-        client,
-        Operation::List(filters),
-        |outcome| {
-            if outcome.is_too_long {
-                return Value::error(format!(
-                    "ERR the list of one node's clients exceeds {MAX_LIST} bytes: use TYPE or ID"
-                ));
-            }
-            Value::Text(outcome.lines)
-        },
-    ))
+    Ok(where_possible(client, Operation::List(filters), |outcome| {
+        if outcome.is_too_long {
+            return Value::error(format!(
+                "ERR the list of one node's clients exceeds {MAX_LIST} bytes: use TYPE or ID"
+            ));
+        }
+        Value::Text(outcome.lines)
+    }))
 }
 
 /// `CLIENT KILL address` or `CLIENT KILL filter value ...`
@@ -179,9 +173,7 @@ fn unblock(client: &ClientState, id: &Bytes, how: Option<&Bytes>) -> Result<Plan
     };
     let id = integer_arg(id)? as u64;
     let operation = Operation::Unblock { id, is_error };
-    Ok(everywhere(client, operation, |it| {
-        Value::Int(it.count as i64)
-    }))
+    Ok(everywhere(client, operation, |it| Value::Int(it.count as i64)))
 }
 
 /// Reads `CLIENT PAUSE milliseconds [WRITE | ALL]`.
@@ -191,9 +183,7 @@ fn pause(ms: &Bytes, scope: Option<&Bytes>) -> Result<Operation, Value> {
         Some(b"WRITE") => Scope::Writes,
         Some(_) => return Err(Value::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
-    let ms = integer(ms).ok_or(Value::error(
-        "ERR timeout is not an integer or out of range",
-    ))?;
+    let ms = integer(ms).ok_or(Value::error("ERR timeout is not an integer or out of range"))?;
     let ms = u64::try_from(ms).map_err(|_| Value::error("ERR timeout is negative"))?;
     Ok(Operation::Pause { ms, scope })
 }

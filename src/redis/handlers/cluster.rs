@@ -43,9 +43,7 @@ fn with_health(
 /// then, and clients that discover no primary fail to connect.
 fn primary(status: &Status) -> Option<NodeId> {
     let is_alone = matches!(status.members[..], [(id, _)] if id == status.id);
-    status
-        .leader
-        .or((status.term == 0 && is_alone).then_some(status.id))
+    status.leader.or((status.term == 0 && is_alone).then_some(status.id))
 }
 
 /// The members, the leader first; `None` without a leader.
@@ -96,31 +94,18 @@ fn shards(status: &Status, down: &[NodeId]) -> Value {
     let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
-    let nodes = members
-        .into_iter()
-        .enumerate()
-        .map(|(index, (id, address))| {
-            let (host, port) = host_and_port(&address);
-            Value::map([
-                ("id", Value::text(node_name(id))),
-                ("port", Value::Int(port)),
-                ("ip", Value::text(host.clone())),
-                ("endpoint", Value::text(host)),
-                (
-                    "role",
-                    Value::text(if index == 0 { "master" } else { "replica" }),
-                ),
-                ("replication-offset", Value::Int(status.commit as i64)),
-                (
-                    "health",
-                    Value::text(if down.contains(&id) {
-                        "failed"
-                    } else {
-                        "online"
-                    }),
-                ),
-            ])
-        });
+    let nodes = members.into_iter().enumerate().map(|(index, (id, address))| {
+        let (host, port) = host_and_port(&address);
+        Value::map([
+            ("id", Value::text(node_name(id))),
+            ("port", Value::Int(port)),
+            ("ip", Value::text(host.clone())),
+            ("endpoint", Value::text(host)),
+            ("role", Value::text(if index == 0 { "master" } else { "replica" })),
+            ("replication-offset", Value::Int(status.commit as i64)),
+            ("health", Value::text(if down.contains(&id) { "failed" } else { "online" })),
+        ])
+    });
     let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
     Value::Array(vec![Value::map([
         ("slots", Value::Array(range.into())),
@@ -130,37 +115,27 @@ fn shards(status: &Status, down: &[NodeId]) -> Value {
 
 fn nodes(status: &Status, down: &[NodeId]) -> String {
     let members = leader_first(status).unwrap_or_default();
-    let leader = members
-        .first()
-        .map(|(id, _)| node_name(*id))
-        .unwrap_or_default();
-    let lines = members
-        .into_iter()
-        .enumerate()
-        .map(|(index, (id, address))| {
-            let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
-            let (host, port) = host_and_port(&address);
-            let (role, master, slots) = match index {
-                0 => ("master", "-", " 0-16383"),
-                _ => ("slave", &*leader, ""),
-            };
-            let (fail, link) = match down.contains(&id) {
-                true => (",fail", "disconnected"),
-                false => ("", "connected"),
-            };
-            let (flags, term) = (format!("{own}{role}{fail}"), status.term);
-            format!("{name} {host}:{port}@{port} {flags} {master} 0 0 {term} {link}{slots}\n")
-        });
+    let leader = members.first().map(|(id, _)| node_name(*id)).unwrap_or_default();
+    let lines = members.into_iter().enumerate().map(|(index, (id, address))| {
+        let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
+        let (host, port) = host_and_port(&address);
+        let (role, master, slots) = match index {
+            0 => ("master", "-", " 0-16383"),
+            _ => ("slave", &*leader, ""),
+        };
+        let (fail, link) = match down.contains(&id) {
+            true => (",fail", "disconnected"),
+            false => ("", "connected"),
+        };
+        let (flags, term) = (format!("{own}{role}{fail}"), status.term);
+        format!("{name} {host}:{port}@{port} {flags} {master} 0 0 {term} {link}{slots}\n")
+    });
     lines.collect()
 }
 
 fn info(status: &Status) -> String {
     let has_leader = leader_first(status).is_some();
-    let (state, slots) = if has_leader {
-        ("ok", SLOTS)
-    } else {
-        ("fail", 0)
-    };
+    let (state, slots) = if has_leader { ("ok", SLOTS) } else { ("fail", 0) };
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{slots}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{}\r\n\
@@ -188,11 +163,7 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
             return Value::Array(vec![Value::text("master"), Value::Int(commit), others]);
         }
         let leader = leader_first(status).and_then(|members| members.into_iter().next());
-        let state = if leader.is_some() {
-            "connected"
-        } else {
-            "connect"
-        };
+        let state = if leader.is_some() { "connected" } else { "connect" };
         let (host, port) = leader.map_or((String::new(), 0), |(_, at)| host_and_port(&at));
         Value::Array(vec![
             Value::text("slave"),
@@ -238,12 +209,10 @@ fn masters(status: &Status) -> Value {
     let mut names = vec![status.cluster.as_bytes(), b"mymaster"];
     names.dedup();
     let masters =
-        names
-            .into_iter()
-            .flat_map(|name| match listed(status, name, Listing::Master, &[]) {
-                Value::Array(masters) => masters,
-                _ => Vec::new(),
-            });
+        names.into_iter().flat_map(|name| match listed(status, name, Listing::Master, &[]) {
+            Value::Array(masters) => masters,
+            _ => Vec::new(),
+        });
     Value::Array(masters.collect())
 }
 
@@ -278,10 +247,7 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
             false => (role.to_string(), "ok"),
         };
         let master = master.iter().flat_map(|(host, port)| {
-            [
-                ("master-host", Value::text(host)),
-                ("master-port", Value::text(port.to_string())),
-            ]
+            [("master-host", Value::text(host)), ("master-port", Value::text(port.to_string()))]
         });
         let fields = [
             ("name", Value::text(called)),
@@ -289,18 +255,9 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
             ("port", Value::text(port.to_string())),
             ("runid", Value::text(node_name(id))),
             ("flags", Value::text(flags)),
-            (
-                "num-slaves",
-                Value::text((status.members.len() - 1).to_string()),
-            ),
-            (
-                "num-other-sentinels",
-                Value::text((status.members.len() - 1).to_string()),
-            ),
-            (
-                "quorum",
-                Value::text((status.members.len() / 2 + 1).to_string()),
-            ),
+            ("num-slaves", Value::text((status.members.len() - 1).to_string())),
+            ("num-other-sentinels", Value::text((status.members.len() - 1).to_string())),
+            ("quorum", Value::text((status.members.len() / 2 + 1).to_string())),
             ("master-link-status", Value::text(link)),
         ];
         Value::map(fields.into_iter().chain(master))
@@ -352,9 +309,7 @@ pub fn raft(_: &mut ClientState, args: &[Bytes]) -> Plan {
     };
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"STATUS", []) => Plan::status(|status| {
-            let leader = status
-                .leader
-                .map_or(Value::Null, |leader| Value::Int(leader as i64));
+            let leader = status.leader.map_or(Value::Null, |leader| Value::Int(leader as i64));
             Value::map([
                 ("id", Value::Int(status.id as i64)),
                 ("cluster", Value::text(status.cluster.clone())),
@@ -409,10 +364,6 @@ mod tests {
         assert_eq!(slot(b"123456789"), 12739);
         assert_eq!(slot(b"foo"), 12182);
         assert_eq!(slot(b"{foo}.bar"), slot(b"foo"));
-        assert_ne!(
-            slot(b"{}foo"),
-            slot(b"{}bar"),
-            "nothing in the braces: all of it counts"
-        );
+        assert_ne!(slot(b"{}foo"), slot(b"{}bar"), "nothing in the braces: all of it counts");
     }
 }

@@ -46,10 +46,8 @@ enum Change {
 }
 
 /// Redis lets a script run on after this time. Here it is stopped, so a client must not lower it.
-const SCRIPT_TIME_LIMIT: Setting = Elsewhere(
-    |server| gauge(server, gauge::SCRIPT_TIME_LIMIT_MS),
-    "kvnode --script-time-limit",
-);
+const SCRIPT_TIME_LIMIT: Setting =
+    Elsewhere(|server| gauge(server, gauge::SCRIPT_TIME_LIMIT_MS), "kvnode --script-time-limit");
 
 #[rustfmt::skip]
 const SETTINGS: &[(&str, Setting)] = &[
@@ -138,9 +136,7 @@ impl Setting {
                 let (number, set) = (number()?, *set);
                 if !bounds.contains(&number) {
                     let (least, most) = (bounds.start(), bounds.end());
-                    return Err(format!(
-                        "argument must be between {least} and {most} inclusive"
-                    ));
+                    return Err(format!("argument must be between {least} and {most} inclusive"));
                 }
                 Ok(Change::local(move |server| set(server, number)))
             }
@@ -162,9 +158,7 @@ fn gauge(server: &Server, name: &str) -> String {
 
 fn keyspace_events(value: &[u8]) -> Result<Change, String> {
     let classes = String::from_utf8_lossy(value).parse()?;
-    Ok(Change::local(move |server| {
-        server.notifier.keyspace_events.set(classes)
-    }))
+    Ok(Change::local(move |server| server.notifier.keyspace_events.set(classes)))
 }
 
 fn tracking(value: &[u8]) -> Result<Change, String> {
@@ -172,9 +166,7 @@ fn tracking(value: &[u8]) -> Result<Change, String> {
     if !is_on && !value.eq_ignore_ascii_case(b"no") {
         return Err("argument must be 'yes' or 'no'".into());
     }
-    Ok(Change::local(move |server| {
-        server.records.stats.track_latencies(is_on)
-    }))
+    Ok(Change::local(move |server| server.records.stats.track_latencies(is_on)))
 }
 
 fn shown_percentiles(server: &Server) -> String {
@@ -186,17 +178,11 @@ fn percentiles(value: &[u8]) -> Result<Change, String> {
     // `INFO` searches each command's histogram once for each percentile.
     const MOST: usize = 16;
     let parse = |word: &str| word.parse().ok().filter(|it| (0.0..=100.0).contains(it));
-    let text = str::from_utf8(value)
-        .ok()
-        .filter(|text| text.len() <= 32 * MOST);
+    let text = str::from_utf8(value).ok().filter(|text| text.len() <= 32 * MOST);
     let all: Option<Vec<f64>> = text.and_then(|it| it.split_whitespace().map(parse).collect());
     let all = all.filter(|all| all.len() <= MOST);
-    let all = all.ok_or(format!(
-        "argument must be up to {MOST} numbers between 0 and 100"
-    ))?;
-    Ok(Change::local(|server| {
-        *server.records.stats.percentiles.lock() = all
-    }))
+    let all = all.ok_or(format!("argument must be up to {MOST} numbers between 0 and 100"))?;
+    Ok(Change::local(|server| *server.records.stats.percentiles.lock() = all))
 }
 
 /// `CONFIG GET pattern...`, `CONFIG SET name value...`

@@ -48,11 +48,7 @@ pub fn reset(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let done = Value::Simple("RESET".into());
     let has_subscribed = client.has_subscribed;
     client.reset();
-    if has_subscribed {
-        pubsub::forget(client, done)
-    } else {
-        done.into()
-    }
+    if has_subscribed { pubsub::forget(client, done) } else { done.into() }
 }
 
 /// `SELECT index`
@@ -102,12 +98,9 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
             Continue(())
         }
         Some(Err(LoginError::Wrong(_))) => Break(Value::error(wrong).into()),
-        Some(Err(LoginError::NotNow(why))) => Break(
-            client
-                .outage_errors(b"auth")
-                .not_executed("TRYAGAIN", &why)
-                .into(),
-        ),
+        Some(Err(LoginError::NotNow(why))) => {
+            Break(client.outage_errors(b"auth").not_executed("TRYAGAIN", &why).into())
+        }
         // An empty password would be taken for a verified client certificate.
         None if password.is_empty() => {
             record_empty_password(client, user);

@@ -28,18 +28,11 @@ pub fn selected(args: &[Bytes]) -> Option<Option<u8>> {
 /// Whether the command reads or writes keys.
 pub fn uses_keys(command: Command) -> bool {
     command.is_of_store()
-        || matches!(
-            command.spec.name,
-            "flushall" | "flushdb" | "keys" | "once" | "scan" | "watch"
-        )
+        || matches!(command.spec.name, "flushall" | "flushdb" | "keys" | "once" | "scan" | "watch")
 }
 
 pub fn has_subcommand(args: &[Bytes], names: &[&str]) -> bool {
-    let is_named = |arg: &Bytes| {
-        names
-            .iter()
-            .any(|it| arg.eq_ignore_ascii_case(it.as_bytes()))
-    };
+    let is_named = |arg: &Bytes| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()));
     args.get(1).is_some_and(is_named)
 }
 
@@ -74,8 +67,7 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
         return false;
     }
     let is = |index: usize, arg: &str| {
-        args.get(index)
-            .is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
+        args.get(index).is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
     };
     // These are authorized against this node's users, or served from its state.
     match spec.name {
@@ -102,9 +94,7 @@ pub fn first_secret(command: Command, args: &[Bytes]) -> Option<usize> {
     }
     let is_before_secret =
         |arg: &Bytes| BEFORE_SECRETS.iter().any(|it| arg.eq_ignore_ascii_case(it));
-    args.iter()
-        .position(is_before_secret)
-        .map(|place| place + 1)
+    args.iter().position(is_before_secret).map(|place| place + 1)
 }
 
 /// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.

@@ -43,11 +43,8 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let mut overview = (server.context.look)();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
     overview.status = overview.status.for_database(client.info.database());
-    let is_named = |name: &str| {
-        args[1..]
-            .iter()
-            .any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
-    };
+    let is_named =
+        |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = is_named("all") || is_named("everything");
     let wants_default = args.len() == 1 || is_named("default");
     for (name, lines) in SECTIONS {
@@ -102,32 +99,18 @@ static RUN_ID: LazyLock<String> = LazyLock::new(|| {
 
 fn clients(server: &Server, status: &Status) -> String {
     let all = server.clients();
-    let watched = all
-        .iter()
-        .map(|it| it.attrs.lock().watched.0.lock().keys.len());
+    let watched = all.iter().map(|it| it.attrs.lock().watched.0.lock().keys.len());
     let watched: Vec<usize> = watched.filter(|keys| *keys > 0).collect();
     info_lines(&[
         ("connected_clients", &all.len()),
         ("maxclients", &status.gauge(MAX_CLIENTS).unwrap_or(0)),
-        (
-            "blocked_clients",
-            &all.iter().filter(|client| client.is_blocked()).count(),
-        ),
-        (
-            "total_blocking_keys",
-            &server.notifier.blocking_keys.count(),
-        ),
-        (
-            "total_blocking_keys_on_nokey",
-            &server.notifier.blocking_keys.count_of_groups(),
-        ),
+        ("blocked_clients", &all.iter().filter(|client| client.is_blocked()).count()),
+        ("total_blocking_keys", &server.notifier.blocking_keys.count()),
+        ("total_blocking_keys_on_nokey", &server.notifier.blocking_keys.count_of_groups()),
         ("watching_clients", &watched.len()),
         ("total_watched_keys", &watched.iter().sum::<usize>()),
         ("tracking_clients", &super::caching::totals(server).0),
-        (
-            "pubsub_clients",
-            &all.iter().filter(|client| client.has_subscribed()).count(),
-        ),
+        ("pubsub_clients", &all.iter().filter(|client| client.has_subscribed()).count()),
     ])
 }
 
@@ -151,10 +134,7 @@ fn memory(server: &Server, status: &Status) -> String {
         ("used_memory_peak_perc", &percent(usage.used, usage.peak)),
         ("used_memory_overhead", &usage.overhead()),
         ("used_memory_dataset", &usage.dataset),
-        (
-            "used_memory_dataset_perc",
-            &percent(usage.dataset, usage.used),
-        ),
+        ("used_memory_dataset_perc", &percent(usage.dataset, usage.used)),
         ("number_of_cached_scripts", &gauge(gauge::SCRIPTS)),
         ("mem_fragmentation_ratio", &fragmentation),
         ("mem_fragmentation_bytes", &usage.unaccounted()),
@@ -217,53 +197,33 @@ fn command_stats(server: &Server) -> String {
 
 fn error_stats(server: &Server) -> String {
     let errors = server.records.stats.errors().into_iter();
-    errors
-        .map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"))
-        .collect()
+    errors.map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
 }
 
 fn latency_stats(server: &Server) -> String {
     let percentiles = server.records.stats.percentiles.lock().clone();
     let lines = server.records.stats.commands(|name, calls| {
-        let latencies = calls
-            .latencies
-            .as_ref()
-            .filter(|_| !percentiles.is_empty())?;
+        let latencies = calls.latencies.as_ref().filter(|_| !percentiles.is_empty())?;
         let shown = |it: &f64| format!("p{it}={}.000", latencies.value_at_percentile(*it));
         let shown: Vec<_> = percentiles.iter().map(shown).collect();
-        Some(format!(
-            "latency_percentiles_usec_{name}:{}\r\n",
-            shown.join(",")
-        ))
+        Some(format!("latency_percentiles_usec_{name}:{}\r\n", shown.join(",")))
     });
     lines.into_values().collect()
 }
 
 fn keyspace(status: &Status) -> String {
     let lines = (0..DATABASES).filter_map(|number| {
-        let prefix = if number == 0 {
-            String::new()
-        } else {
-            format!("db{number}_")
-        };
-        let keys = status
-            .gauge(&format!("{prefix}{KEYS}"))
-            .filter(|keys| *keys > 0)?;
-        let expires = status
-            .gauge(&format!("{prefix}{EXPIRING_KEYS}"))
-            .unwrap_or(0);
+        let prefix = if number == 0 { String::new() } else { format!("db{number}_") };
+        let keys = status.gauge(&format!("{prefix}{KEYS}")).filter(|keys| *keys > 0)?;
+        let expires = status.gauge(&format!("{prefix}{EXPIRING_KEYS}")).unwrap_or(0);
         let ttl = status.gauge(&format!("{prefix}{MEAN_TTL_MS}")).unwrap_or(0);
-        Some(format!(
-            "db{number}:keys={keys},expires={expires},avg_ttl={ttl}\r\n"
-        ))
+        Some(format!("db{number}:keys={keys},expires={expires},avg_ttl={ttl}\r\n"))
     });
     lines.collect()
 }
 
 fn info_lines(pairs: &[(&str, &dyn Display)]) -> String {
-    let lines = pairs
-        .iter()
-        .map(|(name, value)| format!("{name}:{value}\r\n"));
+    let lines = pairs.iter().map(|(name, value)| format!("{name}:{value}\r\n"));
     lines.collect()
 }
 
@@ -302,19 +262,14 @@ fn persistence(server: &Server, node: &Overview) -> String {
         ("aof_rewrite_in_progress", &is_saving),
         ("aof_rewrite_scheduled", &0),
         ("aof_last_bgrewrite_status", &outcome(saves.has_failed())),
-        (
-            "aof_last_write_status",
-            &outcome(status.disk.no_space.is_some()),
-        ),
+        ("aof_last_write_status", &outcome(status.disk.no_space.is_some())),
         ("aof_current_size", &status.log_bytes),
         ("aof_base_size", &status.snapshot_bytes),
     ])
 }
 
 fn about_raft(status: &Status) -> String {
-    let leader = status
-        .leader
-        .map_or("none".to_string(), |leader| leader.to_string());
+    let leader = status.leader.map_or("none".to_string(), |leader| leader.to_string());
     let last_write = status.gauge(gauge::LAST_WRITE).unwrap_or(status.applied);
     info_lines(&[
         ("raft_id", &status.id),
@@ -340,18 +295,10 @@ fn replication(server: &Server, node: &Overview) -> String {
     if server.is_always_primary {
         lines += "role:master\r\nconnected_slaves:0\r\n";
     } else if status.role == RoleName::Leader {
-        let _ = write!(
-            lines,
-            "role:master\r\nconnected_slaves:{}\r\n",
-            others.clone().count()
-        );
+        let _ = write!(lines, "role:master\r\nconnected_slaves:{}\r\n", others.clone().count());
         for (number, (id, address)) in others.enumerate() {
             let (host, port) = split(address);
-            let state = if status.active.contains(id) {
-                "online"
-            } else {
-                "wait_bgsave"
-            };
+            let state = if status.active.contains(id) { "online" } else { "wait_bgsave" };
             let progress = node.members.members.iter().find(|it| it.id == *id);
             let (offset, lag) = progress.map_or((0, 0), |it| (it.matched, it.silent_ms / 1000));
             let _ = write!(
@@ -361,10 +308,7 @@ fn replication(server: &Server, node: &Overview) -> String {
             );
         }
     } else {
-        let leader = status
-            .members
-            .iter()
-            .find(|(id, _)| Some(*id) == status.leader);
+        let leader = status.members.iter().find(|(id, _)| Some(*id) == status.leader);
         let (host, port) = leader.map_or(("?".into(), 0), |(_, address)| split(address));
         let link = if leader.is_some() { "up" } else { "down" };
         let follows: [(&str, &dyn Display); 7] = [

@@ -55,9 +55,9 @@ pub fn command(client: &mut ClientState, args: &[Bytes]) -> Plan {
             documented(found.into_values())
         }
         (b"GETKEYS", [_, ..]) => keys(names, |key, _| key),
-        (b"GETKEYSANDFLAGS", [_, ..]) => keys(names, |key, flags| {
-            Value::Array(vec![key, key_specs::flags(flags)])
-        }),
+        (b"GETKEYSANDFLAGS", [_, ..]) => {
+            keys(names, |key, flags| Value::Array(vec![key, key_specs::flags(flags)]))
+        }
         _ => return Plan::UnknownSubcommand,
     };
     value.into()
@@ -66,9 +66,7 @@ pub fn command(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// The `HELP` subcommand of any command.
 pub fn help(_: &mut ClientState, args: &[Bytes]) -> Plan {
     let entry = catalog::named(&args[0]);
-    entry.map_or(Plan::UnknownSubcommand, |it| {
-        subcommands::help(it.spec).into()
-    })
+    entry.map_or(Plan::UnknownSubcommand, |it| subcommands::help(it.spec).into())
 }
 
 /// `MODULE LIST`
@@ -126,10 +124,7 @@ fn keys(args: &[Bytes], shown: fn(Value, &'static str) -> Value) -> Value {
         return Value::error("ERR Invalid arguments specified for command");
     }
     let keys = keys.into_iter();
-    Value::Array(
-        keys.map(|(key, flags)| shown(Value::Bulk(key.clone()), flags))
-            .collect(),
-    )
+    Value::Array(keys.map(|(key, flags)| shown(Value::Bulk(key.clone()), flags)).collect())
 }
 
 fn described(entry: Entry) -> Value {

@@ -92,11 +92,7 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
     }
     let most = if options.is_empty() { usize::MAX } else { 1 };
     let flags = std::iter::once(first).chain(std::iter::repeat(others));
-    spec.keys(args)
-        .take(most)
-        .chain(stored)
-        .zip(flags)
-        .collect()
+    spec.keys(args).take(most).chain(stored).zip(flags).collect()
 }
 
 /// The keys that a call names and may change.
@@ -112,20 +108,13 @@ pub fn written_keys(args: &[Bytes]) -> Vec<&Bytes> {
     if !(spec.is(WRITE) && spec.accepts(args.len()) && guards::may_write(command, args)) {
         return Vec::new();
     }
-    let written = keys(spec, args)
-        .into_iter()
-        .filter(|(_, flags)| !flags.starts_with("RO"));
+    let written = keys(spec, args).into_iter().filter(|(_, flags)| !flags.starts_with("RO"));
     written.map(|(key, _)| key).collect()
 }
 
 /// Space-separated flags as a reply.
 pub fn flags(flags: &'static str) -> Value {
-    Value::Set(
-        flags
-            .split(' ')
-            .map(|it| Value::Simple(it.into()))
-            .collect(),
-    )
+    Value::Set(flags.split(' ').map(|it| Value::Simple(it.into())).collect())
 }
 
 fn step<const N: usize>(kind: &str, fields: [(&str, Value); N]) -> Value {
@@ -137,10 +126,7 @@ fn at(index: usize) -> Value {
 }
 
 fn after(keyword: &str, start: usize) -> Value {
-    let fields = [
-        ("keyword", Value::text(keyword)),
-        ("startfrom", Value::count(start)),
-    ];
+    let fields = [("keyword", Value::text(keyword)), ("startfrom", Value::count(start))];
     step("keyword", fields)
 }
 
@@ -163,19 +149,11 @@ fn counted() -> Value {
 pub fn specifications(spec: &Spec) -> Vec<Value> {
     let [first, others] = uses(spec);
     let one = |uses, begin, find| {
-        Value::map([
-            ("flags", flags(uses)),
-            ("begin_search", begin),
-            ("find_keys", find),
-        ])
+        Value::map([("flags", flags(uses)), ("begin_search", begin), ("find_keys", find)])
     };
     let single = |uses, index| one(uses, at(index), span(0, 1, 0));
     let from = |uses, start: usize, last: isize, step| {
-        let last = if last < 0 {
-            last
-        } else {
-            last - start as isize
-        };
+        let last = if last < 0 { last } else { last - start as isize };
         one(uses, at(start), span(last, step, 0))
     };
     let (options, options_start) = store_options(spec);

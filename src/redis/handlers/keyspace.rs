@@ -56,10 +56,7 @@ fn repeated(
     words: Vec<Bytes>,
     next: impl FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
 ) -> Plan {
-    let (server, request) = (
-        client.server.clone(),
-        (client.info.principal(), client.call(words)),
-    );
+    let (server, request) = (client.server.clone(), (client.info.principal(), client.call(words)));
     Plan::handoff(move |responder| repeat(server, request, responder, next))
 }
 
@@ -72,11 +69,7 @@ fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
         && let [Value::Array(scan), next] = &mut parts[..]
         && let [Value::Bulk(cursor), Value::Array(keys)] = &mut scan[..]
     {
-        let next = if let Value::Bulk(key) = next {
-            Some(key.clone())
-        } else {
-            None
-        };
+        let next = if let Value::Bulk(key) = next { Some(key.clone()) } else { None };
         return Ok((cursor.clone(), std::mem::take(keys), next));
     }
     Err(unexpected_reply("expected a page"))
@@ -84,15 +77,10 @@ fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (server, principal, database) = (
-        client.server.clone(),
-        client.info.principal(),
-        client.info.database(),
-    );
+    let (server, principal, database) =
+        (client.server.clone(), client.info.principal(), client.info.database());
     let from = server.cursors.key(&(principal, database, args[1].clone()));
-    let words = ["scanfrom".into(), from]
-        .into_iter()
-        .chain(args[1..].iter().cloned());
+    let words = ["scanfrom".into(), from].into_iter().chain(args[1..].iter().cloned());
     repeated(client, words.collect(), move |_, (reply, _)| {
         let reply = page(reply).map(|(cursor, keys, next)| {
             if let Some(key) = next {

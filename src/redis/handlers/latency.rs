@@ -57,10 +57,7 @@ fn advice(threshold_ms: i64, history: &History) -> String {
             "The monitor is off. Turn it on with CONFIG SET latency-monitor-threshold MS.".into()
         }
         0 => format!("No request took {threshold_ms} ms or more."),
-        count => format!(
-            "{count} latency spikes; the highest took {} ms.",
-            history.highest_ms
-        ),
+        count => format!("{count} latency spikes; the highest took {} ms.", history.highest_ms),
     };
     format!(
         "{finding}\nSLOWLOG GET shows slow requests, and kvcli status -v how long each stage of a \
@@ -76,10 +73,7 @@ fn graph(history: &History) -> Value {
     let mut text = format!("{EVENT} - high {high} ms, low {low} ms (all time high {ever} ms)\n");
     for Spike { at_s, took_ms } in &history.spikes {
         let bar = "#".repeat((took_ms * BAR / high).max(1) as usize);
-        text += &format!(
-            "{:>7} s ago {took_ms:>7} ms {bar}\n",
-            now_ms() / 1000 - at_s
-        );
+        text += &format!("{:>7} s ago {took_ms:>7} ms {bar}\n", now_ms() / 1000 - at_s);
     }
     Value::Text(text)
 }
@@ -87,19 +81,11 @@ fn graph(history: &History) -> Value {
 /// `LATENCY HISTOGRAM`. A command's name also selects its subcommands.
 fn histograms(server: &Server, names: &[Bytes]) -> Result<Value, Value> {
     check_names(names.len(), "names")?;
-    let is_named = |name: &str| {
-        names
-            .iter()
-            .any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
-    };
+    let is_named = |name: &str| names.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let mut found = server.records.stats.commands(|name, calls| {
         let command = name.split('|').next().unwrap_or(name);
         let is_wanted = names.is_empty() || is_named(name) || is_named(command);
-        calls
-            .latencies
-            .as_deref()
-            .filter(|_| is_wanted)
-            .map(cumulative)
+        calls.latencies.as_deref().filter(|_| is_wanted).map(cumulative)
     });
     // The named commands come first, in the order of the arguments.
     let named = names.iter().filter_map(|name| {

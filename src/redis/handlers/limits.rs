@@ -19,11 +19,7 @@ pub fn check_size(spec: &Spec, args: &[Bytes], is_of_store: bool) -> Result<(), 
     if args.len() <= MAX_ARGS {
         return Ok(());
     }
-    let most = if is_of_store {
-        MAX_STORE_ARGS
-    } else {
-        MAX_ARGS
-    };
+    let most = if is_of_store { MAX_STORE_ARGS } else { MAX_ARGS };
     at_most(args.len() - 1, most, "arguments")?;
     at_most(spec.keys(args).count(), MAX_KEYS, "keys")
 }

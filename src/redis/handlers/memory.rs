@@ -50,11 +50,7 @@ impl Usage {
 
 /// `part` divided by `whole`; 0 if that is 0.
 pub fn ratio(part: u64, whole: u64) -> f64 {
-    if whole == 0 {
-        0.0
-    } else {
-        part as f64 / whole as f64
-    }
+    if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
 /// A size as Redis shows it to people.
@@ -87,17 +83,11 @@ pub fn stats(client: &mut ClientState, _: &[Bytes]) -> Plan {
         ("clients.normal", int(usage.clients)),
         ("overhead.total", int(usage.overhead())),
         ("keys.count", int(keys)),
-        (
-            "keys.bytes-per-key",
-            int(usage.used.checked_div(keys).unwrap_or(0)),
-        ),
+        ("keys.bytes-per-key", int(usage.used.checked_div(keys).unwrap_or(0))),
         ("dataset.bytes", int(usage.dataset)),
         ("dataset.percentage", percentage(usage.dataset, usage.used)),
         ("peak.percentage", percentage(usage.used, usage.peak)),
-        (
-            "fragmentation",
-            Value::Double(ratio(usage.resident, usage.used)),
-        ),
+        ("fragmentation", Value::Double(ratio(usage.resident, usage.used))),
         ("fragmentation.bytes", Value::Int(usage.unaccounted())),
     ])
     .into()

@@ -30,10 +30,7 @@ pub fn save_in_background(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
 /// `BGREWRITEAOF`: a snapshot is what compacts the log.
 pub fn compact(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    request(
-        client,
-        Some("Background append only file rewriting started"),
-    )
+    request(client, Some("Background append only file rewriting started"))
 }
 
 /// `LASTSAVE`
@@ -45,11 +42,7 @@ pub fn last_save(client: &mut ClientState, _: &[Bytes]) -> Plan {
 fn request(client: &ClientState, started: Option<&'static str>) -> Plan {
     let (server, who) = (client.server.clone(), client.info.who());
     Plan::handoff(move |responder| {
-        let save = Save {
-            who,
-            responder,
-            started,
-        };
+        let save = Save { who, responder, started };
         server.saves.requested.lock().push(save);
     })
 }
@@ -63,9 +56,6 @@ pub fn flush(server: &Arc<Server>, node: &mut dyn Service) {
             own.saves.answered(save, answer, replies);
             own.upkeep.wake();
         });
-        server
-            .frontend
-            .forwarder
-            .ask_node(Ask::Snapshot, node, reply.made_for(who));
+        server.frontend.forwarder.ask_node(Ask::Snapshot, node, reply.made_for(who));
     }
 }

@@ -26,13 +26,7 @@ const fn row(
     handler: Handler,
     summary: &'static str,
 ) -> Row<Handler> {
-    Row {
-        usage,
-        flags,
-        keys: NONE,
-        handler,
-        summary,
-    }
+    Row { usage, flags, keys: NONE, handler, summary }
 }
 
 #[rustfmt::skip]
@@ -200,14 +194,9 @@ fn local_subcommand(spec: &Spec, args: &[Bytes]) -> Option<Handler> {
 
 /// All commands, sorted by name.
 pub fn all_commands() -> impl Iterator<Item = Command> {
-    let mut names: Vec<_> = OWN
-        .specs()
-        .chain(store::public_specs())
-        .map(|spec| spec.name)
-        .collect();
+    let mut names: Vec<_> =
+        OWN.specs().chain(store::public_specs()).map(|spec| spec.name).collect();
     names.sort_unstable();
     names.dedup();
-    names
-        .into_iter()
-        .filter_map(|name| Command::named(name.as_bytes()))
+    names.into_iter().filter_map(|name| Command::named(name.as_bytes()))
 }

@@ -30,9 +30,7 @@ const CHECK_BITS: u32 = 12;
 
 /// The commands whose time depends on the node's clients, users or files, not on their arguments.
 /// Those of a transaction run on the event loop without a break, so their number is limited.
-const NODE_WIDE: [&str; 7] = [
-    "acl", "client", "config", "info", "lastsave", "latency", "slowlog",
-];
+const NODE_WIDE: [&str; 7] = ["acl", "client", "config", "info", "lastsave", "latency", "slowlog"];
 const MAX_NODE_WIDE: usize = 64;
 
 /// The `ONCE` client id of a session. The checksum keeps an invented id out of another client's
@@ -48,11 +46,7 @@ fn number_of(session: SessionId) -> i128 {
 /// would round an integer.
 fn opened(session: SessionId) -> Value {
     let number = number_of(session);
-    if number < 1 << 53 {
-        Value::Int(number as i64)
-    } else {
-        Value::text(number.to_string())
-    }
+    if number < 1 << 53 { Value::Int(number as i64) } else { Value::text(number.to_string()) }
 }
 
 /// The session of a `ONCE` client id, if its checksum is valid.
@@ -63,10 +57,8 @@ fn session_of(number: i128) -> Option<SessionId> {
 
 /// `ONCE OPEN`
 fn open(client: &ClientState) -> Plan {
-    let (forwarder, principal) = (
-        client.server.frontend.forwarder.clone(),
-        client.info.principal(),
-    );
+    let (forwarder, principal) =
+        (client.server.frontend.forwarder.clone(), client.info.principal());
     // A retry only opens an extra, unused session.
     let request = Outgoing::Native(RequestKind::Submit(kv::Command::OpenSession.to_bytes()));
     Plan::handoff(move |responder| {
@@ -86,10 +78,7 @@ pub fn begin(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if client.queue.is_some() {
         return Value::error("ERR MULTI calls can not be nested").into();
     }
-    client.queue = Some(Queue::new(
-        client.info.database(),
-        client.server.router.max_request(),
-    ));
+    client.queue = Some(Queue::new(client.info.database(), client.server.router.max_request()));
     Value::OK.into()
 }
 
@@ -151,10 +140,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if calls.is_empty() && queue.tail.count() == 0 && watched.keys.is_empty() {
         return Value::Array(known.into_iter().map(|(_, value)| value).collect()).into();
     }
-    let job = Job::of(
-        Mode::Transaction(watched.keys.into_values().collect()),
-        calls,
-    );
+    let job = Job::of(Mode::Transaction(watched.keys.into_values().collect()), calls);
     let selected = (selected != client.info.database()).then_some(selected);
     let exec = ExecReply { known, selected };
     Plan::Transaction(Part { job, exec }, queue.tail)
@@ -170,9 +156,7 @@ fn check_node_wide(queue: &Queue) -> Result<(), Value> {
         "memory" => !command.is_of_store(),
         name => NODE_WIDE.contains(&name),
     };
-    let commands = queue
-        .commands()
-        .filter(|(command, args)| is_node_wide(command, args));
+    let commands = queue.commands().filter(|(command, args)| is_node_wide(command, args));
     if commands.count() <= MAX_NODE_WIDE {
         return Ok(());
     }
@@ -197,14 +181,9 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return Value::error(error).into();
     };
     // A read has a revision of its own: every later change has a higher one.
-    let calls = keys
-        .iter()
-        .map(|key| client.call(vec!["pttl".into(), key.clone()]));
-    let (job, server, principal) = (
-        Job::of(Mode::Pipeline, calls),
-        client.server.clone(),
-        client.info.principal(),
-    );
+    let calls = keys.iter().map(|key| client.call(vec!["pttl".into(), key.clone()]));
+    let (job, server, principal) =
+        (Job::of(Mode::Pipeline, calls), client.server.clone(), client.info.principal());
     let remember = move |result: Result<JobResult, Value>| {
         let mut watched = watched.0.lock();
         // A client that pipelines may not see the error, and its EXEC would be unguarded.
@@ -224,12 +203,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
             watched.bytes += key.len();
             watched.keys.insert(
                 (database, key.clone()),
-                request::Watched {
-                    database,
-                    key,
-                    revision,
-                    left_ms,
-                },
+                request::Watched { database, key, revision, left_ms },
             );
         }
         Value::OK
@@ -273,9 +247,7 @@ pub fn once(state: &mut ClientState, args: &[Bytes]) -> Plan {
     if args.len() < 4 {
         return wrong_arity("once").into();
     }
-    let client = str::from_utf8(&args[1])
-        .ok()
-        .and_then(|text| session_of(text.parse().ok()?));
+    let client = str::from_utf8(&args[1]).ok().and_then(|text| session_of(text.parse().ok()?));
     let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&args[2])) else {
         let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
         return Value::error(error).into();

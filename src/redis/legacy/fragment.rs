@@ -92,10 +92,7 @@ pub struct Outcomes<'a> {
 impl<'a> Outcomes<'a> {
     /// Takes the next `count` outcomes.
     pub fn new(held: bool, outcomes: &'a mut IntoIter<Outcome>, count: usize) -> Self {
-        Self {
-            held,
-            outcomes: outcomes.take(count),
-        }
+        Self { held, outcomes: outcomes.take(count) }
     }
 
     pub fn next(&mut self) -> Result<Outcome, Value> {
@@ -163,11 +160,7 @@ pub fn peek(key: &Bytes) -> Step {
 }
 
 pub fn put(key: &Bytes, value: &Bytes, life: Life) -> Step {
-    Step::Put {
-        key: key.clone(),
-        value: value.clone(),
-        life,
-    }
+    Step::Put { key: key.clone(), value: value.clone(), life }
 }
 
 pub fn delete(key: &Bytes) -> Step {
@@ -197,11 +190,7 @@ pub fn life(left_ms: i64) -> Option<Life> {
 pub fn exists(key: &Bytes, there: bool) -> Condition {
     Condition {
         key: key.clone(),
-        is: if there {
-            Comparison::NotEqual
-        } else {
-            Comparison::Equal
-        },
+        is: if there { Comparison::NotEqual } else { Comparison::Equal },
         // A missing key has the version 0.
         test: Test::Version(0),
     }

@@ -39,9 +39,7 @@ fn counted(times: usize, mut test: impl FnMut() -> Result<bool, Value>) -> Resul
 
 /// `TYPE key`
 pub fn kind(args: &[Bytes]) -> Translated {
-    peeking(&args[1], |found| {
-        Value::Simple(found.map_or("none", |_| "string").into())
-    })
+    peeking(&args[1], |found| Value::Simple(found.map_or("none", |_| "string").into()))
 }
 
 fn peeking(key: &Bytes, to_reply: fn(Option<Versioned>) -> Value) -> Translated {
@@ -62,11 +60,7 @@ pub fn rename_if_missing(args: &[Bytes]) -> Translated {
     let (from, to) = (args[1].clone(), args[2].clone());
     let (missing, otherwise) = (vec![exists(&to, false)], vec![peek(&from)]);
     let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
-        let existed = if done.held {
-            done.existed()?
-        } else {
-            done.found()?.is_some()
-        };
+        let existed = if done.held { done.existed()? } else { done.found()?.is_some() };
         existed.then_some(Value::flag(done.held)).ok_or_else(no_key)
     });
     fragment.only_if(missing, otherwise).into()
@@ -87,11 +81,7 @@ pub fn copy(args: &[Bytes]) -> Translated {
     if from == to {
         return Value::error("ERR source and destination objects are the same").into();
     }
-    let missing = if replaces {
-        Vec::new()
-    } else {
-        vec![exists(&to, false)]
-    };
+    let missing = if replaces { Vec::new() } else { vec![exists(&to, false)] };
     let fragment = TxnFragment::new(vec![Step::Copy { from, to }], |done| {
         Ok(Value::flag(done.held && done.existed()?))
     });
@@ -150,11 +140,9 @@ impl ExpireFlags {
             Self { without: true, .. } if only.with || only.longer || only.shorter => {
                 "ERR NX and XX, GT or LT options at the same time are not compatible"
             }
-            Self {
-                longer: true,
-                shorter: true,
-                ..
-            } => "ERR GT and LT options at the same time are not compatible",
+            Self { longer: true, shorter: true, .. } => {
+                "ERR GT and LT options at the same time are not compatible"
+            }
             _ => return Ok(only),
         };
         Err(Value::error(message))
@@ -172,11 +160,8 @@ impl ExpireFlags {
             (self.shorter, Comparison::Greater, new),
         ];
         let asked = all.into_iter().filter(|(is_asked, ..)| *is_asked);
-        let condition = |(_, is, left_ms)| Condition {
-            key: key.clone(),
-            is,
-            test: Test::TimeLeft(left_ms),
-        };
+        let condition =
+            |(_, is, left_ms)| Condition { key: key.clone(), is, test: Test::TimeLeft(left_ms) };
         asked.map(condition).collect()
     }
 }
@@ -194,9 +179,7 @@ fn expire_in(args: &[Bytes], unit: Unit, command: &str) -> Translated {
     let fragment = TxnFragment::new(vec![set_ttl(key, left)], |done| {
         Ok(Value::flag(done.held && done.existed()?))
     });
-    fragment
-        .only_if(only.conditions(key, left), Vec::new())
-        .into()
+    fragment.only_if(only.conditions(key, left), Vec::new()).into()
 }
 
 /// The TTL in milliseconds, if any. A key attached to a lease has no TTL of its own.
@@ -221,9 +204,7 @@ pub fn persist(args: &[Bytes]) -> Translated {
 
 /// `TTL key`
 pub fn time_left(args: &[Bytes]) -> Translated {
-    peeking(&args[1], |found| {
-        ttl_reply(found, |left| (left.saturating_add(500)) / 1000)
-    })
+    peeking(&args[1], |found| ttl_reply(found, |left| (left.saturating_add(500)) / 1000))
 }
 
 /// `PTTL key`
@@ -233,16 +214,12 @@ pub fn millis_left(args: &[Bytes]) -> Translated {
 
 /// `EXPIRETIME key`
 pub fn expires_at(args: &[Bytes]) -> Translated {
-    peeking(&args[1], |found| {
-        ttl_reply(found, |left| (left.saturating_add(now_ms() + 500)) / 1000)
-    })
+    peeking(&args[1], |found| ttl_reply(found, |left| (left.saturating_add(now_ms() + 500)) / 1000))
 }
 
 /// `PEXPIRETIME key`
 pub fn expires_at_millis(args: &[Bytes]) -> Translated {
-    peeking(&args[1], |found| {
-        ttl_reply(found, |left| left.saturating_add(now_ms()))
-    })
+    peeking(&args[1], |found| ttl_reply(found, |left| left.saturating_add(now_ms())))
 }
 
 /// The TTL converted by `show`; -1 if the key has none, -2 if it is missing.

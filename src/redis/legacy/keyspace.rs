@@ -23,10 +23,7 @@ use crate::resp::{SYNTAX, Value};
 const PAGE: u32 = 10_000;
 
 pub fn flush_some(_: &[Bytes]) -> Translated {
-    let step = Step::DeleteRange {
-        start: Bytes::new(),
-        end: None,
-    };
+    let step = Step::DeleteRange { start: Bytes::new(), end: None };
     TxnFragment::new(vec![step], |done| match done.next()? {
         Outcome::DeletedRange { more, .. } => Ok(Value::flag(more)),
         _ => Err(unexpected_reply("expected a delete result")),
@@ -40,11 +37,7 @@ type Next = Box<dyn FnMut(Reply, &mut Query) -> Option<Value> + Send>;
 /// Executes the task's first command if it is one of these. Otherwise returns the task.
 pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) -> Option<Task> {
     let is_pipeline = matches!(task.job.mode, crate::kv::redis::request::Mode::Pipeline);
-    let Some(call) = task
-        .job
-        .calls()
-        .next()
-        .filter(|call| call.database == 0 && is_pipeline)
+    let Some(call) = task.job.calls().next().filter(|call| call.database == 0 && is_pipeline)
     else {
         return Some(task);
     };
@@ -68,21 +61,16 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) -> Option<Ta
 }
 
 fn repeat(router: Arc<Router>, task: Task, mut query: Query, mut next: Next) {
-    let (shared, request) = (
-        router.clone(),
-        Outgoing::Native(RequestKind::Read(query.clone())),
-    );
-    router
-        .forwarder
-        .request(task.principal, request, move |answer, replies| match answer
-            .map(|reply| next(reply, &mut query))
-        {
+    let (shared, request) = (router.clone(), Outgoing::Native(RequestKind::Read(query.clone())));
+    router.forwarder.request(task.principal, request, move |answer, replies| {
+        match answer.map(|reply| next(reply, &mut query)) {
             Ok(Some(reply)) => {
                 shared.deliver(task, JobResult::of(0, vec![reply], End::Stopped), replies)
             }
             Ok(None) => repeat(shared, task, query, next),
             Err(error) => shared.refused(task, &error, replies),
-        });
+        }
+    });
 }
 
 /// `on_page` returns the reply, or changes the scan.
@@ -113,9 +101,7 @@ fn random() -> (Query, Next) {
 /// `SCANFROM key cursor [option ...]`. Without the key, it looks for the cursor's from the start,
 /// and restarts the scan if that key is gone.
 fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
-    let cursor = str::from_utf8(&words[2])
-        .ok()
-        .and_then(|text| text.parse::<u64>().ok());
+    let cursor = str::from_utf8(&words[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(Value::error("ERR invalid cursor"))?;
     let (mut pattern, mut count, mut is_string) = (&b"*"[..], 10, true);
     for option in words[3..].chunks(2) {
@@ -143,14 +129,9 @@ fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
             scan.start = found.or(page.next).unwrap_or(first.clone());
             return None;
         }
-        let found = keys
-            .filter(|key| is_string && pattern.matches(key))
-            .map(Value::Bulk);
+        let found = keys.filter(|key| is_string && pattern.matches(key)).map(Value::Bulk);
         let cursor = Value::text(page.next.as_deref().map_or(0, cursor_of).to_string());
         let reply = Value::Array(vec![cursor, Value::Array(found.collect())]);
-        Some(Value::Array(vec![
-            reply,
-            page.next.map_or(Value::Null, Value::Bulk),
-        ]))
+        Some(Value::Array(vec![reply, page.next.map_or(Value::Null, Value::Bulk)]))
     }))
 }

@@ -95,67 +95,41 @@ fn translate(call: &Call<Bytes>) -> Option<TxnFragment> {
 /// The conditions that no watched key has changed. A TTL change keeps the revision, so only an
 /// extended TTL, or a TTL added to a persistent key, can be detected.
 fn unchanged(watched: &[Watched<Bytes>]) -> Vec<Condition> {
-    let conditions = watched.iter().flat_map(
-        |Watched {
-             key,
-             revision,
-             left_ms,
-             ..
-         }| {
-            let condition = |is, test| Condition {
-                key: key.clone(),
-                is,
-                test,
-            };
-            let time = left_ms.map(|left| match left {
-                u64::MAX => condition(Comparison::Equal, Test::TimeLeft(left)),
-                _ => condition(Comparison::Less, Test::TimeLeft(left + 1)),
-            });
-            let modified =
-                left_ms.map(|_| condition(Comparison::Less, Test::Modified(revision + 1)));
-            [Some(exists(key, left_ms.is_some())), modified, time]
-        },
-    );
+    let conditions = watched.iter().flat_map(|Watched { key, revision, left_ms, .. }| {
+        let condition = |is, test| Condition { key: key.clone(), is, test };
+        let time = left_ms.map(|left| match left {
+            u64::MAX => condition(Comparison::Equal, Test::TimeLeft(left)),
+            _ => condition(Comparison::Less, Test::TimeLeft(left + 1)),
+        });
+        let modified = left_ms.map(|_| condition(Comparison::Less, Test::Modified(revision + 1)));
+        [Some(exists(key, left_ms.is_some())), modified, time]
+    });
     conditions.flatten().collect()
 }
 
 /// Executes as much of a job as one transaction can.
 pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
     let mut fragments: Vec<TxnFragment> = task.job.calls().map_while(translate).collect();
-    let plain = fragments
-        .iter()
-        .take_while(|it| it.conditions.is_empty())
-        .count();
+    let plain = fragments.iter().take_while(|it| it.conditions.is_empty()).count();
     let (conditions, is_translated) = match &task.job.mode {
         Mode::Transaction(watched) => {
             let is_first_database = watched.iter().all(|it| it.database == 0);
-            (
-                unchanged(watched),
-                plain == task.job.steps.len() && is_first_database,
-            )
+            (unchanged(watched), plain == task.job.steps.len() && is_first_database)
         }
         _ => {
             // A transaction has only one set of conditions.
             fragments.truncate(plain.max(1));
-            (
-                Vec::new(),
-                !fragments.is_empty() || task.job.steps.is_empty(),
-            )
+            (Vec::new(), !fragments.is_empty() || task.job.steps.is_empty())
         }
     };
     if !is_translated {
         return keyspace::run(router, task, replies)
             .map_or((), |task| optimistic::run(router, task, replies));
     }
-    let mut transaction = Transaction {
-        conditions,
-        on_failure: OnFailure::GoOn,
-        ..Transaction::default()
-    };
+    let mut transaction =
+        Transaction { conditions, on_failure: OnFailure::GoOn, ..Transaction::default() };
     for fragment in &fragments {
-        transaction
-            .conditions
-            .extend_from_slice(&fragment.conditions);
+        transaction.conditions.extend_from_slice(&fragment.conditions);
         transaction.then.extend_from_slice(&fragment.then);
         transaction.otherwise.extend_from_slice(&fragment.otherwise);
     }
@@ -167,28 +141,18 @@ fn send(router: &Arc<Router>, task: Task, transaction: Transaction, fragments: V
         (RequestKind::Write(op), Some(numbers)) => {
             let (session, seq, lowest_unanswered) =
                 (numbers.session, numbers.seq, numbers.lowest_unanswered);
-            RequestKind::Submit(
-                Command::Execute {
-                    session,
-                    seq,
-                    lowest_unanswered,
-                    op,
-                }
-                .to_bytes(),
-            )
+            RequestKind::Submit(Command::Execute { session, seq, lowest_unanswered, op }.to_bytes())
         }
         (request, _) => request,
     };
     let shared = router.clone();
-    router.forwarder.request(
-        task.principal,
-        Outgoing::Native(request),
-        move |answer, replies| match answer.map(|reply| finish(&task, fragments, reply)) {
+    router.forwarder.request(task.principal, Outgoing::Native(request), move |answer, replies| {
+        match answer.map(|reply| finish(&task, fragments, reply)) {
             Ok(Some(result)) => shared.deliver(task, result, replies),
             Ok(None) => task.fail(unexpected_reply("wrong reply type"), replies),
             Err(error) => shared.refused(task, &error, replies),
-        },
-    );
+        }
+    });
 }
 
 /// The result of a `ONCE` write that was first executed before the upgrade.
@@ -198,29 +162,17 @@ pub fn retried(task: &Task, reply: Reply) -> Option<JobResult> {
 }
 
 fn finish(task: &Task, fragments: Vec<TxnFragment>, reply: Reply) -> Option<JobResult> {
-    let Transacted {
-        revision,
-        held,
-        outcomes,
-    } = transacted(reply)?;
+    let Transacted { revision, held, outcomes } = transacted(reply)?;
     let end = match task.job.mode {
         Mode::Transaction(_) if !held => {
-            return Some(JobResult::of(
-                revision,
-                vec![Value::NullArray],
-                End::Aborted,
-            ));
+            return Some(JobResult::of(revision, vec![Value::NullArray], End::Aborted));
         }
         Mode::Transaction(_) => End::Committed,
         _ => End::Stopped,
     };
     let mut outcomes = outcomes.into_iter();
     let replies = fragments.into_iter().map(|fragment| {
-        let count = if held {
-            fragment.then.len()
-        } else {
-            fragment.otherwise.len()
-        };
+        let count = if held { fragment.then.len() } else { fragment.otherwise.len() };
         (fragment.finish)(&mut Outcomes::new(held, &mut outcomes, count))
             .unwrap_or_else(|error| error)
     });
@@ -229,19 +181,13 @@ fn finish(task: &Task, fragments: Vec<TxnFragment>, reply: Reply) -> Option<JobR
 
 /// The simplest request for a transaction. Single-key forms work at every cluster version.
 fn to_request(mut transaction: Transaction) -> RequestKind {
-    let only_reads = transaction
-        .then
-        .iter()
-        .chain(&transaction.otherwise)
-        .all(Step::only_reads);
+    let only_reads = transaction.then.iter().chain(&transaction.otherwise).all(Step::only_reads);
     if let ([], [step]) = (&transaction.conditions[..], &transaction.then[..]) {
         match step.clone() {
             Step::Get { key } => return RequestKind::Read(Query::Get { key }),
-            Step::Put {
-                key,
-                value,
-                life: Life::UntilDeleted,
-            } => return RequestKind::Write(Op::Put { key, value }),
+            Step::Put { key, value, life: Life::UntilDeleted } => {
+                return RequestKind::Write(Op::Put { key, value });
+            }
             Step::Append { key, value } => return RequestKind::Write(Op::Append { key, value }),
             Step::Delete { key } => return RequestKind::Write(Op::Delete { key }),
             _ => {}
@@ -272,11 +218,7 @@ fn transacted(reply: Reply) -> Option<Transacted> {
         })),
         _ => return None,
     };
-    Some(Transacted {
-        revision: 0,
-        held: true,
-        outcomes: vec![outcome],
-    })
+    Some(Transacted { revision: 0, held: true, outcomes: vec![outcome] })
 }
 
 #[cfg(test)]

@@ -52,10 +52,7 @@ impl ScriptCache {
     }
 
     fn get(&self, name: &[u8]) -> Option<Bytes> {
-        self.0
-            .lock()
-            .get(&str::from_utf8(name).ok()?.to_ascii_lowercase())
-            .cloned()
+        self.0.lock().get(&str::from_utf8(name).ok()?.to_ascii_lowercase()).cloned()
     }
 }
 
@@ -81,23 +78,14 @@ impl Sandbox<'_> {
     /// `command` takes a sequence number in the store's one session.
     fn apply(&mut self, command: impl FnOnce(u64) -> Bytes) -> Reply {
         self.index += 1;
-        self.store.apply(
-            At {
-                index: self.index,
-                time_ms: 0,
-            },
-            &command(self.index),
-        )
+        self.store.apply(At { index: self.index, time_ms: 0 }, &command(self.index))
     }
 
     fn fill(&mut self) {
         let level = self.store.newest_level();
         self.apply(|_| Command::OpenSession.to_bytes());
         self.apply(|_| Command::Raise { level }.to_bytes());
-        for (key, found) in self
-            .read
-            .iter()
-            .filter_map(|(key, found)| Some((key, found.as_ref()?)))
+        for (key, found) in self.read.iter().filter_map(|(key, found)| Some((key, found.as_ref()?)))
         {
             let life = match found.expiry {
                 Expiry::In(left_ms) => Life::For(left_ms.max(1)),
@@ -108,13 +96,7 @@ impl Sandbox<'_> {
                 ..Transaction::default()
             });
             self.apply(|seq| {
-                Command::Execute {
-                    session: 1,
-                    seq,
-                    lowest_unanswered: seq,
-                    op,
-                }
-                .to_bytes()
+                Command::Execute { session: 1, seq, lowest_unanswered: seq, op }.to_bytes()
             });
         }
     }
@@ -144,24 +126,12 @@ impl Sandbox<'_> {
             return self.scripting(spec.name, &call.words).unwrap_or_else(Ok);
         }
         let body = new_request(vec![Job::of(Mode::Pipeline, [call.clone()])]).encode();
-        let reply = self.apply(|seq| {
-            Numbers {
-                session: 1,
-                seq,
-                lowest_unanswered: seq,
-            }
-            .command(&body)
-        });
+        let reply =
+            self.apply(|seq| Numbers { session: 1, seq, lowest_unanswered: seq }.command(&body));
         // `COPY` can name another database.
-        let has_other_database = self
-            .store
-            .gauges()
-            .iter()
-            .any(|(name, _)| name.starts_with("db"));
+        let has_other_database = self.store.gauges().iter().any(|(name, _)| name.starts_with("db"));
         let reply = response::decode(&reply).and_then(|mut results| results.pop()?.replies.pop());
-        reply
-            .filter(|_| !has_other_database)
-            .ok_or(Interrupted::NeedsUpgrade)
+        reply.filter(|_| !has_other_database).ok_or(Interrupted::NeedsUpgrade)
     }
 
     fn scripting(
@@ -189,14 +159,8 @@ impl Sandbox<'_> {
         };
         let words: Vec<&[u8]> = words[2..].iter().map(|word| &word[..]).collect();
         let input = keys_and_arguments(&words)?;
-        let body = self
-            .scripts
-            .get(name.as_bytes())
-            .ok_or(Value::error(NO_SCRIPT))?;
-        let script = Script {
-            name: &name,
-            body: &body,
-        };
+        let body = self.scripts.get(name.as_bytes()).ok_or(Value::error(NO_SCRIPT))?;
+        let script = Script { name: &name, body: &body };
         let is_read_only = command.ends_with("_ro") || script.is_read_only();
         let (mut database, mut interrupted, unix_us) = (0, None, new_request(Vec::new()).unix_us);
         let mut time = self.time.take().ok_or(Value::error(SCRIPTS_OFF))?;
@@ -210,9 +174,7 @@ impl Sandbox<'_> {
                 },
                 Ok,
             );
-            reply
-                .map_err(|why| interrupted = Some(why))
-                .map_err(|()| String::new())
+            reply.map_err(|why| interrupted = Some(why)).map_err(|()| String::new())
         });
         self.time = Some(time);
         Ok(reply.map_err(|why| interrupted.unwrap_or(Interrupted::Limit(why))))
@@ -221,15 +183,11 @@ impl Sandbox<'_> {
     /// The steps that make the cluster's keys like those here. `filled` is the index after `fill`.
     fn changes(&self, filled: Revision) -> Vec<Step> {
         let change = |(key, old): (&Bytes, &Option<Versioned>)| {
-            let query = Query::Transact(Transaction {
-                then: vec![get(key)],
-                ..Transaction::default()
-            });
-            let Some(new) = found(
-                transacted(self.store.query(0, &query.to_bytes()))?
-                    .outcomes
-                    .pop()?,
-            ) else {
+            let query =
+                Query::Transact(Transaction { then: vec![get(key)], ..Transaction::default() });
+            let Some(new) =
+                found(transacted(self.store.query(0, &query.to_bytes()))?.outcomes.pop()?)
+            else {
                 return old.as_ref().map(|_| delete(key));
             };
             let life = match new.expiry {
@@ -267,12 +225,8 @@ struct Attempt {
 }
 
 pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
-    let mut attempt = Attempt {
-        router: router.clone(),
-        task,
-        keys: BTreeSet::new(),
-        began: Instant::now(),
-    };
+    let mut attempt =
+        Attempt { router: router.clone(), task, keys: BTreeSet::new(), began: Instant::now() };
     let keys = |call: &Call<Bytes>| {
         table::spec(&call.words[0]).map(|it| it.keys(&call.words).cloned().collect::<Vec<_>>())
     };
@@ -291,10 +245,7 @@ impl Attempt {
     }
 
     fn calls(&self) -> impl Iterator<Item = &Call<Bytes>> {
-        self.task
-            .job
-            .calls()
-            .take(if self.is_transaction() { usize::MAX } else { 1 })
+        self.task.job.calls().take(if self.is_transaction() { usize::MAX } else { 1 })
     }
 
     fn watched(&self) -> &[Watched<Bytes>] {
@@ -340,9 +291,7 @@ impl Attempt {
     fn read(self, replies: &mut Replies) {
         if self.began.elapsed() > REQUEST_TIMEOUT {
             return self.finish(
-                Err(Value::error(
-                    "TRYAGAIN other clients keep changing these keys",
-                )),
+                Err(Value::error("TRYAGAIN other clients keep changing these keys")),
                 replies,
             );
         }
@@ -351,28 +300,21 @@ impl Attempt {
             then: self.keys.iter().map(get).collect(),
             ..Transaction::default()
         };
-        self.request(
-            RequestKind::Read(Query::Transact(read)),
-            |attempt, done, replies| {
-                if !done.held {
-                    return attempt.finish(Err(Value::NullArray), replies);
-                }
-                let read = attempt
-                    .keys
-                    .iter()
-                    .cloned()
-                    .zip(done.outcomes.into_iter().map(found))
-                    .collect();
-                // Lua must not run on the event loop.
-                let (router, user) = (attempt.router.clone(), attempt.task.principal);
-                let job = move |replies: &mut Replies| {
-                    let wake = attempt.router.context.wake.clone();
-                    attempt.execute(&read, done.revision, replies);
-                    wake();
-                };
-                turns::submit(&router.legacy.turns, user, Box::new(job));
-            },
-        );
+        self.request(RequestKind::Read(Query::Transact(read)), |attempt, done, replies| {
+            if !done.held {
+                return attempt.finish(Err(Value::NullArray), replies);
+            }
+            let read =
+                attempt.keys.iter().cloned().zip(done.outcomes.into_iter().map(found)).collect();
+            // Lua must not run on the event loop.
+            let (router, user) = (attempt.router.clone(), attempt.task.principal);
+            let job = move |replies: &mut Replies| {
+                let wake = attempt.router.context.wake.clone();
+                attempt.execute(&read, done.revision, replies);
+                wake();
+            };
+            turns::submit(&router.legacy.turns, user, Box::new(job));
+        });
     }
 
     fn execute(
@@ -381,18 +323,11 @@ impl Attempt {
         revision: Revision,
         out: &mut Replies,
     ) {
-        let limit_ms = (self.router.context.look)()
-            .status
-            .gauge(gauge::SCRIPT_TIME_LIMIT_MS);
+        let limit_ms = (self.router.context.look)().status.gauge(gauge::SCRIPT_TIME_LIMIT_MS);
         let time_limit = limit_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
         let (store, scripts) = (Kv::new(Limits::default()), &self.router.legacy.scripts);
-        let mut sandbox = Sandbox {
-            store,
-            index: 0,
-            read,
-            scripts,
-            time: time_limit.map(TimeBudget::new),
-        };
+        let mut sandbox =
+            Sandbox { store, index: 0, read, scripts, time: time_limit.map(TimeBudget::new) };
         sandbox.fill();
         let filled = sandbox.index;
         let replies = self.calls().map(|call| sandbox.call(call)).collect();
@@ -413,22 +348,13 @@ impl Attempt {
             revision,
             left_ms: found.as_ref().map(|it| it.expiry.left_ms()),
         });
-        let conditions = unchanged(
-            &seen
-                .chain(self.watched().iter().cloned())
-                .collect::<Vec<_>>(),
-        );
-        let write = Transaction {
-            conditions,
-            then,
-            ..Transaction::default()
-        };
-        self.request(
-            RequestKind::Write(Op::Transact(write)),
-            |attempt, done, out| match done.held {
+        let conditions = unchanged(&seen.chain(self.watched().iter().cloned()).collect::<Vec<_>>());
+        let write = Transaction { conditions, then, ..Transaction::default() };
+        self.request(RequestKind::Write(Op::Transact(write)), |attempt, done, out| {
+            match done.held {
                 true => attempt.finish(Ok(replies), out),
                 false => attempt.read(out),
-            },
-        );
+            }
+        });
     }
 }

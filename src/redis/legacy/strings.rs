@@ -44,11 +44,7 @@ enum TtlOption {
 fn set_with(args: &[Bytes]) -> Result<TxnFragment, Value> {
     let (key, value) = (&args[1], &args[2]);
     let options = options(&args[3..])?;
-    let mut then = if options.get {
-        vec![get(key)]
-    } else {
-        Vec::new()
-    };
+    let mut then = if options.get { vec![get(key)] } else { Vec::new() };
     then.push(match options.ttl {
         None => put(key, value, Life::UntilDeleted),
         Some(TtlOption::AsBefore) => put(key, value, Life::AsBefore),
@@ -89,9 +85,7 @@ fn options(mut args: &[Bytes]) -> Result<Options, Value> {
         } else if is("KEEPTTL") && is_free {
             options.ttl = Some(TtlOption::AsBefore);
         } else {
-            let unit = Unit::of_option(arg)
-                .filter(|_| is_free)
-                .ok_or_else(syntax)?;
+            let unit = Unit::of_option(arg).filter(|_| is_free).ok_or_else(syntax)?;
             let (time, rest) = args.split_first().ok_or_else(syntax)?;
             args = rest;
             options.ttl = Some(TtlOption::For(unit.positive_ms(time, now_ms(), "set")?));
@@ -121,9 +115,7 @@ pub fn set_for_millis(args: &[Bytes]) -> Translated {
 fn set_for(args: &[Bytes], unit: Unit, command: &str) -> Result<TxnFragment, Value> {
     let left = unit.positive_ms(&args[2], now_ms(), command)?;
     let step = life(left).map_or(delete(&args[1]), |life| put(&args[1], &args[3], life));
-    Ok(TxnFragment::new(vec![step], |done| {
-        done.next().map(|_| Value::OK)
-    }))
+    Ok(TxnFragment::new(vec![step], |done| done.next().map(|_| Value::OK)))
 }
 
 /// `GETSET key value`
@@ -211,11 +203,9 @@ pub fn decrement_by(args: &[Bytes]) -> Translated {
 
 fn add(key: &Bytes, amount: i64) -> Translated {
     let key = key.clone();
-    let fragment = TxnFragment::new(vec![Step::Add { key, amount }], |done| {
-        match done.next()? {
-            Outcome::Sum(sum) => Ok(Value::Int(sum)),
-            _ => Err(unexpected_reply("expected an increment result")),
-        }
+    let fragment = TxnFragment::new(vec![Step::Add { key, amount }], |done| match done.next()? {
+        Outcome::Sum(sum) => Ok(Value::Int(sum)),
+        _ => Err(unexpected_reply("expected an increment result")),
     });
     fragment.into()
 }
@@ -223,12 +213,11 @@ fn add(key: &Bytes, amount: i64) -> Translated {
 /// `INCRBYFLOAT key amount`
 pub fn increment_float(args: &[Bytes]) -> Translated {
     let (key, amount) = (args[1].clone(), args[2].clone());
-    let fragment = TxnFragment::new(vec![Step::AddDecimal { key, amount }], |done| {
-        match done.next()? {
+    let fragment =
+        TxnFragment::new(vec![Step::AddDecimal { key, amount }], |done| match done.next()? {
             Outcome::Decimal(sum) => Ok(Value::Bulk(sum)),
             _ => Err(unexpected_reply("expected an increment result")),
-        }
-    });
+        });
     fragment.into()
 }
 
@@ -264,8 +253,6 @@ pub fn set_many_if_missing(args: &[Bytes]) -> Translated {
 
 fn pairs(args: &[Bytes]) -> Option<Vec<Step>> {
     let (pairs, rest) = args[1..].as_chunks::<2>();
-    let puts = pairs
-        .iter()
-        .map(|[key, value]| put(key, value, Life::UntilDeleted));
+    let puts = pairs.iter().map(|[key, value]| put(key, value, Life::UntilDeleted));
     rest.is_empty().then(|| puts.collect())
 }

@@ -9,22 +9,14 @@ fn holds_after(ttl_ms: Option<u64>, step: impl FnOnce(&Bytes) -> Step) -> bool {
     let at = |index| At { index, time_ms: 0 };
     model.raise(at(1));
     let mut transact = |index, conditions, then| {
-        let op = Op::Transact(Transaction {
-            conditions,
-            then,
-            ..Transaction::default()
-        });
+        let op = Op::Transact(Transaction { conditions, then, ..Transaction::default() });
         transacted(model.execute(at(index), &op)).unwrap().held
     };
     let life = ttl_ms.map_or(Life::UntilDeleted, Life::For);
     transact(2, Vec::new(), vec![put(&key, &"old".into(), life)]);
     transact(3, Vec::new(), vec![step(&key)]);
-    let watched = Watched {
-        database: 0,
-        key,
-        revision: 2,
-        left_ms: Some(ttl_ms.unwrap_or(u64::MAX)),
-    };
+    let watched =
+        Watched { database: 0, key, revision: 2, left_ms: Some(ttl_ms.unwrap_or(u64::MAX)) };
     transact(4, unchanged(&[watched]), Vec::new())
 }
 
@@ -50,9 +42,5 @@ fn a_command_leaves_no_outcome_to_the_next() {
     let mut outcomes = Vec::from([1, 2, 3].map(Outcome::Length)).into_iter();
     let mut length = |count| Outcomes::new(true, &mut outcomes, count).length();
     assert_eq!(length(2), Ok(Value::Int(1)));
-    assert_eq!(
-        length(1),
-        Ok(Value::Int(3)),
-        "each command has its own answer"
-    );
+    assert_eq!(length(1), Ok(Value::Int(3)), "each command has its own answer");
 }

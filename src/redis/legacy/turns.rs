@@ -21,10 +21,7 @@ pub struct Turns {
 
 impl Turns {
     pub fn new(run_on_feed: impl Fn(Job) + Send + Sync + 'static) -> Self {
-        Self {
-            queues: Mutex::default(),
-            run_on_feed: Box::new(run_on_feed),
-        }
+        Self { queues: Mutex::default(), run_on_feed: Box::new(run_on_feed) }
     }
 }
 

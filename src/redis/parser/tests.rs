@@ -66,10 +66,7 @@ fn protocol_errors_match_the_redis_messages() {
         (b"*x\r\n".to_vec(), "invalid multibulk length"),
         (b"*+1\r\n".to_vec(), "invalid multibulk length"),
         (b"*3145729\r\n".to_vec(), "invalid multibulk length"),
-        (
-            b"*99999999999999999999\r\n".to_vec(),
-            "invalid multibulk length",
-        ),
+        (b"*99999999999999999999\r\n".to_vec(), "invalid multibulk length"),
         (long(b"*"), "too big mbulk count string"),
         (b"*1\r\n:1\r\n".to_vec(), "expected '$', got ':'"),
         (b"*1\r\n*1\r\n".to_vec(), "expected '$', got '*'"),

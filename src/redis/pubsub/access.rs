@@ -19,9 +19,7 @@ pub fn topic(command: &[u8]) -> Topic {
 /// Authorizes `SUBSCRIBE` or one of its variants. The error is the reason for the denial.
 pub fn allow_command(users: &Users, subscriber: Subscriber, args: &[Bytes]) -> Result<(), String> {
     let topic = topic(&args[0]);
-    args[1..]
-        .iter()
-        .try_for_each(|text| allow(users, subscriber, topic, text))
+    args[1..].iter().try_for_each(|text| allow(users, subscriber, topic, text))
 }
 
 /// Authorizes one subscription in each of the subscriber's databases.
@@ -33,14 +31,8 @@ pub fn allow(
 ) -> Result<(), String> {
     let literal = (topic == Topic::Pattern).then(|| literal_prefix(text));
     let channels = match &literal {
-        Some((start, rest)) => Channels {
-            start,
-            is_prefix: !rest.is_empty(),
-        },
-        None => Channels {
-            start: text,
-            is_prefix: false,
-        },
+        Some((start, rest)) => Channels { start, is_prefix: !rest.is_empty() },
+        None => Channels { start: text, is_prefix: false },
     };
     (0..DATABASES)
         .filter(|number| subscriber.databases & (1 << *number) != 0)

@@ -27,9 +27,7 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
         let is_ready = info.unconfirmed.hold(part) && before == after;
         match is_ready {
             true => info.confirm(weight, replies),
-            false => listeners
-                .counts
-                .report(move |replies| info.confirm(weight, replies)),
+            false => listeners.counts.report(move |replies| info.confirm(weight, replies)),
         }
     });
 }

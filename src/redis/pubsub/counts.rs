@@ -94,11 +94,7 @@ impl Listeners {
             }
             weight += counter.name.weight();
         }
-        let covered = if counts.changed.is_empty() {
-            counts.callbacks.len()
-        } else {
-            0
-        };
+        let covered = if counts.changed.is_empty() { counts.callbacks.len() } else { 0 };
         let notifier = self.notifier.clone();
         self.router.run_and_wake(Task::new(
             self.router.own_principal(),
@@ -131,17 +127,11 @@ impl Listeners {
             // There is no leader, or the cluster keeps no counts yet. Try at the next renewal.
             _ => {
                 counts.changed.clear();
-                covered = if result.is_err() || covered == 0 {
-                    counts.callbacks.len()
-                } else {
-                    covered
-                };
+                covered =
+                    if result.is_err() || covered == 0 { counts.callbacks.len() } else { covered };
             }
         }
 
-        counts
-            .callbacks
-            .drain(..covered)
-            .for_each(|then| then(replies));
+        counts.callbacks.drain(..covered).for_each(|then| then(replies));
     }
 }

@@ -26,12 +26,7 @@ pub struct Invalidation {
 impl Invalidation {
     /// For a key that is no longer tracked, whether or not it has changed.
     pub fn untracked(key: Bytes) -> Self {
-        Self {
-            key,
-            revision: 0,
-            prefix: None,
-            may_be_own: false,
-        }
+        Self { key, revision: 0, prefix: None, may_be_own: false }
     }
 }
 
@@ -54,10 +49,7 @@ impl Outbox {
     }
 
     pub fn add_everything(&mut self) {
-        *self = Self {
-            is_everything: true,
-            ..Self::default()
-        };
+        *self = Self { is_everything: true, ..Self::default() };
     }
 
     pub fn is_empty(&self) -> bool {

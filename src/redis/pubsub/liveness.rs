@@ -62,11 +62,7 @@ impl Liveness {
 
     /// Whether to disconnect all blocked clients now. Those that return get the same time again.
     pub fn has_waited_too_long(&mut self, now: Duration) -> bool {
-        let began = self
-            .leaderless_since
-            .into_iter()
-            .chain(self.failing_since)
-            .min();
+        let began = self.leaderless_since.into_iter().chain(self.failing_since).min();
         let is_due = began.is_some_and(|at| now >= at.max(self.disconnected_at) + MAX_BLOCKED);
         if is_due {
             self.disconnected_at = now;

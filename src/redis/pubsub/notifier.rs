@@ -201,12 +201,7 @@ impl Notifier {
             listeners.deliver(&router.context, &mut replies);
             if now >= check_at {
                 check_at = now + CHECK;
-                announce(
-                    &mut leader,
-                    &router.context,
-                    &listeners.subscriptions,
-                    &mut replies,
-                );
+                announce(&mut leader, &router.context, &listeners.subscriptions, &mut replies);
                 listeners.check_liveness(&mut replies);
             }
             listeners.blocked.advance(now, &mut replies);
@@ -390,21 +385,14 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
     let mut allowed = BTreeMap::new();
     let mut may_read = |client: &ClientInfo, subscriber: Subscriber| {
         if client.who().is_provisional() {
-            client
-                .conn
-                .cut("it subscribed, and its later login is unconfirmed");
+            client.conn.cut("it subscribed, and its later login is unconfirmed");
         }
         let allow = || match notice.effect {
             Effect::Message(message) => users.hears(subscriber, notice.name, message.origin),
             _ => {
                 let key = Range::one(notice.name);
                 users
-                    .allow_in(
-                        Some(notice.database),
-                        subscriber.principal,
-                        Right::Read,
-                        key,
-                    )
+                    .allow_in(Some(notice.database), subscriber.principal, Right::Read, key)
                     .is_ok()
             }
         };

@@ -57,10 +57,7 @@ pub struct Counter {
 
 impl Counter {
     fn total(name: Name) -> Self {
-        Self {
-            name,
-            subscriber: None,
-        }
+        Self { name, subscriber: None }
     }
 
     /// Its key in a report; `None` if it is not reported.
@@ -142,9 +139,7 @@ impl Name {
 }
 
 pub fn too_many_names() -> Value {
-    Value::error(format!(
-        "ERR a client can subscribe to {MAX_NAMES} bytes of names at most"
-    ))
+    Value::error(format!("ERR a client can subscribe to {MAX_NAMES} bytes of names at most"))
 }
 
 impl Subscriptions {
@@ -199,10 +194,7 @@ impl Subscriptions {
         if counter.subscriber.is_some() {
             return self.by_subscriber.get(counter).map_or(0, |it| it.0);
         }
-        let counted = self
-            .names
-            .get(&counter.name)
-            .filter(|it| it.counted.is_some());
+        let counted = self.names.get(&counter.name).filter(|it| it.counted.is_some());
         counted.map_or(0, |it| it.subscribers.len())
     }
 
@@ -217,20 +209,13 @@ impl Subscriptions {
 
     /// The reply to a subscribe or an unsubscribe.
     fn confirm(&self, id: u64, (topic, verb): (Topic, &str), text: Value) -> Value {
-        let (all, shards) = self
-            .clients
-            .get(&id)
-            .map_or((0, 0), |it| (it.names.len(), it.shards));
+        let (all, shards) = self.clients.get(&id).map_or((0, 0), |it| (it.names.len(), it.shards));
         let (letter, left) = match topic {
             Topic::Channel => ("", all - shards),
             Topic::Pattern => ("p", all - shards),
             Topic::Shard => ("s", shards),
         };
-        Value::Push(vec![
-            Value::text(format!("{letter}{verb}")),
-            text,
-            Value::count(left),
-        ])
+        Value::Push(vec![Value::text(format!("{letter}{verb}")), text, Value::count(left)])
     }
 
     /// Subscribes a client to what happens after revision `after`. Returns one reply per name, or
@@ -290,10 +275,7 @@ impl Subscriptions {
         subscription.databases = new;
         let counter = |databases| Counter {
             name: name.clone(),
-            subscriber: Some(Subscriber {
-                principal,
-                databases,
-            }),
+            subscriber: Some(Subscriber { principal, databases }),
         };
         if std::mem::take(&mut subscription.is_counted)
             && let Entry::Occupied(mut entry) = self.by_subscriber.entry(counter(old))
@@ -328,9 +310,7 @@ impl Subscriptions {
         };
         let names = client.names.clone();
         let taken = Vec::from_iter(names.iter().map(|it| self.set_databases(id, it, |_| 0)));
-        self.clients
-            .entry(id)
-            .and_modify(|it| it.principal = principal);
+        self.clients.entry(id).and_modify(|it| it.principal = principal);
         for (name, databases) in names.iter().zip(taken) {
             self.set_databases(id, name, |_| databases.unwrap_or(0));
         }
@@ -358,10 +338,7 @@ impl Subscriptions {
             access::allow(users, subscriber, name.0, &name.1)
         });
         if let Err(why) = allowed {
-            client
-                .info
-                .conn
-                .cut(&format!("its subscription is no longer allowed: {why}"));
+            client.info.conn.cut(&format!("its subscription is no longer allowed: {why}"));
             self.leave(id);
         }
     }
@@ -392,13 +369,9 @@ impl Subscriptions {
             client.weight += name.weight();
             client.name_bytes += name_bytes;
             client.shards += usize::from(name.0 == Topic::Shard);
-            subscribed.subscribers.insert(
-                info.id,
-                Subscription {
-                    after,
-                    ..Subscription::default()
-                },
-            );
+            subscribed
+                .subscribers
+                .insert(info.id, Subscription { after, ..Subscription::default() });
             Some(name.clone())
         });
         if result.is_ok() && subscribed.counted.is_none() {
@@ -418,19 +391,15 @@ impl Subscriptions {
                 let client = client.into_mut();
                 client.memory.grow(SUBSCRIPTION_BYTES).then_some(client)
             }
-            Entry::Vacant(place) => Some(
-                place.insert(Client {
-                    memory: self
-                        .memory
-                        .claim_for(info.principal().user(), SUBSCRIPTION_BYTES)?,
-                    info: info.clone(),
-                    principal: info.principal(),
-                    names: BTreeSet::new(),
-                    shards: 0,
-                    weight: 0,
-                    name_bytes: 0,
-                }),
-            ),
+            Entry::Vacant(place) => Some(place.insert(Client {
+                memory: self.memory.claim_for(info.principal().user(), SUBSCRIPTION_BYTES)?,
+                info: info.clone(),
+                principal: info.principal(),
+                names: BTreeSet::new(),
+                shards: 0,
+                weight: 0,
+                name_bytes: 0,
+            })),
         }
     }
 
@@ -440,9 +409,7 @@ impl Subscriptions {
         let pattern = (name.0 == Topic::Pattern).then(|| Pattern::new(&name.1).map(Arc::new));
         let pattern = pattern.transpose()?;
         let compiled = pattern.as_ref().map_or(0, |it| INDEX_BYTES + it.memory());
-        let memory = self
-            .memory
-            .claim_for(principal.user(), NAME_BYTES + name.1.len() + compiled);
+        let memory = self.memory.claim_for(principal.user(), NAME_BYTES + name.1.len() + compiled);
         let mut subscribed = Subscribed {
             subscribers: BTreeMap::new(),
             pattern: None,
@@ -484,11 +451,7 @@ impl Subscriptions {
     pub fn unsubscribe(&mut self, id: u64, topic: Topic, texts: &[Bytes]) -> Vec<Value> {
         let mut names: Vec<Name> = texts.iter().map(|text| Name(topic, text.clone())).collect();
         if names.is_empty() {
-            let all = self
-                .clients
-                .get(&id)
-                .into_iter()
-                .flat_map(|client| &client.names);
+            let all = self.clients.get(&id).into_iter().flat_map(|client| &client.names);
             names.extend(all.filter(|name| name.0 == topic).cloned());
         }
         if names.is_empty() {
@@ -554,18 +517,12 @@ impl Subscriptions {
         name: &Name,
         revision: Revision,
     ) -> impl Iterator<Item = (&ClientInfo, Subscriber)> + use<'_> {
-        let all = self
-            .names
-            .get(name)
-            .into_iter()
-            .flat_map(|it| &it.subscribers);
+        let all = self.names.get(name).into_iter().flat_map(|it| &it.subscribers);
         let notified = all.filter(move |(_, it)| it.after < revision);
         notified.filter_map(|(id, subscription)| {
             let info = &*self.clients.get(id)?.info;
-            let subscriber = Subscriber {
-                principal: info.principal(),
-                databases: subscription.databases,
-            };
+            let subscriber =
+                Subscriber { principal: info.principal(), databases: subscription.databases };
             Some((info, subscriber))
         })
     }
@@ -577,12 +534,7 @@ impl Subscriptions {
         mut deliver: impl FnMut(&ClientInfo, Subscriber, &mut Message),
     ) {
         let mut send = |topic, channel: Vec<u8>, text: &[u8]| {
-            self.send(
-                Name(topic, channel.into()),
-                text,
-                notice.revision,
-                &mut deliver,
-            )
+            self.send(Name(topic, channel.into()), text, notice.revision, &mut deliver)
         };
         match notice.effect {
             _ if self.names.is_empty() => return,

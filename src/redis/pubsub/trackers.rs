@@ -82,12 +82,7 @@ impl Trackers {
                 None => self.tables.push((table, [(column, id)].into())),
             }
         }
-        let tracker = Tracker {
-            info,
-            tracking,
-            after,
-            prefixes,
-        };
+        let tracker = Tracker { info, tracking, after, prefixes };
         self.clients.insert(id, tracker);
     }
 
@@ -165,10 +160,7 @@ impl Trackers {
 impl Tracker {
     fn invalidate(&self, notice: &Notice, replies: &mut Replies) {
         // A `FLUSHALL` changes keys faster than any client reads their names.
-        if self
-            .receiver()
-            .is_some_and(|it| it.conn.queued() > MAX_UNREAD)
-        {
+        if self.receiver().is_some_and(|it| it.conn.queued() > MAX_UNREAD) {
             self.after.set(notice.revision);
             self.invalidate_all(replies);
         } else if self.tracking.changed(notice) {

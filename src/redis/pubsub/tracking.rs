@@ -249,9 +249,7 @@ impl Tracking {
         for key in keys {
             if let Some(read) = state.keys.as_mut().filter(|read| read.contains(key)) {
                 read.remove(key);
-                state
-                    .outbox
-                    .add(Invalidation::untracked(Bytes::copy_from_slice(key)));
+                state.outbox.add(Invalidation::untracked(Bytes::copy_from_slice(key)));
             }
         }
     }

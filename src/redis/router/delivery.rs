@@ -248,9 +248,5 @@ fn outcome_of_job(result: &JobResult) -> Outcome {
         Value::Error(text) if text.starts_with("OOM ") => Some(Outcome::Refused),
         _ => None,
     };
-    result
-        .replies
-        .iter()
-        .find_map(refusal)
-        .unwrap_or(Outcome::Ok)
+    result.replies.iter().find_map(refusal).unwrap_or(Outcome::Ok)
 }

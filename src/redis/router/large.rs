@@ -269,10 +269,8 @@ impl Router {
             known: &task.exec.known,
             send: Box::new(move |piece| router.send_piece(&conn, piece, began)),
         };
-        let (revision, streamed) = (
-            state.revision(),
-            state.stream_redis(task.principal, &body, stream),
-        );
+        let (revision, streamed) =
+            (state.revision(), state.stream_redis(task.principal, &body, stream));
         drop(state);
         let reply = match streamed {
             Streamed::Sent => Value::Encoded(Bytes::new()),
@@ -287,11 +285,7 @@ impl Router {
             return self.finish_job(task, vec![reply], replies);
         }
         task.must_not_stream = true;
-        self.deliver(
-            task,
-            JobResult::of(revision, vec![reply], End::Stopped),
-            replies,
-        );
+        self.deliver(task, JobResult::of(revision, vec![reply], End::Stopped), replies);
     }
 
     /// Sends a piece of a reply once the client has read enough. Returns false if it never does.
@@ -339,10 +333,7 @@ pub(super) fn try_again(why: &str) -> Value {
 }
 
 fn no_leader() -> Value {
-    failed(
-        Failure::NoLeader,
-        "no leader answers; the request was not executed",
-    )
+    failed(Failure::NoLeader, "no leader answers; the request was not executed")
 }
 
 fn stopping() -> Value {

@@ -34,12 +34,7 @@ struct RedisRead {
 impl Router {
     pub(super) fn start_local(self: &Arc<Self>, task: Task, state: LocalRead) {
         let principal = task.principal;
-        let read = RedisRead {
-            router: self.clone(),
-            task,
-            state,
-            began: self.forwarder.now(),
-        };
+        let read = RedisRead { router: self.clone(), task, state, began: self.forwarder.now() };
         if let LocalRead::At(revision) = state {
             return read.start(revision);
         }

@@ -41,10 +41,7 @@ fn a_transaction_aborts_if_a_watched_key_has_changed() {
 
 #[test]
 fn a_transaction_that_exceeds_a_limit_is_undone() {
-    let limits = Limits {
-        max_key_bytes: 8,
-        ..Limits::default()
-    };
+    let limits = Limits { max_key_bytes: 8, ..Limits::default() };
     let mut node = RedisNode::new(limits).unwrap();
     let client = node.connect().unwrap();
     let replies = ask(&mut node, client, "MULTI;SET a 1;SET too-long-a-key 1;EXEC");
@@ -86,11 +83,9 @@ fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let [first, second] = [(); 2].map(|()| node.connect().unwrap());
     ask(&mut node, first, "SET a 1");
-    for (commands, requests) in [
-        ("EVAL return 0", 2),
-        ("EVAL_RO return 0;SET a 2", 2),
-        ("EVAL_RO return 0;GET a", 1),
-    ] {
+    for (commands, requests) in
+        [("EVAL return 0", 2), ("EVAL_RO return 0;SET a 2", 2), ("EVAL_RO return 0;GET a", 1)]
+    {
         // This node logs every request with scripts.
         let logged = node.log().len();
         node.send(first, b"EVAL_RO return 0\r\n");
@@ -106,10 +101,7 @@ fn a_long_blocking_command_does_not_lose_what_another_client_has_popped() {
         let mut node = RedisNode::at_cluster_version(Limits::default(), cluster_version).unwrap();
         let [waiter, popper] = [(); 2].map(|()| node.connect().unwrap());
         for _ in 0..2 {
-            node.send(
-                popper,
-                &encoded(&[b"RPUSH", b"jobs", &vec![b'x'; 8_300_000]]),
-            );
+            node.send(popper, &encoded(&[b"RPUSH", b"jobs", &vec![b'x'; 8_300_000]]));
             node.run();
         }
         node.receive(popper).unwrap();
@@ -144,10 +136,7 @@ fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_re
     let waker = || Multiplexer::new(1, "").unwrap().waker().unwrap();
     let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
     let server = Arc::new(new_server(frontend, Arc::new(Notifier::new(waker()))));
-    let acceptor = Acceptor {
-        server: server.clone(),
-        threads: Vec::new(),
-    };
+    let acceptor = Acceptor { server: server.clone(), threads: Vec::new() };
     let (router, budget) = (&server.router, &server.word_budget);
     let mut others = Vec::new();
     while !budget.is_used_up() {
@@ -190,11 +179,7 @@ fn an_upload_whose_client_left_while_it_waited_through_an_outage_is_not_logged()
         let connection = task.responder().unwrap().connection().clone();
         frontend.forwarder.attach(node_at(1));
 
-        let owner = Owner {
-            user: None,
-            client: None,
-            kind: workers::Kind::Wait,
-        };
+        let owner = Owner { user: None, client: None, kind: workers::Kind::Wait };
         // Each thread is busy until its sender is dropped.
         let occupy = || {
             let (sender, released) = std::sync::mpsc::sync_channel::<()>(0);
@@ -228,13 +213,7 @@ fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
         Task::new(Principal::Nobody, Job::single(0, words), |_, _| {}).needs()
     };
     let set = |len| needs(vec!["SET".into(), "k".into(), vec![0; len].into()]);
-    let push = needs(
-        ["RPUSH"]
-            .iter()
-            .chain(&["k"; 5000])
-            .map(|it| (*it).into())
-            .collect(),
-    );
+    let push = needs(["RPUSH"].iter().chain(&["k"; 5000]).map(|it| (*it).into()).collect());
     assert_eq!(set(20_000), set(1));
     assert_ne!(set(20_000), push);
 }
@@ -266,17 +245,11 @@ fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
     let transaction = |step| format!("MULTI;INCRBY n {step};GET large;EXEC;");
     let commands: String = (1..=10).map(transaction).collect();
     let replies = ask(&mut node, client, &commands);
-    let counts: Vec<_> = replies
-        .split(' ')
-        .filter(|it| it.starts_with(':'))
-        .collect();
+    let counts: Vec<_> = replies.split(' ').filter(|it| it.starts_with(':')).collect();
     let expected: Vec<_> = (1..=10).map(|n| format!(":{}", n * (n + 1) / 2)).collect();
     assert_eq!(counts, expected, "the transactions are out of order");
     assert_eq!(node.log().len(), logged + 4);
-    assert_eq!(
-        node.receive(other).unwrap(),
-        b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"
-    );
+    assert_eq!(node.receive(other).unwrap(), b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
 }
 
 #[test]
@@ -385,10 +358,7 @@ fn a_command_after_an_aborted_select_runs_in_the_earlier_database() {
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     let commands = "WATCH n;INCR n;MULTI;SELECT 1;EXEC;INCR n";
-    assert_eq!(
-        ask(&mut node, client, commands),
-        "+OK :1 +OK +QUEUED *-1 :2"
-    );
+    assert_eq!(ask(&mut node, client, commands), "+OK :1 +OK +QUEUED *-1 :2");
 }
 
 #[test]
@@ -407,12 +377,7 @@ fn a_cached_count_ends_with_any_change_of_its_sketch() {
     let client = node.connect().unwrap();
     ask(&mut node, client, "PFADD h a;PFDEBUG TODENSE h");
     let mut earlier = Vec::new();
-    for change in [
-        "PFCOUNT h",
-        "PFADD h b",
-        "SETRANGE h 16 \"\\x01\"",
-        "APPEND h x",
-    ] {
+    for change in ["PFCOUNT h", "PFADD h b", "SETRANGE h 16 \"\\x01\"", "APPEND h x"] {
         ask(&mut node, client, change);
         // A union is never cached.
         let [cached, counted] =
@@ -441,11 +406,8 @@ fn a_script_earns_time_only_for_the_data_that_it_processes() {
 }
 
 /// The keys of three clients, each of which sends [`three_jobs`].
-const KEYS: [[&str; 4]; 3] = [
-    ["a0", "a1", "a2", "a3"],
-    ["b0", "b1", "b2", "b3"],
-    ["c0", "c1", "c2", "c3"],
-];
+const KEYS: [[&str; 4]; 3] =
+    [["a0", "a1", "a2", "a3"], ["b0", "b1", "b2", "b3"], ["c0", "c1", "c2", "c3"]];
 
 /// A pipeline, a transaction and another pipeline.
 fn three_jobs([a, b, c, d]: [String; 4]) -> Vec<u8> {
@@ -473,10 +435,9 @@ fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdu
     let reset = format!("MSET {}", pairs.join(" "));
     // This reply fills a response.
     let large = format!("$530000\r\n{}v", "\0".repeat(529_999));
-    for (change, odd_reply) in [
-        ("PEXPIRE # 10", "$-1"),
-        ("DEL #;SETRANGE # 529999 v", large.as_str()),
-    ] {
+    for (change, odd_reply) in
+        [("PEXPIRE # 10", "$-1"), ("DEL #;SETRANGE # 529999 v", large.as_str())]
+    {
         // A query goes on after an unfinished job, whereas a logged request does not.
         for command in ["GET", "GETDEL"] {
             for &odd in KEYS.as_flattened() {
@@ -484,19 +445,12 @@ fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdu
                 ask(&mut node, writer, &format!("{reset};{change}"));
                 node.advance(20);
                 for (client, keys) in clients {
-                    node.send(
-                        client,
-                        &three_jobs(keys.map(|key| format!("{command} {key}"))),
-                    );
+                    node.send(client, &three_jobs(keys.map(|key| format!("{command} {key}"))));
                 }
                 node.run();
                 for (client, keys) in clients {
                     let expected = keys.map(|key| {
-                        if key == odd {
-                            odd_reply.to_string()
-                        } else {
-                            format!("$2\r\n{key}")
-                        }
+                        if key == odd { odd_reply.to_string() } else { format!("$2\r\n{key}") }
                     });
                     let case = format!("{command} {keys:?} after {change}");
                     assert_own_replies(&node.receive(client).unwrap(), expected, &case);
@@ -523,11 +477,7 @@ fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refuse
         node.is_disk_full = true;
         for (client, keys) in &mut clients {
             let commands = keys.map(|key| {
-                if odd.contains(&key) {
-                    format!("SET {key} 1")
-                } else {
-                    format!("LPOP {key}")
-                }
+                if odd.contains(&key) { format!("SET {key} 1") } else { format!("LPOP {key}") }
             });
             client.send(&three_jobs(commands));
             client.hear(&mut node);
@@ -581,11 +531,7 @@ fn a_batch_that_fails_at_any_unit_gets_an_error_for_each_remaining_one() {
             router.choose_window(&mut task);
             task.fail(Value::error("ERR failed"), &mut Replies::new());
             let expected = [0, 1, 2, 3].map(|unit| {
-                if unit < done {
-                    format!(":{unit}")
-                } else {
-                    "-ERR failed".to_string()
-                }
+                if unit < done { format!(":{unit}") } else { "-ERR failed".to_string() }
             });
             let case = format!("a window of {window} fails after {done} units");
             assert_own_replies(&client.receive().unwrap(), expected, &case);

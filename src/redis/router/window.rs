@@ -19,11 +19,7 @@ use crate::redis::pipeline::{Part, is_transaction};
 const FEW_READS: usize = 64;
 
 pub(super) fn units(job: &Job) -> usize {
-    if is_transaction(job) {
-        1
-    } else {
-        job.steps.len()
-    }
+    if is_transaction(job) { 1 } else { job.steps.len() }
 }
 
 /// For each unit of the job, whether it writes.

@@ -41,11 +41,7 @@ pub struct PatternIndex<T> {
 
 impl<T> Default for PatternIndex<T> {
     fn default() -> Self {
-        Self {
-            buckets: HashMap::new(),
-            lengths: OrdMap::new(),
-            len: 0,
-        }
+        Self { buckets: HashMap::new(), lengths: OrdMap::new(), len: 0 }
     }
 }
 
@@ -70,10 +66,7 @@ impl<T: Clone> PatternIndex<T> {
         let bucket = self.buckets.entry(anchor.hash).or_default();
         let place = bucket.partition_point(|it| Arc::as_ptr(&it.0) < Arc::as_ptr(&pattern));
         bucket.insert(place, (pattern, value));
-        *self
-            .lengths
-            .entry((anchor.is_prefix, anchor.len))
-            .or_default() += 1;
+        *self.lengths.entry((anchor.is_prefix, anchor.len)).or_default() += 1;
         self.len += 1;
         anchor
     }
@@ -96,11 +89,7 @@ impl<T: Clone> PatternIndex<T> {
     fn choose(&self, pattern: &Pattern) -> Anchor {
         let head = pattern.elements[..pattern.head].iter().take(REACH);
         let prefix: Vec<u8> = head.map_while(Element::byte).collect();
-        let mut best = Anchor {
-            hash: crc32c(&prefix),
-            len: prefix.len() as u16,
-            is_prefix: true,
-        };
+        let mut best = Anchor { hash: crc32c(&prefix), len: prefix.len() as u16, is_prefix: true };
         let mut fewest = self.sharing(best);
         if fewest < PER_PREFIX {
             return best;
@@ -109,11 +98,8 @@ impl<T: Clone> PatternIndex<T> {
         for literal in pattern.literals().iter().rev() {
             let len = WINDOWS[WINDOWS.partition_point(|len| *len <= literal.len()) - 1];
             for window in literal.windows(len).rev() {
-                let anchor = Anchor {
-                    hash: window_hash(window),
-                    len: len as u16,
-                    is_prefix: false,
-                };
+                let anchor =
+                    Anchor { hash: window_hash(window), len: len as u16, is_prefix: false };
                 match self.sharing(anchor) {
                     0 => return anchor,
                     count if count < fewest => (best, fewest) = (anchor, count),

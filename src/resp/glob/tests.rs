@@ -117,10 +117,7 @@ fn glob_patterns_match_redis() {
 fn only_keys_with_the_literal_prefix_of_the_pattern_are_read() {
     assert_eq!(range(b"user:*"), ("user:".into(), Some("user;".into())));
     assert_eq!(range(b"*"), (Bytes::new(), None));
-    assert_eq!(
-        range(b"a\xff?"),
-        (Bytes::from(&b"a\xff"[..]), Some("b".into()))
-    );
+    assert_eq!(range(b"a\xff?"), (Bytes::from(&b"a\xff"[..]), Some("b".into())));
     assert_eq!(range(b"\xff*"), (Bytes::from(&b"\xff"[..]), None));
     assert_eq!(range(b"a\\*b*"), ("a*b".into(), Some("a*c".into())));
     assert_eq!(range(b"user"), ("user".into(), Some("user\0".into())));
@@ -167,14 +164,7 @@ fn wildcard_segments_may_span_several_mask_words() {
 
 #[test]
 fn a_class_between_stars_accepts_the_same_bytes() {
-    for class in [
-        &b"[^a]"[..],
-        b"[\0-\x7f]",
-        b"[?-\xc1]",
-        b"[^?-\xc1]",
-        b"[]",
-        b"[^]",
-    ] {
+    for class in [&b"[^a]"[..], b"[\0-\x7f]", b"[?-\xc1]", b"[^?-\xc1]", b"[]", b"[^]"] {
         let pattern = [b"*x", class, b"*"].concat();
         for text in (0..=u8::MAX).map(|byte| [b'x', byte]) {
             assert_eq!(matches(&pattern, &text), backtracks(&pattern, &text));

@@ -158,10 +158,7 @@ fn last_after_damage(mut rest: &[u8], mut next: Index) -> Option<Index> {
     while let Some(header) = rest.first_chunk::<FRAME_HEADER>() {
         let first = Index::from_le_bytes(std::array::from_fn(|place| header[8 + place]));
         let is_plausible = first >= next && first - next <= u32::MAX.into();
-        match is_plausible
-            .then(|| Frame::take(&mut rest, first))
-            .flatten()
-        {
+        match is_plausible.then(|| Frame::take(&mut rest, first)).flatten() {
             Some(frame) => (last, next) = (Some(*frame.span.end()), frame.span.end() + 1),
             None => rest = &rest[1..],
         }

@@ -28,11 +28,7 @@ impl Base {
         Ok(Self {
             path: path.into(),
             info: reader.info().clone(),
-            identity: Identity {
-                cluster: owner.cluster,
-                node: 0,
-                machine: owner.machine,
-            },
+            identity: Identity { cluster: owner.cluster, node: 0, machine: owner.machine },
         })
     }
 
@@ -203,11 +199,7 @@ impl Archive {
                 };
                 let skipped = next.saturating_sub(*frame.span.start()) as usize;
                 *next = frame.span.end() + 1;
-                if entries[skipped..]
-                    .iter()
-                    .try_for_each(&mut *visit)
-                    .is_break()
-                {
+                if entries[skipped..].iter().try_for_each(&mut *visit).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }

@@ -63,10 +63,7 @@ fn a_crash_at_any_operation_loses_no_archived_entry_and_leaves_no_gap() {
 #[test]
 fn the_archive_of_another_node_fills_a_gap() {
     let (one, other) = (disk_with(&[1..=10, 21..=40]), disk_with(&[8..=25]));
-    assert_eq!(
-        read(&[&one], 9).0,
-        [entries(9..=10), entries(21..=40)].concat()
-    );
+    assert_eq!(read(&[&one], 9).0, [entries(9..=10), entries(21..=40)].concat());
     for from in 1..=41 {
         assert_eq!(read(&[&one, &other], from).0, entries(from..=40));
     }
@@ -81,10 +78,7 @@ fn a_changed_byte_is_reported_and_the_entries_come_from_another_node() {
             let disk = Arc::new(disk.fork());
             disk.flip_bit(&name, offset, 1);
             let (found, damage) = read(&[&disk], 1);
-            assert!(
-                found.len() < 20 && damage.len() == 1,
-                "{name} at {offset}: unnoticed"
-            );
+            assert!(found.len() < 20 && damage.len() == 1, "{name} at {offset}: unnoticed");
             assert!(found.iter().all(|it| entries(1..=20).contains(it)));
             assert_eq!(read(&[&disk, &other], 1).0, entries(1..=20));
         }
@@ -99,11 +93,7 @@ fn damage_in_the_open_file_is_not_taken_for_its_end() {
     for offset in [20, BLOCK, BLOCK + 5, BLOCK + 30] {
         let disk = Arc::new(disk.fork());
         disk.flip_bit(&file_name(1, None), offset, 1);
-        assert_eq!(
-            Archive::open(&[], [disk as _]).last(),
-            9,
-            "the archive seems to end early"
-        );
+        assert_eq!(Archive::open(&[], [disk as _]).last(), 9, "the archive seems to end early");
     }
 }
 
@@ -155,9 +145,7 @@ fn a_file_without_one_of_its_frames_is_reported_and_read_up_to_there() {
         let mut bytes = header.to_vec();
         bytes.extend(others.flat_map(|index| Frame::encode(&entries(index..=index))));
         let folder = Folder::new(disk.clone());
-        folder
-            .create(&file_name(1, Some(3)), |file| file.write(&bytes, 0))
-            .unwrap();
+        folder.create(&file_name(1, Some(3)), |file| file.write(&bytes, 0)).unwrap();
         let (found, damage) = read(&[&disk], 1);
         assert_eq!(found, entries(1..=missing - 1));
         assert_eq!(damage.len(), 1);
@@ -166,10 +154,8 @@ fn a_file_without_one_of_its_frames_is_reported_and_read_up_to_there() {
 
 #[test]
 fn entries_that_cannot_be_read_back_do_not_count_as_archived() {
-    let faults: [fn(&SimDisk, &str); 2] = [
-        |disk, name| disk.take_away(name),
-        |disk, name| disk.flip_bit(name, BLOCK + 30, 1),
-    ];
+    let faults: [fn(&SimDisk, &str); 2] =
+        [|disk, name| disk.take_away(name), |disk, name| disk.flip_bit(name, BLOCK + 30, 1)];
     for fault in faults {
         let disk = SimDisk::new(1);
         let name = file_name(1, None);
@@ -235,10 +221,7 @@ fn an_unreadable_archive_among_shorter_ones_leaves_the_end_in_doubt() {
             let mut disks = vec![disk_with(&[1..=3]), disk_with(&[4..=6])];
             disks.insert(place, longest.clone());
             let archive = Archive::open(&[], disks.into_iter().map(|disk| disk as _));
-            assert!(
-                archive.may_end_later,
-                "place {place}: an early end counts as certain"
-            );
+            assert!(archive.may_end_later, "place {place}: an early end counts as certain");
             assert_eq!(archive.spans(), [1..=6]);
             assert_eq!(archive.damage().len(), 1);
         }

@@ -46,12 +46,7 @@ impl ArchiveWriter {
             files.extend(last.map(|last| (first..=last, bytes)));
         }
         let last = files.iter().map(|(span, _)| *span.end()).max().unwrap_or(0);
-        Ok(Self {
-            folder,
-            files,
-            open: None,
-            last,
-        })
+        Ok(Self { folder, files, open: None, last })
     }
 
     /// Whether the directory has exactly the files that this writer knows. The operator may have
@@ -60,10 +55,7 @@ impl ArchiveWriter {
         let mut known = Vec::from_iter(self.spans().map(|it| (*it.start(), Some(*it.end()))));
         if let Some((first, last)) = known.last_mut().filter(|_| self.open.is_some()) {
             *last = None;
-            let bytes = self
-                .folder
-                .open(&file_name(*first, None))
-                .and_then(|it| it.len());
+            let bytes = self.folder.open(&file_name(*first, None)).and_then(|it| it.len());
             if bytes.ok() != self.files.back().map(|(_, bytes)| *bytes) {
                 return false;
             }
@@ -82,24 +74,14 @@ impl ArchiveWriter {
 
     /// Newest first.
     pub fn complete_files(&self) -> impl Iterator<Item = PathBuf> {
-        let files = self
-            .files
-            .iter()
-            .rev()
-            .skip(usize::from(self.open.is_some()));
-        files.map(|(span, _)| {
-            self.folder
-                .path()
-                .join(file_name(*span.start(), Some(*span.end())))
-        })
+        let files = self.files.iter().rev().skip(usize::from(self.open.is_some()));
+        files.map(|(span, _)| self.folder.path().join(file_name(*span.start(), Some(*span.end()))))
     }
 
     /// Returns the last entry of the finished log file for `span`. Reads the whole file, and returns
     /// `None` if a frame is damaged, because a restore could not get past that frame.
     pub fn read_last(&self, span: &Span) -> Result<Option<Entry>, StorageError> {
-        let file = self
-            .folder
-            .open(&file_name(*span.start(), Some(*span.end())))?;
+        let file = self.folder.open(&file_name(*span.start(), Some(*span.end())))?;
         let mut bytes = Vec::new();
         file.read_all(&mut bytes)?;
         file.forget(0, bytes.len() as u64);
@@ -175,8 +157,7 @@ impl ArchiveWriter {
             self.complete_file()?;
         }
         while let Some((span, _)) = self.files.pop_front_if(|(span, _)| *span.end() < index) {
-            self.folder
-                .remove(&file_name(*span.start(), Some(*span.end())))?;
+            self.folder.remove(&file_name(*span.start(), Some(*span.end())))?;
         }
         Ok(())
     }

@@ -43,11 +43,7 @@ impl Folder {
     }
 
     fn file(&self, path: PathBuf, file: Box<dyn DiskFile>) -> NamedFile {
-        NamedFile {
-            path,
-            file,
-            end: None,
-        }
+        NamedFile { path, file, end: None }
     }
 
     pub(in crate::storage) fn path(&self) -> &Path {
@@ -55,9 +51,7 @@ impl Folder {
     }
 
     pub(in crate::storage) fn list(&self) -> Result<Vec<String>, StorageError> {
-        self.disk
-            .list()
-            .map_err(at(self.path(), "list the directory"))
+        self.disk.list().map_err(at(self.path(), "list the directory"))
     }
 
     pub(in crate::storage) fn open(&self, name: &str) -> Result<NamedFile, StorageError> {
@@ -82,9 +76,7 @@ impl Folder {
     }
 
     pub(in crate::storage) fn sync(&self) -> Result<(), StorageError> {
-        self.disk
-            .sync_dir()
-            .map_err(at(self.path(), "sync the directory"))
+        self.disk.sync_dir().map_err(at(self.path(), "sync the directory"))
     }
 
     pub(in crate::storage) fn remove(&self, name: &str) -> Result<(), StorageError> {

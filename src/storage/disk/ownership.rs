@@ -81,9 +81,7 @@ impl Owner {
     fn give(self, file: &File) {
         // A file with a second name may be a hard link to one of root's files.
         if let Some((user, group)) = self.0
-            && file
-                .metadata()
-                .is_ok_and(|it| it.is_dir() || it.nlink() == 1)
+            && file.metadata().is_ok_and(|it| it.is_dir() || it.nlink() == 1)
             && let Err(error) = fchown(file, Some(user), Some(group))
         {
             log::debug!("cannot give a new file to user {user}: {error}");
@@ -120,8 +118,6 @@ impl Owner {
 /// Root must not follow a link that the directory's owner has put in place of a file.
 fn without_links() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options
-        .read(true)
-        .custom_flags(OFlags::NOFOLLOW.bits() as i32);
+    options.read(true).custom_flags(OFlags::NOFOLLOW.bits() as i32);
     options
 }

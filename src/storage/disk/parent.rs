@@ -92,11 +92,7 @@ pub(in crate::storage) struct RealParent {
 impl RealParent {
     /// The directory at this path; an empty path is the working directory.
     pub(in crate::storage) fn new(folder: &Path) -> Self {
-        let folder = if folder == Path::new("") {
-            Path::new(".")
-        } else {
-            folder
-        };
+        let folder = if folder == Path::new("") { Path::new(".") } else { folder };
         let folder = folder.to_path_buf();
         Self { folder }
     }

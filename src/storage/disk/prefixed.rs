@@ -24,9 +24,7 @@ impl Disk for Prefixed {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let names = self.disk.list()?;
-        let own = names
-            .iter()
-            .filter_map(|name| name.strip_prefix(self.prefix));
+        let own = names.iter().filter_map(|name| name.strip_prefix(self.prefix));
         Ok(own.map(String::from).collect())
     }
 

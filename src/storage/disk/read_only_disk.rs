@@ -25,10 +25,7 @@ pub struct ReadOnlyDisk {
 impl ReadOnlyDisk {
     /// Wraps the directory at this path, which need not exist.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self {
-            folder: folder.into(),
-            _lock: None,
-        }
+        Self { folder: folder.into(), _lock: None }
     }
 
     /// Like [`new`](Self::new), but no other process opens the directory meanwhile. If the

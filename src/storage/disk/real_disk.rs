@@ -86,9 +86,7 @@ impl RealDisk {
         owner: Owner,
     ) -> Result<Self, StorageError> {
         let failed = |operation| at(&folder, operation);
-        owner
-            .create_dir(&folder, PRIVATE)
-            .map_err(failed("create the data directory"))?;
+        owner.create_dir(&folder, PRIVATE).map_err(failed("create the data directory"))?;
         let mut lock = owner
             .create(&folder.join(LOCK), false)
             .map_err(failed("open the lock file in the data directory"))?;
@@ -100,10 +98,7 @@ impl RealDisk {
         // Not left to `Storage::open`: a disk that wraps this one may lack `move_into`.
         in_place::finish(&Folder::new(Arc::new(unlocked()?)))?;
         owner.make_private(&folder);
-        Ok(Self {
-            _lock: Some(lock),
-            ..unlocked()?
-        })
+        Ok(Self { _lock: Some(lock), ..unlocked()? })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -128,10 +123,9 @@ pub(super) fn lock_existing(folder: &Path) -> Result<Option<File>, StorageError>
 fn acquire(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
     match lock_with_retry(lock) {
         Ok(()) => Ok(()),
-        Err(TryLockError::WouldBlock) => Err(StorageError::Locked {
-            folder: folder.to_path_buf(),
-            owner: process_id(lock),
-        }),
+        Err(TryLockError::WouldBlock) => {
+            Err(StorageError::Locked { folder: folder.to_path_buf(), owner: process_id(lock) })
+        }
         Err(TryLockError::Error(error)) => Err(at(folder, "lock the data directory")(error)),
     }
 }

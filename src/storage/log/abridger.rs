@@ -16,17 +16,11 @@ pub(crate) struct Abridger {
 
 impl Abridger {
     pub fn after(bytes: usize) -> Self {
-        Self {
-            room: bytes,
-            selects: Box::new(|_| false),
-        }
+        Self { room: bytes, selects: Box::new(|_| false) }
     }
 
     pub fn keeping(self, selects: impl Fn(&[u8]) -> bool + 'static) -> Self {
-        Self {
-            selects: Box::new(selects),
-            ..self
-        }
+        Self { selects: Box::new(selects), ..self }
     }
 
     /// Appends the next entry of the log. Truncating `entries` between calls is safe, because an

@@ -48,12 +48,7 @@ impl OldEntries {
         owner: &FolderOwner,
         files: Arc<LogFiles>,
     ) -> Self {
-        Self {
-            folder: folder.clone(),
-            owner: owner.clone(),
-            files,
-            cursors: BTreeMap::new(),
-        }
+        Self { folder: folder.clone(), owner: owner.clone(), files, cursors: BTreeMap::new() }
     }
 
     /// Returns at least one entry, or why the first cannot be read.

@@ -25,12 +25,7 @@ pub(in crate::storage) struct Outline {
 impl Outline {
     /// The outline of an empty log whose first entry will be the one after `base`.
     pub(super) fn after(base: EntryId) -> Self {
-        Self {
-            base,
-            cut: false,
-            terms: Vec::new(),
-            last: base,
-        }
+        Self { base, cut: false, terms: Vec::new(), last: base }
     }
 
     /// The outline of a log whose earlier segments have been removed, before any record of the
@@ -38,10 +33,7 @@ impl Outline {
     /// segment was begun. The first records of that segment may replace `previous` and entries
     /// before it.
     pub(super) fn cut_after(previous: EntryId) -> Self {
-        Self {
-            cut: previous.index > 0,
-            ..Self::after(previous)
-        }
+        Self { cut: previous.index > 0, ..Self::after(previous) }
     }
 
     /// The last entry before the log. Its term is 0 if the records that are left on disk do not
@@ -94,10 +86,7 @@ impl Outline {
         };
         let first = first.id.index;
         let base = if self.cut && (1..=self.base.index).contains(&first) {
-            EntryId {
-                term: 0,
-                index: first - 1,
-            }
+            EntryId { term: 0, index: first - 1 }
         } else {
             self.base
         };
@@ -109,11 +98,7 @@ impl Outline {
             ));
         }
         let mut previous = EntryId {
-            term: if first - 1 == base.index {
-                base.term
-            } else {
-                self.term_at(first - 1)
-            },
+            term: if first - 1 == base.index { base.term } else { self.term_at(first - 1) },
             index: first - 1,
         };
         for Entry { id, .. } in entries {
@@ -169,12 +154,7 @@ mod tests {
     fn entries(first: Index, terms: &[Term]) -> Vec<Entry> {
         let ids = (first..).zip(terms);
         let ids = ids.map(|(index, term)| EntryId { term: *term, index });
-        ids.map(|id| Entry {
-            id,
-            time_ms: 0,
-            payload: Payload::Empty,
-        })
-        .collect()
+        ids.map(|id| Entry { id, time_ms: 0, payload: Payload::Empty }).collect()
     }
 
     #[test]

@@ -95,11 +95,7 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
     let payload_len = u32::try_from(out.len() - HEADER).expect("a write stays below 4 GiB");
     resize_zeroed(out, out.len().next_multiple_of(DATA));
     let payload_checksum = crc32c::crc32c(&out[HEADER..]);
-    out[..4].copy_from_slice(if restart.is_some() {
-        &RESTART_MAGIC
-    } else {
-        &MAGIC
-    });
+    out[..4].copy_from_slice(if restart.is_some() { &RESTART_MAGIC } else { &MAGIC });
     out[4..8].copy_from_slice(&payload_len.to_le_bytes());
     out[24..28].copy_from_slice(&payload_checksum.to_le_bytes());
 }
@@ -140,10 +136,7 @@ pub(in crate::storage) fn check_records(
         let rest = &bytes[at..];
         let damage = |problem: &str| Damage {
             offset: at,
-            problem: format!(
-                "record {} is not valid any more: {problem}",
-                sequence + records
-            ),
+            problem: format!("record {} is not valid any more: {problem}", sequence + records),
         };
         let header = RecordHeader::read(rest, marks);
         let header = header.filter(|header| header.sequence == sequence + records);

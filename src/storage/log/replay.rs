@@ -87,26 +87,16 @@ pub(in crate::storage) fn read(
         file.read_all(&mut bytes)?;
         let header = read_header(&file, &bytes, number, owner)?;
         if number == first && number > 1 {
-            replay = Replay {
-                abridger: replay.abridger,
-                covered,
-                ..Replay::starting_with(&header)
-            };
+            replay =
+                Replay { abridger: replay.abridger, covered, ..Replay::starting_with(&header) };
         }
         if header.first_sequence != replay.sequence || header.previous != replay.outline.last() {
             return Err(replay.not_continued(&file, &header, last.as_ref()));
         }
-        let (start, end) = replay
-            .records(number, &bytes, header.marks)
-            .map_err(damaged_in(&file))?;
-        last = Some(LastSegment {
-            file,
-            header,
-            len: bytes.len(),
-            end,
-            record: Vec::new(),
-            torn: 0,
-        });
+        let (start, end) =
+            replay.records(number, &bytes, header.marks).map_err(damaged_in(&file))?;
+        last =
+            Some(LastSegment { file, header, len: bytes.len(), end, record: Vec::new(), torn: 0 });
         start_of_last = start;
     }
     let mut last = last.ok_or_else(|| missing(folder, 1))?;
@@ -161,9 +151,7 @@ pub(in crate::storage) fn salvage(
 impl LastSegment {
     /// The warning about a torn record, if there is one.
     pub(in crate::storage) fn note(&self) -> Option<String> {
-        let Self {
-            file, end, torn, ..
-        } = self;
+        let Self { file, end, torn, .. } = self;
         (*torn > 0).then(|| {
             format!(
                 "cut a torn tail of {torn} bytes at {}:{end}: the last write before the crash, \
@@ -307,10 +295,7 @@ pub(in crate::storage) fn read_header(
         )));
     }
     if header.number != number {
-        return Err(damaged(format!(
-            "it is segment {} under another name",
-            header.number
-        )));
+        return Err(damaged(format!("it is segment {} under another name", header.number)));
     }
     Ok(header)
 }

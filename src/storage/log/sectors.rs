@@ -63,10 +63,7 @@ pub(super) enum SectorState {
 
 impl Marks {
     pub(in crate::storage) fn of_new_file(file: u64) -> Self {
-        Self {
-            file,
-            generation: 0,
-        }
+        Self { file, generation: 0 }
     }
 
     /// The marks for the next use of the file as a segment; `None` if the file must not be used

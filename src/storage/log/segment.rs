@@ -142,10 +142,7 @@ pub(in crate::storage) fn torn_bytes(
     marks: Marks,
     sequence: u64,
 ) -> Result<usize, Damage> {
-    let damage = |problem| Damage {
-        offset: end,
-        problem,
-    };
+    let damage = |problem| Damage { offset: end, problem };
     let rest = &bytes[end..];
     if let Some((at, later)) = later_record(rest, marks, sequence) {
         return Err(damage(format!(

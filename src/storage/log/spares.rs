@@ -100,11 +100,7 @@ pub(super) struct ReadyFile {
 
 impl Spares {
     pub(super) fn new(folder: &Folder, bytes: u64) -> Self {
-        Self {
-            folder: folder.clone(),
-            bytes,
-            files: Arc::default(),
-        }
+        Self { folder: folder.clone(), bytes, files: Arc::default() }
     }
 
     /// Whether zeros have to be written to the next segment's file, so that [`make`](Self::make)
@@ -192,11 +188,7 @@ impl Spares {
                 let created = self.folder.create_unfinished(name);
                 let mut file = created.map_err(StorageError::or_no_space)?;
                 file.expect_whole_sectors();
-                spare.insert(NewFile {
-                    number,
-                    file,
-                    filled: 0,
-                })
+                spare.insert(NewFile { number, file, filled: 0 })
             }
         };
         let to = self.bytes.min(spare.filled + STEP);
@@ -274,11 +266,7 @@ impl Spares {
             self.remove(&used);
             return None;
         };
-        Some(ReadyFile {
-            file,
-            len: used.file_bytes,
-            marks: used.marks.next_generation()?,
-        })
+        Some(ReadyFile { file, len: used.file_bytes, marks: used.marks.next_generation()? })
     }
 
     /// Computes how far the file of the next segment, `number`, should be filled with zeros, now

@@ -142,8 +142,7 @@ impl LogWriter {
         mut last: LastSegment,
     ) -> Result<Self, StorageError> {
         let (end, allocated) = (last.end as u64, last.len as u64);
-        last.file
-            .write(&last.record, end - last.record.len() as u64)?;
+        last.file.write(&last.record, end - last.record.len() as u64)?;
         last.file.allocate(end, allocated)?;
         last.file.sync()?;
         last.file.expect_whole_sectors();
@@ -238,11 +237,7 @@ impl LogWriter {
             self.files.remove(oldest.number);
             segments.extend(self.extents.pop_front());
         }
-        ObsoleteSegments {
-            folder: self.folder.clone(),
-            spares: self.spares.clone(),
-            segments,
-        }
+        ObsoleteSegments { folder: self.folder.clone(), spares: self.spares.clone(), segments }
     }
 
     /// Makes sure that there is space for a record of `len` bytes: begins the next segment if the
@@ -275,8 +270,7 @@ impl LogWriter {
         let existing = self.allocated.min(self.configured_segment_bytes);
         let is_full = self.end + len > self.options.segment_bytes.max(existing);
         if self.end > BLOCK as u64 && (is_full || self.files.must_roll(self.header.number)) {
-            self.roll(self.outline.last())
-                .map_err(StorageError::or_no_space)?;
+            self.roll(self.outline.last()).map_err(StorageError::or_no_space)?;
         }
         self.reserve(len).map_err(StorageError::or_no_space)
     }

@@ -141,14 +141,9 @@ impl DamagedFolder {
     /// # Errors
     /// [`StorageError::Io`]; then the directory is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
-        let (aside, (folder, snapshot)) = self
-            .place
-            .replace(Purpose::Healing, |new| self.renew(new))?;
-        Ok(SetAside {
-            aside,
-            folder,
-            snapshot,
-        })
+        let (aside, (folder, snapshot)) =
+            self.place.replace(Purpose::Healing, |new| self.renew(new))?;
+        Ok(SetAside { aside, folder, snapshot })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
@@ -176,10 +171,7 @@ impl DamagedFolder {
         let last = info.meta.last;
         storage.write(&Write {
             id: 0,
-            hard_state: Some(HardState {
-                term: last.term,
-                vote: None,
-            }),
+            hard_state: Some(HardState { term: last.term, vote: None }),
             entries: Vec::new(),
             restart: None,
         })?;

@@ -44,9 +44,7 @@ pub(in crate::storage) fn replace<T>(
     let prefix = STAGED;
     let made = make(Arc::new(Prefixed { disk, prefix })).inspect_err(|_| {
         // Frees the space. If this fails too, the next attempt removes the files.
-        let _ = folder
-            .list()
-            .and_then(|names| remove_staged(&folder, &names));
+        let _ = folder.list().and_then(|names| remove_staged(&folder, &names));
     })?;
     let aside = aside.unwrap_or_default();
     folder.create(REPLACING, |file| file.write(aside.as_bytes(), 0))?;
@@ -92,9 +90,7 @@ pub(in crate::storage) fn finish(folder: &Folder) -> Result<Vec<String>, Storage
 }
 
 fn is_committed(names: &[String]) -> bool {
-    names
-        .iter()
-        .any(|name| name == REPLACING || name == INSTALLING)
+    names.iter().any(|name| name == REPLACING || name == INSTALLING)
 }
 
 /// Whether a recovery was interrupted after its commit point.

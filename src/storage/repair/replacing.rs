@@ -89,10 +89,7 @@ impl Place {
             advice: "Give it a name of its own, which is UTF-8",
         })?;
         let above = path.parent().unwrap_or(Path::new(""));
-        Ok(Self {
-            parent: Arc::new(RealParent::new(above)),
-            name: name.into(),
-        })
+        Ok(Self { parent: Arc::new(RealParent::new(above)), name: name.into() })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -139,10 +136,7 @@ impl Place {
         self.rename(&making, &complete)?;
         if let Err(error) = self.parent.rename(&self.name, &aside) {
             use io::ErrorKind::{CrossesDevices, PermissionDenied, ResourceBusy};
-            if !matches!(
-                error.kind(),
-                CrossesDevices | PermissionDenied | ResourceBusy
-            ) {
+            if !matches!(error.kind(), CrossesDevices | PermissionDenied | ResourceBusy) {
                 return Err(at(&self.path(), "rename")(error));
             }
             // Only the attempt reveals a bind mount, or a directory in a lower overlay layer. The
@@ -287,10 +281,7 @@ impl Place {
     fn finish_interrupted(&self) -> Result<(), StorageError> {
         if self.finish(Purpose::Healing)? {
             let folder = self.path();
-            log::info!(
-                "{} was set aside, and replaced by a new directory",
-                folder.display()
-            );
+            log::info!("{} was set aside, and replaced by a new directory", folder.display());
         }
         let recovered = self.names(Purpose::Recovering).1;
         if self.has(&self.name)? || !self.has(&recovered)? {

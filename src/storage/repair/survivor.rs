@@ -265,8 +265,7 @@ impl Survivor {
         let owner = SnapshotOwner::from(&self.identity);
         let folder = Folder::new(self.disk.clone());
         let last = self.snapshot.as_ref().map(|info| info.meta.last);
-        last.map(|last| snapshot::open(&folder, &owner, last))
-            .transpose()
+        last.map(|last| snapshot::open(&folder, &owner, last)).transpose()
     }
 
     /// Makes the directory of a cluster that consists of this node alone, reached at `address`, and
@@ -282,15 +281,10 @@ impl Survivor {
         address: &str,
         write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> Result<Recovery, StorageError> {
-        let made = self.place.replace(Purpose::Recovering, |new| {
-            self.fill(new, address, write_state)
-        });
+        let made =
+            self.place.replace(Purpose::Recovering, |new| self.fill(new, address, write_state));
         let (aside, (folder, snapshot)) = made?;
-        Ok(Recovery {
-            aside,
-            folder,
-            snapshot,
-        })
+        Ok(Recovery { aside, folder, snapshot })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
@@ -452,10 +446,7 @@ impl Survivor {
         })??;
         // A client of the old cluster notices the new lineage only in a member list with a higher
         // index than its own, so the log ends with the members again.
-        let id = EntryId {
-            index: self.last.index + 1,
-            ..self.last
-        };
+        let id = EntryId { index: self.last.index + 1, ..self.last };
         write.entries.push(Entry {
             id,
             time_ms: self.time_ms(),

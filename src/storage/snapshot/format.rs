@@ -81,10 +81,7 @@ pub(in crate::storage) struct SnapshotOwner {
 
 impl From<&Identity> for SnapshotOwner {
     fn from(identity: &Identity) -> Self {
-        Self {
-            cluster: identity.cluster.clone(),
-            machine: identity.machine.clone(),
-        }
+        Self { cluster: identity.cluster.clone(), machine: identity.machine.clone() }
     }
 }
 
@@ -231,11 +228,7 @@ impl SnapshotHeader {
     }
 
     pub(super) fn info(&self, bytes: u64) -> SnapshotInfo {
-        SnapshotInfo {
-            meta: self.meta.clone(),
-            bytes,
-            created_ms: self.created_ms,
-        }
+        SnapshotInfo { meta: self.meta.clone(), bytes, created_ms: self.created_ms }
     }
 }
 
@@ -246,12 +239,7 @@ impl Body for Footer {
 impl Footer {
     /// The footer of a snapshot to which no piece has been added yet.
     pub(super) fn of(header: &SnapshotHeader) -> Self {
-        Self {
-            salt: header.salt,
-            pieces: 0,
-            state_bytes: 0,
-            checksum: 0,
-        }
+        Self { salt: header.salt, pieces: 0, state_bytes: 0, checksum: 0 }
     }
 
     pub(super) fn seal(&self, folder: &Folder, extension: &[u8]) -> Result<Vec<u8>, StorageError> {

@@ -40,14 +40,7 @@ impl Incoming {
             // If this fails, the file is already gone, or the next start removes it.
             let _ = snapshots.shared.folder.remove(&before);
         }
-        Ok(Self {
-            snapshots: snapshots.clone(),
-            number,
-            temp,
-            meta,
-            bytes,
-            next: 0,
-        })
+        Ok(Self { snapshots: snapshots.clone(), number, temp, meta, bytes, next: 0 })
     }
 
     /// The last entry and members of the snapshot that is being received, as its sender announced
@@ -117,11 +110,7 @@ impl Incoming {
             return Err(self.failed("it is not the snapshot that was announced".into()));
         }
         SnapshotHeader::settle(&self.temp.file, folder)?;
-        Ok(Sealed {
-            snapshots: self.snapshots,
-            temp: self.temp,
-            info: verified,
-        })
+        Ok(Sealed { snapshots: self.snapshots, temp: self.temp, info: verified })
     }
 
     fn check_header(&self, header: &SnapshotHeader) -> Result<(), StorageError> {
@@ -148,18 +137,15 @@ impl Incoming {
     /// from another node, so the operator should not be told that this node's disk is damaged.
     fn refused(&self, error: &StorageError) -> StorageError {
         match error {
-            StorageError::Damaged {
-                problem, offset, ..
-            } => self.failed(format!("{problem}, at offset {offset}")),
+            StorageError::Damaged { problem, offset, .. } => {
+                self.failed(format!("{problem}, at offset {offset}"))
+            }
             StorageError::WrongFolder { problem, .. } => self.failed(problem.clone()),
             other => self.failed(other.to_string()),
         }
     }
 
     fn failed(&self, problem: String) -> StorageError {
-        StorageError::Transfer {
-            last: self.meta.last,
-            problem,
-        }
+        StorageError::Transfer { last: self.meta.last, problem }
     }
 }

@@ -51,11 +51,7 @@ impl Loans {
         let begins = self.backups.iter().all(|backup| backup.info != *info);
         (self.backups).retain(|backup| backup.info != *info && !(begins && backup.is_complete));
         if self.backups.len() < MAX_BACKUPS {
-            self.backups.push(Backup {
-                info: info.clone(),
-                read_ms: now_ms,
-                is_complete,
-            });
+            self.backups.push(Backup { info: info.clone(), read_ms: now_ms, is_complete });
         }
     }
 

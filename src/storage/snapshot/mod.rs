@@ -78,10 +78,7 @@ pub(super) struct SnapshotOptions {
 
 impl From<&Options> for SnapshotOptions {
     fn from(options: &Options) -> Self {
-        Self {
-            piece: options.snapshot_piece_bytes,
-            sync: options.snapshot_sync_bytes,
-        }
+        Self { piece: options.snapshot_piece_bytes, sync: options.snapshot_sync_bytes }
     }
 }
 
@@ -354,9 +351,7 @@ impl Snapshots {
         let footer = Footer::for_client(self.read_chunk(info.meta.last, footer_at, BLOCK)?);
         let mut piece = Vec::from(piece);
         let before = footer_at.saturating_sub(offset) as usize;
-        let converted = footer
-            .iter()
-            .skip(offset.saturating_sub(footer_at) as usize);
+        let converted = footer.iter().skip(offset.saturating_sub(footer_at) as usize);
         (piece[before..].iter_mut().zip(converted)).for_each(|(byte, new)| *byte = *new);
         Ok((piece.into(), info.bytes))
     }
@@ -399,10 +394,9 @@ impl Snapshots {
 
     fn check_new(&self, last: EntryId) -> Result<(), StorageError> {
         match self.newest() {
-            Some(newest) if newest.meta.last.index >= last.index => Err(StorageError::Superseded {
-                last,
-                newest: newest.meta.last,
-            }),
+            Some(newest) if newest.meta.last.index >= last.index => {
+                Err(StorageError::Superseded { last, newest: newest.meta.last })
+            }
             _ => Ok(()),
         }
     }

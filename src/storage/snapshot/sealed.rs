@@ -29,11 +29,7 @@ impl Sealed {
     /// After an error this snapshot does not exist. Only if the sync of the directory failed, it
     /// may exist after a restart.
     pub fn place(self) -> Result<SnapshotInfo, StorageError> {
-        let Self {
-            snapshots,
-            temp,
-            info,
-        } = self;
+        let Self { snapshots, temp, info } = self;
         let shared = snapshots.shared.clone();
         let _placing = shared.placing.lock();
         snapshots.check_new(info.meta.last)?;

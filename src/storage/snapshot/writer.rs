@@ -87,19 +87,13 @@ impl SnapshotWriter {
         self.temp.file.write(&footer, self.at)?;
         self.temp.file.sync()?;
         let info = self.header.info(self.at + BLOCK as u64);
-        Ok(Sealed {
-            snapshots: self.snapshots,
-            temp: self.temp,
-            info,
-        })
+        Ok(Sealed { snapshots: self.snapshots, temp: self.temp, info })
     }
 
     /// Compresses and writes the piece that has been gathered, if it is not empty.
     fn end_piece(&mut self) -> Result<(), StorageError> {
         if self.failed {
-            return Err(StorageError::SnapshotBroken {
-                path: self.temp.file.path().to_path_buf(),
-            });
+            return Err(StorageError::SnapshotBroken { path: self.temp.file.path().to_path_buf() });
         }
         if self.extension.is_none() {
             let len = extension::at_start(&self.piece).len();

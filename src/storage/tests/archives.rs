@@ -69,13 +69,7 @@ pub(super) fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
     };
     assert_eq!((info.meta.last, recovered.base), (id(2, 3), id(2, 3)));
     assert_eq!(info.meta.configuration.configuration, members());
-    assert_eq!(
-        recovered.hard_state,
-        HardState {
-            term: 2,
-            vote: None
-        }
-    );
+    assert_eq!(recovered.hard_state, HardState { term: 2, vote: None });
     let mut found = Vec::new();
     let mut reader = storage.snapshots().open(id(2, 3)).expect("it is valid");
     reader.read_to_end(&mut found).expect("it is whole");
@@ -148,9 +142,7 @@ fn a_failed_restore_leaves_nothing_that_blocks_a_start() {
     let error = restore(&file, &data, "new", 1, members()).expect_err("it is damaged");
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
     let left = std::fs::read_dir(root.path()).expect("it is there");
-    let left: Vec<_> = left
-        .map(|entry| entry.expect("it is there").file_name())
-        .collect();
+    let left: Vec<_> = left.map(|entry| entry.expect("it is there").file_name()).collect();
     assert_eq!(left, [NAME]);
 }
 
@@ -168,11 +160,7 @@ fn a_backup_is_atomic_under_a_crash_at_any_step() {
         assert!(found == state && disk.contents(NAME) == bytes);
     };
     stop_everywhere(&SimDisk::new(35), 5, copy, |disk| {
-        if disk
-            .list()
-            .expect("a good disk")
-            .contains(&NAME.to_string())
-        {
+        if disk.list().expect("a good disk").contains(&NAME.to_string()) {
             whole(disk);
         }
     });
@@ -197,9 +185,7 @@ fn a_snapshot_being_downloaded_is_kept_until_the_client_is_idle_for_a_minute() {
     let files = || (1..7).filter_map(file).count();
     let lend = |index, offset| snapshots.lend(index, offset, 1000);
     let first = take(1);
-    let (mut copy, length) = lend(1, 0)
-        .map(|(piece, len)| (piece.to_vec(), len))
-        .unwrap();
+    let (mut copy, length) = lend(1, 0).map(|(piece, len)| (piece.to_vec(), len)).unwrap();
     for index in 2..6 {
         take(index);
         // Another client copies another one to its end: that one is not kept longer than usual.

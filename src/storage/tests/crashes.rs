@@ -14,11 +14,7 @@ const OUTCOMES: u64 = 12;
 pub(super) fn outcomes(disk: &SimDisk) -> Vec<SimDisk> {
     let killed = disk.fork();
     killed.heal();
-    let mut outcomes = vec![
-        killed,
-        disk.crash_with(Outcome::Lost),
-        disk.crash_with(Outcome::Kept),
-    ];
+    let mut outcomes = vec![killed, disk.crash_with(Outcome::Lost), disk.crash_with(Outcome::Kept)];
     outcomes.extend((0..OUTCOMES).map(|_| disk.crash()));
     outcomes
 }
@@ -115,10 +111,7 @@ fn a_crash_during_a_segment_switch_loses_nothing() {
 fn a_crash_during_a_vote_leaves_the_old_or_the_new_vote() {
     let vote = |term, id| Write {
         id: term,
-        hard_state: Some(HardState {
-            term,
-            vote: Some(MemberId::plain(id)),
-        }),
+        hard_state: Some(HardState { term, vote: Some(MemberId::plain(id)) }),
         entries: Vec::new(),
         restart: None,
     };
@@ -261,9 +254,7 @@ fn truncating_a_torn_tail_can_be_retried_after_a_crash() {
     let torn_write = write(1, 2, 1, 1500);
     let (mut storage, _) = open(&disk);
     disk.stop_at(disk.operations() + 3);
-    storage
-        .write(&torn_write)
-        .expect_err("the machine stops before the sync");
+    storage.write(&torn_write).expect_err("the machine stops before the sync");
     let torn: Vec<SimDisk> = (0..200)
         .map(|_| disk.crash())
         .filter(|disk| open(&disk.fork()).1.notes.len() == 1)
@@ -340,29 +331,25 @@ fn step() -> impl Strategy<Value = Step> {
         any::<bool>(),
         any::<bool>(),
     )
-        .prop_map(
-            |(terms, vote, replaced, count, len, stop, opening, fail, kill)| Step {
-                terms,
-                vote,
-                replaced,
-                count,
-                len,
-                stop,
-                opening,
-                fail,
-                kill,
-            },
-        )
+        .prop_map(|(terms, vote, replaced, count, len, stop, opening, fail, kill)| Step {
+            terms,
+            vote,
+            replaced,
+            count,
+            len,
+            stop,
+            opening,
+            fail,
+            kill,
+        })
 }
 
 /// The write of this step, by a node that remembers `memory`.
 fn next_write(step: &Step, memory: &Memory, id: u64) -> Write {
     let mut hard_state = memory.hard_state;
     if step.terms > 0 {
-        hard_state = HardState {
-            term: hard_state.term + step.terms,
-            vote: step.vote.map(MemberId::plain),
-        };
+        hard_state =
+            HardState { term: hard_state.term + step.terms, vote: step.vote.map(MemberId::plain) };
     }
     let last = memory.entries.len() as u64;
     let first = last - step.replaced.min(last) + 1;
@@ -370,9 +357,7 @@ fn next_write(step: &Step, memory: &Memory, id: u64) -> Write {
     Write {
         id,
         hard_state: (hard_state != memory.hard_state).then_some(hard_state),
-        entries: entries
-            .map(|index| entry(hard_state.term, index, step.len))
-            .collect(),
+        entries: entries.map(|index| entry(hard_state.term, index, step.len)).collect(),
         restart: None,
     }
 }

@@ -50,10 +50,7 @@ fn all_files(disk: &SimDisk) -> BTreeMap<String, Option<Vec<u8>>> {
 fn damaged(disk: &SimDisk, file: &str, offset: usize) -> String {
     let before = all_files(disk);
     let error = try_open(disk).err().expect("the damage is noticed");
-    let StorageError::Damaged {
-        path, offset: at, ..
-    } = &error
-    else {
+    let StorageError::Damaged { path, offset: at, .. } = &error else {
         panic!("{error}");
     };
     assert_eq!(path.to_str(), Some(format!("/simulated/{file}").as_str()));
@@ -156,11 +153,8 @@ fn two_bad_records_at_the_end_are_not_mistaken_for_a_torn_tail() {
 
 #[test]
 fn a_bad_segment_end_is_damage_if_the_log_continues_in_the_next_segment() {
-    let (disk, _, ends) = disk_with(&[
-        write(1, 1, 1, 900),
-        write(1, 2, 1, 900),
-        write(1, 3, 1, 900),
-    ]);
+    let (disk, _, ends) =
+        disk_with(&[write(1, 1, 1, 900), write(1, 2, 1, 900), write(1, 3, 1, 900)]);
     assert_eq!(segments(&disk).len(), 2);
     let zeros = vec![0; ends[1] - ends[0]];
     let message = damaged(&with_bytes(&disk, FIRST, ends[0], &zeros), FIRST, ends[0]);
@@ -210,10 +204,7 @@ fn a_segment_under_another_name_or_from_another_directory_is_damage() {
     let swapped = disk.fork();
     swapped.set_contents(SECOND, &disk.contents(FIRST).expect("it is there"));
     let message = damaged(&swapped, SECOND, 0);
-    assert!(
-        message.contains("segment 1 under another name"),
-        "{message}"
-    );
+    assert!(message.contains("segment 1 under another name"), "{message}");
 
     let other = SimDisk::new(10);
     open(&other);
@@ -290,9 +281,7 @@ fn a_vote_file_that_is_older_than_the_log_is_damage() {
     let (disk, _, _) = disk_with(&[write(3, 1, 1, 10)]);
     let old = disk.contents("vote").expect("it is there");
     let (mut storage, _) = open(&disk);
-    storage
-        .write(&write(4, 2, 1, 10))
-        .expect("this disk is fine");
+    storage.write(&write(4, 2, 1, 10)).expect("this disk is fine");
     disk.set_contents("vote", &old);
     let message = damaged(&disk, "vote", 0);
     assert!(message.contains("term 3"), "{message}");

@@ -25,17 +25,9 @@ fn refusal(result: Result<(Storage, Recovered), StorageError>) -> String {
 #[test]
 fn a_directory_of_another_cluster_node_or_machine_is_refused_with_both_names() {
     for (message, found, wanted) in [
-        (
-            refused(|i| i.cluster = "prod".into()),
-            "\"test\"",
-            "\"prod\"",
-        ),
+        (refused(|i| i.cluster = "prod".into()), "\"test\"", "\"prod\""),
         (refused(|i| i.node = 22), "node 1,", "node 22"),
-        (
-            refused(|i| i.machine = "the other".into()),
-            "\"a machine\"",
-            "\"the other\"",
-        ),
+        (refused(|i| i.machine = "the other".into()), "\"a machine\"", "\"the other\""),
     ] {
         for part in ["/simulated", found, wanted] {
             assert!(message.contains(part), "{part:?} is not in {message:?}");

@@ -75,9 +75,7 @@ fn heal(disk: &SimDisk, is_bind: bool) -> Result<(), StorageError> {
 fn recover(disk: &SimDisk) -> Result<(), StorageError> {
     let survivor = Survivor::find_in(mounted(disk, false), NAME, small())?;
     let state = state(survivor.last(), STATE);
-    survivor
-        .recover(ADDRESS, |out| out.write_all(&state))
-        .map(drop)
+    survivor.recover(ADDRESS, |out| out.write_all(&state)).map(drop)
 }
 
 #[track_caller]
@@ -146,10 +144,7 @@ fn recovery_of_a_mount_point_survives_a_crash_at_any_step() {
         if storage.own_folder() == former {
             assert_eq!(Memory::from(&found), old);
             let names = of(&started, NAME).list().unwrap();
-            assert!(
-                names.iter().all(|name| before.contains_key(name)),
-                "{names:?}"
-            );
+            assert!(names.iter().all(|name| before.contains_key(name)), "{names:?}");
         } else {
             assert_alone(&started.crash(), former);
         }
@@ -186,16 +181,10 @@ fn after_an_interrupted_restore_a_node_has_the_whole_backup_or_does_not_start() 
             return;
         }
         if let Err(error) = try_open(disk) {
-            assert!(
-                error.to_string().contains("Repeat `kvnode restore`"),
-                "{error}"
-            );
+            assert!(error.to_string().contains("Repeat `kvnode restore`"), "{error}");
             restore(disk).unwrap();
         }
-        assert!(
-            is_whole(&disk.crash(), &state),
-            "it starts without the backup"
-        );
+        assert!(is_whole(&disk.crash(), &state), "it starts without the backup");
     });
 }
 

@@ -68,17 +68,10 @@ fn unexecutable_commands_are_reported_unless_they_were_removed_from_the_log() {
     let (mut storage, _) = open(&disk);
     let known = Payload::Command("known".into());
     let bad = |text: &'static str| Payload::Command(text.into());
-    let entry = |index, payload| Entry {
-        id: id(3, index),
-        time_ms: index,
-        payload,
-    };
+    let entry = |index, payload| Entry { id: id(3, index), time_ms: index, payload };
     let all = [known, bad("bad"), bad("worse"), Payload::Empty];
     let mut write = write(3, 10, 4, 1);
-    write.entries = (10..)
-        .zip(all)
-        .map(|(at, payload)| entry(at, payload))
-        .collect();
+    write.entries = (10..).zip(all).map(|(at, payload)| entry(at, payload)).collect();
     storage.write(&write).expect("this disk does not fail");
     // An entry of another leader replaces the last two.
     write.entries = vec![entry(12, Payload::Empty)];
@@ -86,19 +79,13 @@ fn unexecutable_commands_are_reported_unless_they_were_removed_from_the_log() {
     drop(storage);
     let validator = |machine: &str| -> CommandValidator {
         assert_eq!(machine, identity().machine);
-        Box::new(
-            |command| match command.starts_with(b"bad") || command == b"worse" {
-                true => Err("it is bad".into()),
-                false => Ok(()),
-            },
-        )
+        Box::new(|command| match command.starts_with(b"bad") || command == b"worse" {
+            true => Err("it is bad".into()),
+            false => Ok(()),
+        })
     };
     let inspection = inspect_with(Arc::new(disk.clone()), validator).expect("it can be read");
-    let shown = InspectedCommand {
-        id: id(3, 11),
-        bytes: "bad".into(),
-        reason: "it is bad".into(),
-    };
+    let shown = InspectedCommand { id: id(3, 11), bytes: "bad".into(), reason: "it is bad".into() };
     assert_eq!(inspection.inadmissible, [shown]);
     assert_eq!(inspection.damage, [""; 0]);
     assert_eq!(look(&disk).inadmissible, []);
@@ -144,9 +131,7 @@ fn a_torn_tail_and_unused_data_are_not_damage() {
     disk.set_contents("snapshot-7.new", b"half");
     disk.stop_at(disk.operations() + 3);
     let _ = storage.write(&write(3, 10, 1, 1100));
-    let torn = (0..20)
-        .map(|_| look(&disk.crash()))
-        .find(|inspection| !inspection.notes.is_empty());
+    let torn = (0..20).map(|_| look(&disk.crash())).find(|inspection| !inspection.notes.is_empty());
     let torn = torn.expect("one of them is torn");
     assert_eq!(torn.damage, Vec::<String>::new());
     assert_eq!(torn.start, Some((id(3, 6), id(3, 9))));

@@ -56,29 +56,19 @@ impl Memory {
     /// What the node may remember if a crash interrupts a write: the old memory, also with the new
     /// term and vote, or the new memory. (Term and vote are written before the entries.)
     fn may_become(&self, write: &Write) -> [Self; 3] {
-        let vote_only = Write {
-            entries: Vec::new(),
-            ..write.clone()
-        };
+        let vote_only = Write { entries: Vec::new(), ..write.clone() };
         [self.clone(), self.after(&vote_only), self.after(write)]
     }
 }
 
 impl From<&Recovered> for Memory {
     fn from(recovered: &Recovered) -> Self {
-        Self {
-            hard_state: recovered.hard_state,
-            entries: recovered.entries.clone(),
-        }
+        Self { hard_state: recovered.hard_state, entries: recovered.entries.clone() }
     }
 }
 
 fn identity() -> Identity {
-    Identity {
-        cluster: "test".into(),
-        node: 1,
-        machine: "a machine".into(),
-    }
+    Identity { cluster: "test".into(), node: 1, machine: "a machine".into() }
 }
 
 /// Segments of five sectors, which hold two or three of the records that most tests write.
@@ -121,9 +111,7 @@ fn write(term: Term, first: Index, count: u64, len: usize) -> Write {
     Write {
         id: first,
         hard_state: Some(HardState { term, vote: None }),
-        entries: (first..first + count)
-            .map(|index| entry(term, index, len))
-            .collect(),
+        entries: (first..first + count).map(|index| entry(term, index, len)).collect(),
         restart: None,
     }
 }

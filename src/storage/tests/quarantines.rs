@@ -8,10 +8,7 @@ use super::*;
 
 fn quarantined(cause: QuarantineCause) -> SimDisk {
     let disk = lived();
-    open(&of(&disk, NAME))
-        .0
-        .quarantine()
-        .impose(cause, "node 2 says so");
+    open(&of(&disk, NAME)).0.quarantine().impose(cause, "node 2 says so");
     disk.crash_with(Outcome::Lost)
 }
 
@@ -19,14 +16,8 @@ fn quarantined(cause: QuarantineCause) -> SimDisk {
 fn a_quarantine_survives_a_crash_and_is_reported_with_its_evidence() {
     for cause in [RolledBack, Diverged, SecondCluster, Conflict] {
         let disk = Arc::new(of(&quarantined(cause), NAME));
-        let error = try_open(&disk)
-            .err()
-            .expect("it is quarantined")
-            .to_string();
-        assert!(
-            error.contains("node 2 says so") && !error.contains("offset"),
-            "{error}"
-        );
+        let error = try_open(&disk).err().expect("it is quarantined").to_string();
+        assert!(error.contains("node 2 says so") && !error.contains("offset"), "{error}");
         assert_eq!(quarantine_of(disk.clone()).unwrap().unwrap().cause, cause);
         let found = inspect(disk).unwrap();
         assert_eq!((found.damage, found.start), (vec![error], None));
@@ -38,10 +29,7 @@ fn an_unreadable_cause_counts_as_diverged() {
     let disk = Arc::new(SimDisk::new(1));
     for text in [&b""[..], b"rolled-bacj\nevidence", b"\xff"] {
         disk.set_contents("quarantine", text);
-        assert_eq!(
-            quarantine_of(disk.clone()).unwrap().unwrap().cause,
-            Diverged
-        );
+        assert_eq!(quarantine_of(disk.clone()).unwrap().unwrap().cause, Diverged);
     }
 }
 

@@ -43,16 +43,9 @@ pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
     let (term, vote) = (5, None);
     assert_eq!(recovered.hard_state, HardState { term, vote });
     let info = recovered.snapshot.expect("it has the state");
-    let LoggedConfiguration {
-        index,
-        configuration,
-    } = info.meta.configuration;
-    let alone = Member {
-        id: 1,
-        folder: Some(folder),
-        address: ADDRESS.into(),
-        role: MemberRole::Voter,
-    };
+    let LoggedConfiguration { index, configuration } = info.meta.configuration;
+    let alone =
+        Member { id: 1, folder: Some(folder), address: ADDRESS.into(), role: MemberRole::Voter };
     assert_eq!((index, configuration.members()), (8, &[alone][..]));
     assert!(!configuration.is_founding() && configuration.lineage() != 1);
     assert_eq!(info.meta.time_ms, 80, "the cluster's time goes back");
@@ -87,23 +80,13 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     use crate::raft::{Configuration, Entry, Payload, Write};
     let disk = lived();
     let (mut storage, old) = open(&of(&disk, NAME));
-    let lost = Member {
-        id: 2,
-        folder: Some(22),
-        address: ADDRESS.into(),
-        role: MemberRole::Voter,
-    };
+    let lost = Member { id: 2, folder: Some(22), address: ADDRESS.into(), role: MemberRole::Voter };
     let entry = Entry {
         id: id(4, 9),
         time_ms: 90,
         payload: Payload::Configuration(Box::new(Configuration::of(1, vec![lost], Vec::new()))),
     };
-    let write = Write {
-        id: 1,
-        hard_state: None,
-        entries: vec![entry],
-        restart: None,
-    };
+    let write = Write { id: 1, hard_state: None, entries: vec![entry], restart: None };
     storage.write(&write).unwrap();
     drop(storage);
     let (_, folder) = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
@@ -114,11 +97,7 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     assert_eq!(voters, [Some(folder)]);
     let (storage, new) = open(&of(&disk, NAME));
     assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
-    assert_eq!(
-        new.entries[3].payload,
-        Payload::Empty,
-        "the lost members are back"
-    );
+    assert_eq!(new.entries[3].payload, Payload::Empty, "the lost members are back");
     assert_eq!(storage.origin().unwrap().index, 10);
 }
 
@@ -160,9 +139,7 @@ fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
                 Some(_) => assert_alone(disk, former),
                 None => {
                     let refused = Parent::open(disk, NAME).err();
-                    let sentence = refused
-                        .expect("a node would begin with nothing")
-                        .to_string();
+                    let sentence = refused.expect("a node would begin with nothing").to_string();
                     assert!(sentence.contains("Repeat `kvnode recover`"), "{sentence}");
                 }
             }
@@ -237,35 +214,23 @@ fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
 fn empty_locked_and_missing_directories_are_not_recovered() {
     let above = tempfile::tempdir().expect("a temporary folder");
     let path = above.path().join("1");
-    let missing = Survivor::find(&path)
-        .err()
-        .expect("it is missing")
-        .to_string();
+    let missing = Survivor::find(&path).err().expect("it is missing").to_string();
     assert!(missing.contains("open the data directory"), "{missing}");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     let (mut storage, _) = Storage::open(disk, &identity(), small()).expect("a good disk");
     let locked = Survivor::find(&path).err();
-    assert!(
-        matches!(locked, Some(StorageError::Locked { .. })),
-        "{locked:?}"
-    );
+    assert!(matches!(locked, Some(StorageError::Locked { .. })), "{locked:?}");
     storage.write(&write(1, 1, 1, 10)).expect("a good disk");
     drop(storage);
     let survivor = Survivor::find(&path).expect("it has an entry");
     // No node can start on it between the question and the answer.
     let refused = RealDisk::open(&path).err();
-    assert!(
-        matches!(refused, Some(StorageError::Locked { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Some(StorageError::Locked { .. })), "{refused:?}");
     drop(survivor);
     let empty = above.path().join("2");
     let disk = Arc::new(RealDisk::open(&empty).expect("it is nobody's"));
     drop(Storage::open(disk, &identity(), small()).expect("a good disk"));
-    let refused = Survivor::find(&empty)
-        .err()
-        .expect("it is empty")
-        .to_string();
+    let refused = Survivor::find(&empty).err().expect("it is empty").to_string();
     assert!(refused.contains("nothing to recover"), "{refused}");
 }
 
@@ -274,9 +239,7 @@ fn a_node_does_not_start_empty_after_an_interrupted_recovery() {
     let above = tempfile::tempdir().expect("a temporary folder");
     let (path, half) = (above.path().join("1"), above.path().join("1.recovered"));
     std::fs::create_dir(&half).expect("it can be made");
-    let refused = RealDisk::open(&path)
-        .expect_err("it would begin with nothing")
-        .to_string();
+    let refused = RealDisk::open(&path).expect_err("it would begin with nothing").to_string();
     assert!(refused.contains("1.recovered cannot be used"), "{refused}");
     assert!(DamagedFolder::find(&path, &identity()).is_err());
     assert!(finish_recovery(&path).expect("it can be renamed"));

@@ -24,10 +24,7 @@ type Case<'a> = (&'static str, &'a dyn Fn(&SimDisk));
 const STATE: usize = 5_000;
 
 fn members() -> LoggedConfiguration {
-    LoggedConfiguration {
-        index: 3,
-        configuration: Configuration::of_voters([1, 2, 3]),
-    }
+    LoggedConfiguration { index: 3, configuration: Configuration::of_voters([1, 2, 3]) }
 }
 
 /// A disk with the data directory of a node that has voted in term 5, has snapshots up to the
@@ -54,10 +51,7 @@ pub(super) fn lived() -> SimDisk {
     let mut peers = storage.peers().expect("a good disk");
     peers.meet(2, 22).expect("a good disk");
     peers.admit().expect("a good disk");
-    storage
-        .address_book()
-        .and_then(|mut book| book.write(&members()))
-        .expect("a good disk");
+    storage.address_book().and_then(|mut book| book.write(&members())).expect("a good disk");
     disk
 }
 
@@ -68,9 +62,7 @@ pub(super) fn of(disk: &SimDisk, name: &str) -> SimDisk {
 
 pub(super) fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
     let names = disk.list().expect("a good disk").into_iter();
-    names
-        .map(|name| (name.clone(), disk.contents(&name).expect("it is listed")))
-        .collect()
+    names.map(|name| (name.clone(), disk.contents(&name).expect("it is listed"))).collect()
 }
 
 fn find(disk: &SimDisk) -> Result<Option<DamagedFolder>, StorageError> {
@@ -93,17 +85,10 @@ pub(super) fn number(disk: &SimDisk) -> Option<u128> {
 pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
     let folder = of(disk, NAME);
     let (storage, recovered) = open(&folder);
-    assert_ne!(
-        storage.own_folder(),
-        former,
-        "it goes on as the same member"
-    );
+    assert_ne!(storage.own_folder(), former, "it goes on as the same member");
     assert_eq!(recovered.base, kept.unwrap_or_default());
     assert_eq!(recovered.entries, []);
-    let begun = HardState {
-        term: kept.map_or(0, |last| last.term),
-        vote: None,
-    };
+    let begun = HardState { term: kept.map_or(0, |last| last.term), vote: None };
     assert_eq!(recovered.hard_state, begun);
     let peers = storage.peers().expect("a good disk");
     assert!(!peers.is_founding(), "it would found its cluster again");
@@ -132,36 +117,20 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
         }
         let before = contents(&folder);
         assert!(try_open(&folder).is_err(), "{name}");
-        assert!(
-            contents(&folder) == before,
-            "the failed start has changed it"
-        );
+        assert!(contents(&folder) == before, "the failed start has changed it");
         let damaged = find(&disk).expect("it is damage").expect("it is damage");
         let problem = damaged.problem().to_string();
-        assert_eq!(
-            (damaged.folder(), damaged.members()),
-            (former, Some(members()))
-        );
+        assert_eq!((damaged.folder(), damaged.members()), (former, Some(members())));
         let done = damaged.set_aside().expect("a good disk");
-        assert!(
-            done.aside.ends_with("1.damaged-1"),
-            "{:?}: {problem}",
-            done.aside
-        );
+        assert!(done.aside.ends_with("1.damaged-1"), "{:?}: {problem}", done.aside);
         assert_eq!(done.snapshot.map(|info| info.meta.last), kept, "{problem}");
         assert_eq!(Some(done.folder), number(&of(&disk, NAME)));
         assert!(contents(&of(&disk, "1.damaged-1")) == before, "{name}");
         assert_begins_anew(&disk, former, kept);
         let (storage, _) = open(&of(&disk, NAME));
         let book = storage.address_book().expect("a good disk");
-        assert_eq!(
-            (book.members(), book.begins_anew()),
-            (Some(&members()), true)
-        );
-        assert!(
-            heal(&disk).expect("a good disk").is_none(),
-            "it is sound now"
-        );
+        assert_eq!((book.members(), book.begins_anew()), (Some(&members()), true));
+        assert!(heal(&disk).expect("a good disk").is_none(), "it is sound now");
     }
 }
 
@@ -174,9 +143,7 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
             folder.flip_bit("vote", 4096 + 20, 1);
         }),
         ("the file is missing", &|folder| folder.take_away("vote")),
-        ("the file is missing", &|folder| {
-            folder.take_away("identity")
-        }),
+        ("the file is missing", &|folder| folder.take_away("identity")),
         ("a vote has been lost", &|folder| {
             let fresh = SimDisk::new(1);
             let (owner, _) = identity::look(&Folder::new(Arc::new(folder.clone()))).unwrap();
@@ -185,9 +152,7 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
             folder.set_contents("vote", &fresh.contents("vote").unwrap());
         }),
         ("is missing", &|folder| {
-            segments(folder)
-                .iter()
-                .for_each(|name| folder.take_away(name));
+            segments(folder).iter().for_each(|name| folder.take_away(name));
         }),
     ];
     for (problem, damage) in cases {
@@ -374,9 +339,7 @@ fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
         let disk = lived();
         change(&of(&disk, NAME));
         let before = disk.operations();
-        let error = find(&disk)
-            .err()
-            .unwrap_or_else(|| panic!("no refusal: {problem}"));
+        let error = find(&disk).err().unwrap_or_else(|| panic!("no refusal: {problem}"));
         assert!(error.to_string().contains(problem), "{error}");
         assert!(!matches!(error, StorageError::Damaged { .. }), "{error}");
         assert_eq!(disk.operations(), before, "something was written");
@@ -390,18 +353,12 @@ fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     drop(Storage::open(disk.clone(), &identity(), small()).expect("a good disk"));
     let refused = DamagedFolder::find(&path, &identity()).err();
-    assert!(
-        matches!(refused, Some(StorageError::Locked { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Some(StorageError::Locked { .. })), "{refused:?}");
     drop(disk);
     let sound = DamagedFolder::find(&path, &identity()).expect("it is sound");
     assert!(sound.is_none());
     let refused = DamagedFolder::find(std::path::Path::new("/"), &identity()).err();
-    assert!(
-        matches!(refused, Some(StorageError::Unusable { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Some(StorageError::Unusable { .. })), "{refused:?}");
 }
 
 #[test]
@@ -413,10 +370,7 @@ fn a_real_directory_is_set_aside_in_place_even_through_a_symlink() {
     std::os::unix::fs::symlink(&path, &link).expect("a link can be made");
     std::fs::remove_file(path.join("vote")).expect("it is there");
     let damaged = DamagedFolder::find(&link, &identity()).expect("it is damage");
-    let done = damaged
-        .expect("it is damage")
-        .set_aside()
-        .expect("it can be renamed");
+    let done = damaged.expect("it is damage").set_aside().expect("it can be renamed");
     assert!(done.aside.ends_with("big/1.damaged-1"), "{:?}", done.aside);
     assert!(done.aside.join("identity").is_file() && path.join("vote").is_file());
     // As a crash before the last step leaves it: the next start takes that step.

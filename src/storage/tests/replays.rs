@@ -174,10 +174,7 @@ fn a_follower_that_replays_from_disk_behaves_like_one_that_has_loaded_its_log() 
             if let Some(mut read) = in_flight.take_if(|_| dice.chance(600)) {
                 read.max_bytes = 200;
                 let entries = reader.read(&read);
-                assert!(
-                    entries.is_ok() || !replaying.depends_on(&read),
-                    "seed {seed}"
-                );
+                assert!(entries.is_ok() || !replaying.depends_on(&read), "seed {seed}");
                 replaying.log_read(&read, entries.unwrap_or_default());
                 reads += 1;
             }

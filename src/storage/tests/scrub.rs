@@ -52,9 +52,7 @@ fn one_scrub_pass_finds_any_flipped_bit_and_names_its_file() {
     let names = segments(&disk);
     let snapshots = storage.snapshots().list();
     let snapshot_names = disk.list().expect("a simulated folder can be listed");
-    let snapshot_names = snapshot_names
-        .iter()
-        .filter(|name| name.starts_with("snapshot-"));
+    let snapshot_names = snapshot_names.iter().filter(|name| name.starts_with("snapshot-"));
     let files = names.iter().chain(snapshot_names);
     let mut tried = 0;
     for name in files {
@@ -102,16 +100,10 @@ fn a_missing_or_truncated_file_is_damage_and_a_read_error_is_not() {
     let bytes = disk.contents(&name).expect("it is there");
     disk.take_away(&name);
     let (_, found) = pass(&mut storage.scrub());
-    assert!(
-        matches!(found[..], [(DamagedPart::Segment(2), _)]),
-        "{found:?}"
-    );
+    assert!(matches!(found[..], [(DamagedPart::Segment(2), _)]), "{found:?}");
     disk.set_contents(&name, &bytes[..bytes.len() / 2]);
     let (_, found) = pass(&mut storage.scrub());
-    assert!(
-        matches!(found[..], [(DamagedPart::Segment(2), _)]),
-        "{found:?}"
-    );
+    assert!(matches!(found[..], [(DamagedPart::Segment(2), _)]), "{found:?}");
     disk.set_contents(&name, &bytes);
 
     disk.fail_reads(crate::storage::Unreadable::File(name.clone()));
@@ -192,19 +184,12 @@ fn the_scrub_works_on_a_real_disk() {
     let (whole, damaged) = pass(&mut scrub);
     assert!(damaged.is_empty() && whole == scrub.bytes(), "{damaged:?}");
     let path = folder.path().join("log-00000000000000000001");
-    let file = std::fs::OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(path);
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("it is there");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, 100_000)
-        .expect("it is long enough");
+    file.read_exact_at(&mut byte, 100_000).expect("it is long enough");
     file.write_all_at(&[byte[0] ^ 4], 100_000).expect("a disk");
     storage.write(&write(1, 101, 1, 3000)).expect("a disk");
     let (_, damaged) = pass(&mut scrub);
-    assert!(
-        matches!(damaged[..], [(DamagedPart::Segment(1), _)]),
-        "{damaged:?}"
-    );
+    assert!(matches!(damaged[..], [(DamagedPart::Segment(1), _)]), "{damaged:?}");
 }

@@ -25,9 +25,7 @@ fn node() -> (SimDisk, Memory) {
 /// recovery must find the same state, and the node must be able to write.
 fn goes_on_from(disk: &SimDisk, allowed: &[Memory]) {
     let (storage, recovered) = open(disk);
-    let found = allowed
-        .iter()
-        .map(|memory| memory.matches(&storage, &recovered));
+    let found = allowed.iter().map(|memory| memory.matches(&storage, &recovered));
     let Some(at) = found.clone().position(|found| found.is_ok()) else {
         panic!("{:?}", found.collect::<Vec<_>>());
     };
@@ -35,9 +33,7 @@ fn goes_on_from(disk: &SimDisk, allowed: &[Memory]) {
     drop(storage);
     let disk = disk.crash();
     let (mut storage, recovered) = open(&disk);
-    memory
-        .matches(&storage, &recovered)
-        .expect("nothing was in memory only");
+    memory.matches(&storage, &recovered).expect("nothing was in memory only");
     let next = write(9, memory.last().index + 1, 1, 700);
     storage.write(&next).expect("this disk does not fail");
     assert_holds(&disk.crash(), &memory.after(&next));
@@ -97,12 +93,7 @@ fn a_crash_while_old_segments_are_removed_after_further_writes_loses_nothing() {
 fn term_and_vote_survive_a_crash_during_any_compaction_or_log_reset() {
     let (disk, _) = node();
     let (mut storage, _) = open(&disk);
-    let voted = Write {
-        id: 6,
-        hard_state: term(4, Some(3)),
-        entries: Vec::new(),
-        restart: None,
-    };
+    let voted = Write { id: 6, hard_state: term(4, Some(3)), entries: Vec::new(), restart: None };
     storage.write(&voted).expect("this disk does not fail");
     drop(storage);
     let file = file_of(id(3, 50), 300);
@@ -117,12 +108,8 @@ fn term_and_vote_survive_a_crash_during_any_compaction_or_log_reset() {
                 storage.cut(snapshots.log_needed_behind())?;
             }
             receive(&snapshots, id(3, 50), &file)?;
-            let anew = Write {
-                id: 7,
-                hard_state: None,
-                entries: Vec::new(),
-                restart: Some(id(3, 50)),
-            };
+            let anew =
+                Write { id: 7, hard_state: None, entries: Vec::new(), restart: Some(id(3, 50)) };
             storage.write(&anew)?;
             storage.cut(snapshots.log_needed_behind()).map(drop)
         },
@@ -149,10 +136,7 @@ fn a_crash_between_snapshot_install_and_log_reset_is_recovered() {
     ] {
         let file = file_of(last, 300);
         let vote = write(term, 1, 0, 0);
-        let next = Write {
-            restart: Some(last),
-            ..write(term, last.index + 1, count, 900)
-        };
+        let next = Write { restart: Some(last), ..write(term, last.index + 1, count, 900) };
         let voted = memory.after(&vote);
         let placed = voted.anew(last);
         let allowed = [memory.clone(), voted, placed.clone(), placed.after(&next)];
@@ -187,11 +171,7 @@ fn a_received_snapshot_that_matches_the_log_keeps_the_later_entries() {
 #[derive(Clone, Debug)]
 enum Act {
     /// Appends entries, which may replace uncommitted entries at the end.
-    Write {
-        replaced: u64,
-        count: u64,
-        len: usize,
-    },
+    Write { replaced: u64, count: u64, len: usize },
     /// Takes a snapshot that ends `before` entries before the end of the log.
     Take { before: u64, len: usize },
     /// Removes the part of the log that no snapshot needs.
@@ -250,11 +230,7 @@ impl World {
         let memory = self.memory().clone();
         let snapshots = self.storage.snapshots();
         match *act {
-            Act::Write {
-                replaced,
-                count,
-                len,
-            } => {
+            Act::Write { replaced, count, len } => {
                 let last = memory.last().index;
                 let first = last - replaced.min(last - self.committed) + 1;
                 let term = memory.hard_state.term + u64::from(first <= last);
@@ -276,10 +252,7 @@ impl World {
                 let term = memory.hard_state.term + 1;
                 let last = id(term, self.committed + ahead);
                 let vote = write(term, 1, 0, 0);
-                let next = Write {
-                    restart: Some(last),
-                    ..write(term, last.index + 1, count, 300)
-                };
+                let next = Write { restart: Some(last), ..write(term, last.index + 1, count, 300) };
                 let voted = memory.after(&vote);
                 let placed = voted.anew(last);
                 let after = placed.after(&next);
@@ -307,9 +280,7 @@ impl World {
         }
         let (storage, recovered) = try_open(&disk).map_err(|error| error.to_string())?;
         let found = self.allowed.iter().rev();
-        let differences = found
-            .clone()
-            .map(|memory| memory.matches(&storage, &recovered));
+        let differences = found.clone().map(|memory| memory.matches(&storage, &recovered));
         let differences: Vec<_> = differences.collect();
         let at = differences.iter().position(|result| result.is_ok());
         let at = at.ok_or_else(|| format!("{differences:?}"))?;

@@ -82,12 +82,9 @@ fn a_damaged_snapshot_is_reported_set_aside_and_kept() {
     let [note] = &recovered.notes[..] else {
         panic!("{:?}", recovered.notes);
     };
-    for part in [
-        "the one of entry 4@1",
-        "snapshot of entry 7@1",
-        "0007-1.damaged",
-        "checksum of a piece",
-    ] {
+    for part in
+        ["the one of entry 4@1", "snapshot of entry 7@1", "0007-1.damaged", "checksum of a piece"]
+    {
         assert!(note.contains(part), "{part:?} is not in {note:?}");
     }
     // Until there are two valid snapshots again, no part of the log may be cut.
@@ -128,11 +125,8 @@ fn a_node_does_not_start_without_a_snapshot_that_connects_to_its_log() {
     let (disk, _) = node(true, 200);
     let both = flipped(&flipped(&disk, NEWEST, 4100), OLDER, 4100);
     let message = damaged(&both, NEWEST);
-    for part in [
-        "The log starts after entry 4",
-        "there is no valid snapshot",
-        "it is then rebuilt",
-    ] {
+    for part in ["The log starts after entry 4", "there is no valid snapshot", "it is then rebuilt"]
+    {
         assert!(message.contains(part), "{part:?} is not in {message:?}");
     }
     // If both snapshots are gone instead of damaged, the missing start of the log is reported.
@@ -153,10 +147,7 @@ fn an_uncompacted_log_needs_no_snapshot() {
     let (storage, recovered) = open(&both);
     assert_eq!(memory.matches(&storage, &recovered), Ok(()));
     assert_eq!(recovered.notes.len(), 2, "{:?}", recovered.notes);
-    assert_eq!(
-        (recovered.base, recovered.entries.len()),
-        (EntryId::ZERO, 9)
-    );
+    assert_eq!((recovered.base, recovered.entries.len()), (EntryId::ZERO, 9));
 }
 
 /// A node may execute entries before its own disk has them, so a snapshot can hold an entry that
@@ -201,10 +192,7 @@ fn the_snapshot_at_which_a_log_was_reset_cannot_be_replaced() {
     let (mut storage, _) = open(&disk);
     let last = id(1, 30);
     receive(&storage.snapshots(), last, &file_of(last, 200)).expect("it is valid");
-    let next = Write {
-        restart: Some(last),
-        ..write(1, 31, 2, 10)
-    };
+    let next = Write { restart: Some(last), ..write(1, 31, 2, 10) };
     storage.write(&next).expect("this disk does not fail");
     let name = "snapshot-00000000000000000030-1";
     let message = damaged(&flipped(&disk, name, 5000), name);
@@ -268,10 +256,7 @@ fn a_truncated_snapshot_is_an_error_and_not_an_early_end() {
     let without = [&whole[..piece], &whole[whole.len() - 4096..]].concat();
     disk.set_contents(NEWEST, &without);
     let error = read(&storage.snapshots(), id(1, 7)).expect_err("a piece is missing");
-    assert!(
-        error.to_string().contains("footer does not match"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("footer does not match"), "{error}");
 }
 
 #[test]
@@ -311,22 +296,14 @@ fn a_snapshot_under_another_name_or_of_another_cluster_is_not_used() {
     take(&storage.snapshots(), id(1, 9), 200).expect("this disk does not fail");
     let foreign = disk.fork();
     let file = stranger.contents("snapshot-00000000000000000009-1");
-    foreign.set_contents(
-        "snapshot-00000000000000000009-1",
-        &file.expect("it is there"),
-    );
-    for (disk, problem) in [
-        (renamed, "entry 7@1 under another name"),
-        (foreign, "cluster \"prod\", not of \"test\""),
-    ] {
+    foreign.set_contents("snapshot-00000000000000000009-1", &file.expect("it is there"));
+    for (disk, problem) in
+        [(renamed, "entry 7@1 under another name"), (foreign, "cluster \"prod\", not of \"test\"")]
+    {
         let (storage, recovered) = open(&disk);
         assert_eq!(memory.matches(&storage, &recovered), Ok(()));
         assert_eq!(recovered.base, id(1, 7));
-        assert!(
-            recovered.notes[0].contains(problem),
-            "{:?}",
-            recovered.notes
-        );
+        assert!(recovered.notes[0].contains(problem), "{:?}", recovered.notes);
     }
 }
 
@@ -338,10 +315,7 @@ fn a_snapshot_of_a_later_term_than_the_vote_is_damage() {
     let name = "snapshot-00000000000000000030-5";
     disk.set_contents(name, &file_of(id(5, 30), 200));
     let message = damaged(&disk, "vote");
-    assert!(
-        message.contains("a snapshot ends with entry 30@5"),
-        "{message}"
-    );
+    assert!(message.contains("a snapshot ends with entry 30@5"), "{message}");
 }
 
 #[test]
@@ -364,11 +338,7 @@ fn an_unreadable_snapshot_is_skipped_and_not_renamed() {
     let [note] = &recovered.notes[..] else {
         panic!("{:?}", recovered.notes);
     };
-    for part in [
-        "the one of entry 4@1",
-        "snapshot of entry 7@1",
-        "cannot open",
-    ] {
+    for part in ["the one of entry 4@1", "snapshot of entry 7@1", "cannot open"] {
         assert!(note.contains(part), "{part:?} is not in {note:?}");
     }
     drop(storage);

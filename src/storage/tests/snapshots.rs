@@ -25,10 +25,7 @@ fn written(storage: &mut Storage, memory: &Memory, write: &Write) -> Memory {
 }
 
 fn restart(base: EntryId, then: Write) -> Write {
-    Write {
-        restart: Some(base),
-        ..then
-    }
+    Write { restart: Some(base), ..then }
 }
 
 #[test]
@@ -40,16 +37,10 @@ fn a_state_of_any_length_is_read_back_as_it_was_written() {
         assert_eq!(recovered.snapshot, Some(info.clone()));
         assert_eq!(info.meta, meta(id(1, 1)));
         let snapshots = storage.snapshots();
-        assert_eq!(
-            read(&snapshots, id(1, 1)).expect("it is valid"),
-            state(id(1, 1), len)
-        );
+        assert_eq!(read(&snapshots, id(1, 1)).expect("it is valid"), state(id(1, 1), len));
         assert_eq!(snapshots.verify(id(1, 1)).expect("it is valid"), info);
         let name = "snapshot-00000000000000000001-1";
-        assert_eq!(
-            disk.contents(name).map(|file| file.len() as u64),
-            Some(info.bytes)
-        );
+        assert_eq!(disk.contents(name).map(|file| file.len() as u64), Some(info.bytes));
     }
 }
 
@@ -109,20 +100,15 @@ fn the_log_is_compacted_by_whole_segments_and_continues_across_restarts() {
     let (disk, mut storage, memory) = node(12);
     assert_eq!(segments(&disk).len(), 6);
     let snapshots = storage.snapshots();
-    assert_eq!(
-        storage.cut(0).expect("nothing to do"),
-        0,
-        "no segment is void"
-    );
+    assert_eq!(storage.cut(0).expect("nothing to do"), 0, "no segment is void");
     take(&snapshots, id(1, 7), LEN).expect("this disk does not fail");
     let (log_bytes, before) = (storage.log_bytes(), disk.operations());
     assert_eq!(storage.cut(1).expect("half of a segment"), 0);
     assert_eq!(disk.operations(), before);
 
     let lengths = segments(&disk).into_iter().take(3);
-    let lengths: u64 = lengths
-        .map(|name| disk.contents(&name).map_or(0, |file| file.len() as u64))
-        .sum();
+    let lengths: u64 =
+        lengths.map(|name| disk.contents(&name).map_or(0, |file| file.len() as u64)).sum();
     assert_eq!(storage.cut(7).expect("this disk does not fail"), lengths);
     assert_eq!(segments(&disk).len(), 3);
     assert_eq!(storage.log_bytes(), log_bytes / 2);
@@ -148,11 +134,7 @@ fn the_log_is_compacted_by_whole_segments_and_continues_across_restarts() {
 fn a_record_that_replaces_entries_of_a_removed_segment_is_read_back() {
     let (disk, mut storage, memory) = node(4);
     let mut memory = written(&mut storage, &memory, &write(2, 3, 4, 400));
-    assert_eq!(
-        segments(&disk).len(),
-        3,
-        "the record is the first of a segment"
-    );
+    assert_eq!(segments(&disk).len(), 3, "the record is the first of a segment");
     memory = written(&mut storage, &memory, &write(2, 7, 1, 10));
     for last in [5, 6] {
         take(&storage.snapshots(), id(2, last), LEN).expect("this disk does not fail");
@@ -195,12 +177,8 @@ fn the_two_newest_snapshots_are_kept_with_the_log_since_the_older_one() {
         take(&snapshots, id(1, last), 100).expect("this disk does not fail");
         assert_eq!(snapshots.log_needed_behind(), needed);
     }
-    let expected = [
-        "identity",
-        "snapshot-00000000000000000006-1",
-        "snapshot-00000000000000000009-1",
-        "vote",
-    ];
+    let expected =
+        ["identity", "snapshot-00000000000000000006-1", "snapshot-00000000000000000009-1", "vote"];
     assert_eq!(other_files(&disk), expected);
     let (storage, _) = open(&disk);
     assert_eq!(storage.snapshots().list(), snapshots.list());
@@ -213,9 +191,8 @@ fn a_snapshot_that_is_not_newer_is_refused_and_leaves_nothing() {
     let snapshots = storage.snapshots();
     let late = snapshots.create(meta(id(1, 5))).expect("it is the first");
     let file = file_of(id(1, 5), 100);
-    let mut incoming = snapshots
-        .receive(meta(id(1, 5)), file.len() as u64)
-        .expect("it is the first");
+    let mut incoming =
+        snapshots.receive(meta(id(1, 5)), file.len() as u64).expect("it is the first");
     incoming.write(0, &file).expect("it is valid");
     take(&snapshots, id(1, 6), 100).expect("this disk does not fail");
     for error in [
@@ -266,10 +243,7 @@ fn a_snapshot_transfer_tolerates_duplicate_and_early_chunks() {
     let info = incoming.finish().expect("it is whole");
     assert_eq!(disk.contents("snapshot-00000000000000000040-1"), Some(file));
     assert_eq!(snapshots.newest(), Some(info));
-    assert_eq!(
-        read(&snapshots, last).expect("it is valid"),
-        state(last, 3 * LEN)
-    );
+    assert_eq!(read(&snapshots, last).expect("it is valid"), state(last, 3 * LEN));
     let end = snapshots.read_chunk(last, len, 100).expect("it is there");
     assert!(end.is_empty());
 }
@@ -304,9 +278,7 @@ fn a_transfer_that_is_cut_short_changed_or_mixed_is_refused_and_leaves_nothing()
         assert!(matches!(error, StorageError::Transfer { .. }), "{error}");
         assert_eq!(other_files(&disk), ["identity", "vote"]);
     }
-    let mut short = snapshots
-        .receive(meta(last), file.len() as u64)
-        .expect("it is newer");
+    let mut short = snapshots.receive(meta(last), file.len() as u64).expect("it is newer");
     let error = short.write(0, &[&file[..], &[0]].concat());
     assert!(matches!(error, Err(StorageError::Transfer { .. })));
     short.write(0, &file[..9_000]).expect("it is valid so far");
@@ -323,17 +295,10 @@ fn a_snapshot_of_another_cluster_or_machine_is_refused_with_its_first_block() {
     let last = id(1, 40);
     for (change, expected) in [
         (true, "it is of cluster \"prod\", not of \"test\""),
-        (
-            false,
-            "it is of the state machine \"prod\", not of \"a machine\"",
-        ),
+        (false, "it is of the state machine \"prod\", not of \"a machine\""),
     ] {
         let mut other = identity();
-        *(if change {
-            &mut other.cluster
-        } else {
-            &mut other.machine
-        }) = "prod".into();
+        *(if change { &mut other.cluster } else { &mut other.machine }) = "prod".into();
         let disk = SimDisk::new(2);
         let (stranger, _) =
             Storage::open(Arc::new(disk), &other, small()).expect("it is a new folder");
@@ -369,10 +334,7 @@ fn a_disk_failure_during_a_snapshot_does_not_stop_the_log() {
     let snapshots = storage.snapshots();
     disk.set_capacity(Some(100_000));
     let error = take(&snapshots, id(1, 2), 500_000).expect_err("the disk is full");
-    assert!(
-        matches!(error, StorageError::SnapshotBroken { .. }),
-        "{error}"
-    );
+    assert!(matches!(error, StorageError::SnapshotBroken { .. }), "{error}");
     let file = file_of(id(1, 40), 200_000);
     let error = receive(&snapshots, id(1, 40), &file).expect_err("the disk is full");
     assert!(matches!(error, StorageError::Io { .. }), "{error}");
@@ -401,18 +363,13 @@ fn a_snapshot_being_installed_is_kept_despite_newer_ones() {
     let snapshots = storage.snapshots();
     let take = |index| {
         let mut writer = snapshots.create(meta(id(1, index))).expect("it is new");
-        writer
-            .write_all(&state(id(1, index), LEN))
-            .expect("it fits");
+        writer.write_all(&state(id(1, index), LEN)).expect("it fits");
         writer.finish().expect("this disk does not fail");
     };
     take(1);
     snapshots.pin(id(1, 1));
     (2..6).for_each(take);
-    assert_eq!(
-        read(&snapshots, id(1, 1)).expect("it is pinned"),
-        state(id(1, 1), LEN)
-    );
+    assert_eq!(read(&snapshots, id(1, 1)).expect("it is pinned"), state(id(1, 1), LEN));
     assert_eq!(snapshots.list().len(), 2);
     snapshots.unpin();
     take(6);
@@ -431,10 +388,7 @@ fn an_open_reader_survives_the_removal_of_its_snapshot_and_a_later_open_fails() 
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes).expect("it is valid");
     assert_eq!(bytes, state(id(1, 2), LEN));
-    for error in [
-        snapshots.open(id(1, 2)).err(),
-        snapshots.read_chunk(id(1, 2), 0, 10).err(),
-    ] {
+    for error in [snapshots.open(id(1, 2)).err(), snapshots.read_chunk(id(1, 2), 0, 10).err()] {
         let error = error.expect("it is gone");
         assert!(matches!(error, StorageError::NoSnapshot { .. }), "{error}");
     }
@@ -455,16 +409,12 @@ fn snapshots_work_on_a_real_disk() {
     let snapshots = storage.snapshots();
     for last in [2, 6, 8] {
         take(&snapshots, id(1, last), LEN).expect("there is space");
-        storage
-            .cut(snapshots.log_needed_behind())
-            .expect("they can be removed");
+        storage.cut(snapshots.log_needed_behind()).expect("they can be removed");
     }
     assert!(snapshots.newest().is_some_and(|info| info.created_ms > 0));
     drop((storage, snapshots));
     let (storage, recovered) = open();
-    memory
-        .matches(&storage, &recovered)
-        .expect("all of it is there");
+    memory.matches(&storage, &recovered).expect("all of it is there");
     assert_eq!(recovered.base, id(1, 8));
 }
 
@@ -491,10 +441,7 @@ fn the_log_restarts_after_a_snapshot_that_was_found_damaged_in_the_meantime() {
     snapshots.set_aside(base).unwrap();
     storage.write(&restart(base, write(1, 51, 0, 0))).unwrap();
     let unrepaired = Storage::open(Arc::new(disk.fork()), &identity(), small()).err();
-    assert!(
-        matches!(unrepaired, Some(StorageError::Damaged { .. })),
-        "{unrepaired:?}"
-    );
+    assert!(matches!(unrepaired, Some(StorageError::Damaged { .. })), "{unrepaired:?}");
     take(&snapshots, base, 10).unwrap();
     assert_eq!(open(&disk.fork()).1.base, base);
 }

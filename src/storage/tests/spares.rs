@@ -37,9 +37,8 @@ fn write_all(disk: &SimDisk, behind: u64, acknowledged: &Cell<u64>) -> Result<()
 }
 
 fn memory_of(writes: u64) -> Memory {
-    (1..=writes).fold(Memory::default(), |memory, index| {
-        memory.after(&write(1, index, 1, 30 << 10))
-    })
+    (1..=writes)
+        .fold(Memory::default(), |memory, index| memory.after(&write(1, index, 1, 30 << 10)))
 }
 
 /// The disk must hold all acknowledged writes, and at most one write more.
@@ -52,10 +51,7 @@ fn holds(disk: &SimDisk, acknowledged: u64) {
     );
     assert_eq!(recovered.entries, memory_of(found).entries);
     let names = disk.list().expect("a simulated folder can be listed");
-    assert!(
-        !names.iter().any(|name| name.ends_with(".new")),
-        "{names:?}"
-    );
+    assert!(!names.iter().any(|name| name.ends_with(".new")), "{names:?}");
 }
 
 #[test]
@@ -76,15 +72,11 @@ fn a_partly_preallocated_segment_is_used_and_extended_on_demand() {
     let disk = SimDisk::new(7);
     let (mut storage, _) = try_open_large(&disk).expect("this disk does not fail");
     let spares = storage.spares();
-    storage
-        .write(&write(1, 1, 1, 30 << 10))
-        .expect("this disk does not fail");
+    storage.write(&write(1, 1, 1, 30 << 10)).expect("this disk does not fail");
     spares.make().expect("this disk does not fail");
     assert!(!spares.are_wanted(), "it keeps step with the log");
     for index in 2..=WRITES {
-        storage
-            .write(&write(1, index, 1, 30 << 10))
-            .expect("this disk does not fail");
+        storage.write(&write(1, index, 1, 30 << 10)).expect("this disk does not fail");
     }
     assert_eq!(segments(&disk).len(), 2);
     holds(&disk, WRITES);
@@ -123,9 +115,7 @@ fn a_full_disk_is_reported_early_and_until_a_whole_segment_is_preallocated() {
     let disk = SimDisk::new(7);
     let (mut storage, _) = try_open_large(&disk).expect("this disk does not fail");
     let spares = storage.spares();
-    storage
-        .write(&write(1, 1, 1, 30 << 10))
-        .expect("this disk does not fail");
+    storage.write(&write(1, 1, 1, 30 << 10)).expect("this disk does not fail");
     assert_eq!(spares.shortage(), None);
     disk.set_capacity(Some(used(&disk) + (70 << 10)));
     spares.make().expect("there is room for 64 KiB");
@@ -261,9 +251,7 @@ fn a_log_that_recycles_segments_needs_no_new_files_and_no_zero_fill() {
     let (mut storage, _) = open(&disk);
     let snapshots = storage.snapshots();
     for index in 61..=64 {
-        storage
-            .write(&turn(index))
-            .expect("this disk does not fail");
+        storage.write(&turn(index)).expect("this disk does not fail");
     }
     for index in [63, 64] {
         take(&snapshots, id(1, index), 100).expect("this disk does not fail");
@@ -285,9 +273,7 @@ fn a_torn_record_in_a_recycled_segment_is_truncated() {
     let space_and_record = 3;
     disk.stop_at(disk.operations() + space_and_record);
     let (before, next) = (turned(TURNS - 1), turn(TURNS));
-    storage
-        .write(&next)
-        .expect_err("the machine stops before the sync");
+    storage.write(&next).expect_err("the machine stops before the sync");
     let mut torn = 0;
     for disk in (0..60).map(|_| disk.crash()) {
         let (storage, recovered) = open(&disk);

@@ -29,17 +29,10 @@ fn assert_stops_from(earliest: Index, disk: SimDisk, memory: &Memory) {
     for (index, log_memory) in (0..=22).flat_map(|it| [(it, usize::MAX), (it, 0)]) {
         let mut state = StoredState::read_abridged(disk.clone(), log_memory).unwrap();
         let is_accepted = state.stop_before(index).is_ok();
-        assert_eq!(
-            is_accepted,
-            (earliest..=21).contains(&index),
-            "before {index}"
-        );
+        assert_eq!(is_accepted, (earliest..=21).contains(&index), "before {index}");
         let last = if is_accepted { index as usize - 1 } else { 20 };
         let base = if last < 15 { 7 } else { 15 };
-        assert_eq!(
-            state.take_snapshot().unwrap().info().meta.last.index,
-            base as u64
-        );
+        assert_eq!(state.take_snapshot().unwrap().info().meta.last.index, base as u64);
         assert!(log_memory > 0 || state.entries().len() <= 3);
         let mut entries = Vec::new();
         let visited = state.visit_entries(|entry| {
@@ -47,10 +40,7 @@ fn assert_stops_from(earliest: Index, disk: SimDisk, memory: &Memory) {
             Ok::<(), ()>(())
         });
         assert_eq!(visited.unwrap(), Ok(()));
-        assert!(
-            entries == memory.entries[base..last],
-            "wrong entries before {index}"
-        );
+        assert!(entries == memory.entries[base..last], "wrong entries before {index}");
     }
 }
 
@@ -75,9 +65,7 @@ fn a_recovery_keeps_the_term_of_the_entries_that_it_leaves_out() {
     assert!(survivor.stop_before(1).is_err());
     survivor.stop_before(2).unwrap();
     assert!(survivor.snapshot().is_none());
-    survivor
-        .recover("host:1", |out| out.write_all(b"state"))
-        .unwrap();
+    survivor.recover("host:1", |out| out.write_all(b"state")).unwrap();
     let (_, recovered) = open(&of(&disk, NAME));
     assert_eq!((recovered.base, recovered.hard_state.term), (id(2, 1), 4));
 }

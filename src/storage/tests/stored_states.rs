@@ -22,10 +22,7 @@ fn stored(disk: &SimDisk) -> StoredState {
 #[test]
 fn the_log_is_included_and_not_claimed_to_be_committed() {
     let state = stored(&used());
-    assert!(
-        state.entries() == write(1, 8, 13, 100).entries,
-        "the log is left out"
-    );
+    assert!(state.entries() == write(1, 8, 13, 100).entries, "the log is left out");
     assert_eq!((state.committed(), state.damage().len()), (7, 0));
 }
 
@@ -35,17 +32,10 @@ fn a_damaged_log_is_salvaged_up_to_the_first_gap_after_the_snapshot() {
         let disk = used();
         let at = damaged as usize - 1;
         disk.flip_bit(&segments(&disk)[at / 5], 4096 + at % 5 * 512 + 60, 0);
-        let last = if damaged <= 5 {
-            20
-        } else {
-            (damaged - 1).max(7)
-        };
+        let last = if damaged <= 5 { 20 } else { (damaged - 1).max(7) };
         let state = stored(&disk);
         let expected = write(1, 8, last - 7, 100).entries;
-        assert!(
-            state.entries() == expected,
-            "wrong entries after damage to {damaged}"
-        );
+        assert!(state.entries() == expected, "wrong entries after damage to {damaged}");
         assert_eq!(state.damage().len(), 1);
     }
 }

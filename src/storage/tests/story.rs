@@ -113,13 +113,7 @@ impl Memory {
     /// Checks that recovery has found what the node should remember: a snapshot of a part of it,
     /// and all entries after the snapshot's last one. The error says what differs.
     pub(super) fn matches(&self, storage: &Storage, recovered: &Recovered) -> Result<(), String> {
-        let Recovered {
-            hard_state,
-            snapshot,
-            base,
-            entries,
-            ..
-        } = recovered;
+        let Recovered { hard_state, snapshot, base, entries, .. } = recovered;
         let snapshot_last = snapshot.as_ref().map(|info| info.meta.last);
         if *base != snapshot_last.unwrap_or_default() {
             return Err(format!("base {base}, but the snapshot is {snapshot:?}"));

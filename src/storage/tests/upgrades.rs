@@ -105,12 +105,7 @@ fn next_write(after: EntryId, first: Option<Payload>) -> Write {
     if let Some(first) = first {
         entries[0].payload = first;
     }
-    Write {
-        id: 1,
-        hard_state: term(9, Some(2)),
-        entries,
-        restart: None,
-    }
+    Write { id: 1, hard_state: term(9, Some(2)), entries, restart: None }
 }
 
 /// The members that the cluster was founded with, as a node is told at its start.
@@ -138,11 +133,7 @@ fn go_on(first: Option<Payload>) {
         let (mut storage, _, mut peers) = try_open_kept(disk, &identity)?;
         storage.write(&next)?;
         peers.meet(4, 44)?;
-        let meta = SnapshotMeta {
-            last,
-            time_ms: 7,
-            configuration: founders(),
-        };
+        let meta = SnapshotMeta { last, time_ms: 7, configuration: founders() };
         storage.snapshots().create(meta)?.finish()?;
         assert_eq!(storage.is_older(), !is_raised);
         Ok(())

@@ -22,12 +22,7 @@ fn writes_are_read_back() {
     let writes = [
         write(1, 1, 3, 10),
         write(2, 4, 1, 0),
-        Write {
-            id: 3,
-            hard_state: term(3, Some(7)),
-            entries: Vec::new(),
-            restart: None,
-        },
+        Write { id: 3, hard_state: term(3, Some(7)), entries: Vec::new(), restart: None },
         write(3, 5, 20, 100),
     ];
     let mut expected = Memory::default();
@@ -50,12 +45,7 @@ fn entries_within_the_log_replace_its_tail() {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let mut expected = Memory::default();
-    for write in [
-        write(1, 1, 9, 10),
-        write(2, 5, 1, 10),
-        write(4, 3, 2, 200),
-        write(5, 1, 3, 5),
-    ] {
+    for write in [write(1, 1, 9, 10), write(2, 5, 1, 10), write(4, 3, 2, 200), write(5, 1, 3, 5)] {
         storage.write(&write).unwrap();
         expected = expected.after(&write);
         assert_eq!(recovered(&disk), expected);
@@ -86,12 +76,9 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
     let (mut storage, _) = open(&disk);
     let mut expected = Memory::default();
     // A record larger than a segment comes first, then one between two small records.
-    for write in [
-        write(1, 1, 1, 9000),
-        write(1, 2, 1, 10),
-        write(1, 3, 2, 5000),
-        write(1, 5, 1, 10),
-    ] {
+    for write in
+        [write(1, 1, 1, 9000), write(1, 2, 1, 10), write(1, 3, 2, 5000), write(1, 5, 1, 10)]
+    {
         storage.write(&write).unwrap();
         expected = expected.after(&write);
         assert_eq!(recovered(&disk), expected);
@@ -106,11 +93,7 @@ fn the_real_disk_keeps_what_was_written() {
         Storage::open(Arc::new(disk), &identity(), small()).unwrap()
     };
     let mut expected = Memory::default();
-    for write in [
-        write(1, 1, 2, 500),
-        write(2, 2, 3, 800),
-        write(2, 5, 1, 9000),
-    ] {
+    for write in [write(1, 1, 2, 500), write(2, 2, 3, 800), write(2, 5, 1, 9000)] {
         let (mut storage, recovered) = open();
         assert_eq!(Memory::from(&recovered), expected);
         storage.write(&write).unwrap();
@@ -137,12 +120,7 @@ fn a_write_without_contents_does_not_touch_the_disk() {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let before = disk.operations();
-    let empty = Write {
-        id: 1,
-        hard_state: term(0, None),
-        entries: Vec::new(),
-        restart: None,
-    };
+    let empty = Write { id: 1, hard_state: term(0, None), entries: Vec::new(), restart: None };
     storage.write(&empty).unwrap();
     assert_eq!(disk.operations(), before);
 }
@@ -161,10 +139,7 @@ fn after_a_write_or_sync_that_failed_nothing_more_is_written() {
         let disk = disk.fork();
         let (mut storage, _) = open(&disk);
         disk.fail_at(disk.operations() + failing);
-        let next = Write {
-            hard_state,
-            ..write(1, 2, 1, 10)
-        };
+        let next = Write { hard_state, ..write(1, 2, 1, 10) };
         let error = storage.write(&next).unwrap_err();
         assert!(matches!(error, StorageError::Io { .. }), "{error}");
         let after = disk.operations();
@@ -245,18 +220,13 @@ fn a_crash_while_a_write_waits_for_space_loses_nothing() {
         let (mut storage, _) = open(&full);
         let (expected, refused, _) = fill(&mut storage);
         drop(storage);
-        let refused = Write {
-            hard_state: term(2, Some(1)),
-            ..refused
-        };
+        let refused = Write { hard_state: term(2, Some(1)), ..refused };
         stop_everywhere(
             &full,
             20,
             |disk| {
                 let (mut storage, _) = try_open(disk)?;
-                let error = storage
-                    .write(&refused)
-                    .expect_err("it is full, or it stopped");
+                let error = storage.write(&refused).expect_err("it is full, or it stopped");
                 if !matches!(error, StorageError::NoSpace { .. }) {
                     return Err(error);
                 }
@@ -278,10 +248,7 @@ fn term_and_vote_are_durable_though_there_is_no_space_for_the_entries() {
     disk.set_capacity(Some(40_000));
     let (mut storage, _) = open(&disk);
     let (expected, refused, _) = fill(&mut storage);
-    let refused = Write {
-        hard_state: term(2, Some(1)),
-        ..refused
-    };
+    let refused = Write { hard_state: term(2, Some(1)), ..refused };
     let error = storage.write(&refused).expect_err("it is full");
     assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
     let [_, vote_only, all] = expected.may_become(&refused);
@@ -303,20 +270,14 @@ fn a_write_that_leaves_a_gap_is_a_broken_invariant() {
 fn a_write_whose_term_goes_back_is_a_broken_invariant() {
     let (mut storage, _) = open(&SimDisk::new(1));
     storage.write(&write(2, 1, 1, 10)).unwrap();
-    let _ = storage.write(&Write {
-        hard_state: None,
-        ..write(1, 2, 1, 10)
-    });
+    let _ = storage.write(&Write { hard_state: None, ..write(1, 2, 1, 10) });
 }
 
 #[test]
 #[should_panic(expected = "later term")]
 fn an_entry_of_a_term_that_the_node_does_not_know_is_a_broken_invariant() {
     let (mut storage, _) = open(&SimDisk::new(1));
-    let _ = storage.write(&Write {
-        hard_state: None,
-        ..write(1, 1, 1, 10)
-    });
+    let _ = storage.write(&Write { hard_state: None, ..write(1, 1, 1, 10) });
 }
 
 #[test]
@@ -324,12 +285,8 @@ fn an_entry_of_a_term_that_the_node_does_not_know_is_a_broken_invariant() {
 fn a_second_vote_in_one_term_is_a_broken_invariant() {
     let (mut storage, _) = open(&SimDisk::new(1));
     for vote in [1, 2] {
-        let write = Write {
-            id: 1,
-            hard_state: term(1, Some(vote)),
-            entries: Vec::new(),
-            restart: None,
-        };
+        let write =
+            Write { id: 1, hard_state: term(1, Some(vote)), entries: Vec::new(), restart: None };
         storage.write(&write).unwrap();
     }
 }
@@ -348,11 +305,7 @@ fn only_the_committed_entries_are_read_for_the_archive() {
         expected = expected.after(&write);
     }
     assert_eq!(read(1, (1, 8)), expected.entries[..8]);
-    assert_eq!(
-        read(9, (2, 12)),
-        [],
-        "an entry of a deposed leader was read"
-    );
+    assert_eq!(read(9, (2, 12)), [], "an entry of a deposed leader was read");
     for write in [write(2, 11, 4, 300), write(4, 13, 6, 300)] {
         storage.write(&write).unwrap();
         expected = expected.after(&write);
@@ -373,12 +326,8 @@ fn old_entries_are_read_across_segments_without_the_replaced_ones() {
         storage.write(&write).unwrap();
         expected = expected.after(&write);
     }
-    let mut read = crate::raft::LogRead {
-        to: 2,
-        from: 1,
-        max_bytes: 900,
-        terms: Default::default(),
-    };
+    let mut read =
+        crate::raft::LogRead { to: 2, from: 1, max_bytes: 900, terms: Default::default() };
     (expected.entries.iter()).for_each(|entry| read.terms.push(entry.id));
     let mut reader = storage.old_entries();
     for start in 0..expected.entries.len() {

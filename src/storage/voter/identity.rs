@@ -100,11 +100,7 @@ pub(in crate::storage) fn read(
 /// If the file `identity` is missing, damaged, or of another format.
 pub(in crate::storage) fn look(folder: &Folder) -> Result<(FolderOwner, Identity), StorageError> {
     let (Body { owner, machine }, _) = load(folder)?;
-    let identity = Identity {
-        cluster: owner.cluster.clone(),
-        node: owner.node,
-        machine,
-    };
+    let identity = Identity { cluster: owner.cluster.clone(), node: owner.node, machine };
     Ok((owner, identity))
 }
 
@@ -152,11 +148,7 @@ fn named_elsewhere(folder: &Folder, names: &[String]) -> Option<FolderOwner> {
     let segments = names.iter().filter(|name| segment::number(name).is_some());
     vote::owner(folder)
         .or_else(|| peers::owner(folder))
-        .or_else(|| {
-            segments
-                .into_iter()
-                .find_map(|name| segment::owner(folder, name))
-        })
+        .or_else(|| segments.into_iter().find_map(|name| segment::owner(folder, name)))
 }
 
 /// Whether a file may be in a directory that has no `identity`. The vote file and the first segment
@@ -179,11 +171,7 @@ pub(in crate::storage) fn begin(
 ) -> Result<FolderOwner, StorageError> {
     let id = u128::from(folder.unique_id()) << 64 | u128::from(folder.unique_id());
     let body = Body {
-        owner: FolderOwner {
-            cluster: identity.cluster.clone(),
-            node: identity.node,
-            folder: id,
-        },
+        owner: FolderOwner { cluster: identity.cluster.clone(), node: identity.node, folder: id },
         machine: identity.machine.clone(),
     };
     let block = block::seal(MAGIC, &body);
@@ -205,11 +193,7 @@ fn words_not_in(other: &str, text: &str) -> String {
     let known: Vec<&str> = other.split(' ').collect();
     let words = text.split(' ').filter(|word| !known.contains(word));
     let words: Vec<&str> = words.collect();
-    if words.is_empty() {
-        text.to_string()
-    } else {
-        words.join(" ")
-    }
+    if words.is_empty() { text.to_string() } else { words.join(" ") }
 }
 
 impl Body {
@@ -225,10 +209,7 @@ impl Body {
             return Some((problem, "Name the right cluster or another directory"));
         }
         if *node != wanted.node {
-            let problem = format!(
-                "it belongs to node {node}, and this is node {}",
-                wanted.node
-            );
+            let problem = format!("it belongs to node {node}, and this is node {}", wanted.node);
             return Some((problem, "Name the right node id or another directory"));
         }
         if self.machine != wanted.machine {

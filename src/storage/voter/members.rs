@@ -71,11 +71,7 @@ impl AddressBook {
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error),
         };
-        Ok(Self {
-            written,
-            folder: folder.clone(),
-            owner: owner.clone(),
-        })
+        Ok(Self { written, folder: folder.clone(), owner: owner.clone() })
     }
 
     /// The configuration that the book holds.
@@ -150,10 +146,7 @@ impl AddressBook {
     }
 
     fn has_this_folder(&self, members: &LoggedConfiguration) -> bool {
-        let me = MemberId {
-            id: self.owner.node,
-            folder: self.owner.folder,
-        };
+        let me = MemberId { id: self.owner.node, folder: self.owner.folder };
         let configuration = &members.configuration;
         let mut all = configuration.contacts();
         all.any(|member| configuration.seats(member, me))
@@ -164,14 +157,9 @@ impl AddressBook {
         members: LoggedConfiguration,
         begins_anew: bool,
     ) -> Result<(), StorageError> {
-        let page = MembersFile {
-            owner: self.owner.clone(),
-            members,
-            begins_anew,
-        };
+        let page = MembersFile { owner: self.owner.clone(), members, begins_anew };
         let block = self.folder.seal(MAGIC, &page)?;
-        self.folder
-            .create(NAME, |file: &NamedFile| file.write(&block, 0))?;
+        self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.written = Some(page);
         Ok(())
     }
@@ -217,10 +205,7 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<MembersFile, StorageErro
     if page.owner == *owner {
         Ok(page)
     } else {
-        Err(damaged(format!(
-            "it belongs to {}, not to {owner}",
-            page.owner
-        )))
+        Err(damaged(format!("it belongs to {}, not to {owner}", page.owner)))
     }
 }
 
@@ -233,19 +218,12 @@ mod tests {
     use crate::storage::{Outcome, SimDisk, Unreadable};
 
     fn book(disk: &SimDisk) -> AddressBook {
-        let owner = FolderOwner {
-            cluster: "test".into(),
-            node: 1,
-            folder: 77,
-        };
+        let owner = FolderOwner { cluster: "test".into(), node: 1, folder: 77 };
         AddressBook::open(&Folder::new(Arc::new(disk.clone())), &owner).expect("a good disk")
     }
 
     fn logged(index: u64) -> LoggedConfiguration {
-        LoggedConfiguration {
-            index,
-            configuration: Configuration::of_voters([1, index]),
-        }
+        LoggedConfiguration { index, configuration: Configuration::of_voters([1, index]) }
     }
 
     #[test]
@@ -290,10 +268,7 @@ mod tests {
         book(&disk).write(&logged(4)).unwrap();
         assert!(book(&disk.crash()).begins_anew());
         let mut let_in = logged(4);
-        let member = Member {
-            folder: Some(77),
-            ..let_in.configuration.members()[0].clone()
-        };
+        let member = Member { folder: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
         assert!(!book(&disk.crash()).begins_anew());
@@ -313,10 +288,7 @@ mod tests {
         book(&disk).write(&logged(4)).unwrap();
         assert!(book(&disk).begins_anew());
         let mut let_in = logged(5);
-        let member = Member {
-            folder: Some(77),
-            ..let_in.configuration.members()[0].clone()
-        };
+        let member = Member { folder: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
         // The thread that asks may come a little later than the one that records this.

@@ -45,10 +45,8 @@ impl<W: io::Write> OriginWriter<W> {
     /// For the state as of the entry `last`.
     pub(in crate::storage) fn new(out: W, last: EntryId) -> Self {
         let position = [last.index.to_le_bytes(), last.term.to_le_bytes()];
-        let origin = Origin {
-            index: last.index,
-            checksum: crc32c::crc32c(position.as_flattened()),
-        };
+        let origin =
+            Origin { index: last.index, checksum: crc32c::crc32c(position.as_flattened()) };
         Self { out, origin }
     }
 

@@ -40,15 +40,8 @@ impl FolderOwner {
 
 impl fmt::Display for FolderOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            cluster,
-            node,
-            folder,
-        } = self;
+        let Self { cluster, node, folder } = self;
         let short = (folder >> 96) as u32;
-        write!(
-            f,
-            "node {node} of cluster {cluster:?} (directory {short:08x})"
-        )
+        write!(f, "node {node} of cluster {cluster:?} (directory {short:08x})")
     }
 }

@@ -161,26 +161,12 @@ impl Body for PeersFile {
             return codec::decode(bytes);
         }
         let old: PeersFileV2 = codec::decode(bytes)?;
-        Ok(Self {
-            owner: old.owner,
-            admitted: old.admitted,
-            folders: old.folders,
-            founding: true,
-        })
+        Ok(Self { owner: old.owner, admitted: old.admitted, folders: old.folders, founding: true })
     }
 
     fn older(&self) -> Option<Vec<u8>> {
-        let Self {
-            owner,
-            admitted,
-            folders,
-            founding,
-        } = self.clone();
-        let old = PeersFileV2 {
-            owner,
-            admitted,
-            folders,
-        };
+        let Self { owner, admitted, folders, founding } = self.clone();
+        let old = PeersFileV2 { owner, admitted, folders };
         founding.then(|| codec::to_bytes(&old).to_vec())
     }
 }
@@ -213,10 +199,7 @@ impl Peers {
                 founding: true,
             }
         };
-        Ok(Self {
-            folder: folder.clone(),
-            book,
-        })
+        Ok(Self { folder: folder.clone(), book })
     }
 
     /// The node that the directory belongs to.
@@ -283,8 +266,7 @@ impl Peers {
         let mut book = self.book.clone();
         change(&mut book);
         let block = self.folder.seal(MAGIC, &book)?;
-        self.folder
-            .create(NAME, |file: &NamedFile| file.write(&block, 0))?;
+        self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.book = book;
         Ok(())
     }
@@ -312,10 +294,7 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<PeersFile, StorageError>
     if book.owner == *owner {
         Ok(book)
     } else {
-        Err(damaged(format!(
-            "it belongs to {}, not to {owner}",
-            book.owner
-        )))
+        Err(damaged(format!("it belongs to {}, not to {owner}", book.owner)))
     }
 }
 
@@ -364,11 +343,7 @@ mod tests {
     use crate::storage::SimDisk;
 
     fn owner() -> FolderOwner {
-        FolderOwner {
-            cluster: "test".into(),
-            node: 1,
-            folder: 77,
-        }
+        FolderOwner { cluster: "test".into(), node: 1, folder: 77 }
     }
 
     fn open(disk: &SimDisk) -> Result<Peers, StorageError> {

@@ -83,10 +83,7 @@ pub(in crate::storage) fn read(folder: &Folder) -> Result<Option<Quarantined>, S
         let (name, evidence) = text.split_once('\n').unwrap_or((&text, ""));
         let mut causes = [RolledBack, SecondCluster, Conflict].into_iter();
         let cause = causes.find(|cause| cause.name() == name.trim());
-        Quarantined {
-            cause: cause.unwrap_or(Diverged),
-            evidence: evidence.trim().to_string(),
-        }
+        Quarantined { cause: cause.unwrap_or(Diverged), evidence: evidence.trim().to_string() }
     }))
 }
 

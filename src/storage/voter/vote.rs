@@ -102,11 +102,7 @@ pub(in crate::storage) struct FoundVote {
 
 /// Creates the vote file of a new directory, with term 0 and no vote.
 pub(in crate::storage) fn create(folder: &Folder, owner: &FolderOwner) -> Result<(), StorageError> {
-    let copy = Ballot {
-        owner: owner.clone(),
-        sequence: 1,
-        state: HardState::default(),
-    };
+    let copy = Ballot { owner: owner.clone(), sequence: 1, state: HardState::default() };
     let block = block::seal(MAGIC, &copy);
     let fill = |file: &NamedFile| COPIES.iter().try_for_each(|at| file.write(&block, *at));
     folder.create(NAME, fill).map(drop)
@@ -152,15 +148,7 @@ pub(in crate::storage) fn read(
         let path = path.display();
         format!("the {which} copy of term and vote in {path}: {bad}")
     });
-    Ok(FoundVote {
-        vote: VoteFile {
-            folder: folder.clone(),
-            file,
-            current,
-        },
-        place,
-        bad,
-    })
+    Ok(FoundVote { vote: VoteFile { folder: folder.clone(), file, current }, place, bad })
 }
 
 /// The owner that the vote file names; `None` if no copy in it can be read.

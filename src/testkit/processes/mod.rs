@@ -219,9 +219,8 @@ impl ProcessCluster {
             options.extend(["--listen".to_string(), member.address.to_string()]);
         }
         let links = self.links.range((id, 0)..=(id, NodeId::MAX));
-        let links: Vec<_> = links
-            .map(|((_, to), link)| format!("{to}={}", link.address()))
-            .collect();
+        let links: Vec<_> =
+            links.map(|((_, to), link)| format!("{to}={}", link.address())).collect();
         if !links.is_empty() {
             options.extend(["--reach".to_string(), links.join(",")]);
         }
@@ -273,9 +272,7 @@ impl ProcessCluster {
                 killed.push(process);
             }
         }
-        killed
-            .into_iter()
-            .try_for_each(|process| process.end().map(drop))
+        killed.into_iter().try_for_each(|process| process.end().map(drop))
     }
 
     /// Tells a node to stop, by SIGTERM, and waits until it has.
@@ -308,11 +305,7 @@ impl ProcessCluster {
         let Some(process) = &mut self.member_mut(id).process else {
             return Ok(None);
         };
-        if process.has_ended()? {
-            self.end(id).map(Some)
-        } else {
-            Ok(None)
-        }
+        if process.has_ended()? { self.end(id).map(Some) } else { Ok(None) }
     }
 
     /// The process of a node that is up.

@@ -58,11 +58,7 @@ impl Process {
         let mut child = streams.spawn()?;
         let pipe = child.stderr.take();
         // From here on the child is killed if an error ends this function.
-        let mut process = Self {
-            child,
-            errors: Arc::default(),
-            reader: None,
-        };
+        let mut process = Self { child, errors: Arc::default(), reader: None };
         let errors = process.errors.clone();
         let reader = thread::Builder::new().name("process-log".into());
         let reader = reader.spawn(move || errors.read(pipe, log))?;

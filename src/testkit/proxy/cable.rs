@@ -57,27 +57,17 @@ pub const RETRANSMISSION: Duration = Duration::from_millis(200);
 impl Quality {
     /// A quality with which bytes wait.
     pub fn waiting() -> Self {
-        Self {
-            flow: Flow::Waits,
-            ..Self::default()
-        }
+        Self { flow: Flow::Waits, ..Self::default() }
     }
 
     /// A quality with which bytes vanish.
     pub fn vanishing() -> Self {
-        Self {
-            flow: Flow::Vanishes,
-            ..Self::default()
-        }
+        Self { flow: Flow::Vanishes, ..Self::default() }
     }
 
     /// A quality with which each chunk takes `mean`, give or take up to `jitter`.
     pub fn delayed(mean: Duration, jitter: Duration) -> Self {
-        Self {
-            min_delay: mean.saturating_sub(jitter),
-            max_delay: mean + jitter,
-            ..Self::default()
-        }
+        Self { min_delay: mean.saturating_sub(jitter), max_delay: mean + jitter, ..Self::default() }
     }
 }
 
@@ -138,9 +128,7 @@ impl State {
         let open = self.connections.iter().filter_map(Weak::upgrade);
         let broken = |connection: &Arc<Connection>| {
             let passes = |way| self.quality(way).flow != Flow::Vanishes;
-            [Way::There, Way::Back]
-                .into_iter()
-                .any(|way| passes(way) && connection.has_hole(way))
+            [Way::There, Way::Back].into_iter().any(|way| passes(way) && connection.has_hole(way))
         };
         open.filter(broken).collect()
     }

@@ -97,10 +97,7 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHand
 fn read(mut from: TcpStream, chunks: &Sender<Chunk>) {
     let mut buffer = vec![0; CHUNK];
     while let Ok(len @ 1..) = from.read(&mut buffer) {
-        let chunk = Chunk {
-            bytes: buffer[..len].to_vec(),
-            read_at: Instant::now(),
-        };
+        let chunk = Chunk { bytes: buffer[..len].to_vec(), read_at: Instant::now() };
         if chunks.send(chunk).is_err() {
             break;
         }
@@ -176,11 +173,8 @@ impl Direction {
     fn delay(&mut self, quality: &Quality) -> Duration {
         let range = quality.max_delay.saturating_sub(quality.min_delay);
         let drawn = self.random.next_u64() % (range.as_nanos() as u64).saturating_add(1);
-        let stall = if self.happens(quality.stalled_permille) {
-            RETRANSMISSION
-        } else {
-            Duration::ZERO
-        };
+        let stall =
+            if self.happens(quality.stalled_permille) { RETRANSMISSION } else { Duration::ZERO };
         quality.min_delay + Duration::from_nanos(drawn) + stall
     }
 

@@ -78,11 +78,7 @@ impl Proxy {
         let accept = thread::Builder::new()
             .name("proxy-accept".into())
             .spawn(move || accepting.accept(&listener))?;
-        Ok(Self {
-            address,
-            inner,
-            accept: Some(accept),
-        })
+        Ok(Self { address, inner, accept: Some(accept) })
     }
 
     /// The address at which the proxy listens.
@@ -138,9 +134,6 @@ impl Inner {
         self.cable.add(&connection);
         let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(number);
         let threads = connection.carry(&self.cable, seed)?;
-        Ok(Open {
-            connection,
-            threads,
-        })
+        Ok(Open { connection, threads })
     }
 }

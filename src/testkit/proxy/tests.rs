@@ -25,12 +25,7 @@ fn pair_over(cable: Cable) -> Pair {
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket.set_write_timeout(Some(PATIENCE)).unwrap();
     }
-    Pair {
-        cable,
-        caller,
-        target,
-        proxy,
-    }
+    Pair { cable, caller, target, proxy }
 }
 
 fn pair() -> Pair {
@@ -49,9 +44,7 @@ fn receive(socket: &mut TcpStream, len: usize) -> Vec<u8> {
 
 /// Whether no byte arrives on the stream for a moment.
 fn is_silent(socket: &mut TcpStream) -> bool {
-    socket
-        .set_read_timeout(Some(Duration::from_millis(50)))
-        .unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     let silent = socket.read(&mut [0]).is_err();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     silent
@@ -122,10 +115,7 @@ fn a_chunk_is_delayed_within_its_bounds() {
 #[test]
 fn a_corrupted_chunk_differs_in_one_byte() {
     let mut pair = pair();
-    pair.cable.set(Quality {
-        corrupted_permille: 1000,
-        ..Quality::default()
-    });
+    pair.cable.set(Quality { corrupted_permille: 1000, ..Quality::default() });
     pair.caller.write_all(&[0; 100]).unwrap();
     let got = receive(&mut pair.target, 100);
     let counts = pair.cable.counts();
@@ -137,10 +127,7 @@ fn a_corrupted_chunk_differs_in_one_byte() {
 #[test]
 fn a_broken_connection_ends_at_both_ends() {
     let mut pair = pair();
-    pair.cable.set(Quality {
-        broken_permille: 1000,
-        ..Quality::default()
-    });
+    pair.cable.set(Quality { broken_permille: 1000, ..Quality::default() });
     pair.caller.write_all(b"lost").unwrap();
     await_end(&mut pair.caller);
     await_end(&mut pair.target);
@@ -149,10 +136,7 @@ fn a_broken_connection_ends_at_both_ends() {
 #[test]
 fn a_throttled_direction_keeps_to_its_rate() {
     let mut pair = pair();
-    pair.cable.set(Quality {
-        bytes_per_second: 1 << 20,
-        ..Quality::default()
-    });
+    pair.cable.set(Quality { bytes_per_second: 1 << 20, ..Quality::default() });
     let begun = Instant::now();
     // The last chunk is delivered when all chunks before it have taken their time.
     pair.caller.write_all(&[0; 128 << 10]).unwrap();
@@ -164,10 +148,7 @@ fn a_throttled_direction_keeps_to_its_rate() {
 #[test]
 fn a_new_connection_waits_for_the_accept_delay() {
     let (cable, delay) = (Cable::default(), Duration::from_millis(60));
-    cable.set(Quality {
-        accept_delay: delay,
-        ..Quality::default()
-    });
+    cable.set(Quality { accept_delay: delay, ..Quality::default() });
     let begun = Instant::now();
     let mut pair = pair_over(cable);
     pair.caller.write_all(b"x").unwrap();
@@ -211,10 +192,7 @@ fn dropping_a_proxy_ends_active_and_waiting_connections() {
 #[test]
 fn a_refused_connection_ends_at_once() {
     let cable = Cable::default();
-    cable.set(Quality {
-        refused_permille: 1000,
-        ..Quality::default()
-    });
+    cable.set(Quality { refused_permille: 1000, ..Quality::default() });
     let back = listener();
     let proxy = Proxy::start(listener(), back.local_addr().unwrap(), &cable, 1).unwrap();
     let mut caller = TcpStream::connect(proxy.address()).unwrap();

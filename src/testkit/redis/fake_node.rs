@@ -96,11 +96,8 @@ impl Service for FakeNode {
             && let Some(envelope) = request::Envelope::open(command).filter(|it| it.is_sole)
         {
             self.lost_replies -= 1;
-            let empty: request::Request = request::Request {
-                unix_us: 0,
-                seed: 0,
-                jobs: vec![request::Job::empty()],
-            };
+            let empty: request::Request =
+                request::Request { unix_us: 0, seed: 0, jobs: vec![request::Job::empty()] };
             return reply.send(self.execute(envelope.numbers.command(&empty.encode())));
         }
         self.leader.lock().request(request, reply);

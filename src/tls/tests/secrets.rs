@@ -19,11 +19,7 @@ impl Secrets {
         let path = self.0.path().join(name);
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        ClusterSecret {
-            path,
-            cluster: "blue".into(),
-            is_optional: false,
-        }
+        ClusterSecret { path, cluster: "blue".into(), is_optional: false }
     }
 
     /// What a node has that knows this secret.
@@ -36,10 +32,7 @@ impl Secrets {
 fn know_each_other(first: &Arc<Credentials>, second: &Arc<Credentials>) -> Result<(), String> {
     for (caller, called) in [(first, second), (second, first)] {
         // Certificates that follow from a secret are good for any address.
-        let mut line = Line::new(
-            call(caller, "10.0.0.7:1"),
-            called.answer(&[], false).unwrap(),
-        );
+        let mut line = Line::new(call(caller, "10.0.0.7:1"), called.answer(&[], false).unwrap());
         line.settle().map_err(|(_, why)| why)?;
         called.check_server(&line.sides[1], "db7.example.org:1")?;
     }
@@ -51,10 +44,8 @@ fn nodes_authenticate_each_other_by_the_same_secret_and_cluster_name() {
     let secrets = Secrets::new();
     let node = secrets.node(SECRET);
     assert_eq!(know_each_other(&node, &secrets.node(SECRET)), Ok(()));
-    let of_another_cluster = ClusterSecret {
-        cluster: "green".into(),
-        ..secrets.write("secret", SECRET)
-    };
+    let of_another_cluster =
+        ClusterSecret { cluster: "green".into(), ..secrets.write("secret", SECRET) };
     let certificates = Certificates::new();
     let strangers = [
         secrets.node(&format!("{SECRET}!")),
@@ -62,15 +53,10 @@ fn nodes_authenticate_each_other_by_the_same_secret_and_cluster_name() {
         read(certificates.node("10.0.0.7")),
     ];
     for stranger in &strangers {
-        let mut line = Line::new(
-            call(&node, "10.0.0.7:1"),
-            stranger.answer(&[], false).unwrap(),
-        );
+        let mut line = Line::new(call(&node, "10.0.0.7:1"), stranger.answer(&[], false).unwrap());
         let (_, why) = line.settle().unwrap_err();
         assert!(why.contains("not have the same secret"), "{why}");
-        let why = line
-            .bring(1, usize::MAX)
-            .expect_err("the other side hears of it");
+        let why = line.bring(1, usize::MAX).expect_err("the other side hears of it");
         assert!(why.contains("secret") || why.contains("authority"), "{why}");
         assert!(know_each_other(stranger, &node).is_err());
     }
@@ -113,14 +99,8 @@ fn a_weak_secret_is_refused_and_not_echoed() {
         assert!(!why.contains("hunter2"), "{why}");
     };
     let short = "hunter2 is short";
-    refused(
-        secrets.write("file", short),
-        "head -c 32 /dev/urandom | base64",
-    );
-    refused(
-        secrets.write("file", &format!("{SECRET}\n{short}")),
-        "less than 24",
-    );
+    refused(secrets.write("file", short), "head -c 32 /dev/urandom | base64");
+    refused(secrets.write("file", &format!("{SECRET}\n{short}")), "less than 24");
     refused(secrets.write("file", "\n"), "there is no secret in it");
     refused(secrets.write("file", &"hunter2".repeat(1000)), "too long");
     let open = secrets.write("file", SECRET);

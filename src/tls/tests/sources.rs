@@ -19,10 +19,8 @@ fn self_signed(files: &Certificates, from: i32, to: i32) -> (PathBuf, PathBuf) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_before = date_time_ymd(from, 1, 1);
     params.not_after = date_time_ymd(to, 1, 1);
-    let pair = Pair {
-        certificate: params.self_signed(&key).unwrap().pem(),
-        key: key.serialize_pem(),
-    };
+    let pair =
+        Pair { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
     files.write(&format!("{from}-{to}"), &pair)
 }
 
@@ -59,17 +57,10 @@ fn a_source_must_prove_a_signed_or_a_pinned_certificate_in_each_tls_version() {
                 .unwrap()
                 .with_no_client_auth()
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-            let settings = Settings {
-                authority: trusted.clone(),
-                ..client_files.client()
-            };
+            let settings = Settings { authority: trusted.clone(), ..client_files.client() };
             let client = foreign::call(&settings, "source:1", &[]).unwrap();
             let result = Line::new(client, Session::answer(Arc::new(server)).unwrap()).settle();
-            assert_eq!(
-                result.is_ok(),
-                is_accepted,
-                "{name}, {version:?}: {result:?}"
-            );
+            assert_eq!(result.is_ok(), is_accepted, "{name}, {version:?}: {result:?}");
         }
     }
 }

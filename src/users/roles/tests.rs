@@ -21,10 +21,7 @@ impl Table {
 
     fn add_user(&mut self, name: &str, roles: &[&str]) {
         let (name, password) = (name.to_string(), String::new());
-        self.change(AddUser {
-            name: name.clone(),
-            password,
-        });
+        self.change(AddUser { name: name.clone(), password });
         for role in roles {
             let (name, role) = (name.clone(), role.to_string());
             self.change(GrantRole { name, role });
@@ -78,10 +75,7 @@ fn granting_a_role_again_restores_what_kvcli_has_revoked() {
     let id = table.users.named("ann").unwrap().id;
     table.users.set_database_grants(id, Vec::new()).unwrap();
     table.add_role("other", Right::Read, "b/");
-    let grant = |role: &str| GrantRole {
-        name: "ann".into(),
-        role: role.into(),
-    };
+    let grant = |role: &str| GrantRole { name: "ann".into(), role: role.into() };
     table.change(grant("other"));
     assert_eq!(table.grants(), ["0:b/"]);
     table.change(grant("one"));
@@ -97,10 +91,7 @@ fn authentication_needs_root_and_stays_enabled() {
     assert_eq!(enable(&mut table), refusal::ROOT_LACKS_ROLE);
 
     let (mut table, name) = (Table::enabled(), || ROOT.to_string());
-    let revoke = RevokeRole {
-        name: name(),
-        role: name(),
-    };
+    let revoke = RevokeRole { name: name(), role: name() };
     for change in [Disable, RemoveUser { name: name() }, revoke] {
         assert!(table.try_change(Principal::Node, change).is_err());
     }
@@ -110,20 +101,11 @@ fn authentication_needs_root_and_stays_enabled() {
 fn a_user_changes_only_its_own_password() {
     let mut table = Table::enabled();
     let ann = Principal::NodeFor(table.users.named("ann").unwrap().id);
-    let password = |name: &str| Password {
-        name: name.into(),
-        password: String::new(),
-    };
+    let password = |name: &str| Password { name: name.into(), password: String::new() };
     table.try_change(ann, password("ann")).unwrap();
-    let promote = GrantRole {
-        name: "ann".into(),
-        role: ROOT.into(),
-    };
+    let promote = GrantRole { name: "ann".into(), role: ROOT.into() };
     for change in [password(ROOT), promote, AddRole { role: "r".into() }] {
-        assert!(
-            table.try_change(ann, change).is_err(),
-            "a user has changed roles"
-        );
+        assert!(table.try_change(ann, change).is_err(), "a user has changed roles");
     }
     let listing = table.users.list_roles(ann);
     assert_eq!(Vec::from_iter(listing.users.keys()), ["ann"]);
@@ -146,10 +128,7 @@ fn the_first_native_user_drops_the_inactive_ones() {
 
 fn grant_to(role: &str, right: Right, prefix: String) -> RoleChange {
     let prefix = prefix.into();
-    RoleChange::Grant {
-        role: role.into(),
-        grant: crate::users::Grant { right, prefix },
-    }
+    RoleChange::Grant { role: role.into(), grant: crate::users::Grant { right, prefix } }
 }
 
 #[test]
@@ -185,9 +164,7 @@ fn a_change_of_a_role_keeps_what_kvcli_has_granted_or_revoked() {
 fn a_change_beyond_a_limit_is_refused_and_changes_nothing() {
     let mut table = Table::enabled();
     table.add_role("unused", Right::Read, "a/");
-    let add_role = |len| AddRole {
-        role: "r".repeat(len),
-    };
+    let add_role = |len| AddRole { role: "r".repeat(len) };
     table.change(add_role(256));
     table.change(grant_to("unused", Right::Read, "p".repeat(MAX_PREFIX)));
     table.add_role("full", Right::Read, "a/");
@@ -205,10 +182,7 @@ fn a_change_beyond_a_limit_is_refused_and_changes_nothing() {
         // The role has room, but its member has none.
         grant_to("two", Right::Read, "more".into()),
     ] {
-        assert!(
-            table.try_change(Principal::Node, change.clone()).is_err(),
-            "{change:?}"
-        );
+        assert!(table.try_change(Principal::Node, change.clone()).is_err(), "{change:?}");
         assert_eq!(table.users, before);
     }
 }

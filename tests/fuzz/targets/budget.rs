@@ -39,10 +39,7 @@ struct Replica {
 
 impl Replica {
     fn next(&self) -> At {
-        At {
-            index: self.index + 1,
-            time_ms: 0,
-        }
+        At { index: self.index + 1, time_ms: 0 }
     }
 
     /// Returns the reply and the work that was charged.

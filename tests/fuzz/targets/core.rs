@@ -186,10 +186,7 @@ impl Node {
     }
 
     fn take_write(&mut self) {
-        let room = Capacity {
-            write: true,
-            ..Capacity::NOTHING
-        };
+        let room = Capacity { write: true, ..Capacity::NOTHING };
         let write = self.output(room).write;
         self.writes.extend(write);
     }
@@ -241,10 +238,7 @@ impl Node {
             }
             if let Some(first) = write.entries.first() {
                 let kept = first.id.index - 1 - self.log_base.index;
-                assert!(
-                    kept <= self.log.len() as Index,
-                    "the log on disk has a hole"
-                );
+                assert!(kept <= self.log.len() as Index, "the log on disk has a hole");
                 self.log.truncate(kept as usize);
             }
             self.log.extend(write.entries);
@@ -311,36 +305,25 @@ impl Node {
         for sent in std::mem::take(&mut self.sent) {
             let mut term = sent.term;
             let message = match sent.message {
-                Message::PreVote { next_term, .. } => Message::PreVoteReply {
-                    next_term,
-                    granted: true,
-                },
+                Message::PreVote { next_term, .. } => {
+                    Message::PreVoteReply { next_term, granted: true }
+                }
                 Message::Vote { .. } => Message::VoteReply { granted: true },
-                Message::Append { prev, entries, .. } => Message::Accepted {
-                    matched: prev.index + entries.len() as Index,
-                },
+                Message::Append { prev, entries, .. } => {
+                    Message::Accepted { matched: prev.index + entries.len() as Index }
+                }
                 Message::Heartbeat { round, .. } => Message::HeartbeatReply { round, level: 1 },
-                Message::Snapshot {
-                    meta,
-                    bytes,
-                    offset,
-                    data,
-                } => match offset + data.len() as u64 {
-                    received if received < bytes => Message::SnapshotReply {
-                        last: meta.last,
-                        received,
-                    },
-                    _ => Message::Accepted {
-                        matched: meta.last.index,
-                    },
+                Message::Snapshot { meta, bytes, offset, data } => match offset + data.len() as u64
+                {
+                    received if received < bytes => {
+                        Message::SnapshotReply { last: meta.last, received }
+                    }
+                    _ => Message::Accepted { matched: meta.last.index },
                 },
                 Message::TimeoutNow => {
                     term += 1;
                     let last = self.raft.last();
-                    Message::Vote {
-                        last,
-                        transfer: true,
-                    }
+                    Message::Vote { last, transfer: true }
                 }
                 _ => continue,
             };
@@ -358,13 +341,10 @@ impl Node {
     /// Loses all that is not on disk. A log that does not go on behind the snapshot is not needed.
     fn restart(&mut self) {
         let (config, newest) = (self.config.clone(), self.newest.clone());
-        let last = newest
-            .as_ref()
-            .map_or(self.log_base, |newest| newest.meta.last);
+        let last = newest.as_ref().map_or(self.log_base, |newest| newest.meta.last);
         if last != self.log_base {
             let last = self.log.iter().position(|entry| entry.id == last);
-            self.log
-                .drain(..last.map_or(self.log.len(), |last| last + 1));
+            self.log.drain(..last.map_or(self.log.len(), |last| last + 1));
         }
         self.log_base = last;
         self.raft = Raft::restore(config, self.hard_state, newest, self.log.clone());
@@ -383,9 +363,7 @@ impl Node {
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let leader = |shape: u8| [&[shape, 1, 0, 0, 15][..], &[15; 6]].concat();
-    let work = [
-        5, 3, b'a', b'b', b'c', 6, 15, 0, 15, 5, 200, 7, 8, 1, 9, 13, 10, 0, 11, 9,
-    ];
+    let work = [5, 3, b'a', b'b', b'c', 6, 15, 0, 15, 5, 200, 7, 8, 1, 9, 13, 10, 0, 11, 9];
     let mut seeds = vec![vec![1, 7, 5, 1, 0, 1, 0, 1]];
     for shape in [0, 1, 2] {
         seeds.push([&leader(shape)[..], &work].concat());

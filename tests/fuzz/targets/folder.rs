@@ -37,11 +37,7 @@ static BASE: LazyLock<Base> = LazyLock::new(|| {
         hard_state = write.hard_state.unwrap_or(hard_state);
         logs.push(continued(&logs[logs.len() - 1], write.entries));
     }
-    Base {
-        disk,
-        logs,
-        hard_state,
-    }
+    Base { disk, logs, hard_state }
 });
 
 /// Several records in three segments: one with many entries, one that replaces a tail, and ones
@@ -60,10 +56,7 @@ fn writes() -> Vec<Write> {
     let write = |(id, (term, first, payloads))| Write {
         id,
         restart: None,
-        hard_state: Some(HardState {
-            term,
-            vote: Some(MemberId::plain(1)),
-        }),
+        hard_state: Some(HardState { term, vote: Some(MemberId::plain(1)) }),
         entries: (first..)
             .zip(payloads)
             .map(|(index, payload)| entry(term, index, payload))
@@ -78,11 +71,7 @@ fn continued(log: &[Entry], new: Vec<Entry>) -> Vec<Entry> {
 }
 
 fn open(disk: &SimDisk) -> Result<(Storage, Recovered), StorageError> {
-    let identity = Identity {
-        cluster: "fuzz".into(),
-        node: 1,
-        machine: "none".into(),
-    };
+    let identity = Identity { cluster: "fuzz".into(), node: 1, machine: "none".into() };
     Storage::open(Arc::new(disk.clone()), &identity, OPTIONS)
 }
 
@@ -145,17 +134,8 @@ pub fn forged(data: &[u8]) {
     }
     let term = recovered.hard_state.term;
     let last = recovered.entries.last();
-    let next = entry(
-        term,
-        last.map_or(0, |entry| entry.id.index) + 1,
-        Payload::Empty,
-    );
-    let write = Write {
-        id: 1,
-        restart: None,
-        hard_state: None,
-        entries: vec![next.clone()],
-    };
+    let next = entry(term, last.map_or(0, |entry| entry.id.index) + 1, Payload::Empty);
+    let write = Write { id: 1, restart: None, hard_state: None, entries: vec![next.clone()] };
     storage.write(&write).expect("a good disk");
     drop(storage);
     let (_, again) = open(&disk).expect("what was written can be read");

@@ -41,24 +41,13 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    target(
-        "frame",
-        wire::frames,
-        wire::frame_seeds,
-        30_000,
-        &["a frame is read"],
-    ),
+    target("frame", wire::frames, wire::frame_seeds, 30_000, &["a frame is read"]),
     target(
         "handshake",
         wire::handshake,
         wire::handshake_seeds,
         30_000,
-        &[
-            "a hello is read",
-            "a node is let in",
-            "another version is told",
-            "a welcome is read",
-        ],
+        &["a hello is read", "a node is let in", "another version is told", "a welcome is read"],
     ),
     target(
         "client",
@@ -105,22 +94,14 @@ pub const TARGETS: &[Target] = &[
         folder::damaged,
         folder::seeds,
         1_500,
-        &[
-            "a damaged folder starts",
-            "a torn tail is cut",
-            "damage is found",
-        ],
+        &["a damaged folder starts", "a torn tail is cut", "damage is found"],
     ),
     target(
         "forged",
         folder::forged,
         folder::forged_seeds,
         1_500,
-        &[
-            "a forged log is replayed",
-            "a forged vote is believed",
-            "a forged file is refused",
-        ],
+        &["a forged log is replayed", "a forged vote is believed", "a forged file is refused"],
     ),
     target(
         "snapshot",
@@ -140,33 +121,21 @@ pub const TARGETS: &[Target] = &[
         text::lines,
         text::seeds,
         20_000,
-        &[
-            "a line is a command",
-            "a line is refused",
-            "a list of members is read",
-        ],
+        &["a line is a command", "a line is refused", "a list of members is read"],
     ),
     target(
         "redis",
         redis::commands,
         redis::seeds,
         20_000,
-        &[
-            "a line is a command",
-            "an array is a command",
-            "nonsense is refused",
-        ],
+        &["a line is a command", "an array is a command", "nonsense is refused"],
     ),
     target(
         "rdb",
         rdb::decode,
         rdb::seeds,
         10_000,
-        &[
-            "a file is read",
-            "a value is restored",
-            "a value is refused",
-        ],
+        &["a file is read", "a value is restored", "a value is refused"],
     ),
     target(
         "talk",
@@ -192,11 +161,7 @@ pub const TARGETS: &[Target] = &[
         etcd::frames,
         etcd::frame_seeds,
         20_000,
-        &[
-            "a token is read",
-            "a request is answered",
-            "a violation ends the connection",
-        ],
+        &["a token is read", "a request is answered", "a violation ends the connection"],
     ),
     target(
         "json",
@@ -236,11 +201,5 @@ const fn target(
     tries: u32,
     goals: &'static [&'static str],
 ) -> Target {
-    Target {
-        name,
-        run,
-        goals,
-        seeds,
-        tries,
-    }
+    Target { name, run, goals, seeds, tries }
 }

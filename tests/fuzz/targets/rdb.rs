@@ -58,10 +58,7 @@ pub fn decode(data: &[u8]) {
     let mut snapshot = Vec::new();
     Kv::write_snapshot(&store.0.snapshot(), &mut snapshot).expect("memory can be written");
     store.0 = (store.0.restore(&mut &snapshot[..])).expect("the snapshot is valid");
-    let start = 1 + dumped
-        .iter()
-        .position(|it| *it == b'\n')
-        .expect("it has a length");
+    let start = 1 + dumped.iter().position(|it| *it == b'\n').expect("it has a length");
     let copy: [&[u8]; 4] = [b"restore", b"b", b"0", &dumped[start..dumped.len() - 2]];
     assert_eq!(store.call(&copy), b"+OK\r\n");
     assert!(store.call(&[b"dump", b"b"]) == dumped, "the copy differs");
@@ -74,8 +71,6 @@ pub fn decode(data: &[u8]) {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let values = FILES
-        .iter()
-        .flat_map(|file| rdb_values(file).expect("the file is valid"));
+    let values = FILES.iter().flat_map(|file| rdb_values(file).expect("the file is valid"));
     values.chain(FILES.map(<[u8]>::to_vec)).collect()
 }

@@ -21,18 +21,12 @@ use self::script::{Act, Said, Script};
 use super::depth::reached;
 
 /// What another client asks, about a key that is never set, and its answers.
-const NEIGHBOUR: (&[u8], &[u8]) = (
-    b"EXISTS the-neighbours\r\nDEL the-neighbours\r\n",
-    b":0\r\n:0\r\n",
-);
+const NEIGHBOUR: (&[u8], &[u8]) =
+    (b"EXISTS the-neighbours\r\nDEL the-neighbours\r\n", b":0\r\n:0\r\n");
 
 /// How errors begin that no command has at a node that leads.
-const LOST: [&[u8]; 4] = [
-    b"-ERR unexpected reply from the cluster",
-    b"-CLUSTERDOWN",
-    b"-TRYAGAIN",
-    b"-UNKNOWN",
-];
+const LOST: [&[u8]; 4] =
+    [b"-ERR unexpected reply from the cluster", b"-CLUSTERDOWN", b"-TRYAGAIN", b"-UNKNOWN"];
 
 /// Small enough to be reached by a short input.
 fn limits() -> Limits {
@@ -70,16 +64,8 @@ impl Client {
     fn keys(&self) -> Vec<(Bytes, Bytes, u64, Expiry)> {
         let (mut keys, mut start) = (Vec::new(), Some(Bytes::new()));
         while let Some(from) = start {
-            let step = Step::Range {
-                start: from,
-                end: None,
-                limit: 0,
-                keys_only: false,
-            };
-            let read = Transaction {
-                then: vec![step],
-                ..Transaction::default()
-            };
+            let step = Step::Range { start: from, end: None, limit: 0, keys_only: false };
+            let read = Transaction { then: vec![step], ..Transaction::default() };
             let Reply::Transacted(mut read) = self.node.query(&Query::Transact(read)) else {
                 panic!("the store does not show its keys");
             };
@@ -120,10 +106,7 @@ pub fn sequence(data: &[u8]) {
 /// Whether the store has refused a command, because its key is too long, that does nothing if there
 /// is no such key. Among other commands the same one finds that there is none.
 fn is_about_a_long_key(answer: &[u8]) -> bool {
-    let kinds: [&[u8]; 2] = [
-        b"-ERR condition 1: the key has",
-        b"-ERR step 1: the key has",
-    ];
+    let kinds: [&[u8]; 2] = [b"-ERR condition 1: the key has", b"-ERR step 1: the key has"];
     kinds.iter().any(|kind| answer.starts_with(kind))
 }
 
@@ -143,12 +126,8 @@ fn replay(node: &RedisNode) {
 /// Sends each command when the one before it is answered. Returns what each one was answered.
 fn one_by_one(script: &Script<'_>) -> (Client, Vec<Vec<u8>>) {
     let mut client = Client::new();
-    let mut judge = Judge {
-        form: Version::Two,
-        is_choosy: false,
-        is_numbered: false,
-        cursor: "0".into(),
-    };
+    let mut judge =
+        Judge { form: Version::Two, is_choosy: false, is_numbered: false, cursor: "0".into() };
     let mut answers = Vec::new();
     for act in &script.acts {
         answers.push(match act {

@@ -94,16 +94,8 @@ fn folder() -> (SimDisk, Storage) {
     static BASE: LazyLock<SimDisk> = LazyLock::new(|| {
         let disk = SimDisk::new(1);
         let (mut storage, _) = open(&disk).expect("a new folder opens");
-        let hard_state = Some(HardState {
-            term: LAST.term,
-            vote: None,
-        });
-        let write = LogWrite {
-            id: 1,
-            hard_state,
-            entries: Vec::new(),
-            restart: None,
-        };
+        let hard_state = Some(HardState { term: LAST.term, vote: None });
+        let write = LogWrite { id: 1, hard_state, entries: Vec::new(), restart: None };
         storage.write(&write).expect("a good disk");
         disk
     });
@@ -113,17 +105,12 @@ fn folder() -> (SimDisk, Storage) {
 }
 
 fn open(disk: &SimDisk) -> Result<(Storage, Option<StoredSnapshot>), StorageError> {
-    let identity = Identity {
-        cluster: "fuzz".into(),
-        node: 1,
-        machine: Kv::new(limits()).identity(),
-    };
+    let identity =
+        Identity { cluster: "fuzz".into(), node: 1, machine: Kv::new(limits()).identity() };
     let options = Options::of_sizes(BLOCK as u64, 512);
     let (storage, recovered) = Storage::open(Arc::new(disk.clone()), &identity, options)?;
-    let snapshot = recovered.snapshot.map(|info| StoredSnapshot {
-        meta: info.meta,
-        bytes: info.bytes,
-    });
+    let snapshot =
+        recovered.snapshot.map(|info| StoredSnapshot { meta: info.meta, bytes: info.bytes });
     Ok((storage, snapshot))
 }
 
@@ -149,10 +136,7 @@ pub fn files(data: &[u8]) {
         2 => Kind::Damaged,
         _ => Kind::Intact,
     };
-    let Original {
-        mut state,
-        mut file,
-    } = original.clone();
+    let Original { mut state, mut file } = original.clone();
     match kind {
         Kind::State => {
             edit(&mut state, &mut input);
@@ -197,10 +181,9 @@ fn check_accepted(kind: &Kind, accepted: bool, all_announced: bool) {
         }
         Kind::Forged if accepted => reached("a forged file is accepted"),
         Kind::Forged => {}
-        Kind::State | Kind::Intact => assert_eq!(
-            accepted, all_announced,
-            "a good file is accepted, and no other"
-        ),
+        Kind::State | Kind::Intact => {
+            assert_eq!(accepted, all_announced, "a good file is accepted, and no other")
+        }
     }
 }
 
@@ -240,23 +223,13 @@ fn receive(
     }
     let accepted = incoming.finish();
     let newest = snapshots.newest();
-    assert_eq!(
-        accepted.as_ref().ok(),
-        newest.as_ref(),
-        "refused and there, or the reverse"
-    );
+    assert_eq!(accepted.as_ref().ok(), newest.as_ref(), "refused and there, or the reverse");
     let Ok(info) = accepted else {
         return false;
     };
-    assert!(
-        (given.len() as u64, bytes) == (info.bytes, info.bytes),
-        "not all of it had come"
-    );
+    assert!((given.len() as u64, bytes) == (info.bytes, info.bytes), "not all of it had come");
     let stored = snapshots.read_chunk(info.meta.last, 0, usize::MAX);
-    assert!(
-        stored.expect("a good disk") == given,
-        "it is not what was sent"
-    );
+    assert!(stored.expect("a good disk") == given, "it is not what was sent");
     assert_eq!(info.meta, *announced);
     true
 }
@@ -297,10 +270,7 @@ fn restore(snapshots: &Snapshots, meta: &SnapshotMeta) -> bool {
     Kv::write_snapshot(&machine.snapshot(), &mut again).expect("memory does not fail");
     assert!(again == state, "a state has one form only");
     let copy = Kv::new(limits()).restore(&mut &again[..]);
-    assert_eq!(
-        copy.expect("it was restored before").digest(),
-        machine.digest()
-    );
+    assert_eq!(copy.expect("it was restored before").digest(), machine.digest());
     true
 }
 
@@ -315,20 +285,10 @@ fn restart(disk: &SimDisk, has: Option<&SnapshotMeta>) {
         Err(error) => panic!("{error}"),
     };
     assert_eq!(snapshot.as_ref().map(|snapshot| &snapshot.meta), has);
-    assert!(
-        disk.list()
-            .expect("a good disk")
-            .iter()
-            .all(|name| !name.ends_with(".new"))
-    );
+    assert!(disk.list().expect("a good disk").iter().all(|name| !name.ends_with(".new")));
     let config = raftkv::raft::Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
-    let hard_state = HardState {
-        term: LAST.term,
-        vote: None,
-    };
-    let last = snapshot
-        .as_ref()
-        .map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
+    let hard_state = HardState { term: LAST.term, vote: None };
+    let last = snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
     let raft = Raft::restore(config, hard_state, snapshot, Vec::new());
     assert_eq!(raft.last(), last);
 }
@@ -350,11 +310,7 @@ fn edit(bytes: &mut Vec<u8>, input: &mut Bits<'_>) {
                 overwrite(bytes, at, &number.to_le_bytes());
             }
             5 => {
-                let part: Vec<u8> = bytes[at..]
-                    .iter()
-                    .take(input.byte().into())
-                    .copied()
-                    .collect();
+                let part: Vec<u8> = bytes[at..].iter().take(input.byte().into()).copied().collect();
                 let to = place(input, bytes.len());
                 overwrite(bytes, to, &part);
             }
@@ -414,15 +370,8 @@ fn seal(file: &mut [u8]) {
         let Some((piece, behind)) = rest.split_at_mut_checked(PIECE_HEADER + len as usize) else {
             break;
         };
-        let parts = [
-            &salt[..],
-            &pieces.to_le_bytes(),
-            &piece[..8],
-            &piece[PIECE_HEADER..],
-        ];
-        let checksum = parts
-            .iter()
-            .fold(0, |sum, part| crc32c::crc32c_append(sum, part));
+        let parts = [&salt[..], &pieces.to_le_bytes(), &piece[..8], &piece[PIECE_HEADER..]];
+        let checksum = parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
         piece[8..PIECE_HEADER].copy_from_slice(&checksum.to_le_bytes());
         all = crc32c::crc32c_append(all, &checksum.to_le_bytes());
         (pieces, state_bytes) = (pieces + 1, state_bytes.saturating_add(state_len.into()));

@@ -60,10 +60,7 @@ fn tell(watch: Watch) {
 }
 
 pub fn decoder_seeds() -> Vec<Vec<u8>> {
-    let page = Page {
-        items: Vec::new(),
-        next: Some("k".into()),
-    };
+    let page = Page { items: Vec::new(), next: Some("k".into()) };
     let replies = [
         Reply::Opened(7),
         Reply::Done,
@@ -87,11 +84,7 @@ pub fn decoder_seeds() -> Vec<Vec<u8>> {
     let replies = replies.iter().map(encoded);
     let watches = [Watch::prefix("", 3), Watch::key("key", 3)];
     let watches = watches.iter().map(encoded);
-    commands
-        .chain(queries)
-        .chain(replies)
-        .chain(watches)
-        .collect()
+    commands.chain(queries).chain(replies).chain(watches).collect()
 }
 
 /// Whatever passes the gate is executed, on two replicas alike, and every reply can be sent.
@@ -112,10 +105,7 @@ pub fn sequence(data: &[u8]) {
     };
     let (mut first, mut second) = (Kv::new(limits.clone()), Kv::new(limits));
     let gate = first.gate();
-    let mut at = At {
-        index: 0,
-        time_ms: 0,
-    };
+    let mut at = At { index: 0, time_ms: 0 };
     while !input.is_empty() {
         let kind = input.byte();
         let bytes = Bytes::copy_from_slice(input.string());
@@ -178,12 +168,7 @@ pub fn sequence_seeds() -> Vec<Vec<u8>> {
         put(&mut all, 1, &encoded(&query));
     }
     let mut repeated = Vec::new();
-    for command in [
-        &commands()[0],
-        &commands()[0],
-        &commands()[4],
-        &commands()[4],
-    ] {
+    for command in [&commands()[0], &commands()[0], &commands()[4], &commands()[4]] {
         put(&mut repeated, 16, &encoded(command));
     }
     // The session that the first command opens has expired when the second one comes.
@@ -201,19 +186,11 @@ fn detailed_seed() -> Vec<u8> {
     put(&mut input, 8, &encoded(&Command::Raise { level: 2 }));
     for (seq, transaction) in (1..).zip(transactions()) {
         let op = Op::Transact(transaction);
-        let command = Command::Execute {
-            session: 1,
-            seq,
-            lowest_unanswered: seq,
-            op,
-        };
+        let command = Command::Execute { session: 1, seq, lowest_unanswered: seq, op };
         put(&mut input, 8, &encoded(&command));
     }
     put(&mut input, 248, &encoded(&Command::Expire));
-    let read = Transaction {
-        then: vec![Step::Get { key: "n".into() }],
-        ..Transaction::default()
-    };
+    let read = Transaction { then: vec![Step::Get { key: "n".into() }], ..Transaction::default() };
     put(&mut input, 1, &encoded(&Query::Transact(read)));
     let leases = Query::Leases { from: 0, limit: 2 };
     put(&mut input, 1, &encoded(&leases));
@@ -227,48 +204,23 @@ fn transactions() -> Vec<Transaction> {
     let all = [
         vec![
             Step::Grant { ttl_ms: 30 },
-            Step::Put {
-                key: key(),
-                value: value(),
-                life: Life::Granted,
-            },
-            Step::Add {
-                key: key(),
-                amount: -3,
-            },
+            Step::Put { key: key(), value: value(), life: Life::Granted },
+            Step::Add { key: key(), amount: -3 },
         ],
         vec![
-            Step::Append {
-                key: key(),
-                value: value(),
-            },
-            Step::Expire {
-                key: key(),
-                life: Life::For(20),
-            },
+            Step::Append { key: key(), value: value() },
+            Step::Expire { key: key(), life: Life::For(20) },
             Step::Renew { lease: 3 },
         ],
         vec![
-            Step::Range {
-                start,
-                end,
-                limit: 0,
-                keys_only: false,
-            },
+            Step::Range { start, end, limit: 0, keys_only: false },
             Step::Revoke { lease: 3 },
             Step::Delete { key: key() },
-            Step::DeleteRange {
-                start: key(),
-                end: None,
-            },
+            Step::DeleteRange { start: key(), end: None },
         ],
         deriving(key(), value()),
     ];
-    let condition = Condition {
-        key: key(),
-        is: Comparison::NotEqual,
-        test: Test::Value(value()),
-    };
+    let condition = Condition { key: key(), is: Comparison::NotEqual, test: Test::Value(value()) };
     let transaction = |then| Transaction {
         conditions: vec![condition.clone()],
         then: vec![Step::Get { key: key() }],
@@ -283,20 +235,10 @@ fn deriving(key: Bytes, value: Bytes) -> Vec<Step> {
     let (from, to) = (key.clone(), value.clone());
     let (back, again) = (value.clone(), key.clone());
     vec![
-        Step::AddDecimal {
-            key: key.clone(),
-            amount: value.clone(),
-        },
-        Step::Overwrite {
-            key,
-            offset: 3,
-            value,
-        },
+        Step::AddDecimal { key: key.clone(), amount: value.clone() },
+        Step::Overwrite { key, offset: 3, value },
         Step::Copy { from, to },
-        Step::Rename {
-            from: back,
-            to: again,
-        },
+        Step::Rename { from: back, to: again },
     ]
 }
 
@@ -309,34 +251,16 @@ fn commands() -> Vec<Command> {
     let key = || Bytes::from_static(b"key");
     let value = || Bytes::from_static(b"value");
     let ops = [
-        Op::Put {
-            key: key(),
-            value: value(),
-        },
-        Op::Append {
-            key: key(),
-            value: value(),
-        },
+        Op::Put { key: key(), value: value() },
+        Op::Append { key: key(), value: value() },
         Op::Get { key: key() },
-        Op::Cas {
-            key: key(),
-            expected: Some(value()),
-            value: "new".into(),
-        },
+        Op::Cas { key: key(), expected: Some(value()), value: "new".into() },
         Op::Delete { key: key() },
     ];
-    let execute = |(seq, op)| Command::Execute {
-        session: 1,
-        seq,
-        lowest_unanswered: 1,
-        op,
-    };
+    let execute = |(seq, op)| Command::Execute { session: 1, seq, lowest_unanswered: 1, op };
     let mut commands = vec![Command::OpenSession];
     commands.extend((1..).zip(ops).map(execute));
-    commands.push(Command::KeepAlive {
-        session: 1,
-        lowest_unanswered: 3,
-    });
+    commands.push(Command::KeepAlive { session: 1, lowest_unanswered: 3 });
     commands.push(Command::CloseSession { session: 1 });
     commands
 }

@@ -34,10 +34,7 @@ pub fn lines(data: &[u8]) {
     let _ = grammar::unline(data);
     if let Ok(text) = std::str::from_utf8(data) {
         let (start, _) = completion::complete(text, |prefix| vec![prefix.to_vec().into()]);
-        assert!(
-            text.is_char_boundary(start),
-            "the shell cuts the line at {start}"
-        );
+        assert!(text.is_char_boundary(start), "the shell cuts the line at {start}");
         let _ = completion::hint(text);
         if parse_members(text).is_ok() {
             reached("a list of members is read");

@@ -30,11 +30,7 @@ pub fn frames(data: &[u8]) {
     while let Ok(Some((payload, used))) = frame::split(rest, LIMIT) {
         assert!(payload.len() <= LIMIT && used == frame::HEADER_LEN + payload.len());
         let cut = &rest[..used - 1];
-        assert_eq!(
-            frame::split(cut, LIMIT),
-            Ok(None),
-            "a frame without its end"
-        );
+        assert_eq!(frame::split(cut, LIMIT), Ok(None), "a frame without its end");
         let mut again = Vec::new();
         frame::put_with(&mut again, |out| out.extend_from_slice(payload));
         assert_eq!(again, rest[..used], "a frame has one form only");
@@ -113,11 +109,7 @@ fn greeted(hello: &Hello) {
 }
 
 pub fn handshake_seeds() -> Vec<Vec<u8>> {
-    let hello = |version, caller| Hello {
-        version,
-        cluster: "raftkv".into(),
-        caller,
-    };
+    let hello = |version, caller| Hello { version, cluster: "raftkv".into(), caller };
     let peer = Caller::Peer(PeerHello {
         from: 1,
         to: 2,
@@ -130,10 +122,7 @@ pub fn handshake_seeds() -> Vec<Vec<u8>> {
         founding: 0,
         admitted: false,
     });
-    let accepted = Welcome::Accepted {
-        cluster: "raftkv".into(),
-        id: 300,
-    };
+    let accepted = Welcome::Accepted { cluster: "raftkv".into(), id: 300 };
     vec![
         encoded(&hello(VERSION, Caller::Client)),
         encoded(&hello(VERSION, peer)),
@@ -177,10 +166,7 @@ pub fn client_seeds() -> Vec<Vec<u8>> {
         Ask::Submit("command".into()),
         Ask::Query("query".into()),
         Ask::Watch("question".into()),
-        Ask::Fetch {
-            snapshot: 9,
-            offset: 70_000,
-        },
+        Ask::Fetch { snapshot: 9, offset: 70_000 },
         Ask::Status,
         Ask::Transfer(None),
         Ask::Transfer(Some(70_000)),
@@ -194,58 +180,33 @@ pub fn client_seeds() -> Vec<Vec<u8>> {
             only_back: true,
         }),
     ];
-    let changes = changes().map(|change| Ask::Change {
-        change,
-        force: true,
-    });
-    let requests = asks.into_iter().chain(changes).map(|ask| {
-        encoded(&Request {
-            id: 1 << 40,
-            timeout_ms: 5000,
-            known: 0,
-            ask,
-        })
-    });
+    let changes = changes().map(|change| Ask::Change { change, force: true });
+    let requests = asks
+        .into_iter()
+        .chain(changes)
+        .map(|ask| encoded(&Request { id: 1 << 40, timeout_ms: 5000, known: 0, ask }));
     let requests: Vec<_> = requests.collect();
-    let list = MemberList {
-        index: 300,
-        lineage: 7,
-        members: vec![(1, "a:1".into())],
-    };
-    let responses = answers().map(|answer| {
-        encoded(&Response {
-            id: 7,
-            answer,
-            members: Some(Box::new(list.clone())),
-        })
-    });
+    let list = MemberList { index: 300, lineage: 7, members: vec![(1, "a:1".into())] };
+    let responses = answers()
+        .map(|answer| encoded(&Response { id: 7, answer, members: Some(Box::new(list.clone())) }));
     [&requests[..], &responses[..]].concat()
 }
 
 fn changes() -> [ChangeRequest; 6] {
     let address = "d:1".to_string();
     [
-        ChangeRequest::Add {
-            id: 4,
-            address: address.clone(),
-            role: MemberRole::Voter,
-        },
+        ChangeRequest::Add { id: 4, address: address.clone(), role: MemberRole::Voter },
         ChangeRequest::Promote(4),
         ChangeRequest::Demote(4),
         ChangeRequest::Remove(4),
-        ChangeRequest::Replace {
-            id: 4,
-            address: Some(address.clone()),
-        },
+        ChangeRequest::Replace { id: 4, address: Some(address.clone()) },
         ChangeRequest::Move { id: 4, address },
     ]
 }
 
 fn members_report() -> MembersReport {
-    let logged = LoggedConfiguration {
-        index: 300,
-        configuration: Configuration::of_voters([1, 2]),
-    };
+    let logged =
+        LoggedConfiguration { index: 300, configuration: Configuration::of_voters([1, 2]) };
     MembersReport {
         id: 1,
         leader: Some(1),
@@ -279,13 +240,7 @@ fn disk_status() -> DiskStatus {
 }
 
 fn stage() -> Stage {
-    Stage {
-        name: "sync".into(),
-        count: 1000,
-        p50_ns: 250_000,
-        p99_ns: 1 << 20,
-        max_ns: 1 << 33,
-    }
+    Stage { name: "sync".into(), count: 1000, p50_ns: 250_000, p99_ns: 1 << 20, max_ns: 1 << 33 }
 }
 
 fn piece() -> Answer {
@@ -337,15 +292,9 @@ fn answers() -> [Answer; 13] {
         Answer::Unknown(Doubt::ShuttingDown),
         Answer::Status(Box::new(status)),
         Answer::Transferring,
-        Answer::Snapshot {
-            up_to: 1000,
-            is_there: false,
-        },
+        Answer::Snapshot { up_to: 1000, is_there: false },
         Answer::Members(Box::new(members_report())),
-        Answer::Changed {
-            index: 300,
-            is_new: true,
-        },
+        Answer::Changed { index: 300, is_new: true },
         Answer::NoSpace("full".into()),
         piece(),
     ]
@@ -372,12 +321,7 @@ pub fn peer_seeds() -> Vec<Vec<u8>> {
 
 /// A joint one, with every role, an empty seat and a directory id that needs all of its bytes.
 fn configuration() -> Configuration {
-    let member = |id, folder, role| Member {
-        id,
-        folder,
-        address: format!("host-{id}:7000"),
-        role,
-    };
+    let member = |id, folder, role| Member { id, folder, address: format!("host-{id}:7000"), role };
     let members = vec![
         member(1, Some(u128::MAX - 5), MemberRole::Voter),
         member(2, None, MemberRole::Voter),
@@ -389,77 +333,42 @@ fn configuration() -> Configuration {
 }
 
 fn envelope(message: Message) -> Envelope {
-    Envelope {
-        from: 1,
-        from_folder: 1,
-        to: 2,
-        to_folder: Some(2),
-        term: 300,
-        message,
-    }
+    Envelope { from: 1, from_folder: 1, to: 2, to_folder: Some(2), term: 300, message }
 }
 
 fn messages() -> [Message; 13] {
     let last = EntryId { term: 3, index: 9 };
-    let conflict = Conflict {
-        term: Some(2),
-        first_index: 4,
-    };
+    let conflict = Conflict { term: Some(2), first_index: 4 };
     let entries = [(10, Payload::Empty), (11, Payload::Command("x".into()))];
     let entries = entries.map(|(index, payload)| entry(3, index, payload));
     [
         Message::PreVote { next_term: 4, last },
-        Message::PreVoteReply {
-            next_term: 4,
-            granted: true,
-        },
-        Message::Vote {
-            last,
-            transfer: true,
-        },
+        Message::PreVoteReply { next_term: 4, granted: true },
+        Message::Vote { last, transfer: true },
         Message::VoteReply { granted: true },
-        Message::Append {
-            prev: last,
-            entries: entries.to_vec(),
-            commit: 9,
-        },
+        Message::Append { prev: last, entries: entries.to_vec(), commit: 9 },
         Message::Accepted { matched: 11 },
         Message::Rejected { prev: 9, conflict },
-        Message::Heartbeat {
-            commit: 9,
-            matched_by_all: 7,
-            round: 1 << 20,
-            time_ms: 1 << 40,
-        },
+        Message::Heartbeat { commit: 9, matched_by_all: 7, round: 1 << 20, time_ms: 1 << 40 },
         Message::HeartbeatReply { round: 1, level: 1 },
         Message::Snapshot {
             meta: SnapshotMeta {
                 last,
                 time_ms: 90,
-                configuration: LoggedConfiguration {
-                    index: 7,
-                    configuration: configuration(),
-                },
+                configuration: LoggedConfiguration { index: 7, configuration: configuration() },
             },
             bytes: 1 << 33,
             offset: 1 << 20,
             data: "part".into(),
         },
-        Message::SnapshotReply {
-            last,
-            received: 1 << 20,
-        },
+        Message::SnapshotReply { last, received: 1 << 20 },
         Message::TimeoutNow,
         Message::Outdated,
     ]
 }
 
 pub fn entry(term: Term, index: Index, payload: Payload) -> Entry {
-    Entry {
-        id: EntryId { term, index },
-        time_ms: 10 * index,
-        payload,
-    }
+    Entry { id: EntryId { term, index }, time_ms: 10 * index, payload }
 }
 
 pub fn encoded<T: Serialize>(value: &T) -> Vec<u8> {

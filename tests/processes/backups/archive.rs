@@ -41,9 +41,7 @@ fn entries(path: &Path, key: &str) -> Vec<(String, String)> {
 /// Writes a key, and returns the index and the time of its entry once that is archived.
 fn archived_put(cluster: &Cluster, directory: &Path, key: &str) -> (String, String) {
     cluster.clerk().put(key, "v").unwrap();
-    cluster.await_that("the entry is archived", || {
-        !entries(directory, key).is_empty()
-    });
+    cluster.await_that("the entry is archived", || !entries(directory, key).is_empty());
     entries(directory, key).remove(0)
 }
 
@@ -52,14 +50,10 @@ fn write_much(cluster: &Cluster) {
     let (clerk, mut state) = (cluster.clerk(), 1_u64);
     for _ in 0..10 {
         let byte = |_| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 56) as u8
         };
-        clerk
-            .put("large", Vec::from_iter((0..100_000).map(byte)))
-            .unwrap();
+        clerk.put("large", Vec::from_iter((0..100_000).map(byte))).unwrap();
     }
 }
 
@@ -78,30 +72,17 @@ fn compact_past(cluster: &Cluster, key: &str, mut pace: impl FnMut()) {
 fn keys_before(from: &Path, point: &[&str]) -> Result<String, Output> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup");
-    let output = kvnode()
-        .arg("backup")
-        .arg(from)
-        .arg(&file)
-        .args(point)
-        .output()
-        .unwrap();
+    let output = kvnode().arg("backup").arg(from).arg(&file).args(point).output().unwrap();
     if !output.status.success() {
         assert!(!file.exists());
         return Err(output);
     }
-    let keys = said(
-        kvcli()
-            .arg("--backup")
-            .arg(&file)
-            .args(["scan", "--prefix", "k"]),
-    );
+    let keys = said(kvcli().arg("--backup").arg(&file).args(["scan", "--prefix", "k"]));
     Ok(keys.replace(" v\n", " "))
 }
 
 fn archive_of(directory: &Path, id: NodeId) -> PathBuf {
-    let paths = fs::read_dir(directory)
-        .unwrap()
-        .map(|it| it.unwrap().path());
+    let paths = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path());
     let mut own = paths.filter(|it| it.to_str().unwrap().contains(&format!("-node{id}-")));
     own.find(|it| it.is_dir()).unwrap()
 }
@@ -122,9 +103,7 @@ fn first_index(log_file: &Path) -> u64 {
 fn first_backup_index(cluster: &Cluster) -> u64 {
     wait_for(|| {
         let log = fs::read_to_string(cluster.log(1)).unwrap();
-        let record = log
-            .lines()
-            .find(|it| it.contains("event=backup outcome=ok"));
+        let record = log.lines().find(|it| it.contains("event=backup outcome=ok"));
         let index = record.and_then(|it| it.rsplit_once(" index=")?.1.parse().ok());
         index.ok_or("no backup is logged")
     })
@@ -142,26 +121,16 @@ fn after_all_nodes_are_lost_the_backup_directory_restores_any_moment() {
     cluster.kill(1..=3).unwrap();
     (1..=3).for_each(|id| cluster.lose_data(id).unwrap());
     assert_eq!(keys_before(&directory, &[]).unwrap(), "k1 k2 k3 ");
-    assert_eq!(
-        keys_before(&directory, &["--before-index", &index]).unwrap(),
-        "k1 k2 "
-    );
+    assert_eq!(keys_before(&directory, &["--before-index", &index]).unwrap(), "k1 k2 ");
     let early = keys_before(&directory, &["--before-time", "2020-01-01T00:00:00Z"]);
     refused(&early.unwrap_err(), 2, "--before-index can be");
     let shown = said(&mut inspect(&directory));
-    assert!(
-        shown.contains("\nwindow     from entry ") && !shown.contains("\ngap "),
-        "{shown}"
-    );
+    assert!(shown.contains("\nwindow     from entry ") && !shown.contains("\ngap "), "{shown}");
 
     let members = Vec::from_iter((1..=3).map(|id| format!("{id}={}", cluster.address(id))));
     for id in 1..=3 {
         let mut restore = kvnode();
-        restore
-            .arg("restore")
-            .arg(&directory)
-            .arg("--data")
-            .arg(cluster.data(id));
+        restore.arg("restore").arg(&directory).arg("--data").arg(cluster.data(id));
         restore.args(["--id", &id.to_string(), "--cluster", &members.join(",")]);
         let shown = said(restore.args(["--before-time", &time]));
         assert!(shown.contains("first cut"), "{shown}");
@@ -182,10 +151,7 @@ fn after_all_nodes_are_lost_the_backup_directory_restores_any_moment() {
     let mut states = Vec::from_iter(named.map(|it| keys_before(it.as_ref(), &[]).unwrap()));
     states.sort();
     assert_eq!(states, ["k1 k2 ", "k1 k2 k3 "]);
-    assert_eq!(
-        keys_before(&directory, &["--before-time", &time]).unwrap(),
-        "k1 k2 "
-    );
+    assert_eq!(keys_before(&directory, &["--before-time", &time]).unwrap(), "k1 k2 ");
     let shown = inspect(&directory).output().unwrap();
     assert_eq!(text(&shown.stdout).matches("\nwindow ").count(), 2);
 }
@@ -197,11 +163,7 @@ fn a_point_before_the_log_of_a_data_directory_comes_from_its_archive() {
     let (index, time) = archived_put(&cluster, &directory, "k2");
     let mut rounds = 0..;
     compact_past(&cluster, "k2", || {
-        archived_put(
-            &cluster,
-            &directory,
-            &format!("round{}:", rounds.next().unwrap()),
-        );
+        archived_put(&cluster, &directory, &format!("round{}:", rounds.next().unwrap()));
     });
     for point in [["--before-index", &index], ["--before-time", &time]] {
         assert_eq!(keys_before(&cluster.data(1), &point).unwrap(), "k1 ");
@@ -219,19 +181,14 @@ fn an_entry_has_the_same_time_on_every_member_and_in_the_archive() {
         said(cluster.cli().arg("snapshot"));
     }
     archived_put(&cluster, &directory, "k");
-    cluster.await_that("all have it", || {
-        (1..=3).all(|id| entries(&cluster.data(id), "k").len() == 1)
-    });
+    cluster
+        .await_that("all have it", || (1..=3).all(|id| entries(&cluster.data(id), "k").len() == 1));
     cluster.kill(1..=3).unwrap();
     // As if this node's clock were in 1970.
     let wrong = String::from_iter((1..100).map(|term| format!("{term} 0 0\n")));
     fs::write(cluster.data(2).join("clock"), wrong).unwrap();
     for id in 1..=3 {
-        assert_eq!(
-            entries(&cluster.data(id), "k"),
-            entries(&directory, "k"),
-            "times differ"
-        );
+        assert_eq!(entries(&cluster.data(id), "k"), entries(&directory, "k"), "times differ");
     }
 }
 
@@ -258,18 +215,13 @@ fn an_archive_that_cannot_be_written_stops_no_write_and_gets_a_gap() {
     cluster.node(1).signal("CONT").unwrap();
 
     cluster.await_that("an extra backup", || !backups(&archive, 1).is_empty());
-    cluster.await_that("doctor's report", || {
-        cluster.doctor().contains("archive has a gap")
-    });
+    cluster.await_that("doctor's report", || cluster.doctor().contains("archive has a gap"));
     let metrics = http::get(cluster.address(1), "/metrics").text();
     assert!(metrics.contains("\nraftkv_archive_gaps 1\n"), "{metrics}");
     archived_put(&cluster, &directory, "k3");
     assert!(said(&mut inspect(&directory)).contains("\ngap        entries "));
     assert_eq!(keys_before(&directory, &[]).unwrap(), "k1 k2 k3 ");
-    assert_eq!(
-        keys_before(&directory, &["--before-index", &before]).unwrap(),
-        ""
-    );
+    assert_eq!(keys_before(&directory, &["--before-index", &before]).unwrap(), "");
     let after = (within.parse::<u64>().unwrap() + 1).to_string();
     let lost = keys_before(&directory, &["--before-index", &after]);
     refused(&lost.unwrap_err(), 2, "it does not have the state");
@@ -287,24 +239,14 @@ fn a_damaged_archive_is_never_replayed_past_the_damage() {
     archived_put(&cluster, &directory, "k3");
     cluster.kill([1]).unwrap();
     let files = log_files(&archive_of(&directory, 1));
-    let file = files
-        .iter()
-        .rfind(|it| first_index(it) <= index.parse().unwrap())
-        .unwrap();
+    let file = files.iter().rfind(|it| first_index(it) <= index.parse().unwrap()).unwrap();
     let mut bytes = fs::read(file).unwrap();
     bytes[4096] ^= 1;
     fs::write(file, bytes).unwrap();
-    refused(
-        &keys_before(&directory, &[]).unwrap_err(),
-        4,
-        "cannot be read",
-    );
+    refused(&keys_before(&directory, &[]).unwrap_err(), 4, "cannot be read");
     assert_eq!(inspect(&directory).output().unwrap().status.code(), Some(4));
     let intact = first_index(file).to_string();
-    assert_eq!(
-        keys_before(&directory, &["--before-index", &intact]).unwrap(),
-        "k1 "
-    );
+    assert_eq!(keys_before(&directory, &["--before-index", &intact]).unwrap(), "k1 ");
 }
 
 #[test]
@@ -323,9 +265,7 @@ fn a_damaged_backup_is_set_aside_and_replaced() {
     bytes[middle] ^= 1;
     fs::write(&file, bytes).unwrap();
     cluster.restart([1]).unwrap();
-    cluster.await_that("the damage is found", || {
-        file.with_extension("damaged").exists()
-    });
+    cluster.await_that("the damage is found", || file.with_extension("damaged").exists());
     cluster.await_that("another backup", || {
         keys_before(&directory, &[]).is_ok_and(|keys| keys == "k ")
     });
@@ -348,27 +288,16 @@ fn the_archive_keeps_to_its_size_and_still_restores_the_last_moments() {
     cluster.await_that("a backup leads to the end", || {
         keys_before(&directory, &[]).is_ok_and(|keys| keys == "k ")
     });
-    let sizes = log_files(&archive)
-        .into_iter()
-        .filter_map(|it| it.metadata().ok());
-    assert!(
-        sizes.map(|it| it.len()).sum::<u64>() < (2 << 20) + (64 << 10),
-        "the size is exceeded"
-    );
-    cluster.await_that("the gap is reported", || {
-        reported(&cluster, 1, "archive_gaps") == Some(1)
-    });
+    let sizes = log_files(&archive).into_iter().filter_map(|it| it.metadata().ok());
+    assert!(sizes.map(|it| it.len()).sum::<u64>() < (2 << 20) + (64 << 10), "the size is exceeded");
+    cluster.await_that("the gap is reported", || reported(&cluster, 1, "archive_gaps") == Some(1));
     assert_eq!(backups(&directory, 1).len(), 1);
 }
 
 /// Mounts a file system of 8 MiB until the result is dropped.
 fn small_disk(directory: &Path) -> impl Sized {
     fs::create_dir(directory).unwrap();
-    said(
-        Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=8m", "backups"])
-            .arg(directory),
-    );
+    said(Command::new("mount").args(["-t", "tmpfs", "-o", "size=8m", "backups"]).arg(directory));
     scopeguard::guard(directory.to_owned(), |directory| {
         let _ = Command::new("umount").arg("--lazy").arg(directory).status();
     })
@@ -420,18 +349,12 @@ fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
         log.contains("the log is not archived")
     });
     // Room for one backup, but not for three.
-    let (file, backup) = (
-        fs::File::options().write(true).open(&filler).unwrap(),
-        &backups(&directory, 1)[0],
-    );
-    file.set_len(file.metadata().unwrap().len() - 2 * backup.metadata().unwrap().len())
-        .unwrap();
+    let (file, backup) =
+        (fs::File::options().write(true).open(&filler).unwrap(), &backups(&directory, 1)[0]);
+    file.set_len(file.metadata().unwrap().len() - 2 * backup.metadata().unwrap().len()).unwrap();
     archived_put(&cluster, &directory, "k3");
     assert_eq!(keys_before(&directory, &[]).unwrap(), "k1 k2 k3 ");
-    assert_eq!(
-        keys_before(&directory, &["--before-index", &index]).unwrap(),
-        ""
-    );
+    assert_eq!(keys_before(&directory, &["--before-index", &index]).unwrap(), "");
 }
 
 #[test]
@@ -441,10 +364,7 @@ fn backups_without_their_archive_are_restored_with_a_warning() {
     cluster.kill([1]).unwrap();
     fs::remove_dir_all(archive_of(&directory, 1)).unwrap();
     let mut backup = kvnode();
-    backup
-        .arg("backup")
-        .arg(&directory)
-        .arg(cluster.folder().join("last"));
+    backup.arg("backup").arg(&directory).arg(cluster.folder().join("last"));
     refused(&backup.output().unwrap(), 0, "all later writes are missing");
 }
 
@@ -464,51 +384,29 @@ fn the_log_before_the_oldest_backup_is_deleted() {
 fn inspect_reads_a_backup_and_filters_entries() {
     let cluster = Cluster::start(1);
     let mut client = cluster.redis(1);
-    for command in [
-        "set a:1 v",
-        "set b:1 v",
-        "del a:1",
-        "select 3",
-        "set flushall v",
-        "flushdb",
-        "set c v",
-    ] {
+    for command in
+        ["set a:1 v", "set b:1 v", "del a:1", "select 3", "set flushall v", "flushdb", "set c v"]
+    {
         client.ask(command);
     }
     let listed = |filters: &[&str]| {
         let shown = said(inspect(&cluster.data(1)).args(filters));
-        let commands = shown
-            .lines()
-            .skip(1)
-            .map(|line| line.split_once("anonymous").unwrap().1);
+        let commands = shown.lines().skip(1).map(|line| line.split_once("anonymous").unwrap().1);
         Vec::from_iter(commands.map(str::trim)).join("; ")
     };
     assert_eq!(listed(&["--key", "a:"]), r#"set "a:1"; del "a:1""#);
     assert_eq!(listed(&["--command", "FLUSHDB"]), "flushdb in database 3");
     assert_eq!(listed(&["--command", "flushall"]), "");
-    assert_eq!(
-        listed(&["--user", "anonymous", "--command", "del"]),
-        r#"del "a:1""#
-    );
+    assert_eq!(listed(&["--user", "anonymous", "--command", "del"]), r#"del "a:1""#);
     assert_eq!(listed(&["--user", "ann"]), "");
-    assert_eq!(
-        listed(&["--key", "b", "--since", "2020-01-01T00:00:00Z"]),
-        r#"set "b:1""#
-    );
-    assert_eq!(
-        listed(&["--key", "b", "--until", "2020-01-01T00:00:00Z"]),
-        ""
-    );
+    assert_eq!(listed(&["--key", "b", "--since", "2020-01-01T00:00:00Z"]), r#"set "b:1""#);
+    assert_eq!(listed(&["--key", "b", "--until", "2020-01-01T00:00:00Z"]), "");
 
     let file = cluster.back_up("backup");
     let shown = said(&mut inspect(&file));
     let counts = "keys       1 in database 0\nkeys       1 in database 3\nsound";
     assert!(shown.contains(counts), "{shown}");
-    refused(
-        &inspect(&file).arg("--entries").output().unwrap(),
-        2,
-        "holds no log",
-    );
+    refused(&inspect(&file).arg("--entries").output().unwrap(), 2, "holds no log");
     let mut bytes = fs::read(&file).unwrap();
     bytes[4096 + 20] ^= 1;
     fs::write(&file, bytes).unwrap();

@@ -67,11 +67,7 @@ impl Mount {
     fn new(path: &Path, mib: u64) -> Self {
         fs::create_dir_all(path).unwrap();
         let size = format!("size={mib}m");
-        said(
-            Command::new("mount")
-                .args(["-t", "tmpfs", "-o", &size, "backups"])
-                .arg(path),
-        );
+        said(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "backups"]).arg(path));
         Self(path.into())
     }
 }
@@ -97,22 +93,13 @@ struct Check {
 }
 
 fn now() -> f64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_secs_f64()
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64()
 }
 
 fn configure(cluster: &mut Cluster, directory: &Path) {
-    let options = format!(
-        "--backup-keep {KEEP} --election-ms {} --backup-dir",
-        STEADY.as_millis()
-    );
+    let options = format!("--backup-keep {KEEP} --election-ms {} --backup-dir", STEADY.as_millis());
     for id in cluster.ids() {
-        cluster.give(
-            id,
-            &Vec::from_iter(options.split(' ').chain(directory.to_str())),
-        );
+        cluster.give(id, &Vec::from_iter(options.split(' ').chain(directory.to_str())));
         if let Some(programs) = env::var_os("RAFTKV_BIN_DIR") {
             (**cluster).run(id, Path::new(&programs).join("kvnode"));
         }
@@ -129,19 +116,11 @@ fn archive_of(cluster: &Cluster, directory: &Path) -> PathBuf {
 fn restored(from: &Path, point: &[&str]) -> Result<String, Output> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup");
-    let output = kvnode()
-        .arg("backup")
-        .arg(from)
-        .arg(&file)
-        .args(point)
-        .output()
-        .unwrap();
+    let output = kvnode().arg("backup").arg(from).arg(&file).args(point).output().unwrap();
     if !output.status.success() {
         return Err(output);
     }
-    Ok(said(
-        kvcli().arg("--backup").arg(&file).args(["get", "journal"]),
-    ))
+    Ok(said(kvcli().arg("--backup").arg(&file).args(["get", "journal"])))
 }
 
 /// Waits until the nodes say that they have archived the last write, and the files agree.
@@ -257,10 +236,7 @@ impl Check {
                 self.cluster.restore(&archive, ids.clone());
                 self.founded = now();
                 self.cluster.restart(ids).unwrap();
-                self.ended.push(Ended {
-                    archive,
-                    journal: self.journal.clone(),
-                });
+                self.ended.push(Ended { archive, journal: self.journal.clone() });
             }
             Event::Drill => self.drill(),
         }
@@ -286,11 +262,7 @@ impl Check {
 
     /// Overwrites a value that does not compress, until the log exceeds a volume that is not large.
     fn burst(&mut self) {
-        let mib = if self.volume == Volume::Shared {
-            160
-        } else {
-            6
-        };
+        let mib = if self.volume == Volume::Shared { 160 } else { 6 };
         let clerk = self.cluster.clerk();
         let mut value = vec![0; VALUE_BYTES];
         self.random.fill_bytes(&mut value);
@@ -308,10 +280,7 @@ impl Check {
         drill.clerk().append("journal", "drill").unwrap();
         let journal = format!("{}drill", self.journal);
         await_archived(&drill, &self.directory, &journal);
-        self.ended.push(Ended {
-            archive: archive_of(&drill, &self.directory),
-            journal,
-        });
+        self.ended.push(Ended { archive: archive_of(&drill, &self.directory), journal });
         // A node looks for the backups of other clusters when it starts.
         self.restart(&[]);
     }
@@ -319,14 +288,9 @@ impl Check {
     /// The Unix time from which a metric promises every moment.
     fn promised_since(&self) -> f64 {
         let ids = self.cluster.ids().into_iter();
-        let window = ids
-            .map(|id| metric(&self.cluster, id, "archive_window"))
-            .fold(0.0, f64::max);
+        let window = ids.map(|id| metric(&self.cluster, id, "archive_window")).fold(0.0, f64::max);
         let since = now() - window;
-        assert!(
-            since >= self.founded - 1.0,
-            "a window of {window} s is older than the cluster"
-        );
+        assert!(since >= self.founded - 1.0, "a window of {window} s is older than the cluster");
         since
     }
 
@@ -343,9 +307,7 @@ impl Check {
             };
             let is_quiet = !report["findings"].as_array().unwrap().iter().any(is_alarm);
             let window_ms = report["archive"]["window_ms"].as_f64().filter(|_| is_quiet);
-            window_ms
-                .map(|ms| now() - ms / 1000.0)
-                .ok_or(format!("doctor says {report}"))
+            window_ms.map(|ms| now() - ms / 1000.0).ok_or(format!("doctor says {report}"))
         })
     }
 
@@ -360,9 +322,7 @@ impl Check {
                 .filter(|word| word.ends_with(".archive"))
                 .any(|path| restored(path.as_ref(), &point).is_ok_and(|it| it == moment.journal)),
         };
-        is_found
-            .then_some(())
-            .ok_or(format!("{moment:?} is restored as {result:?}"))
+        is_found.then_some(()).ok_or(format!("{moment:?} is restored as {result:?}"))
     }
 
     fn verify(&mut self) {
@@ -372,10 +332,7 @@ impl Check {
         // The log's times are those of the nodes, so a moment keeps a distance from both writes.
         let began = now();
         thread::sleep(Duration::from_millis(500));
-        let moment = Moment {
-            unix_seconds: began + 0.25,
-            journal: self.journal.clone(),
-        };
+        let moment = Moment { unix_seconds: began + 0.25, journal: self.journal.clone() };
         self.write();
         await_archived(&self.cluster, &self.directory, &self.journal);
         self.moments.push(moment.clone());
@@ -387,8 +344,7 @@ impl Check {
         {
             // A full volume may have lost the moment since the promise.
             assert!(self.volume != Volume::Large, "{why}");
-            self.cluster
-                .await_that(&why, || promised() > oldest.unix_seconds);
+            self.cluster.await_that(&why, || promised() > oldest.unix_seconds);
         }
         if self.volume == Volume::Large {
             let retained = self.retained.get_or_insert(moment).clone();
@@ -408,11 +364,7 @@ impl Check {
 fn run(volume: Volume, events: &[Event]) {
     let variable = |name: &str| env::var(name).map_or(1, |it| it.parse::<u64>().expect(name));
     for seed in (variable("RAFTKV_SEED")..).take(variable("RAFTKV_BACKUP_SEEDS") as usize) {
-        let nodes = if seed.is_multiple_of(2) && volume != Volume::Shared {
-            3
-        } else {
-            1
-        };
+        let nodes = if seed.is_multiple_of(2) && volume != Volume::Shared { 3 } else { 1 };
         let mut check = Check::start(volume, nodes, seed);
         check.verify();
         let mut events = events.to_vec();
@@ -442,27 +394,15 @@ fn backups_keep_their_promise_when_files_are_lost() {
 #[test]
 #[ignore = "needs faketime"]
 fn backups_keep_their_promise_after_a_wrong_clock() {
-    let events = [
-        Event::WrongClock("-400d"),
-        Event::WrongClock("+400d"),
-        Event::Drill,
-        Event::Restore,
-    ];
+    let events =
+        [Event::WrongClock("-400d"), Event::WrongClock("+400d"), Event::Drill, Event::Restore];
     run(Volume::Large, &events);
 }
 
 #[test]
 #[ignore = "needs mount"]
 fn backups_keep_their_promise_on_a_small_volume() {
-    run(
-        Volume::Small,
-        &[
-            Event::Burst,
-            Event::Burst,
-            Event::Restart,
-            Event::ReplaceVolume,
-        ],
-    );
+    run(Volume::Small, &[Event::Burst, Event::Burst, Event::Restart, Event::ReplaceVolume]);
 }
 
 #[test]

@@ -45,10 +45,7 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
     let cluster = stopped();
     let (data, file) = (cluster.data(1), cluster.folder().join("backup"));
     let shown = said(&mut backup(&cluster, &file));
-    assert!(
-        shown.contains("known to be committed: up to entry"),
-        "{shown}"
-    );
+    assert!(shown.contains("known to be committed: up to entry"), "{shown}");
     assert_eq!(get(&file, "key-9"), "value", "the log is left out");
     fs::remove_file(&file).unwrap();
 
@@ -64,10 +61,7 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
     bytes[at] ^= 1;
     fs::write(log, bytes).unwrap();
     let output = backup(&cluster, &file).output().unwrap();
-    for warning in [
-        "is quarantined (rolled-back",
-        "may lack acknowledged writes",
-    ] {
+    for warning in ["is quarantined (rolled-back", "may lack acknowledged writes"] {
         assert!(text(&output.stderr).contains(warning), "{output:?}");
     }
     assert_eq!(get(&file, "key-4"), "value");
@@ -79,9 +73,7 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
 fn data_and_backups_are_private_also_in_an_older_installation() {
     let mut cluster = stopped();
     let data = cluster.data(1);
-    let files = contents(&data)
-        .into_keys()
-        .filter(|name| !name.ends_with(".new"));
+    let files = contents(&data).into_keys().filter(|name| !name.ends_with(".new"));
     let mut paths: Vec<_> = files.map(|name| data.join(name)).collect();
     paths.push(data);
     let check = |path: &Path| {

@@ -45,14 +45,8 @@ fn every_command_writes_and_reads_a_backup_through_every_kind_of_pipe() {
     let check =
         |line: String| assert_eq!(said(&mut shell(&cluster, &line)).trim(), "green", "{line}");
     for writer in WRITERS {
-        for target in [
-            "- | cat >copy",
-            "/dev/stdout >copy",
-            ">(cat >copy) >&2 && wait $!",
-        ] {
-            check(format!(
-                "{writer} {target} && kvcli --backup copy get colour && rm copy"
-            ));
+        for target in ["- | cat >copy", "/dev/stdout >copy", ">(cat >copy) >&2 && wait $!"] {
+            check(format!("{writer} {target} && kvcli --backup copy get colour && rm copy"));
         }
     }
     for reader in READERS {
@@ -63,10 +57,7 @@ fn every_command_writes_and_reads_a_backup_through_every_kind_of_pipe() {
     }
     check("TMPDIR=missing kvcli --backup /dev/stdin get colour <sound".into());
     assert!(!cluster.folder().join("-").exists());
-    assert_eq!(
-        fs::read_dir(cluster.folder().join("tmp")).unwrap().count(),
-        0
-    );
+    assert_eq!(fs::read_dir(cluster.folder().join("tmp")).unwrap().count(), 0);
 }
 
 #[test]
@@ -86,17 +77,10 @@ fn a_pipe_without_a_whole_backup_is_an_error_and_changes_nothing() {
         }
     }
     for writer in WRITERS {
-        fails(
-            format!("exec 3> >(true); wait $!; {writer} - >&3"),
-            "Broken pipe",
-        );
+        fails(format!("exec 3> >(true); wait $!; {writer} - >&3"), "Broken pipe");
         fails(format!("TMPDIR=missing {writer} -"), "Set TMPDIR");
     }
-    for line in [
-        "echo backup - | kvcli",
-        "echo restore - | kvcli",
-        "kvcli --backup - <sound",
-    ] {
+    for line in ["echo backup - | kvcli", "echo restore - | kvcli", "kvcli --backup - <sound"] {
         fails(line.into(), "cannot share standard input");
     }
     assert_eq!(cluster.clerk().get("colour"), Ok(None));

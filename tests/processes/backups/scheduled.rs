@@ -54,9 +54,7 @@ pub fn reported(cluster: &Cluster, id: NodeId, name: &str) -> Option<u64> {
 
 fn age_metric(cluster: &Cluster) -> f64 {
     let page = http::get(cluster.address(1), "/metrics").text();
-    let (_, rest) = page
-        .split_once("\nraftkv_backup_age_seconds ")
-        .expect(&page);
+    let (_, rest) = page.split_once("\nraftkv_backup_age_seconds ").expect(&page);
     rest.lines().next().unwrap().parse().unwrap()
 }
 
@@ -212,10 +210,7 @@ fn backup_settings_that_would_protect_nothing_are_refused() {
     let inside = inside.to_str().unwrap();
     let cases: [(&[&str], &str); 6] = [
         (&["--backup-archive-size=1GiB"], "needs --backup-dir"),
-        (
-            &["--backup-dir=b", "--backup-archive-size=10"],
-            "add a unit",
-        ),
+        (&["--backup-dir=b", "--backup-archive-size=10"], "add a unit"),
         (&["--backup-interval=1h"], "need --backup-dir"),
         (&["--backup-dir", inside], "is inside the data directory"),
         (&["--backup-dir=b", "--backup-interval=0"], "at least 1s"),

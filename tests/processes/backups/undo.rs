@@ -108,10 +108,7 @@ fn write(cluster: &Cluster, random: &mut ChaCha8Rng) {
 fn contents(cluster: &Cluster) -> BTreeMap<String, Vec<u8>> {
     let mut client = cluster.redis(1);
     let mut all = BTreeMap::new();
-    all.insert(
-        "libraries".into(),
-        client.ask("FUNCTION LIST WITHCODE").into_bytes(),
-    );
+    all.insert("libraries".into(), client.ask("FUNCTION LIST WITHCODE").into_bytes());
     for database in 0..2 {
         client.ask(&format!("SELECT {database}"));
         let keys = resp::strings(&client.ask("KEYS *"));
@@ -119,10 +116,7 @@ fn contents(cluster: &Cluster) -> BTreeMap<String, Vec<u8>> {
         for key in keys.iter().filter(|key| !key.starts_with(BULK)) {
             let expires = client.ask(&format!("TTL {key}")) != ":-1\r\n";
             client.send(&format!("DUMP {key}"));
-            all.insert(
-                format!("{database} {key} expires={expires}"),
-                client.read().unwrap(),
-            );
+            all.insert(format!("{database} {key} expires={expires}"), client.read().unwrap());
         }
     }
     all
@@ -130,19 +124,10 @@ fn contents(cluster: &Cluster) -> BTreeMap<String, Vec<u8>> {
 
 /// The `index` of each audit record of a destructive command in this part of a node's log.
 fn indexes(log: &str) -> Vec<u64> {
-    let events = [
-        "event=flush",
-        "event=delete",
-        "event=function",
-        "event=restore",
-    ];
-    let records = log
-        .lines()
-        .filter(|line| events.iter().any(|it| line.contains(it)));
+    let events = ["event=flush", "event=delete", "event=function", "event=restore"];
+    let records = log.lines().filter(|line| events.iter().any(|it| line.contains(it)));
     let fields = records.flat_map(|line| line.split(' '));
-    fields
-        .filter_map(|it| it.strip_prefix("index=")?.parse().ok())
-        .collect()
+    fields.filter_map(|it| it.strip_prefix("index=")?.parse().ok()).collect()
 }
 
 /// The log of node 1. It is written in order, so a record of our own shows that it is complete.
@@ -150,9 +135,7 @@ fn log(cluster: &Cluster) -> String {
     let read = || fs::read_to_string(cluster.log(1)).unwrap();
     let bytes = (64 << 20) + read().len();
     redis(cluster, &format!("CONFIG SET maxmemory {bytes}"));
-    cluster.await_that("the record", || {
-        read().contains(&format!("maxmemory={bytes}"))
-    });
+    cluster.await_that("the record", || read().contains(&format!("maxmemory={bytes}")));
     read()
 }
 
@@ -169,10 +152,7 @@ fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
         Library => assert!(cluster.clerk().delete_prefix("a/").unwrap() > 0),
     }
     if format!("{mistake:?}").contains("a/0") {
-        let listed = said(&mut shell(
-            cluster,
-            "kvnode inspect \"$DATA\" --key a/0 | tail -n 1",
-        ));
+        let listed = said(&mut shell(cluster, "kvnode inspect \"$DATA\" --key a/0 | tail -n 1"));
         return listed.split(' ').next().unwrap().parse().unwrap();
     }
     let mut named = indexes(&log(cluster)).split_off(known);
@@ -184,26 +164,17 @@ fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
 /// The databases and the prefix that the page derives from the audit record of an entry.
 fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String, String) {
     let log = log(cluster);
-    let record = log
-        .lines()
-        .find(|it| indexes(it) == [index])
-        .unwrap_or("db=0");
+    let record = log.lines().find(|it| indexes(it) == [index]).unwrap_or("db=0");
     let field = |name| record.split(' ').find_map(|it| it.strip_prefix(name));
     let database = field("db=").filter(|_| row != CHANGED && !record.contains("flushall"));
     // The record of a transaction has only one of its ranges.
     let prefix = field("start=").filter(|_| !format!("{mistake:?}").contains("txn"));
-    (
-        database.unwrap_or("0 1").into(),
-        prefix.unwrap_or("").into(),
-    )
+    (database.unwrap_or("0 1").into(), prefix.unwrap_or("").into())
 }
 
 /// The commands of this row of the page, after which `earlier.backup` remains.
 fn undo(cluster: &Cluster, index: u64, row: &str, (databases, prefix): (&str, &str)) -> Command {
-    let row = PAGE
-        .lines()
-        .find(|it| it.starts_with(&format!("| {row} |")))
-        .unwrap();
+    let row = PAGE.lines().find(|it| it.starts_with(&format!("| {row} |"))).unwrap();
     let mut script = format!(
         "prefix={prefix}; rm -f earlier.backup; kvnode backup \"$DATA\" earlier.backup --before-index {index}"
     );
@@ -230,10 +201,7 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
     redis(&cluster, "SET obsolete v;SELECT 2;SET later 0");
     cluster.back_up("first.backup");
     let wipe = "redis.register_function('wipe',function()redis.call('FLUSHALL')end)";
-    redis(
-        &cluster,
-        &format!("DEL obsolete;FUNCTION LOAD #!lua\tname=tools\n{wipe}"),
-    );
+    redis(&cluster, &format!("DEL obsolete;FUNCTION LOAD #!lua\tname=tools\n{wipe}"));
     let mut mistakes = MISTAKES[..scaled(4, MISTAKES.len())].to_vec();
     mistakes.sort_by_cached_key(|_| random.next_u64());
     let mut check = |mistake: Mistake, row: &str| {
@@ -268,11 +236,7 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
             [DELETED, CHANGED].contains(&row) && databases.contains('0') && prefix.is_empty();
         assert_eq!(clerk.delete("lock").unwrap(), is_in_scope, "{mistake:?}");
         let later = said(&mut shell(&cluster, "kvcli --db 2 get later"));
-        assert_eq!(
-            later.trim(),
-            index.to_string(),
-            "{row}: another database went back"
-        );
+        assert_eq!(later.trim(), index.to_string(), "{row}: another database went back");
         let after = contents(&cluster);
         assert!(
             after == before,
@@ -339,21 +303,11 @@ fn a_new_leader_names_the_first_entry_of_a_deletion_and_not_that_of_an_abandoned
 #[test]
 fn a_restore_of_missing_keys_names_exactly_the_skipped_keys_that_differ() {
     let cluster = Cluster::start_newest(1, &[]);
-    let kinds = [
-        "SET @",
-        "RPUSH @",
-        "SADD @",
-        "HSET @ f",
-        "ZADD @ 1",
-        "XADD @ 1-1 f",
-    ];
+    let kinds = ["SET @", "RPUSH @", "SADD @", "HSET @ f", "ZADD @ 1", "XADD @ 1-1 f"];
     let write = |name: &str, value: &str| {
         for (number, kind) in kinds.iter().enumerate() {
             let command = kind.replace('@', &format!("{name}-{number}"));
-            redis(
-                &cluster,
-                &format!("SELECT {};{command} {value}", number % 2),
-            );
+            redis(&cluster, &format!("SELECT {};{command} {value}", number % 2));
         }
     };
     for name in ["same", "other", "missing"] {

@@ -40,13 +40,7 @@ impl Connection {
         let mut client = Client::connect(cluster.address(place as u64 % 3 + 1));
         client.wait_for(&format!("HELLO 3 AUTH {user} secret"), "proto");
         assert!(client.ask("SSUBSCRIBE sync").starts_with('>'));
-        Self {
-            client,
-            user,
-            database: 0,
-            subscriptions: BTreeMap::new(),
-            inbox: Vec::new(),
-        }
+        Self { client, user, database: 0, subscriptions: BTreeMap::new(), inbox: Vec::new() }
     }
 
     /// Reads a reply, or puts a message into the inbox.
@@ -70,8 +64,7 @@ impl Connection {
 }
 
 fn matches((_, name): Subscription, channel: &str) -> bool {
-    name.strip_suffix('*')
-        .map_or(name == channel, |start| channel.starts_with(start))
+    name.strip_suffix('*').map_or(name == channel, |start| channel.starts_with(start))
 }
 
 fn message((kind, name): Subscription, channel: &str, text: &str) -> Vec<String> {
@@ -120,9 +113,7 @@ impl World {
             it.user == user
                 && [right, "write"].contains(&it.right)
                 && name.starts_with(it.prefix)
-                && databases
-                    .iter()
-                    .all(|at| it.database.is_none_or(|own| own == *at))
+                && databases.iter().all(|at| it.database.is_none_or(|own| own == *at))
         })
     }
 
@@ -132,9 +123,7 @@ impl World {
             || NAMES.into_iter().any(|name| {
                 let is_notified = |at: u8| {
                     self.may(user, "read", name, &[at])
-                        && events(at, name)
-                            .iter()
-                            .any(|it| matches(subscription, &it.0))
+                        && events(at, name).iter().any(|it| matches(subscription, &it.0))
                 };
                 matches(subscription, name) && self.may(user, "read", name, &[database])
                     || DATABASES.into_iter().any(is_notified)
@@ -167,17 +156,9 @@ impl World {
             self.grants.remove(&grant);
             "revoke"
         };
-        let Grant {
-            user,
-            right,
-            prefix,
-            database,
-        } = grant;
+        let Grant { user, right, prefix, database } = grant;
         let option = database.map_or(String::new(), |it| format!(" --db {it}"));
-        administer(
-            &self.cluster,
-            &format!("user {verb} {user} {right} {prefix}{option}"),
-        );
+        administer(&self.cluster, &format!("user {verb} {user} {right} {prefix}{option}"));
     }
 
     fn random_grant(&mut self) -> Grant {
@@ -193,15 +174,9 @@ impl World {
     /// cluster has the new counts.
     fn settle(&mut self) {
         for place in 0..self.connections.len() {
-            let Connection {
-                user,
-                subscriptions,
-                ..
-            } = &self.connections[place];
+            let Connection { user, subscriptions, .. } = &self.connections[place];
             let is_allowed = subscriptions.iter().all(|(subscription, databases)| {
-                databases
-                    .iter()
-                    .all(|at| self.can_receive(user, *subscription, *at))
+                databases.iter().all(|at| self.can_receive(user, *subscription, *at))
             });
             if !is_allowed {
                 let new = Connection::open(&self.cluster, place);
@@ -216,14 +191,7 @@ impl World {
     fn subscribe(&mut self, place: usize) {
         let kind = self.pick(&["", "p", "s"]);
         let name = match kind {
-            "p" => self.pick(&[
-                "*",
-                "a*",
-                "ab*",
-                "b",
-                "__keyspace@15__:*",
-                "__keyspace@0__:a*",
-            ]),
+            "p" => self.pick(&["*", "a*", "ab*", "b", "__keyspace@15__:*", "__keyspace@0__:a*"]),
             "s" => self.pick(&NAMES),
             _ => self.pick(&["a", "ab", "b", "__keyspace@0__:b", "__keyevent@15__:set"]),
         };
@@ -238,16 +206,9 @@ impl World {
         }
         let reply = connection.ask(&format!("{kind}subscribe {name}"));
         let expected = if is_allowed { ">" } else { "-NOPERM" };
-        assert!(
-            reply.starts_with(expected),
-            "{user} in {database}, {name}: {reply}"
-        );
+        assert!(reply.starts_with(expected), "{user} in {database}, {name}: {reply}");
         if is_allowed {
-            connection
-                .subscriptions
-                .entry((kind, name))
-                .or_default()
-                .insert(database);
+            connection.subscriptions.entry((kind, name)).or_default().insert(database);
         }
     }
 
@@ -268,10 +229,7 @@ impl World {
                 sender.ask(&line);
                 sender.ask("EXEC")
             }
-            _ => sender.ask(&format!(
-                "PUBSUB {}numsub {channel}",
-                kind.replace('s', "shard")
-            )),
+            _ => sender.ask(&format!("PUBSUB {}numsub {channel}", kind.replace('s', "shard"))),
         };
         let Connection { user, database, .. } = *sender;
         let expected = if self.may(user, right, channel, &[database]) {
@@ -284,11 +242,7 @@ impl World {
             "{user} in {database}, {way} {line}: {reply}, not {expected}"
         );
         if way != "count" {
-            self.due.extend(
-                reached
-                    .iter()
-                    .map(|(at, it)| (*at, message(*it, channel, "hello"))),
-            );
+            self.due.extend(reached.iter().map(|(at, it)| (*at, message(*it, channel, "hello"))));
         }
     }
 
@@ -302,12 +256,8 @@ impl World {
                 continue;
             }
             for (channel, text) in events(database, key) {
-                let matching = receiver
-                    .subscriptions
-                    .keys()
-                    .filter(|it| matches(**it, &channel));
-                self.due
-                    .extend(matching.map(|it| (place, message(*it, &channel, text))));
+                let matching = receiver.subscriptions.keys().filter(|it| matches(**it, &channel));
+                self.due.extend(matching.map(|it| (place, message(*it, &channel, text))));
             }
         }
     }
@@ -372,9 +322,7 @@ fn messages_and_counts_follow_the_grants_of_publisher_and_subscriber() {
         let mut root = Client::connect(cluster.address(1));
         root.wait_for("AUTH root secret", "+OK");
         let mut world = World {
-            connections: (0..6)
-                .map(|place| Connection::open(&cluster, place))
-                .collect(),
+            connections: (0..6).map(|place| Connection::open(&cluster, place)).collect(),
             cluster,
             root,
             random: ChaCha8Rng::seed_from_u64(seed),

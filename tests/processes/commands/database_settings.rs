@@ -10,12 +10,7 @@ use crate::common::{gateway, http, resp};
 
 fn cluster() -> Cluster {
     let cluster = Cluster::start(1);
-    let is_upgraded = || {
-        cluster
-            .run(&["--db", "9", "quota", "auto"])
-            .status
-            .success()
-    };
+    let is_upgraded = || cluster.run(&["--db", "9", "quota", "auto"]).status.success();
     cluster.await_that("cluster version 7", is_upgraded);
     cluster
 }
@@ -53,16 +48,9 @@ fn a_full_cache_shows_everywhere_and_leaves_etcd_healthy() {
     let usage: Value = serde_json::from_str(&run(&cluster, "quota -o json").1).unwrap();
     let (first, cache) = (&usage["databases"][0], &usage["databases"][1]);
     assert_eq!((&first["keys"], &first["quota"]), (&json!(1), &Value::Null));
-    assert_eq!(
-        (&cache["quota"], &cache["policy"]),
-        (&json!(102_400), &json!("allkeys-lru"))
-    );
+    assert_eq!((&cache["quota"], &cache["policy"]), (&json!(102_400), &json!("allkeys-lru")));
     assert!(cache["evicted"].as_u64() > Some(100), "{usage}");
-    assert!(
-        run(&cluster, "quota --db 1")
-            .1
-            .contains("quota=102400 automatic=none")
-    );
+    assert!(run(&cluster, "quota --db 1").1.contains("quota=102400 automatic=none"));
 
     let at = cluster.address(1);
     let metrics = http::get(at, "/metrics").text();
@@ -78,11 +66,7 @@ fn a_full_cache_shows_everywhere_and_leaves_etcd_healthy() {
     let mut client = cluster.redis(1);
     for (database, policy) in [(0, "noeviction"), (1, "allkeys-lru")] {
         client.ask(&format!("SELECT {database}"));
-        assert!(
-            client
-                .ask("INFO memory")
-                .contains(&format!("maxmemory_policy:{policy}"))
-        );
+        assert!(client.ask("INFO memory").contains(&format!("maxmemory_policy:{policy}")));
     }
 }
 
@@ -94,17 +78,11 @@ fn doctor_names_a_full_database_and_a_policy_that_reaches_other_applications() {
     fill(&cluster, 1);
     fill(&cluster, 2);
     let (code, said) = run(&cluster, &format!("--db 2 put large {}", "v".repeat(2000)));
-    assert!(
-        code == NO && said.contains("Database 2 would take"),
-        "{said}"
-    );
+    assert!(code == NO && said.contains("Database 2 would take"), "{said}");
     run(&cluster, "quota --policy allkeys-lru");
     let findings = cluster.doctor();
     assert!(findings.contains("kvcli --db 2 quota SIZE"), "{findings}");
-    assert!(
-        findings.contains("evict keys of the databases 0, 1"),
-        "{findings}"
-    );
+    assert!(findings.contains("evict keys of the databases 0, 1"), "{findings}");
 
     run(&cluster, "--db 0 quota --policy noeviction");
     let findings = cluster.doctor();
@@ -115,10 +93,7 @@ fn doctor_names_a_full_database_and_a_policy_that_reaches_other_applications() {
     assert!(!run(&cluster, "doctor").1.contains("evict"));
     run(&cluster, "user add queue --write bull:");
     let findings = run(&cluster, "doctor").1;
-    assert!(
-        findings.contains("database 1, where cache and queue"),
-        "{findings}"
-    );
+    assert!(findings.contains("database 1, where cache and queue"), "{findings}");
 }
 
 #[test]
@@ -126,15 +101,9 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
     let cluster = cluster();
     run(&cluster, "user add root --admin");
     assert_eq!(run(&cluster, "--db 1 user add cache --write ''").0, DONE);
-    assert_eq!(
-        run(&cluster, "user grant cache read shared/ --db 0").0,
-        DONE
-    );
+    assert_eq!(run(&cluster, "user grant cache read shared/ --db 0").0, DONE);
     let listed = run(&cluster, "user list").1;
-    assert!(
-        listed.contains("read shared/ db=0 write \"\" db=1"),
-        "{listed}"
-    );
+    assert!(listed.contains("read shared/ db=0 write \"\" db=1"), "{listed}");
 
     let [mut root, mut cache, mut listener] = ["root", "cache", "cache"].map(|user| {
         let mut client = resp::Client::connect(cluster.address(1));
@@ -142,10 +111,7 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
         client
     });
     assert!(root.ask("ACL LIST").contains("(~* &* db=1 +@all -@admin)"));
-    assert!(
-        root.ask("ACL DRYRUN cache SET k v")
-            .contains("in database 0")
-    );
+    assert!(root.ask("ACL DRYRUN cache SET k v").contains("in database 0"));
     assert_eq!(root.ask("ACL DRYRUN cache COPY shared/k k DB 1"), "+OK\r\n");
     cache.ask("SELECT 1");
     assert!(cache.ask("FLUSHALL").starts_with("-NOPERM"));
@@ -153,19 +119,11 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
     let script = "redis.call('SELECT', 0) return redis.call('SET', 'k', 'v')";
     assert!(cache.eval(script, "0").contains("in database 0"));
 
-    for foreign in [
-        "SUBSCRIBE __keyevent@2__:set",
-        "PSUBSCRIBE __keyspace@2__:*",
-    ] {
+    for foreign in ["SUBSCRIBE __keyevent@2__:set", "PSUBSCRIBE __keyspace@2__:*"] {
         assert!(cache.ask(foreign).starts_with("-NOPERM"), "{foreign}");
     }
     for channel in ["+switch-master", "__redis__:invalidate"] {
-        assert!(
-            listener
-                .ask(&format!("SUBSCRIBE {channel}"))
-                .starts_with('*'),
-            "{channel}"
-        );
+        assert!(listener.ask(&format!("SUBSCRIBE {channel}")).starts_with('*'), "{channel}");
     }
     root.ask("CONFIG SET notify-keyspace-events EA");
     listener.ask("PSUBSCRIBE *");
@@ -173,10 +131,7 @@ fn a_user_of_one_database_is_listed_and_kept_there() {
     root.ask("PUBLISH news hidden");
     cache.ask("SET own v");
     let first = listener.answer();
-    assert!(
-        first.contains("own"),
-        "another application's event arrives: {first}"
-    );
+    assert!(first.contains("own"), "another application's event arrives: {first}");
 }
 
 #[test]
@@ -191,10 +146,7 @@ fn no_command_silently_ignores_the_database() {
         assert!(code == USAGE && said.contains(reason), "{line}: {said}");
     }
     let (code, said) = run(&cluster, "--db 1 status");
-    assert!(
-        code == DONE && said.contains("--db 1 has no effect"),
-        "{said}"
-    );
+    assert!(code == DONE && said.contains("--db 1 has no effect"), "{said}");
     assert_eq!(run(&cluster, "--db 1 put k v"), (DONE, "ok\n".into()));
 }
 
@@ -279,10 +231,7 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
     let mut write = |database: u8, keys: u32| {
         client.ask(&format!("SELECT {database}"));
         for key in 0..keys {
-            assert_eq!(
-                client.ask(&format!("SETRANGE k{key} 50000 v")),
-                ":50001\r\n"
-            );
+            assert_eq!(client.ask(&format!("SETRANGE k{key} 50000 v")), ":50001\r\n");
         }
     };
     write(0, 70);
@@ -291,10 +240,7 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
     assert_eq!(run(&cluster, "quota 5MB").0, DONE);
     let set_policy = |policy: &str| {
         for database in [1, 2] {
-            run(
-                &cluster,
-                &format!("--db {database} quota --policy {policy}"),
-            );
+            run(&cluster, &format!("--db {database} quota --policy {policy}"));
         }
     };
     // The restore needs more room than either cache can make alone.
@@ -302,10 +248,7 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
     write(2, 45);
     set_policy("volatile-lru");
     let (code, said) = run(&cluster, &format!("restore {file}"));
-    assert!(
-        code != DONE && said.contains("Nothing was written"),
-        "no key has a TTL: {said}"
-    );
+    assert!(code != DONE && said.contains("Nothing was written"), "no key has a TTL: {said}");
     // The evictable keys are few, but take nearly all the memory.
     for database in [1, 2] {
         client.ask(&format!("SELECT {database}"));
@@ -327,9 +270,7 @@ fn admin_and_backup_do_not_widen_the_other_rights_of_a_command() {
         assert_eq!(run(&cluster, &line).0, DONE);
         let listed = run(&cluster, "user list").1;
         assert!(
-            listed.contains(&format!(
-                "login=password {right} read r db=1 write w db=1\n"
-            )),
+            listed.contains(&format!("login=password {right} read r db=1 write w db=1\n")),
             "{listed}"
         );
     }
@@ -360,10 +301,7 @@ fn a_policy_for_all_keys_warns_if_it_covers_database_0_without_naming_it() {
         ("--db 0 quota --policy allkeys-lfu", false),
     ] {
         let output = cluster.run(&Vec::from_iter(line.split(' ')));
-        let said = (
-            output.status.code(),
-            text(&output.stderr).contains("database 0"),
-        );
+        let said = (output.status.code(), text(&output.stderr).contains("database 0"));
         assert_eq!(said, (DONE, warns), "{line}: {output:?}");
     }
 }
@@ -371,22 +309,13 @@ fn a_policy_for_all_keys_warns_if_it_covers_database_0_without_naming_it() {
 #[test]
 fn the_advice_for_refused_users_grants_no_more_than_was_asked() {
     let cluster = cluster();
-    assert!(
-        run(&cluster, "user add ann --read a")
-            .1
-            .contains("user add admin --admin")
-    );
+    assert!(run(&cluster, "user add ann --read a").1.contains("user add admin --admin"));
     run(&cluster, "user add root --admin");
     let (_, said) = run(&cluster, "user add ann --db 1 --write '' --backup");
-    assert!(
-        said.contains("user grant") && !said.contains("omit"),
-        "{said}"
-    );
-    for line in [
-        "user add ann --db 1 --write ''",
-        "user grant ann backup",
-        "--user ann --db 1 put k v",
-    ] {
+    assert!(said.contains("user grant") && !said.contains("omit"), "{said}");
+    for line in
+        ["user add ann --db 1 --write ''", "user grant ann backup", "--user ann --db 1 put k v"]
+    {
         assert_eq!(run(&cluster, line).0, DONE, "{line}");
     }
     assert_ne!(run(&cluster, "--user ann put k v").0, DONE);
@@ -397,9 +326,7 @@ fn a_restore_of_missing_keys_names_collections_first_and_counts_the_rest() {
     let cluster = cluster();
     let write = |value| {
         let mut client = cluster.redis(1);
-        client.ask(&(0..600).fold("MSET".to_string(), |line, key| {
-            format!("{line} {key} {value}")
-        }));
+        client.ask(&(0..600).fold("MSET".to_string(), |line, key| format!("{line} {key} {value}")));
         client.ask("RPUSH jobs 1");
     };
     write("old");
@@ -409,9 +336,6 @@ fn a_restore_of_missing_keys_names_collections_first_and_counts_the_rest() {
         let output = cluster.run(&["restore", backup.to_str().unwrap(), "--missing", option]);
         let lines = Vec::from_iter(text(&output.stderr).lines());
         assert_eq!(lines.len(), 101, "{output:?}");
-        assert!(
-            lines[0].contains("jobs") && lines[100].contains("501 more"),
-            "{lines:?}"
-        );
+        assert!(lines[0].contains("jobs") && lines[100].contains("501 more"), "{lines:?}");
     }
 }

@@ -37,16 +37,8 @@ fn key_commands_answer_in_every_database_as_in_database_0() {
 fn a_command_that_cannot_use_the_selected_database_never_runs_in_database_0() {
     let cluster = cluster();
     for (line, code, reason) in [
-        (
-            "--db 3 watch k --present --limit 1",
-            USAGE,
-            "only in database 0",
-        ),
-        (
-            "watch k --present --limit 1 --db 3",
-            USAGE,
-            "only in database 0",
-        ),
+        ("--db 3 watch k --present --limit 1", USAGE, "only in database 0"),
+        ("watch k --present --limit 1 --db 3", USAGE, "only in database 0"),
         ("--db 3 lease grant 1m", USAGE, "only in database 0"),
         ("--db 3 lock l -- true", USAGE, "only in database 0"),
         ("--db 3 holder l", USAGE, "only in database 0"),

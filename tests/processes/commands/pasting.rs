@@ -34,15 +34,8 @@ fn script() -> impl Strategy<Value = String> {
         4 => select(&[" and\n", " and\n\n  ", " and "][..]),
         1 => select(&[" else\n", " adn\n", "\n", "\nelse\n", " and # note\n"][..]),
     ];
-    let other = [
-        "",
-        "# note",
-        "get @a",
-        "gte @a",
-        "put @a it's",
-        "put @a 'x|# y|delete @b|'",
-        "select 16",
-    ];
+    let other =
+        ["", "# note", "get @a", "gte @a", "put @a it's", "put @a 'x|# y|delete @b|'", "select 16"];
     let statement = prop_oneof![
         3 => step.clone(),
         2 => select(other.to_vec()).prop_map(String::from),
@@ -99,12 +92,9 @@ fn each_pasted_line_is_a_command_and_an_entry_of_the_history() {
 fn a_mistake_drops_the_waiting_input_and_nothing_later() {
     let cluster = Cluster::start(1);
     let mut terminal = Terminal::run(&cluster, SHELL);
-    for mistake in [
-        "txn if mising a then",
-        "txn if missing a then get a\rstauts",
-        "select 16",
-        "put a it's",
-    ] {
+    for mistake in
+        ["txn if mising a then", "txn if missing a then get a\rstauts", "select 16", "put a it's"]
+    {
         // More than the line editor reads at once.
         let script = format!("{mistake}{}", "\rappend k A".repeat(200));
         for keys in [pasted(&script) + "append k B\rappend k", script + "\r"] {
@@ -118,10 +108,7 @@ fn a_mistake_drops_the_waiting_input_and_nothing_later() {
     terminal.answer("...> ", "\x03");
     terminal.answer("raftkv> ", "append k 12\r");
     terminal.answer("2 bytes", "");
-    assert_eq!(
-        cluster.clerk().get("text").unwrap().unwrap(),
-        "one\n\t# two\n\n"
-    );
+    assert_eq!(cluster.clerk().get("text").unwrap().unwrap(), "one\n\t# two\n\n");
     terminal.answer("raftkv> ", "append recalled 'seven b\r");
     terminal.answer("...> ", "\x03");
     terminal.answer("raftkv> ", "\x1b[A'\r");

@@ -14,9 +14,7 @@ fn restore_names_a_key_beyond_the_limits_and_restores_the_others() {
     let txn = (0..MAX_STEPS).fold(clerk.txn(), |txn, n| txn.put(n.to_string(), "v"));
     txn.commit().unwrap();
     clerk.put("5 large", [b'x'; 2000]).unwrap();
-    clerk
-        .put_with("longest ttl", "v", Life::For(u64::MAX))
-        .unwrap();
+    clerk.put_with("longest ttl", "v", Life::For(u64::MAX)).unwrap();
     let file = source.folder().join("backup");
     let file = file.to_str().unwrap();
     assert_eq!(source.run(&["backup", file]).status.code(), DONE);
@@ -25,10 +23,7 @@ fn restore_names_a_key_beyond_the_limits_and_restores_the_others() {
     let output = target.run(&["restore", file]);
     assert_eq!(output.status.code(), NO, "{output:?}");
     let error = text(&output.stderr);
-    assert!(
-        error.contains("\"5 large\"") && error.contains("max_value_bytes"),
-        "{error}"
-    );
+    assert!(error.contains("\"5 large\"") && error.contains("max_value_bytes"), "{error}");
     assert_eq!(target.clerk().delete_prefix(""), Ok(MAX_STEPS as u64 + 1));
 }
 
@@ -98,9 +93,7 @@ fn a_restore_over_the_quota_writes_nothing() {
     let clerk = cluster.clerk();
     let fill = |prefix: &str| {
         for number in 0..6 {
-            clerk
-                .put(format!("{prefix}{number}"), vec![b'v'; 100_000])
-                .unwrap();
+            clerk.put(format!("{prefix}{number}"), vec![b'v'; 100_000]).unwrap();
         }
     };
     fill("a");

@@ -19,18 +19,14 @@ impl Terminal {
     /// Runs a shell command line in which `$KVCLI` is kvcli for this cluster.
     pub fn run(cluster: &Cluster, line: &str) -> Self {
         let mut command = program("script");
-        command
-            .args(["-qec", line, "/dev/null"])
-            .current_dir(cluster.folder());
-        command
-            .env("RAFTKV_CLUSTER", cluster.addresses().join(","))
-            .envs([
-                ("KVCLI", env!("CARGO_BIN_EXE_kvcli")),
-                ("RAFTKV_HISTORY", "history"),
-                ("RAFTKV_TIMEOUT", "60s"),
-                ("SHELL", "/bin/sh"),
-                ("TERM", "xterm"),
-            ]);
+        command.args(["-qec", line, "/dev/null"]).current_dir(cluster.folder());
+        command.env("RAFTKV_CLUSTER", cluster.addresses().join(",")).envs([
+            ("KVCLI", env!("CARGO_BIN_EXE_kvcli")),
+            ("RAFTKV_HISTORY", "history"),
+            ("RAFTKV_TIMEOUT", "60s"),
+            ("SHELL", "/bin/sh"),
+            ("TERM", "xterm"),
+        ]);
         let script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut script = script.expect("`script` of util-linux is installed");
         let (mut stdout, (sender, output)) = (script.stdout.take().unwrap(), bounded(1 << 16));
@@ -47,10 +43,7 @@ impl Terminal {
         while !seen.ends_with(shown.as_bytes()) {
             match self.output.recv_timeout(PATIENCE) {
                 Ok(byte) => seen.push(byte),
-                Err(_) => panic!(
-                    "the terminal never showed {shown:?}: {}",
-                    seen.escape_ascii()
-                ),
+                Err(_) => panic!("the terminal never showed {shown:?}: {}", seen.escape_ascii()),
             }
         }
         let stdin = self.script.stdin.as_mut().unwrap();

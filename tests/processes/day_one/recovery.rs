@@ -114,16 +114,8 @@ trap finish EXIT
 
 /// A section of the page, what has happened before it, and what must hold after it.
 const PROCEDURES: [[&str; 3]; 9] = [
-    [
-        "Backups",
-        "kvcli put config/colour green; healthy green",
-        "test -s monday.backup",
-    ],
-    [
-        "Restoring keys",
-        "kvcli put config/colour red",
-        "healthy green",
-    ],
+    ["Backups", "kvcli put config/colour green; healthy green", "test -s monday.backup"],
+    ["Restoring keys", "kvcli put config/colour red", "healthy green"],
     [
         "Point-in-time recovery",
         "listed() { on 3 kvnode inspect /var/lib/raftkv/node --tail 100 | grep \"$1\"; }
@@ -168,10 +160,7 @@ const PROCEDURES: [[&str; 3]; 9] = [
 ];
 
 fn hidden(command: &str) -> Example {
-    Example {
-        command: format!("{{\n{command}\n}} >&2\n"),
-        shown: String::new(),
-    }
+    Example { command: format!("{{\n{command}\n}} >&2\n"), shown: String::new() }
 }
 
 fn follow_the_page(layout: &str) {
@@ -185,11 +174,7 @@ fn follow_the_page(layout: &str) {
         let section = sections.iter().find(|it| it.lines().next() == Some(title));
         steps.push(hidden(&format!("echo == {title}; {before}")));
         for step in blocks(section.expect(title)).into_iter().flatten() {
-            steps.push(if step.shown.is_empty() {
-                hidden(&step.command)
-            } else {
-                step
-            });
+            steps.push(if step.shown.is_empty() { hidden(&step.command) } else { step });
         }
         steps.push(hidden(after));
     }
@@ -203,10 +188,7 @@ fn follow_the_page(layout: &str) {
     let folder = tempfile::tempdir().unwrap();
     check("bash", &here(MACHINES), &steps, |shell| {
         shell.current_dir(folder.path()).env("LAYOUT", layout);
-        shell.env(
-            "PACKAGING",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/packaging"),
-        );
+        shell.env("PACKAGING", concat!(env!("CARGO_MANIFEST_DIR"), "/packaging"));
     });
 }
 

@@ -91,10 +91,7 @@ impl Files {
                 let path = call.strings().pop().unwrap();
                 if within(&path) && call.has("O_TRUNC") {
                     self.paths.insert(path, self.files.len());
-                    self.files.push(File {
-                        named: Some(call.end),
-                        ..File::default()
-                    });
+                    self.files.push(File { named: Some(call.end), ..File::default() });
                 }
             }
             "rename" | "renameat" | "renameat2" => {

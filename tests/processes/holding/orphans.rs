@@ -26,12 +26,7 @@ fn start(cluster: &Cluster, name: &str, ttl: &str) -> Child {
     command.current_dir(cluster.folder()).process_group(0);
     command.stdin(Stdio::null()).stderr(Stdio::null());
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    child
-        .stdout
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut [0; 7])
-        .unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0; 7]).unwrap();
     assert_eq!(running(cluster).len(), 3);
     child
 }
@@ -123,10 +118,7 @@ fn an_undisturbed_program_keeps_its_input_its_exit_code_and_its_daemon() {
     kvcli.stdin.take().unwrap().write_all(b"input").unwrap();
     let output = kvcli.wait_with_output().unwrap();
     signal(*running(&cluster).first().expect("the daemon runs"), "KILL").unwrap();
-    assert_eq!(
-        (output.status.code(), text(&output.stdout)),
-        (Some(7), "input")
-    );
+    assert_eq!((output.status.code(), text(&output.stdout)), (Some(7), "input"));
 
     let output = cluster.run(&["lock", "l", "--", "/no/such/program"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");

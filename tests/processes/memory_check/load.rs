@@ -49,10 +49,7 @@ pub struct Shape {
 impl Shape {
     pub fn draw(random: &mut ChaCha8Rng, least_bytes: usize) -> Self {
         let sizes = &SIZES[SIZES.partition_point(|it| *it < least_bytes)..];
-        Self {
-            build: pick(random, BUILDS),
-            value_bytes: pick(random, sizes),
-        }
+        Self { build: pick(random, BUILDS), value_bytes: pick(random, sizes) }
     }
 }
 
@@ -69,13 +66,7 @@ impl Application {
     pub fn connect(cluster: &Cluster, database: u64, key_bytes: usize) -> Self {
         let mut client = cluster.redis(1);
         assert_eq!(client.ask(&format!("SELECT {database}")), "+OK\r\n");
-        Self {
-            database,
-            client,
-            keys: 0,
-            prefix: "k".repeat(key_bytes),
-            noise_at: 0,
-        }
+        Self { database, client, keys: 0, prefix: "k".repeat(key_bytes), noise_at: 0 }
     }
 
     /// Whether the next keys are the first of database 0. They should be strings, because the

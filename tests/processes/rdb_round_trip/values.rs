@@ -14,17 +14,8 @@ pub const TIME_STEP_MS: u64 = 1_000_000;
 pub const DISPUTED: usize = 16_378;
 
 const LENGTHS: [usize; 10] = [1, 21, 64, 126, 254, 4096, 8192, DISPUTED, DISPUTED, 16_384];
-const SCORES: [&str; 9] = [
-    "0",
-    "-1",
-    "0.1",
-    "inf",
-    "-inf",
-    "1e17",
-    "-2.5e-300",
-    "1.7976931348623157e308",
-    "4097",
-];
+const SCORES: [&str; 9] =
+    ["0", "-1", "0.1", "inf", "-inf", "1e17", "-2.5e-300", "1.7976931348623157e308", "4097"];
 
 struct Generator {
     random: ChaCha8Rng,
@@ -49,11 +40,7 @@ impl Generator {
             let edge = self.pick(&[1_i128, -1]) << self.pick(&[0_u32, 4, 7, 12, 15, 23, 31, 63]);
             return (edge - self.below(2) as i128).to_string().into();
         }
-        let lengths = if self.has_long_words {
-            &LENGTHS[..]
-        } else {
-            &LENGTHS[..2]
-        };
+        let lengths = if self.has_long_words { &LENGTHS[..] } else { &LENGTHS[..2] };
         // Zeros are compressed, and look like a number.
         let mut word = vec![b'0'; self.pick(lengths) + self.below(3) - 1];
         if self.below(2) == 0 {
@@ -64,15 +51,11 @@ impl Generator {
 
     /// Adds a command, in which `#` is the key, `?` any word and `@` a time after the year 2096.
     fn add(&mut self, line: &str) {
-        let words = Vec::from_iter(line.split(' ').map(|word| {
-            match word {
-                "#" => self.key.clone(),
-                "?" => self.word(),
-                "@" => ((4_000_000 + self.below(100_000) as u64) * TIME_STEP_MS)
-                    .to_string()
-                    .into(),
-                _ => Vec::from(word),
-            }
+        let words = Vec::from_iter(line.split(' ').map(|word| match word {
+            "#" => self.key.clone(),
+            "?" => self.word(),
+            "@" => ((4_000_000 + self.below(100_000) as u64) * TIME_STEP_MS).to_string().into(),
+            _ => Vec::from(word),
         }));
         self.commands.push(encoded(&words));
     }
@@ -138,10 +121,7 @@ pub fn fill(client: &mut Client, seed: u64, has_field_ttls: bool) {
     generator.add("FLUSHALL");
     for database in DATABASES {
         generator.add(&format!("SELECT {database}"));
-        for kind in kinds
-            .into_iter()
-            .chain(has_field_ttls.then_some("expiring"))
-        {
+        for kind in kinds.into_iter().chain(has_field_ttls.then_some("expiring")) {
             generator.key = [kind.as_bytes(), &generator.random.next_u32().to_le_bytes()].concat();
             generator.value(kind);
         }

@@ -78,10 +78,7 @@ impl Traps {
         let revealed = String::from_iter(copies.running.keys().map(|id| copies.revealed_by(*id)));
         for (address, listener) in &self.0 {
             let is_used = revealed.contains(&address.to_string()) || listener.accept().is_ok();
-            assert!(
-                !is_used,
-                "a copy uses {address} of the original: {revealed}"
-            );
+            assert!(!is_used, "a copy uses {address} of the original: {revealed}");
         }
     }
 }
@@ -127,10 +124,7 @@ fn copies_stay_apart_with_only_a_listen_address() {
     copies.kill(&[1, 2]);
     for id in [1, 3, 3] {
         let mut command = kvnode();
-        command.args([
-            format!("--id={id}"),
-            format!("--listen={}", copies.addresses[&id]),
-        ]);
+        command.args([format!("--id={id}"), format!("--listen={}", copies.addresses[&id])]);
         let node = Process::spawn(command.arg("--data").arg(copies.data(id))).unwrap();
         copies.running.insert(id, node);
         traps.assert_unused_by(&copies);
@@ -175,14 +169,7 @@ fn a_node_joins_copies_only_when_no_original_is_a_member() {
     copies.running[&4].line("is still recorded at");
     wait_until("node 3 is not removed", || {
         copies.cli(1, &["member", "remove", "3", "--force"]);
-        copies
-            .clerk(1)
-            .members()
-            .unwrap()
-            .configuration
-            .configuration
-            .contact(3)
-            .is_none()
+        copies.clerk(1).members().unwrap().configuration.configuration.contact(3).is_none()
     });
     copies.addresses.remove(&3);
     copies.restart(&[]);
@@ -203,10 +190,7 @@ fn a_moved_node_that_names_no_member_waits_without_holding_clients() {
         let route = format!("2={}", site.addresses[&2]);
         site.running[&1].line(&format!("{route} in its --cluster"));
         assert!(site.cli(1, &["doctor"]).contains("--cluster or --join"));
-        let clerk = clerk_at(
-            site.addresses.values().map(ToString::to_string).collect(),
-            PATIENCE,
-        );
+        let clerk = clerk_at(site.addresses.values().map(ToString::to_string).collect(), PATIENCE);
         assert_eq!(clerk.get("owner").unwrap().unwrap(), "original");
         site.kill(&[1]);
         site.founders = if uses_reach { 1 } else { 2 };
@@ -233,10 +217,7 @@ fn a_clone_that_answers_at_its_originals_address_does_not_take_its_place() {
         wait_for(|| {
             let said = original.cli(1, &["doctor"]);
             let members = original.cli(1, &["member", "list"]);
-            assert!(
-                members.contains(&original.addresses[&3].to_string()),
-                "the clone has moved"
-            );
+            assert!(members.contains(&original.addresses[&3].to_string()), "the clone has moved");
             said.contains(finding).then_some(()).ok_or(said)
         })
     };
@@ -251,10 +232,7 @@ fn copies_that_name_an_original_do_not_take_over_a_cluster_that_partly_runs() {
     let mut copies = original.copy(&[2, 3]);
     copies.addresses.insert(1, original.addresses[&1]);
     original.launch(&[1, 2]);
-    original
-        .clerk(1)
-        .put("owner", "still the original")
-        .unwrap();
+    original.clerk(1).put("owner", "still the original").unwrap();
     copies.launch(&[2, 3]);
     for copy in copies.running.values() {
         copy.line("node 2 answers at its recorded address");
@@ -270,17 +248,12 @@ fn a_copy_from_before_a_move_does_not_displace_its_running_original() {
     for moved in [&ALL[2..], &ALL[..2], &ALL] {
         let mut original = original(3);
         let mut copy = original.copy(&[3]);
-        original
-            .addresses
-            .extend(moved.iter().map(|id| (*id, new_address(false))));
+        original.addresses.extend(moved.iter().map(|id| (*id, new_address(false))));
         original.restart(&ALL);
         copy.addresses.extend(original.addresses.range(..3));
         copy.launch(&[3]);
         copy.running[&3].line("node 3 also runs at");
-        original
-            .clerk(3)
-            .put("owner", "still the original")
-            .unwrap();
+        original.clerk(3).put("owner", "still the original").unwrap();
         original.restart(&[]);
     }
 }
@@ -293,25 +266,13 @@ fn an_original_names_the_clone_that_has_taken_its_place() {
     original.launch(&[1, 2]);
     moved.launch(&[3]);
     wait_until("the clone does not move", || {
-        original
-            .cli(1, &["member", "list"])
-            .contains(&moved.addresses[&3].to_string())
+        original.cli(1, &["member", "list"]).contains(&moved.addresses[&3].to_string())
     });
     moved.restart(&[]);
-    let end = Process::spawn(&mut original.command(3))
-        .unwrap()
-        .end()
-        .unwrap();
+    let end = Process::spawn(&mut original.command(3)).unwrap().end().unwrap();
     assert_eq!(end.status.code(), Some(4));
-    let expected = format!(
-        "a copy of it at {} has taken its place",
-        moved.addresses[&3]
-    );
-    assert!(
-        end.lines.last().unwrap().contains(&expected),
-        "{:?}",
-        end.lines
-    );
+    let expected = format!("a copy of it at {} has taken its place", moved.addresses[&3]);
+    assert!(end.lines.last().unwrap().contains(&expected), "{:?}", end.lines);
 }
 
 /// The leader knows what a member has acknowledged only within its term.
@@ -324,44 +285,25 @@ fn a_node_that_lacks_acknowledged_entries_gives_the_cause_and_the_cure() {
         cluster.kill([id]).unwrap();
         let mut clone = Site::new(3);
         let unmoved = ALL.into_iter().filter(|it| *it != id || !has_moved);
-        clone
-            .addresses
-            .extend(unmoved.map(|it| (it, cluster.address(it))));
+        clone.addresses.extend(unmoved.map(|it| (it, cluster.address(it))));
         let mut copy = Command::new("cp");
         assert!(
-            copy.arg("-Rp")
-                .args([cluster.data(id), clone.data(id)])
-                .status()
-                .unwrap()
-                .success()
+            copy.arg("-Rp").args([cluster.data(id), clone.data(id)]).status().unwrap().success()
         );
         let node = Process::spawn(clone.command(id).arg("--election-ms=30000")).unwrap();
         clone.running.insert(id, node);
         let address = clone.addresses[&id].to_string();
-        cluster.await_members(cluster.leader(), |it| {
-            it.contact(id).unwrap().address == address
-        });
+        cluster.await_members(cluster.leader(), |it| it.contact(id).unwrap().address == address);
         cluster.clerk().put("k", "v").unwrap();
         cluster.await_report(cluster.leader(), |report| {
-            report
-                .members
-                .iter()
-                .all(|it| it.matched == report.last_index)
+            report.members.iter().all(|it| it.matched == report.last_index)
         });
         clone.kill(&[id]);
 
         cluster.launch([id]).unwrap();
         let end = cluster.end(id).unwrap();
-        let expected = if has_moved {
-            &address
-        } else {
-            "Start the node again"
-        };
-        assert!(
-            end.lines.last().unwrap().contains(expected),
-            "{:?}",
-            end.lines
-        );
+        let expected = if has_moved { &address } else { "Start the node again" };
+        assert!(end.lines.last().unwrap().contains(expected), "{:?}", end.lines);
     }
 }
 
@@ -372,12 +314,7 @@ fn a_sole_founder_that_has_lost_its_disk_never_leads_beside_its_cluster() {
     site.clerk(2).put("owner", "the others").unwrap();
     for _ in 0..scaled(2, 8) {
         fs::remove_dir_all(site.data(1)).unwrap();
-        let said = Process::spawn(&mut site.command(1))
-            .unwrap()
-            .end()
-            .unwrap()
-            .lines
-            .concat();
+        let said = Process::spawn(&mut site.command(1)).unwrap().end().unwrap().lines.concat();
         assert!(said.contains("member of a larger cluster"), "{said}");
         assert!(!said.contains("leader in term"), "it has led: {said}");
     }

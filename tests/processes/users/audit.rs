@@ -78,12 +78,7 @@ fn await_newest_version(cluster: &Cluster) {
 fn the_audit_log_has_each_change_once_with_its_user_address_and_outcome() {
     let cluster = start(3);
     await_newest_version(&cluster);
-    for words in [
-        "user grant ann read b/",
-        "quota 64MiB",
-        "member demote 3",
-        "del --prefix ",
-    ] {
+    for words in ["user grant ann read b/", "quota 64MiB", "member demote 3", "del --prefix "] {
         // The leader refuses to demote until it has heard from all voters.
         cluster.await_that(words, || run(&cluster, "root", words).status.success());
     }
@@ -116,9 +111,7 @@ fn the_audit_log_has_flushes_in_transactions_and_scripts_unless_they_are_undone(
     let leads = |id: &NodeId| log(&cluster, *id).contains("event=user");
     let follower = (1..=3).find(|id| !leads(id)).unwrap_or(1);
     let mut root = redis(&cluster, follower, "root");
-    for line in [
-        "FLUSHALL", "SELECT 1", "MULTI", "FLUSHDB", "EXEC", "SELECT 2",
-    ] {
+    for line in ["FLUSHALL", "SELECT 1", "MULTI", "FLUSHDB", "EXEC", "SELECT 2"] {
         assert!(!root.ask(line).starts_with('-'), "{line}");
     }
     root.eval("for i = 1, 50 do redis.call('FLUSHDB') end", "0");
@@ -279,11 +272,9 @@ fn the_backup_permission_allows_backups_and_nothing_else() {
     };
     assert_done(&backup(&cluster, "cron", "first"));
     assert_no(&backup(&cluster, "ann", "denied"), "backup permission");
-    for fields in [
-        "outcome=started user=cron",
-        "outcome=ok user=cron bytes=",
-        "outcome=denied user=ann",
-    ] {
+    for fields in
+        ["outcome=started user=cron", "outcome=ok user=cron bytes=", "outcome=denied user=ann"]
+    {
         let fields = format!("event=backup address=127.0.0.1: {fields}");
         assert_recorded(&cluster, 1, &fields);
     }
@@ -329,22 +320,11 @@ fn a_lost_password_is_reset_from_the_nodes_settings() {
     let file = cluster.folder().join("password");
     std::fs::write(&file, "admin's").unwrap();
     let path = file.to_str().unwrap();
-    cluster.give(
-        1,
-        &["--reset-admin-password", "--admin-password-file", path],
-    );
+    cluster.give(1, &["--reset-admin-password", "--admin-password-file", path]);
     for action in ["add", "passwd"] {
         cluster.restart([1]).unwrap();
-        assert_recorded(
-            &cluster,
-            1,
-            &format!("outcome=ok user=(node) action={action} name=admin"),
-        );
-        assert!(
-            run(&cluster, "admin", "user grant ann read b/")
-                .status
-                .success()
-        );
+        assert_recorded(&cluster, 1, &format!("outcome=ok user=(node) action={action} name=admin"));
+        assert!(run(&cluster, "admin", "user grant ann read b/").status.success());
         cluster.kill([1]).unwrap();
     }
 }
@@ -358,11 +338,7 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
     let line = format!("MSET a/1 v a/2 v{pairs}");
     assert_eq!(client.call(&Vec::from_iter(line.split(' '))), "+OK\r\n");
     assert!(run(&cluster, "root", "del --prefix a/").status.success());
-    assert_recorded(
-        &cluster,
-        1,
-        "event=delete user=root start=a/ end=a0 keys=2 index=",
-    );
+    assert_recorded(&cluster, 1, "event=delete user=root start=a/ end=a0 keys=2 index=");
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
     assert_recorded(&cluster, 2, "event=flush index=");
     let record = records(&cluster, "event=flush outcome=ok").remove(0);
@@ -375,16 +351,8 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
     let mut count = crate::common::processes::kvcli();
     let count = count.arg("--backup").arg(&file).arg("count").output();
     assert_eq!(count.unwrap().stdout, b"25000\n");
-    cluster.await_that("a transfer", || {
-        run(&cluster, "root", "transfer").status.success()
-    });
-    assert!(
-        !records(
-            &cluster,
-            "event=leader outcome=ok user=root action=transfer"
-        )
-        .is_empty()
-    );
+    cluster.await_that("a transfer", || run(&cluster, "root", "transfer").status.success());
+    assert!(!records(&cluster, "event=leader outcome=ok user=root action=transfer").is_empty());
 }
 
 #[test]
@@ -395,10 +363,7 @@ fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
     std::fs::write(&file, "admin's").unwrap();
     let path = file.to_str().unwrap();
     (1..=3).for_each(|id| {
-        cluster.give(
-            id,
-            &["--reset-admin-password", "--admin-password-file", path],
-        )
+        cluster.give(id, &["--reset-admin-password", "--admin-password-file", path])
     });
     cluster.restart(1..=3).unwrap();
     cluster.await_that("every node watches the user", || {
@@ -406,19 +371,13 @@ fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
     });
     let have_ended = |cluster: &Cluster| {
         let logs = (1..=3).map(|id| log(cluster, id));
-        logs.filter(|it| it.contains("is reset") || it.contains("will not reset"))
-            .count()
-            == 3
+        logs.filter(|it| it.contains("is reset") || it.contains("will not reset")).count() == 3
     };
     // A follower may have caught up only after the reset, so the user must change once more.
     let mut prefix = 0;
     cluster.await_that("no node waits to reset it", || {
         // Each grant replaces the last one, because a user can have only 64.
-        run(
-            &cluster,
-            "admin",
-            &format!("user revoke admin read p{prefix}"),
-        );
+        run(&cluster, "admin", &format!("user revoke admin read p{prefix}"));
         prefix += 1;
         let words = format!("user grant admin read p{prefix}");
         run(&cluster, "admin", &words).status.success() && have_ended(&cluster)

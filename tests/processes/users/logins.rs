@@ -69,9 +69,7 @@ fn wrong_passwords_from_one_address_neither_lock_out_nor_time_out_other_logins()
     assert!(guessers[0].answer().starts_with("-WRONGPASS"));
     assert_logged_in(&mut send_logins(&cluster));
     for guesser in &mut guessers[1..] {
-        let answer = guesser
-            .try_answer()
-            .expect("a waiting login does not time out");
+        let answer = guesser.try_answer().expect("a waiting login does not time out");
         assert!(answer.starts_with("-WRONGPASS"), "{answer}");
     }
 }
@@ -101,10 +99,7 @@ fn a_login_before_the_first_administrator_exists_works() {
         // login that node 1 accepted earlier must stay valid although the password hash differs.
         let election = if id == 1 { "60s" } else { "250ms" };
         let file = file.to_str().unwrap();
-        cluster.give(
-            id,
-            &["--admin-password-file", file, "--election-ms", election],
-        );
+        cluster.give(id, &["--admin-password-file", file, "--election-ms", election]);
     }
     cluster.restart([1]).unwrap();
     let mut client = resp::Client::connect(cluster.address(1));
@@ -113,10 +108,7 @@ fn a_login_before_the_first_administrator_exists_works() {
     cluster.restart([2, 3]).unwrap();
     cluster.await_that("a write", || {
         let reply = client.ask("SET a 1");
-        assert!(
-            !reply.contains("NOAUTH"),
-            "an accepted login fails: {reply}"
-        );
+        assert!(!reply.contains("NOAUTH"), "an accepted login fails: {reply}");
         reply == "+OK\r\n"
     });
     assert_ne!(web.answer(true).status, 401);

@@ -118,11 +118,7 @@ fn clients_that_log_in_late_or_are_no_administrators_get_no_reserved_connection(
     let mut status = as_user(cluster.cli(), "ann");
     let refused = status.args(["--timeout", "3s", "status"]).output().unwrap();
     let said = [refused.stdout, refused.stderr].concat();
-    assert!(
-        text(&said).contains("only administrators"),
-        "{}",
-        text(&said)
-    );
+    assert!(text(&said).contains("only administrators"), "{}", text(&said));
     assert_done(&run(&cluster, "root", "user remove ann"));
 }
 
@@ -137,10 +133,7 @@ fn the_reserved_connections_of_a_tls_node_cannot_be_monopolized() {
         command.args(words).output().unwrap()
     };
     let refused = kvcli(&["--timeout", "3s", "get", "k"]);
-    assert!(
-        text(&refused.stderr).contains("--max-clients"),
-        "{refused:?}"
-    );
+    assert!(text(&refused.stderr).contains("--max-clients"), "{refused:?}");
 
     let options = clerks[0].options();
     let operator = |_| {
@@ -165,11 +158,7 @@ fn the_client_limit_is_set_reported_and_leaves_room_for_probes_on_both_ports() {
     assert!(clients[0].ask("CONFIG GET maxclients").ends_with("\n3\r\n"));
     assert!(clients[0].ask("INFO clients").contains("maxclients:3\r\n"));
     assert_eq!(clients[0].ask("CONFIG SET maxclients 3"), "+OK\r\n");
-    assert!(
-        clients[0]
-            .ask("CONFIG SET maxclients 4")
-            .contains("--max-clients")
-    );
+    assert!(clients[0].ask("CONFIG SET maxclients 4").contains("--max-clients"));
     let mut native = Raw::connect(cluster.address(1));
     native.write(&opening(&hello("", Caller::Client)));
     assert!(matches!(native.receive(), Welcome::Refused(_)));

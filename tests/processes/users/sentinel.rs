@@ -35,16 +35,9 @@ fn an_open_sentinel_gives_addresses_and_nothing_else() {
                   SENTINEL HELP;ACL WHOAMI;CONFIG GET *;COMMAND;PING x;HELLO 3 SETNAME x";
     for command in others.split(';').chain([&*long]) {
         let reply = Client::connect(address).ask(command);
-        assert!(
-            reply.starts_with("-NOAUTH"),
-            "an open sentinel serves {command}: {reply}"
-        );
+        assert!(reply.starts_with("-NOAUTH"), "an open sentinel serves {command}: {reply}");
     }
-    assert!(
-        Client::connect(address)
-            .ask("CLIENT LIST")
-            .starts_with("-ERR ")
-    );
+    assert!(Client::connect(address).ask("CLIENT LIST").starts_with("-ERR "));
 }
 
 #[test]

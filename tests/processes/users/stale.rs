@@ -20,20 +20,14 @@ use crate::common::native::{Raw, hello, opening};
 use crate::common::processes::{Cluster, kvnode, text};
 
 fn login(user: &str) -> Login {
-    Login {
-        user: user.into(),
-        password: format!("{user}'s"),
-    }
+    Login { user: user.into(), password: format!("{user}'s") }
 }
 
 fn native(cluster: &Cluster, id: NodeId, user: &str) -> Raw {
     let mut raw = Raw::connect(cluster.address(id));
     raw.write(&opening(&hello("", Caller::User(login(user)))));
     let welcome = raw.receive();
-    assert!(
-        matches!(welcome, Welcome::Accepted { .. }),
-        "no diagnostics: {welcome:?}"
-    );
+    assert!(matches!(welcome, Welcome::Accepted { .. }), "no diagnostics: {welcome:?}");
     raw
 }
 
@@ -79,13 +73,7 @@ fn snapshot(cluster: &Cluster, raw: &mut Raw) -> u64 {
 #[track_caller]
 fn assert_grants_nothing(raw: &mut Raw, snapshot: u64) {
     let watch = Ask::Watch(Watch::prefix("", 1).to_bytes());
-    for request in [
-        Ask::Fetch {
-            snapshot,
-            offset: 0,
-        },
-        watch,
-    ] {
+    for request in [Ask::Fetch { snapshot, offset: 0 }, watch] {
         let answer = ask(raw, request);
         assert!(
             matches!(answer, Answer::Invalid(_) | Answer::NotLeader(_)),
@@ -138,11 +126,7 @@ fn without_a_quorum_or_a_snapshot_users_get_diagnostics_and_recover_later() {
     assert_done(&run(&cluster, "ann", "put a/1 x"));
     cluster.kill([2, 3]).unwrap();
     cluster.restart([3]).unwrap();
-    assert_eq!(
-        http::get(cluster.address(3), "/metrics").status,
-        401,
-        "logged users are ignored"
-    );
+    assert_eq!(http::get(cluster.address(3), "/metrics").status, 401, "logged users are ignored");
     assert_eq!(web(&cluster, 3, "ann", "GET /metrics"), 200);
     assert_eq!(web(&cluster, 3, "eve", "GET /metrics"), 503);
     assert_eq!(web(&cluster, 3, "ann", "GET /keys/a/1"), 503);
@@ -153,15 +137,9 @@ fn without_a_quorum_or_a_snapshot_users_get_diagnostics_and_recover_later() {
     client.ask("MULTI");
     client.ask("DEL a/1");
     assert_error(&client.ask("EXEC"), "-CLUSTERDOWN");
-    let options = Options {
-        login: Some(login("ann")),
-        deadline: PATIENCE,
-        ..Options::default()
-    };
+    let options = Options { login: Some(login("ann")), deadline: PATIENCE, ..Options::default() };
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
-    cluster.await_that("a status", || {
-        clerk.status_of(&cluster.address(3).to_string()).is_ok()
-    });
+    cluster.await_that("a status", || clerk.status_of(&cluster.address(3).to_string()).is_ok());
     // Node 1 lacks the write, so node 3 leads and serves the provisional connections itself.
     cluster.restart([1]).unwrap();
     assert_eq!(clerk.get("a/1").unwrap().unwrap(), "x");
@@ -188,11 +166,7 @@ fn a_removed_node_is_not_ready_grants_nothing_and_closes_subscriptions() {
     assert_closed(cache);
     assert_done(&run(&cluster, "root", "user remove bob"));
     replace_password(&cluster, "ann");
-    assert_eq!(
-        http::get(cluster.address(3), "/readyz").status,
-        503,
-        "a removed node is ready"
-    );
+    assert_eq!(http::get(cluster.address(3), "/readyz").status, 503, "a removed node is ready");
     assert_grants_nothing(&mut raw, index);
     for command in ["SLOWLOG GET", "ACL LIST", "CLIENT LIST", "SUBSCRIBE a"] {
         assert_error(&admin.ask(command), "-CLUSTERDOWN");
@@ -227,14 +201,7 @@ fn restore_alone(cluster: &Cluster, id: NodeId, backup: &Path) -> Process {
         format!("--cluster={id}={address}"),
         format!("--data={}", data.display()),
     ];
-    assert_done(
-        &kvnode()
-            .arg("restore")
-            .arg(backup)
-            .args(&options)
-            .output()
-            .unwrap(),
-    );
+    assert_done(&kvnode().arg("restore").arg(backup).args(&options).output().unwrap());
     let process = Process::spawn(kvnode().args(&options)).unwrap();
     cluster.await_that("it listens", || TcpStream::connect(address).is_ok());
     process
@@ -262,10 +229,7 @@ fn redis_and_http_clients_notice_a_restore() {
     await_ready(&cluster, old, 503);
     for _ in 0..2 {
         let answer = client.ask("GET a");
-        assert!(
-            answer.starts_with('-'),
-            "forwarded across a restore: {answer}"
-        );
+        assert!(answer.starts_with('-'), "forwarded across a restore: {answer}");
     }
     client.ask("MULTI");
     client.ask("SET a forwarded");
@@ -276,15 +240,9 @@ fn redis_and_http_clients_notice_a_restore() {
     let at = cluster.address(new);
     assert_eq!(http::ask(at, "PUT /keys/a", &[&condition], "x").status, 412);
     let mut client = resp::Client::connect(at);
-    assert_error(
-        &client.ask(&format!("ONCE {once} 1 SET a x")),
-        "-ERR there is no such session",
-    );
+    assert_error(&client.ask(&format!("ONCE {once} 1 SET a x")), "-ERR there is no such session");
     assert_eq!(client.ask("GET a"), "$9\r\nbacked up\r\n");
     let opened = client.ask("ONCE OPEN");
-    let once = opened
-        .lines()
-        .nth(1)
-        .expect("a string, which no client rounds");
+    let once = opened.lines().nth(1).expect("a string, which no client rounds");
     assert_eq!(client.ask(&format!("ONCE {once} 1 SET a x")), "+OK\r\n");
 }

@@ -60,11 +60,7 @@ impl Step {
 /// ends at that element has rank `2n + 1`.
 pub fn journal(steps: &[Step], journal: &[String]) {
     let positions: BTreeMap<&String, usize> = journal.iter().zip(1..).collect();
-    assert_eq!(
-        positions.len(),
-        journal.len(),
-        "a step ran twice: {journal:?}"
-    );
+    assert_eq!(positions.len(), journal.len(), "a step ran twice: {journal:?}");
     let mut ranked = Vec::new();
     for step in steps.iter().filter(|it| it.subject == Subject::Journal) {
         let position = positions.get(&step.element).copied();
@@ -75,10 +71,7 @@ pub fn journal(steps: &[Step], journal: &[String]) {
         }
         ranked.extend(position.map(|it| (2 * it, step)));
         if let Outcome::Saw(last) = &step.outcome {
-            assert!(
-                positions.contains_key(last),
-                "it saw a lost write: {step:?}"
-            );
+            assert!(positions.contains_key(last), "it saw a lost write: {step:?}");
             ranked.push((2 * positions[last] + 1, step));
         }
     }
@@ -92,9 +85,8 @@ pub fn journal(steps: &[Step], journal: &[String]) {
 /// Checks that the elements of the drained queue were delivered once, first in, first out. Those
 /// that were `moved` to another list are not lost.
 pub fn queue(steps: &[Step], pops: &[Pop], moved: &[String]) {
-    let pushes = steps
-        .iter()
-        .filter(|it| it.subject == Subject::Queue && it.outcome != Outcome::NoEffect);
+    let pushes =
+        steps.iter().filter(|it| it.subject == Subject::Queue && it.outcome != Outcome::NoEffect);
     let mut pushes: BTreeMap<_, _> = pushes.map(|it| (&it.element, it)).collect();
     let mut delivered = Vec::new();
     for pop in pops {
@@ -106,16 +98,10 @@ pub fn queue(steps: &[Step], pops: &[Pop], moved: &[String]) {
     }
     pushes.retain(|element, push| push.outcome != Outcome::Unknown && !moved.contains(element));
     let in_doubt = pops.len() - delivered.len();
-    assert!(
-        pushes.len() <= in_doubt,
-        "{in_doubt} pops are in doubt; lost: {pushes:?}"
-    );
+    assert!(pushes.len() <= in_doubt, "{in_doubt} pops are in doubt; lost: {pushes:?}");
     for (push, pop) in &delivered {
         for (earlier, _) in delivered.iter().filter(|(_, it)| it.returned < pop.called) {
-            assert!(
-                !push.precedes(earlier),
-                "{earlier:?} was popped before {push:?}"
-            );
+            assert!(!push.precedes(earlier), "{earlier:?} was popped before {push:?}");
         }
     }
 }

@@ -60,9 +60,7 @@ fn parse(mut bytes: &[u8]) -> Resp {
 }
 
 fn is_refusal(error: &str) -> bool {
-    ["TRYAGAIN", "CLUSTERDOWN", "ERR the leader died"]
-        .iter()
-        .any(|it| error.starts_with(it))
+    ["TRYAGAIN", "CLUSTERDOWN", "ERR the leader died"].iter().any(|it| error.starts_with(it))
 }
 
 fn outcome(kind: usize, element: &str, reply: Resp) -> Outcome {
@@ -187,10 +185,6 @@ pub fn work(address: SocketAddr, command: &str, timeout: Option<Duration>) -> Ve
         if element.as_deref() == Some(STOP) {
             return pops;
         }
-        pops.push(Pop {
-            called,
-            returned: Instant::now(),
-            element,
-        });
+        pops.push(Pop { called, returned: Instant::now(), element });
     }
 }

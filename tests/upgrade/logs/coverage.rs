@@ -60,21 +60,11 @@ const SINCE_7: &[&str] = &[
 
 const SINCE_8: &[&str] = &["EvictionThreshold", "native command of version 8"];
 
-const MODES: [&str; 7] = [
-    "pipeline",
-    "blocking",
-    "transaction",
-    "aborted",
-    "woken",
-    "upload part",
-    "upload",
-];
+const MODES: [&str; 7] =
+    ["pipeline", "blocking", "transaction", "aborted", "woken", "upload part", "upload"];
 
 fn variant(value: &impl Debug) -> String {
-    format!("{value:?}")
-        .chars()
-        .take_while(char::is_ascii_alphabetic)
-        .collect()
+    format!("{value:?}").chars().take_while(char::is_ascii_alphabetic).collect()
 }
 
 fn without_principal(request: &[u8]) -> &[u8] {
@@ -158,13 +148,7 @@ impl Situations {
                 Input::Entry(entry) => {
                     let command = &entry.command;
                     let original = evaluated.take().unwrap_or(command);
-                    self.read_entry(&Applied {
-                        command,
-                        original,
-                        step,
-                        previous,
-                        reply: reply(),
-                    });
+                    self.read_entry(&Applied { command, original, step, previous, reply: reply() });
                     previous = step;
                 }
                 Input::Evaluation(entry) => evaluated = Some(&entry.command),
@@ -183,10 +167,7 @@ impl Situations {
 
     fn read_entry(&mut self, it: &Applied) {
         let protocol = protocol(it.command);
-        self.add(format!(
-            "{protocol} command of version {}",
-            it.after().required_version
-        ));
+        self.add(format!("{protocol} command of version {}", it.after().required_version));
         match protocol {
             "native" => self.read_native(it),
             "Redis" => self.read_redis(it),
@@ -199,25 +180,15 @@ impl Situations {
             other => self.add(other),
         }
         if !it.has_changed_keys() {
-            for error in [
-                "NOPERM",
-                "OOM",
-                "quota exceeded",
-                "the work exceeds",
-                "the memory exceeds",
-            ] {
-                self.add_if(
-                    contains(&it.step.output, error),
-                    format!("{protocol}: {error}"),
-                );
+            for error in
+                ["NOPERM", "OOM", "quota exceeded", "the work exceeds", "the memory exceeds"]
+            {
+                self.add_if(contains(&it.step.output, error), format!("{protocol}: {error}"));
             }
             let is_repeated =
                 matches!(&it.previous.input, Input::Entry(entry) if entry.command == it.command);
             let is_retry = is_repeated && it.previous.output == it.step.output;
-            self.add_if(
-                is_retry && !it.before().notices.is_empty(),
-                format!("{protocol} retry"),
-            );
+            self.add_if(is_retry && !it.before().notices.is_empty(), format!("{protocol} retry"));
         } else if exceeds_budget(&it.previous.output) && it.before().notices.is_empty() {
             self.add(format!("{protocol} edge of the budget"));
         }
@@ -244,18 +215,12 @@ impl Situations {
         match (op, &it.reply) {
             (OpOf::Transact(transaction), Reply::Transacted(done)) if done.held => {
                 for (step, outcome) in transaction.then.iter().zip(&done.outcomes) {
-                    self.add_if(
-                        variant(outcome) != "Failed",
-                        format!("step {}", variant(step)),
-                    );
+                    self.add_if(variant(outcome) != "Failed", format!("step {}", variant(step)));
                 }
             }
             (OpOf::Transact(transaction), Reply::Failed { step: 2.., .. }) => {
                 let has_written = transaction.conditions.is_empty()
-                    && transaction
-                        .then
-                        .first()
-                        .is_some_and(|step| variant(step) == "Put");
+                    && transaction.then.first().is_some_and(|step| variant(step) == "Put");
                 self.add_if(has_written && !it.has_changed_keys(), "native rollback");
             }
             (OpOf::ChangeUsers(change), Reply::Done) => {
@@ -326,10 +291,8 @@ impl Situations {
 
 /// Besides the situations, every Redis command of the cluster version must have succeeded.
 fn assert_contains(logs: &[Log], version: u32, situations: &[&str]) {
-    let mut seen = Situations {
-        bytes_per_key: if version < 7 { 96 } else { 48 },
-        ..Situations::default()
-    };
+    let mut seen =
+        Situations { bytes_per_key: if version < 7 { 96 } else { 48 }, ..Situations::default() };
     logs.iter().for_each(|log| seen.read_log(log));
     let commands = RedisRequest::names().into_iter().filter(|name| {
         let shortest = (1..20).find_map(|words| RedisRequest::new(0, &vec![name; words]));
@@ -356,29 +319,17 @@ fn logs_of_cluster_version_6_contain_every_command_and_situation() {
 #[test]
 fn logs_of_cluster_version_7_contain_every_command_and_situation() {
     let limit = format!("work {MAX_WORK}");
-    assert_contains(
-        &VERSION_7,
-        7,
-        &[SINCE_5, SINCE_6, SINCE_7, &[&limit]].concat(),
-    );
+    assert_contains(&VERSION_7, 7, &[SINCE_5, SINCE_6, SINCE_7, &[&limit]].concat());
 }
 
 #[test]
 fn logs_of_cluster_version_8_contain_every_command_and_situation() {
     let limit = format!("work {MAX_WORK}");
-    assert_contains(
-        &VERSION_8,
-        8,
-        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat(),
-    );
+    assert_contains(&VERSION_8, 8, &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat());
 }
 
 #[test]
 fn logs_of_cluster_version_9_contain_every_command_and_situation() {
     let limit = format!("work {MAX_WORK}");
-    assert_contains(
-        &VERSION_9,
-        9,
-        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat(),
-    );
+    assert_contains(&VERSION_9, 9, &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat());
 }

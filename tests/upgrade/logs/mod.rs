@@ -90,10 +90,7 @@ struct Effects {
 
 impl Entry {
     fn at(&self) -> At {
-        At {
-            index: self.index,
-            time_ms: self.time_ms,
-        }
+        At { index: self.index, time_ms: self.time_ms }
     }
 }
 
@@ -130,30 +127,22 @@ impl Input {
                 Bytes::new()
             }
         };
-        Step {
-            input: self.clone(),
-            output,
-            effects,
-        }
+        Step { input: self.clone(), output, effects }
     }
 
     fn describe(&self, last_index: u64) -> String {
         let (kind, text, bytes) = match self {
-            Self::Entry(it) => (
-                format!("entry {}", it.index),
-                Kv::describe(&it.command),
-                &it.command,
-            ),
+            Self::Entry(it) => {
+                (format!("entry {}", it.index), Kv::describe(&it.command), &it.command)
+            }
             Self::Evaluation(it) => (
                 format!("evaluation of entry {}", it.index),
                 Kv::describe(&it.command),
                 &it.command,
             ),
-            Self::Query { query, .. } => (
-                format!("query after entry {last_index}"),
-                Kv::describe_query(query),
-                query,
-            ),
+            Self::Query { query, .. } => {
+                (format!("query after entry {last_index}"), Kv::describe_query(query), query)
+            }
             Self::Watch(watch) => return format!("watch after entry {last_index}: {watch:?}"),
             Self::Snapshot | Self::MaxWork(_) => return format!("state after entry {last_index}"),
         };
@@ -176,10 +165,7 @@ impl Effects {
                 && (it.starts_with("event=function")
                     || it.starts_with("event=delete") && it.contains(" keys=0 "))
         };
-        let records = records
-            .iter()
-            .map(ToString::to_string)
-            .filter(|it| !is_newest(it));
+        let records = records.iter().map(ToString::to_string).filter(|it| !is_newest(it));
         Self {
             required_version: Kv::level_of(&entry.command),
             digest: (gauge("used_bytes") <= MAX_DIGESTED).then(|| store.digest()),
@@ -243,11 +229,7 @@ fn same_bytes(what: &str, recorded: &[u8], actual: &[u8]) -> Result<(), String> 
     if recorded == actual {
         return Ok(());
     }
-    let place = recorded
-        .iter()
-        .zip(actual)
-        .take_while(|(a, b)| a == b)
-        .count();
+    let place = recorded.iter().zip(actual).take_while(|(a, b)| a == b).count();
     Err(format!(
         "different {what} at byte {place}\nrecorded: {}\n  actual: {}",
         excerpt(recorded, place),
@@ -259,9 +241,7 @@ fn same<T: Debug + PartialEq>(what: &str, recorded: T, actual: T) -> Result<(), 
     if recorded == actual {
         return Ok(());
     }
-    Err(format!(
-        "different {what}\nrecorded: {recorded:?}\n  actual: {actual:?}"
-    ))
+    Err(format!("different {what}\nrecorded: {recorded:?}\n  actual: {actual:?}"))
 }
 
 fn compare(recorded: &Step, actual: &Step) -> Result<(), String> {
@@ -269,21 +249,13 @@ fn compare(recorded: &Step, actual: &Step) -> Result<(), String> {
     let (Some(recorded), Some(actual)) = (&recorded.effects, &actual.effects) else {
         return Ok(());
     };
-    same(
-        "version",
-        recorded.required_version,
-        actual.required_version,
-    )?;
+    same("version", recorded.required_version, actual.required_version)?;
     same("evictions", recorded.evicted_keys, actual.evicted_keys)?;
     same("quota usage", recorded.used_bytes, actual.used_bytes)?;
     same("digest", recorded.digest, actual.digest)?;
     same("charged work", recorded.work, actual.work)?;
     same_bytes("notices", &recorded.notices, &actual.notices)?;
-    same(
-        "audit records",
-        &recorded.audit_records,
-        &actual.audit_records,
-    )
+    same("audit records", &recorded.audit_records, &actual.audit_records)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -415,11 +387,7 @@ fn the_newest_states_contain_a_state_of_cluster_version_7() {
 
 #[test]
 fn a_replay_names_the_first_entry_that_differs() {
-    let mut log = VERSION_6
-        .iter()
-        .find(|it| it.name == "native")
-        .unwrap()
-        .clone();
+    let mut log = VERSION_6.iter().find(|it| it.name == "native").unwrap().clone();
     let mut changed = Vec::new();
     for step in &mut log.steps[20..] {
         if let Input::Entry(entry) = &mut step.input {

@@ -22,12 +22,7 @@ fn replay(release: &str, directory: &Path, options: &[&str]) -> PathBuf {
     let backups = directory.join("backups");
     unpack_directory(&fixture(release).join("archive/backups"), &backups);
     let file = directory.join("replayed");
-    let output = kvnode()
-        .arg("backup")
-        .args([&backups, &file])
-        .args(options)
-        .output()
-        .unwrap();
+    let output = kvnode().arg("backup").args([&backups, &file]).args(options).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     file
 }

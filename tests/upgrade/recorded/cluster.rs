@@ -92,21 +92,14 @@ impl Cluster {
     }
 
     pub fn clerk(&self, user: Option<&str>) -> Clerk {
-        let login = user.map(|user| Login {
-            user: user.into(),
-            password: format!("password of {user}"),
-        });
+        let login =
+            user.map(|user| Login { user: user.into(), password: format!("password of {user}") });
         let members = self.nodes[0].status().members.into_iter();
-        let actual: BTreeMap<_, _> = members
-            .map(|(id, address)| (address, self.listening[&id].clone()))
-            .collect();
+        let actual: BTreeMap<_, _> =
+            members.map(|(id, address)| (address, self.listening[&id].clone())).collect();
         let servers: Vec<_> = actual.keys().cloned().collect();
         let tcp = Tcp::new(CLUSTER).as_user(login.clone());
-        let options = Options {
-            login,
-            deadline: PATIENCE,
-            ..Options::default()
-        };
+        let options = Options { login, deadline: PATIENCE, ..Options::default() };
         Clerk::over(Arc::new(Translated { tcp, actual }), servers, options).unwrap()
     }
 
@@ -140,7 +133,6 @@ impl Transport for Translated {
         timeout: Duration,
         stop: &Stop,
     ) -> Result<Answered, CallError> {
-        self.tcp
-            .call(&self.actual[server], ask, known, timeout, stop)
+        self.tcp.call(&self.actual[server], ask, known, timeout, stop)
     }
 }

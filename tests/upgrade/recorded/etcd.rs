@@ -31,10 +31,7 @@ fn lasting(mut reply: Value) -> Value {
 
 fn assert_upgrades(release: &str) {
     let directory = TempDir::new().unwrap();
-    unpack_directory(
-        &fixture(release).join("etcd/node-1"),
-        &directory.path().join("1"),
-    );
+    unpack_directory(&fixture(release).join("etcd/node-1"), &directory.path().join("1"));
     // The second start is from a snapshot that this version wrote.
     for _ in 0..2 {
         let cluster = Cluster::of_one_node(directory.path());
@@ -51,16 +48,12 @@ fn assert_upgrades(release: &str) {
 fn assert_restores(release: &str) {
     let keys = |reply: &Value| -> Vec<_> {
         let all = reply["kvs"].as_array().unwrap().iter();
-        all.map(|it| json!([it["key"], it["value"], it["lease"]]))
-            .collect()
+        all.map(|it| json!([it["key"], it["value"], it["lease"]])).collect()
     };
     for number in [1, 2] {
         let directory = TempDir::new().unwrap();
         let file = directory.path().join("backup");
-        unpack(
-            &fixture(&format!("{release}/etcd/backup-{number}.lz4")),
-            &file,
-        );
+        unpack(&fixture(&format!("{release}/etcd/backup-{number}.lz4")), &file);
         let cluster = Cluster::of_backup(&file, directory.path());
         let mut client = gateway::Client::connect(cluster.first_address(), "");
         let (path, request, expected) = contents(release, number).remove(0);

@@ -18,11 +18,7 @@ use crate::upgrade::frames::{framed, recorded};
 
 fn round_trip<T: Serialize + DeserializeOwned>(name: &str, bytes: &[u8]) -> T {
     let value = codec::decode(bytes).expect(name);
-    assert_eq!(
-        codec::to_bytes(&value),
-        bytes,
-        "{name} is encoded differently"
-    );
+    assert_eq!(codec::to_bytes(&value), bytes, "{name} is encoded differently");
     value
 }
 

@@ -51,12 +51,7 @@ fn revision_of(history: &str, change: &str) -> Revision {
 fn assert_keys(clerk: &Clerk, prefixes: &[&str]) {
     let mut expected = contents::Table::new();
     for prefix in prefixes {
-        let keys = [
-            ("plain", "three"),
-            ("count", "42"),
-            ("ttl", "hour"),
-            ("leased", "held"),
-        ];
+        let keys = [("plain", "three"), ("count", "42"), ("ttl", "hour"), ("leased", "held")];
         expected.extend(keys.map(|(key, value)| (format!("{prefix}{key}"), value.into())));
         let expiry = clerk.expiry(format!("{prefix}ttl")).unwrap();
         let is_kept = matches!(expiry, Some(Expiry::In(ms)) if ms > HOUR_MS / 2 && ms <= HOUR_MS);
@@ -66,24 +61,15 @@ fn assert_keys(clerk: &Clerk, prefixes: &[&str]) {
 }
 
 fn assert_metadata(clerk: &Clerk, prefix: &str, history: &str) {
-    let plain = clerk
-        .get_versioned(format!("{prefix}plain"))
-        .unwrap()
-        .unwrap();
+    let plain = clerk.get_versioned(format!("{prefix}plain")).unwrap().unwrap();
     let put = |value| revision_of(history, &format!("put {prefix}plain {value}"));
-    assert_eq!(
-        (plain.version, plain.created, plain.modified),
-        (3, put("one"), put("three"))
-    );
+    assert_eq!((plain.version, plain.created, plain.modified), (3, put("one"), put("three")));
     let key = format!("{prefix}leased");
     let Some(Expiry::Lease(lease)) = clerk.expiry(&key).unwrap() else {
         panic!("{key} has lost its lease");
     };
     assert_eq!(clerk.lease_keys(lease).unwrap(), [key]);
-    assert_eq!(
-        clerk.renew(lease).unwrap().as_millis(),
-        u128::from(2 * HOUR_MS)
-    );
+    assert_eq!(clerk.renew(lease).unwrap().as_millis(), u128::from(2 * HOUR_MS));
 }
 
 fn assert_history(clerk: &Clerk, history: &str) {
@@ -118,11 +104,7 @@ fn assert_upgrades(name: &str, admin: Option<&str>, also: impl Fn(&Cluster)) {
         assert_metadata(&clerk, "log/", &history);
         assert_history(&clerk, &history);
         let members = clerk.members().unwrap().configuration.configuration;
-        let roles: Vec<_> = members
-            .members()
-            .iter()
-            .map(|it| (it.id, it.role))
-            .collect();
+        let roles: Vec<_> = members.members().iter().map(|it| (it.id, it.role)).collect();
         assert_eq!(roles, [(1, Voter), (2, Voter), (4, Voter), (5, Learner)]);
         also(&cluster);
         cluster.take_snapshots();
@@ -243,11 +225,7 @@ fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {
         let file = directory.path().join("backup");
         unpack(&fixture(name).join("backup.lz4"), &file);
         let mut state = Vec::new();
-        open_backup(&file)
-            .unwrap()
-            .1
-            .read_to_end(&mut state)
-            .unwrap();
+        open_backup(&file).unwrap().1.read_to_end(&mut state).unwrap();
         // From state 9, an extension and its length come first.
         let at = if state_version < 9 { 8 } else { 12 };
         assert_eq!(state[at..at + 4], u32::to_le_bytes(state_version));

@@ -50,10 +50,7 @@ fn assert_contents(cluster: &Cluster, release: &str, number: u32) {
 
 fn assert_upgrades(release: &str) {
     let directory = TempDir::new().unwrap();
-    unpack_directory(
-        &fixture(&format!("{release}/redis/node-1")),
-        &directory.path().join("1"),
-    );
+    unpack_directory(&fixture(&format!("{release}/redis/node-1")), &directory.path().join("1"));
     // The second start is from a snapshot that this version wrote.
     for _ in 0..2 {
         let cluster = Cluster::of_one_node(directory.path());
@@ -66,10 +63,7 @@ fn assert_restores(release: &str) {
     for number in [1, 3] {
         let directory = TempDir::new().unwrap();
         let file = directory.path().join("backup");
-        unpack(
-            &fixture(&format!("{release}/redis/backup-{number}.lz4")),
-            &file,
-        );
+        unpack(&fixture(&format!("{release}/redis/backup-{number}.lz4")), &file);
         let cluster = Cluster::of_backup(&file, directory.path());
         assert_contents(&cluster, release, number);
     }

@@ -61,11 +61,7 @@ fn main() -> ExitCode {
         std::panic::set_hook(Box::new(|_| {}));
         run_seeds(&arguments)
     };
-    if passed {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, String> {
@@ -104,11 +100,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             continue;
         }
         let value = arguments.next().ok_or(format!("{name} needs a value"))?;
-        let number = || {
-            value
-                .parse()
-                .map_err(|_| format!("{value:?} is not a number"))
-        };
+        let number = || value.parse().map_err(|_| format!("{value:?} is not a number"));
         match name.as_str() {
             "--seeds" => parsed.seeds = Some(number()?),
             "--start" => parsed.start = number()?,
@@ -172,10 +164,7 @@ fn all_moments(seed: u64, trials: &[Trial], threads: u64) -> bool {
     });
     let (all, failed) = (trials.len(), failed.into_inner());
     let seconds = started.elapsed().as_secs_f64();
-    println!(
-        "seed {seed}: {} of {all} trials passed in {seconds:.1} s",
-        all - failed
-    );
+    println!("seed {seed}: {} of {all} trials passed in {seconds:.1} s", all - failed);
     failed == 0
 }
 
@@ -186,22 +175,14 @@ fn distances(seeds: u64) {
     println!("| --- | --- | --- | --- | --- |");
     for (is_wide, election_ms) in [(false, 250), (true, 250), (true, 1000)] {
         for nodes in [3, 5, 7] {
-            let spread = Spread {
-                nodes,
-                is_wide,
-                election_ms,
-            };
+            let spread = Spread { nodes, is_wide, election_ms };
             let results: Vec<Shown> = (1..=seeds).map(|seed| far::run(spread, seed)).collect();
             let range = |of: fn(&Shown) -> f64| {
                 let mut all: Vec<f64> = results.iter().map(of).collect();
                 all.sort_by(f64::total_cmp);
                 format!("{:.0} ({:.0})", all[all.len() / 2], all[all.len() - 1])
             };
-            let place = if is_wide {
-                far::PLACES[nodes - 1]
-            } else {
-                "one region"
-            };
+            let place = if is_wide { far::PLACES[nodes - 1] } else { "one region" };
             let needless: u64 = results.iter().map(|it| it.needless).sum();
             println!(
                 "| {nodes}, {}{place} | {election_ms} | {} | {} | {:.1} |",
@@ -217,11 +198,7 @@ fn distances(seeds: u64) {
 /// Runs one seed and prints its trace.
 fn run_one_seed(seed: u64, scenario: Scenario) -> bool {
     let trace = Trace::Print;
-    let report = sim::run(Options {
-        seed,
-        trace,
-        scenario,
-    });
+    let report = sim::run(Options { seed, trace, scenario });
     println!("{:#?}", report.stats);
     match &report.failure {
         None => println!("seed {seed} passed"),
@@ -297,23 +274,15 @@ impl Total {
 fn run_seeds(arguments: &Arguments) -> bool {
     let started = Instant::now();
     let next = AtomicU64::new(arguments.start);
-    let end = arguments
-        .start
-        .saturating_add(arguments.seeds.unwrap_or(1000));
+    let end = arguments.start.saturating_add(arguments.seeds.unwrap_or(1000));
     let total = Mutex::new(Total::default());
     let work = || {
         while let seed = next.fetch_add(1, Ordering::Relaxed)
             && seed < end
         {
             let trace = Trace::Off;
-            let report = sim::run(Options {
-                seed,
-                trace,
-                scenario: arguments.scenario,
-            });
-            let mut total = total
-                .lock()
-                .unwrap_or_else(|poisoned| poisoned.into_inner());
+            let report = sim::run(Options { seed, trace, scenario: arguments.scenario });
+            let mut total = total.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
             total.add(&report);
             if let Some(failure) = report.failure {
                 println!("seed {seed} FAILED: {failure}");
@@ -337,9 +306,7 @@ fn run_seeds(arguments: &Arguments) -> bool {
             scope.spawn(work);
         }
     });
-    let total = total
-        .into_inner()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let total = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     summary(&total, started.elapsed().as_secs_f64())
 }
 
@@ -360,10 +327,7 @@ fn summary(total: &Total, seconds: f64) -> bool {
 
 fn details(total: &Total) -> String {
     if !total.occurred.is_empty() {
-        let counts = total
-            .occurred
-            .iter()
-            .map(|(what, count)| format!("{what}: {count}"));
+        let counts = total.occurred.iter().map(|(what, count)| format!("{what}: {count}"));
         return counts.collect::<Vec<_>>().join("; ");
     }
     format!(

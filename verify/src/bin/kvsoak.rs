@@ -75,14 +75,11 @@ fn run(args: &Args, interrupted: &AtomicBool) -> Result<(), String> {
     let beside = || own.parent().map(PathBuf::from).unwrap_or_default();
     let programs = args.programs.clone().unwrap_or_else(beside);
     let options = Options {
-        programs: Programs {
-            kvnode: programs.join(&args.node),
-            kvcli: programs.join("kvcli"),
-        },
-        older: args.older.as_ref().map(|folder| Programs {
-            kvnode: folder.join("kvnode"),
-            kvcli: folder.join("kvcli"),
-        }),
+        programs: Programs { kvnode: programs.join(&args.node), kvcli: programs.join("kvcli") },
+        older: args
+            .older
+            .as_ref()
+            .map(|folder| Programs { kvnode: folder.join("kvnode"), kvcli: folder.join("kvcli") }),
         seed: args.seed,
         seconds: args.seconds,
         folder: args.folder.clone(),

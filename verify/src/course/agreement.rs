@@ -11,9 +11,7 @@ use raftkv::kv::Op;
 /// log.
 fn submit_without_waiting(arena: &mut impl Arena, leader: usize) -> u64 {
     let command = arena.fresh();
-    let submitted = arena
-        .submit(leader, command)
-        .expect("the leader accepts the command");
+    let submitted = arena.submit(leader, command).expect("the leader accepts the command");
     arena.place_in_log(leader, submitted.entry.index)
 }
 
@@ -37,19 +35,14 @@ pub fn rpc_bytes(arena: &mut impl Arena) {
     let before = arena.bytes();
     for n in 0..10 {
         let random: Vec<u8> = (0..5000).map(|_| arena.below(256) as u8).collect();
-        let command = arena.command(Op::Put {
-            key: Bytes::from_static(b"random"),
-            value: random.into(),
-        });
+        let command =
+            arena.command(Op::Put { key: Bytes::from_static(b"random"), value: random.into() });
         assert_eq!(arena.agree_on(command, 3, false), n + 2);
     }
     let (sent, bytes) = (10 * 5000, arena.bytes() - before);
     // Each of the two followers must receive every entry.
     assert!(bytes >= 2 * sent, "only {bytes} bytes were counted");
-    assert!(
-        bytes <= 3 * sent + 50_000,
-        "sent {bytes} bytes to replicate {sent}"
-    );
+    assert!(bytes <= 3 * sent + 50_000, "sent {bytes} bytes to replicate {sent}");
 }
 
 /// A majority makes progress without one follower; an isolated leader commits nothing.
@@ -82,10 +75,7 @@ pub fn leader_failure(arena: &mut impl Arena) {
     arena.disconnect(second);
     let command = arena.fresh();
     let accepted = (0..3).filter_map(|server| arena.submit(server, command.clone()));
-    assert!(
-        accepted.count() >= 1,
-        "the second leader cannot know yet that it is isolated"
-    );
+    assert!(accepted.count() >= 1, "the second leader cannot know yet that it is isolated");
     arena.run_for(2 * arena.nominal_timeout());
     assert_eq!(arena.executed(4), 0);
 }
@@ -213,10 +203,7 @@ pub fn backup(arena: &mut impl Arena) {
     agree_50(arena);
     let took = arena.requests() - requests;
     // Two followers each discard 50 entries and receive 50 new ones, plus heartbeats.
-    assert!(
-        took <= 800,
-        "{took} requests: did the leader back up one entry at a time?"
-    );
+    assert!(took <= 800, "{took} requests: did the leader back up one entry at a time?");
     arena.connect_all();
     arena.agree(5);
 }
@@ -226,16 +213,10 @@ pub fn count(arena: &mut impl Arena) {
     arena.check_one_leader();
     for server in 0..3 {
         let requests = arena.requests_to(server);
-        assert!(
-            requests <= 30,
-            "{requests} requests to one server for the first election"
-        );
+        assert!(requests <= 30, "{requests} requests to one server for the first election");
     }
     let requests = arena.requests();
-    assert!(
-        (1..=30).contains(&requests),
-        "{requests} requests for the first election"
-    );
+    assert!((1..=30).contains(&requests), "{requests} requests for the first election");
     arena.agree(3);
 
     in_one_term(arena, |arena| {
@@ -251,10 +232,7 @@ pub fn count(arena: &mut impl Arena) {
             submitted.is_some_and(|s| arena.wait_in_term(s, 3, first.term))
         });
         let took = arena.requests() - before;
-        assert!(
-            !agreed || took <= (10 + 1 + 3) * 3,
-            "{took} requests for 10 commands"
-        );
+        assert!(!agreed || took <= (10 + 1 + 3) * 3, "{took} requests for 10 commands");
         agreed
     });
 

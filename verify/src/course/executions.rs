@@ -32,19 +32,9 @@ impl Executions {
     /// limits on requests.
     pub fn machine(&self, has_versions: bool) -> Watched {
         // The course limits the size of the state, and no client watches.
-        let limits = Limits {
-            history_bytes: 1,
-            ..Limits::default()
-        };
-        let hooks = Recorder {
-            has_versions,
-            executions: self.clone(),
-            last: None,
-        };
-        Hooked {
-            kv: Kv::new(limits),
-            hooks,
-        }
+        let limits = Limits { history_bytes: 1, ..Limits::default() };
+        let hooks = Recorder { has_versions, executions: self.clone(), last: None };
+        Hooked { kv: Kv::new(limits), hooks }
     }
 
     /// The command that was executed at an index.
@@ -109,19 +99,11 @@ impl Hooks for Recorder {
     }
 
     fn restored(&self, _header: &[u8], _kv: &Kv) -> Self {
-        Self {
-            has_versions: self.has_versions,
-            executions: self.executions.clone(),
-            last: None,
-        }
+        Self { has_versions: self.has_versions, executions: self.executions.clone(), last: None }
     }
 
     fn newest_level(&self, kv: &Kv) -> u32 {
-        if self.has_versions {
-            kv.newest_level()
-        } else {
-            kv.level()
-        }
+        if self.has_versions { kv.newest_level() } else { kv.level() }
     }
 }
 

@@ -24,11 +24,7 @@ fn submit_to_all(arena: &mut impl Arena) -> Option<(usize, Submitted)> {
 
 /// Waits a few milliseconds, or occasionally up to half an election timeout.
 fn random_pause(arena: &mut impl Arena) {
-    let max_ms = if arena.chance(10) {
-        arena.nominal_timeout().as_millis() as u64 / 2
-    } else {
-        13
-    };
+    let max_ms = if arena.chance(10) { arena.nominal_timeout().as_millis() as u64 / 2 } else { 13 };
     let time = MS * arena.below(max_ms) as u32;
     arena.run_for(time);
 }
@@ -68,10 +64,7 @@ pub fn figure_8(arena: &mut impl Arena) {
     start_all(arena);
     arena.agree(5);
     let terms: BTreeSet<Term> = commands.iter().map(|entry| entry.term).collect();
-    assert!(
-        terms.len() >= 3,
-        "commands accepted only in terms {terms:?}"
-    );
+    assert!(terms.len() >= 3, "commands accepted only in terms {terms:?}");
     let executed = commands.iter().map(|entry| arena.executed_entry(*entry));
     let executed: Vec<usize> = executed.filter(|servers| *servers > 0).collect();
     assert!(executed.iter().all(|servers| *servers == 5), "{executed:?}");
@@ -128,10 +121,7 @@ pub fn figure_8_unreliable(arena: &mut impl Arena) {
     arena.connect_all();
     arena.agree(5);
     let terms: BTreeSet<Term> = commands.iter().map(|entry| entry.term).collect();
-    assert!(
-        terms.len() >= 2,
-        "commands accepted only in terms {terms:?}"
-    );
+    assert!(terms.len() >= 2, "commands accepted only in terms {terms:?}");
     let executed = commands.iter().map(|entry| arena.executed_entry(*entry));
     let executed: Vec<usize> = executed.filter(|servers| *servers > 0).collect();
     assert!(!executed.is_empty(), "nothing was executed");
@@ -180,19 +170,13 @@ fn churn(arena: &mut impl Arena) {
     assert!(clients.iter().all(|client| client.due == Time::MAX));
 
     arena.agree(5);
-    let confirmed: Vec<u64> = clients
-        .into_iter()
-        .flat_map(|client| client.confirmed)
-        .collect();
+    let confirmed: Vec<u64> = clients.into_iter().flat_map(|client| client.confirmed).collect();
     assert!(!confirmed.is_empty(), "no command was executed");
     for server in 0..5 {
         let log = arena.log_of(server);
         let log = String::from_utf8_lossy(&log);
         for command in &confirmed {
-            assert!(
-                log.contains(&format!("<{command}>")),
-                "server {server} lost {command}"
-            );
+            assert!(log.contains(&format!("<{command}>")), "server {server} lost {command}");
         }
     }
 }
@@ -212,13 +196,7 @@ const POLL_DELAYS_MS: [u32; 5] = [10, 20, 50, 100, 200];
 
 impl Client {
     fn new(arena: &impl Arena, id: u32) -> Self {
-        Self {
-            id,
-            due: arena.now(),
-            stops: false,
-            in_flight: None,
-            confirmed: Vec::new(),
-        }
+        Self { id, due: arena.now(), stops: false, in_flight: None, confirmed: Vec::new() }
     }
 
     fn begin(&mut self, arena: &mut impl Arena) {

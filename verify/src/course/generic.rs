@@ -76,10 +76,7 @@ impl Generic {
 
     pub const fn random_keys(self) -> Self {
         let random_keys = true;
-        Self {
-            random_keys,
-            ..self
-        }
+        Self { random_keys, ..self }
     }
 
     pub const fn threshold(self, bytes: usize) -> Self {
@@ -98,10 +95,7 @@ impl Generic {
         let seconds = if is_short { 1 } else { 5 };
         let mut loads = match self.random_keys {
             false => [(Load::OwnKey, seconds), (Load::Versioned(1), 1)],
-            true => [
-                (Load::AnyKey, seconds),
-                (Load::Versioned(VERSIONED_KEYS), 1),
-            ],
+            true => [(Load::AnyKey, seconds), (Load::Versioned(VERSIONED_KEYS), 1)],
         };
         for iteration in 0..ITERATIONS {
             // One election can take all the time that a shortened run has for conditional puts.
@@ -146,9 +140,7 @@ impl Generic {
             (0..service.servers()).for_each(|server| service.start(server));
         }
         let ended = service.run_until(FINISH_TIMEOUT, |service| {
-            workers
-                .iter_mut()
-                .for_each(|worker| worker.advance(service));
+            workers.iter_mut().for_each(|worker| worker.advance(service));
             workers.iter().all(|worker| worker.in_flight.is_none())
         });
         assert!(ended, "operations hang after the faults were healed");
@@ -178,10 +170,7 @@ impl Generic {
             // The course tolerates puts with an unknown outcome. Here every call gets a reply.
             let puts: u64 = workers.iter().map(|worker| worker.puts).sum();
             let found = service.get_versioned(0, &versioned(0));
-            assert_eq!(
-                found.version, puts,
-                "the version must count the acknowledged puts"
-            );
+            assert_eq!(found.version, puts, "the version must count the acknowledged puts");
         }
         if let Some(bytes) = self.threshold {
             let all: Vec<usize> = (0..service.servers()).collect();
@@ -198,9 +187,7 @@ fn set_load(workers: &mut [Worker], load: Option<Load>) {
 /// Runs the clients for the given time.
 fn work(service: &mut impl Service, time: Duration, workers: &mut [Worker]) {
     service.run_until(time, |service| {
-        workers
-            .iter_mut()
-            .for_each(|worker| worker.advance(service));
+        workers.iter_mut().for_each(|worker| worker.advance(service));
         false
     });
 }

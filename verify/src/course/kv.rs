@@ -122,9 +122,7 @@ pub fn unreliable_one_key(service: &mut impl Service) {
         let parts: Vec<String> = (0..10).map(|n| part(client, n)).collect();
         len += parts.iter().map(String::len).sum::<usize>();
         let places = parts.iter().map(|part| value.find(part));
-        let places: Vec<usize> = places
-            .map(|place| place.expect("an append was lost"))
-            .collect();
+        let places: Vec<usize> = places.map(|place| place.expect("an append was lost")).collect();
         assert!(places.is_sorted(), "client {client} out of order");
     }
     assert_eq!(value.len(), len, "duplicate or unexpected appends");
@@ -161,9 +159,8 @@ pub fn one_partition(service: &mut impl Service) {
     let write = service.begin(writer, Action::Execute(put("1", "15")));
     let read = service.begin(reader, get("1"));
     let calls = [write, read, early_read];
-    let answered = service.run_until(SECOND, |service| {
-        calls.iter().any(|call| service.reply(*call).is_some())
-    });
+    let answered = service
+        .run_until(SECOND, |service| calls.iter().any(|call| service.reply(*call).is_some()));
     assert!(!answered, "the minority answered");
     assert_eq!(service.get(within, "1"), "14");
     service.put(within, "1", "16");
@@ -175,16 +172,10 @@ pub fn one_partition(service: &mut impl Service) {
     }
     service.run_for(service.nominal_timeout());
     let healed = service.run_until(3 * SECOND, |service| are_done(service, &calls));
-    assert!(
-        healed,
-        "the minority did not answer after the partition healed"
-    );
+    assert!(healed, "the minority did not answer after the partition healed");
     for read in [read, early_read] {
         let value = value_in(&service.await_reply(read));
-        assert!(
-            ["15", "16"].contains(&&*value),
-            "read the stale value {value}"
-        );
+        assert!(["15", "16"].contains(&&*value), "read the stale value {value}");
     }
     assert_eq!(service.get(all, "1"), "15");
     service.check_history();
@@ -223,10 +214,7 @@ pub fn long_delays(service: &mut impl Service) {
         assert_eq!(service.get(client, &client.to_string()), expected);
     }
     let longest = Duration::from_micros(longest);
-    assert!(
-        longest < Duration::from_secs(5),
-        "{longest:?} with two servers down"
-    );
+    assert!(longest < Duration::from_secs(5), "{longest:?} with two servers down");
     service.check_history();
 }
 

@@ -42,25 +42,18 @@ pub fn many_clients_unreliable(service: &mut impl Service) {
 fn run(service: &mut impl Service) {
     let mut clients: Vec<Client> = (0..service.clients()).map(Client::new).collect();
     service.run_until(RUN_TIME, |service| {
-        clients
-            .iter_mut()
-            .for_each(|client| client.advance(service, true));
+        clients.iter_mut().for_each(|client| client.advance(service, true));
         false
     });
     let ended = service.run_until(FINISH_TIMEOUT, |service| {
-        clients
-            .iter_mut()
-            .for_each(|client| client.advance(service, false));
+        clients.iter_mut().for_each(|client| client.advance(service, false));
         clients.iter().all(|client| client.in_flight.is_none())
     });
     assert!(ended, "a client did not finish");
     let taken: u64 = clients.iter().map(|client| client.taken).sum();
     assert!(taken >= 5, "the lock was taken {taken} times");
     service.check_history();
-    let calls: Vec<Call> = clients
-        .into_iter()
-        .flat_map(|client| client.calls)
-        .collect();
+    let calls: Vec<Call> = clients.into_iter().flat_map(|client| client.calls).collect();
     versions::check(service, &calls);
 }
 

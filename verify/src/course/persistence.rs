@@ -16,9 +16,7 @@ pub fn persist_1(arena: &mut impl Arena) {
     arena.disconnect(second);
     let place = arena.agree(2);
     arena.restart(second);
-    let all = arena.run_until(10 * arena.nominal_timeout(), |arena| {
-        arena.executed(place) == 3
-    });
+    let all = arena.run_until(10 * arena.nominal_timeout(), |arena| arena.executed(place) == 3);
     assert!(all, "the restarted server must catch up");
 
     let leader = arena.check_one_leader();
@@ -37,9 +35,7 @@ pub fn persist_2(arena: &mut impl Arena) {
         let [a, b, c, d, e] = [1, 2, 3, 4, 5].map(|distance| arena.server_after(leader, distance));
         [a, b].iter().for_each(|server| arena.disconnect(*server));
         arena.agree(3);
-        [c, d, e]
-            .iter()
-            .for_each(|server| arena.disconnect(*server));
+        [c, d, e].iter().for_each(|server| arena.disconnect(*server));
         // Restart two servers without the last command, then one with it.
         [a, b].iter().for_each(|server| arena.restart(*server));
         arena.run_for(arena.nominal_timeout());

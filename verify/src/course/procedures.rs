@@ -257,10 +257,7 @@ pub trait Procedures: Arena {
     /// Asserts that no connected server is a leader.
     fn check_no_leader(&self) {
         let leaders = self.leaders();
-        assert!(
-            leaders.is_empty(),
-            "leaders without a majority: {leaders:?}"
-        );
+        assert!(leaders.is_empty(), "leaders without a majority: {leaders:?}");
     }
 
     /// Waits until each server's log has at most `max_bytes` bytes, the course's limit on the saved
@@ -270,9 +267,8 @@ pub trait Procedures: Arena {
     /// If a log stays larger.
     fn check_log_bytes(&mut self, servers: &[usize], max_bytes: usize) {
         let small = |arena: &Self, server: &usize| arena.log_bytes(*server) <= max_bytes;
-        let are_small = self.run_until(ATTEMPT_TIMEOUT, |arena| {
-            servers.iter().all(|s| small(arena, s))
-        });
+        let are_small =
+            self.run_until(ATTEMPT_TIMEOUT, |arena| servers.iter().all(|s| small(arena, s)));
         assert!(are_small, "a log has more than {max_bytes} bytes");
     }
 

@@ -103,10 +103,7 @@ pub trait Scripted: Arena {
     /// A new, unique command.
     fn fresh(&mut self) -> Bytes {
         let value = format!("<{}>", self.next_fresh()).into();
-        self.command(Op::Append {
-            key: Bytes::from_static(LOG),
-            value,
-        })
+        self.command(Op::Append { key: Bytes::from_static(LOG), value })
     }
 
     /// The [`fresh`](Self::fresh) commands that a server has executed, in order, each as

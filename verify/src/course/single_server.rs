@@ -26,10 +26,7 @@ const BATCH: usize = 100;
 
 /// A put succeeds if the key has the given version, and otherwise changes nothing.
 pub fn reliable_put(service: &mut impl Service) {
-    let of = |version, value: &str| Versioned {
-        version,
-        value: value.into(),
-    };
+    let of = |version, value: &str| Versioned { version, value: value.into() };
     let wrong = |found| PutReply::WrongVersion(found);
     assert_eq!(service.put_if(0, "k", "6.824", 0), PutReply::Put(1));
     assert_eq!(service.get_versioned(0, "k"), of(1, "6.824"));

@@ -66,10 +66,7 @@ fn rounds(arena: &mut impl Arena, fault: Fault, unreliable: bool) {
     arena.check_snapshots(true);
     // The test proves nothing if the victims caught up without snapshots.
     let installs = arena.installs();
-    assert!(
-        fault == Fault::None || installs >= rounds / 6,
-        "only {installs} snapshots were sent"
-    );
+    assert!(fault == Fault::None || installs >= rounds / 6, "only {installs} snapshots were sent");
 }
 
 fn inject(arena: &mut impl Arena, fault: Fault, victim: usize) {

@@ -29,9 +29,7 @@ const STOPPED: Ended = Ended::Unknown(Doubt::ShuttingDown);
 
 /// Creates `n` commands that append `part` to the counter.
 fn commands(arena: &mut impl Arena, n: usize, part: &str) -> Vec<Bytes> {
-    (0..n)
-        .map(|_| arena.command(append(COUNTER, part)))
-        .collect()
+    (0..n).map(|_| arena.command(append(COUNTER, part))).collect()
 }
 
 /// Submits commands to a server concurrently.
@@ -55,13 +53,7 @@ struct Submission {
 
 impl Submission {
     fn new(arena: &impl Arena, command: Bytes, ticket: Option<Ticket>) -> Self {
-        Self {
-            command,
-            deadline: arena.after(TIMEOUT),
-            due: arena.now(),
-            ticket,
-            value: None,
-        }
+        Self { command, deadline: arena.after(TIMEOUT), due: arena.now(), ticket, value: None }
     }
 
     /// A retry keeps its sequence number, so the command is executed only once.
@@ -174,9 +166,8 @@ pub fn leader_partition(arena: &mut impl Arena) {
         arena.run_for(arena.nominal_timeout());
     }
     arena.connect(leader);
-    let ended = arena.run_until(1000 * MS, |arena| {
-        lost.iter().all(|ticket| arena.ended(*ticket).is_some())
-    });
+    let ended = arena
+        .run_until(1000 * MS, |arena| lost.iter().all(|ticket| arena.ended(*ticket).is_some()));
     assert!(ended, "a command did not end");
     for ticket in lost {
         assert_eq!(arena.ended(ticket), Some(LOST));
@@ -218,10 +209,7 @@ fn shut_down(arena: &mut impl Arena, cut_off: bool) -> u64 {
     for end in others {
         assert!(end == STOPPED || end == LOST, "{end:?}");
     }
-    assert!(
-        !cut_off || executed.is_empty(),
-        "executed without a majority"
-    );
+    assert!(!cut_off || executed.is_empty(), "executed without a majority");
     executed.len() as u64
 }
 

@@ -34,11 +34,7 @@ pub fn put(key: &str, value: &str, version: u64) -> Op {
     let life = Life::UntilDeleted;
     Op::Transact(Transaction {
         conditions: vec![Condition::version(key.clone(), version)],
-        then: vec![Step::Put {
-            key: key.clone(),
-            value,
-            life,
-        }],
+        then: vec![Step::Put { key: key.clone(), value, life }],
         otherwise: vec![Step::Get { key }],
         ..Transaction::default()
     })
@@ -47,10 +43,7 @@ pub fn put(key: &str, value: &str, version: u64) -> Op {
 /// The action that reads a value with its version.
 pub fn get(key: &str) -> Action {
     let key = to_bytes(key);
-    Action::Read(Transaction {
-        then: vec![Step::Get { key }],
-        ..Transaction::default()
-    })
+    Action::Read(Transaction { then: vec![Step::Get { key }], ..Transaction::default() })
 }
 
 /// Decodes the reply to a get.
@@ -152,13 +145,7 @@ fn observation(record: &Record) -> Observation<'_> {
         },
         other => panic!("{other:?} is not a versioned operation"),
     };
-    Observation {
-        key,
-        called: record.called,
-        returned,
-        after,
-        is_put,
-    }
+    Observation { key, called: record.called, returned, after, is_put }
 }
 
 /// Checks that each version was written once, with the value that readers saw. A call that starts
@@ -185,9 +172,8 @@ fn are_versions_of_one_key(all: &[&Observation]) -> Result<(), String> {
     if let Some((missing, _)) = (0..).zip(values.keys()).find(|(n, version)| n != *version) {
         return Err(format!("version {missing} was skipped"));
     }
-    if let Some(seen) = all
-        .iter()
-        .find(|seen| values.get(&seen.after.version) != Some(&&*seen.after.value))
+    if let Some(seen) =
+        all.iter().find(|seen| values.get(&seen.after.version) != Some(&&*seen.after.value))
     {
         return Err(format!("{:?} was read but never put", seen.after));
     }
@@ -203,9 +189,7 @@ fn are_versions_of_one_key(all: &[&Observation]) -> Result<(), String> {
         }
         let version = observation.after.version;
         if version < newest || (observation.is_put && version == newest) {
-            return Err(format!(
-                "version {version} was returned after version {newest}"
-            ));
+            return Err(format!("version {version} was returned after version {newest}"));
         }
     }
     Ok(())
@@ -220,10 +204,7 @@ mod tests {
             key: b"k",
             called,
             returned: called + 5,
-            after: Versioned {
-                version,
-                value: value.into(),
-            },
+            after: Versioned { version, value: value.into() },
             is_put,
         }
     }

@@ -90,17 +90,11 @@ impl<H: Hooks> StateMachine for Hooked<H> {
     }
 
     fn copy(&self) -> Option<Self> {
-        Some(Self {
-            hooks: self.hooks.for_copy()?,
-            kv: self.kv.copy()?,
-        })
+        Some(Self { hooks: self.hooks.for_copy()?, kv: self.kv.copy()? })
     }
 
     fn snapshot(&self) -> Snapshot {
-        Snapshot {
-            header: self.hooks.header(),
-            store: self.kv.snapshot(),
-        }
+        Snapshot { header: self.hooks.header(), store: self.kv.snapshot() }
     }
 
     /// The header is blank, so that the verifier compares replicas by their stores alone.

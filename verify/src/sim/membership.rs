@@ -71,18 +71,9 @@ impl MemberRequest {
     fn change(&self, found: FolderId, now: &Configuration) -> Option<Change> {
         let known = |id| now.contact(id).map(|member| member.address.clone());
         let add = |id, role, address: &String| {
-            Change::Add(Member {
-                id,
-                folder: Some(found),
-                address: address.clone(),
-                role,
-            })
+            Change::Add(Member { id, folder: Some(found), address: address.clone(), role })
         };
-        let replace = |id, address| Change::Replace {
-            id,
-            folder: found,
-            address,
-        };
+        let replace = |id, address| Change::Replace { id, folder: found, address };
         Some(match self {
             MemberRequest::Change(ChangeRequest::Add { id, address, role }, _) => {
                 add(*id, *role, address)
@@ -93,11 +84,9 @@ impl MemberRequest {
             MemberRequest::Change(ChangeRequest::Replace { id, address }, _) => {
                 replace(*id, address.clone().or_else(|| known(*id))?)
             }
-            MemberRequest::Change(ChangeRequest::Move { id, address }, _) => Change::Move {
-                id: *id,
-                folder: found,
-                address: address.clone(),
-            },
+            MemberRequest::Change(ChangeRequest::Move { id, address }, _) => {
+                Change::Move { id: *id, folder: found, address: address.clone() }
+            }
             MemberRequest::Join(join) => match known(join.id) {
                 Some(_) => replace(join.id, join.address.clone()),
                 None if join.only_back => return None,
@@ -164,12 +153,7 @@ impl World {
         };
         let id = n as NodeId + 1;
         let role = leader.and_then(|leader| {
-            let role = |raft: &Raft| {
-                raft.configuration()
-                    .configuration
-                    .contact(id)
-                    .map(|m| m.role)
-            };
+            let role = |raft: &Raft| raft.configuration().configuration.contact(id).map(|m| m.role);
             self.nodes[leader].running.as_ref()?.shared.with_raft(role)
         });
         let kind = match role {
@@ -229,10 +213,7 @@ impl World {
     /// configuration.
     pub(super) fn ask_to_join(&mut self, n: usize) {
         let running = self.running(n);
-        let can_only_join = running
-            .handshakes
-            .as_ref()
-            .is_some_and(|g| g.can_only_join());
+        let can_only_join = running.handshakes.as_ref().is_some_and(|g| g.can_only_join());
         let (is_member, folder) = running.shared.with_raft(|raft| {
             let (committed, me) = (raft.committed_configuration(), raft.member());
             let configuration = &committed.configuration;
@@ -255,23 +236,11 @@ impl World {
         };
         let any = self.random.below(self.nodes.len() as u64) as usize;
         // A real node follows redirects, so after the fault phase it always finds the leader.
-        let to = self
-            .find_leader()
-            .filter(|_| !self.in_fault_phase)
-            .unwrap_or(any);
+        let to = self.find_leader().filter(|_| !self.in_fault_phase).unwrap_or(any);
         if self.random.chance(ASKS) && to != n {
-            let request = JoinRequest {
-                id: n as NodeId + 1,
-                folder,
-                address: address(n),
-                role,
-                only_back,
-            };
-            self.send_membership(
-                n,
-                to,
-                MembershipPacket::Request(MemberRequest::Join(request)),
-            );
+            let request =
+                JoinRequest { id: n as NodeId + 1, folder, address: address(n), role, only_back };
+            self.send_membership(n, to, MembershipPacket::Request(MemberRequest::Join(request)));
         }
     }
 
@@ -288,8 +257,7 @@ impl World {
                     // The leader refuses a founder that has log entries but was never admitted, and
                     // advises an empty directory. The operator follows that advice.
                     let incarnation = self.nodes[n].incarnation;
-                    self.queue
-                        .add(self.now + 1, Event::ReplaceDirectory(n, incarnation));
+                    self.queue.add(self.now + 1, Event::ReplaceDirectory(n, incarnation));
                 }
                 self.send_membership(n, from, MembershipPacket::Probed(number, welcome));
             }
@@ -335,12 +303,7 @@ impl World {
         for then in self.running(n).outbox.take_probes() {
             self.last_id += 1;
             let number = self.last_id;
-            let probe = PendingProbe {
-                by,
-                until: now + TIMEOUT,
-                intent: intent.clone(),
-                then,
-            };
+            let probe = PendingProbe { by, until: now + TIMEOUT, intent: intent.clone(), then };
             self.pending_probes.insert(number, probe);
             match place {
                 Some(to) if to != n => {
@@ -375,10 +338,7 @@ impl World {
         let next = next.filter(|next| voters(next) != voters(&now) || index == 0);
         let waits = next.is_some_and(|next| !self.survives(&next, None));
         if waits && found != 0 {
-            trace!(
-                self,
-                "{intent:?} is held back: too many data directories are lost"
-            );
+            trace!(self, "{intent:?} is held back: too many data directories are lost");
         }
         !waits || found == 0 && intent.place().is_some()
     }

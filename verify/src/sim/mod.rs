@@ -95,10 +95,7 @@ pub struct Failure {
 
 impl Failure {
     fn new(check: &'static str, detail: impl fmt::Display) -> Self {
-        Self {
-            check,
-            detail: world::trace::shortened(&detail.to_string()).into_owned(),
-        }
+        Self { check, detail: world::trace::shortened(&detail.to_string()).into_owned() }
     }
 }
 

@@ -16,10 +16,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::clients;
 
-const SCRIPT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../scripts/checks/production.sh"
-);
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/checks/production.sh");
 /// The script's files, within the output directory.
 const DIRECTORY: &str = "settings";
 
@@ -112,11 +109,7 @@ impl Account {
             Some(_) => String::new(),
             None => fs::read_to_string(directory.join(format!("{user}-password")))?,
         };
-        let settings = Settings {
-            authority: authority.clone(),
-            own,
-            ..Settings::default()
-        };
+        let settings = Settings { authority: authority.clone(), own, ..Settings::default() };
         let mut roots = RootCertStore::empty();
         let root = CertificateDer::from_pem_file(&authority).map_err(io::Error::other)?;
         roots.add(root).map_err(io::Error::other)?;
@@ -127,10 +120,7 @@ impl Account {
             .map_err(io::Error::other)?
             .with_root_certificates(roots);
         Ok(Self(Some(Secured {
-            login: Login {
-                user: user.into(),
-                password: password.trim().into(),
-            },
+            login: Login { user: user.into(), password: password.trim().into() },
             authority,
             native_tls: Credentials::read(settings).map_err(io::Error::other)?,
             other_tls: Arc::new(config.with_no_client_auth()),

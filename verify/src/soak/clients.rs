@@ -41,11 +41,7 @@ impl History {
     pub fn new(writer: Writer) -> Self {
         Self {
             start: Instant::now(),
-            state: Mutex::new(State {
-                lines: Vec::new(),
-                writer,
-                failure: None,
-            }),
+            state: Mutex::new(State { lines: Vec::new(), writer, failure: None }),
             answered: Condvar::new(),
             stopped: AtomicBool::new(false),
         }
@@ -106,13 +102,7 @@ impl History {
         let called_us = self.now_us();
         let outcome = caller.call(&request);
         let returned_us = self.now_us();
-        let line = Line {
-            client,
-            called_us,
-            returned_us,
-            request,
-            outcome,
-        };
+        let line = Line { client, called_us, returned_us, request, outcome };
         let mut state = self.state.lock();
         if let Err(error) = state.writer.add(&line) {
             state.failure.get_or_insert(error);
@@ -159,12 +149,7 @@ pub struct ClerkCaller(pub Clerk);
 
 /// Clerk options with the soak test's short timeouts.
 pub fn options(seed: u64) -> Options {
-    Options {
-        deadline: DEADLINE,
-        attempt_timeout: ATTEMPT_TIMEOUT,
-        seed,
-        ..Options::default()
-    }
+    Options { deadline: DEADLINE, attempt_timeout: ATTEMPT_TIMEOUT, seed, ..Options::default() }
 }
 
 impl Caller for ClerkCaller {
@@ -228,13 +213,7 @@ struct Cli {
 
 impl<'a> CliCaller<'a> {
     pub fn new(program: PathBuf, servers: String, account: Account, pid: &'a Mutex<u32>) -> Self {
-        Self {
-            program,
-            servers,
-            account,
-            pid,
-            process: None,
-        }
+        Self { program, servers, account, pid, process: None }
     }
 
     fn start(&self) -> io::Result<Cli> {
@@ -247,11 +226,7 @@ impl<'a> CliCaller<'a> {
         let input = child.stdin.take().ok_or_else(missing)?;
         let output = BufReader::new(child.stdout.take().ok_or_else(missing)?);
         *self.pid.lock() = child.id();
-        Ok(Cli {
-            child,
-            input,
-            output,
-        })
+        Ok(Cli { child, input, output })
     }
 
     fn try_call(&mut self, request: &Request) -> io::Result<Outcome> {
@@ -310,11 +285,9 @@ fn command(request: &Request) -> String {
         Request::Put { key, value } => format!("put \"{key}\" \"{value}\"\n"),
         Request::Append { key, value } => format!("append \"{key}\" \"{value}\"\n"),
         Request::Delete { key } => format!("delete \"{key}\"\n"),
-        Request::Cas {
-            key,
-            expected: Some(expected),
-            value,
-        } => format!("cas \"{key}\" \"{expected}\" \"{value}\"\n"),
+        Request::Cas { key, expected: Some(expected), value } => {
+            format!("cas \"{key}\" \"{expected}\" \"{value}\"\n")
+        }
         Request::Cas { key, value, .. } => format!("cas \"{key}\" --missing \"{value}\"\n"),
     }
 }
@@ -364,20 +337,10 @@ mod tests {
         [
             Request::Get { key: key() },
             Request::LoggedGet { key: key() },
-            Request::Put {
-                key: key(),
-                value: value(),
-            },
-            Request::Append {
-                key: key(),
-                value: value(),
-            },
+            Request::Put { key: key(), value: value() },
+            Request::Append { key: key(), value: value() },
             Request::Delete { key: key() },
-            Request::Cas {
-                key: key(),
-                expected: None,
-                value: value(),
-            },
+            Request::Cas { key: key(), expected: None, value: value() },
         ]
     }
 
@@ -398,11 +361,7 @@ mod tests {
             for (index, request) in requests().iter().enumerate() {
                 let outcome = outcome_of_reply(request, reply.clone());
                 let is_wrong = matches!(outcome, Outcome::Wrong(_));
-                assert_ne!(
-                    is_wrong,
-                    valid_for.contains(&index),
-                    "{request:?}: {outcome:?}"
-                );
+                assert_ne!(is_wrong, valid_for.contains(&index), "{request:?}: {outcome:?}");
             }
         }
     }
@@ -423,25 +382,15 @@ mod tests {
             for (index, request) in requests().iter().enumerate() {
                 let outcome = outcome_of_json(request, &answer);
                 let is_wrong = matches!(outcome, Outcome::Wrong(_));
-                assert_ne!(
-                    is_wrong,
-                    valid_for.contains(&index),
-                    "{request:?}: {outcome:?}"
-                );
+                assert_ne!(is_wrong, valid_for.contains(&index), "{request:?}: {outcome:?}");
             }
         }
     }
 
     #[test]
     fn a_failed_operation_is_unknown_unread_or_not_executed_but_not_wrong() {
-        let unavailable = Error::Unavailable {
-            asked: Vec::new(),
-            waited: DEADLINE,
-        };
-        let unknown = Error::Unknown {
-            asked: Vec::new(),
-            waited: DEADLINE,
-        };
+        let unavailable = Error::Unavailable { asked: Vec::new(), waited: DEADLINE };
+        let unknown = Error::Unknown { asked: Vec::new(), waited: DEADLINE };
         let bad_answer = Error::BadAnswer("done to a get".into());
         for request in requests() {
             let of = |error: &Error| outcome_of_error(&request, error);

@@ -12,10 +12,8 @@ use raftkv::wire::client::Status;
 
 /// The index up to which all nodes have applied the log, if they have converged.
 pub fn applied_index(statuses: &[Status], nodes: usize) -> Option<Index> {
-    let reached: BTreeSet<_> = statuses
-        .iter()
-        .map(|status| (status.applied, status.commit, status.last_index))
-        .collect();
+    let reached: BTreeSet<_> =
+        statuses.iter().map(|status| (status.applied, status.commit, status.last_index)).collect();
     let (applied, commit, last) = *reached.first()?;
     let converged = statuses.len() == nodes && reached.len() == 1;
     (converged && applied == commit && commit == last).then_some(applied)
@@ -35,10 +33,7 @@ pub fn digest(folder: &Path, index: Index) -> Result<Option<u64>, String> {
     let disk = RealDisk::open(folder).map_err(|error| with_path(&error))?;
     let opened = Storage::open(Arc::new(disk), &identity, Options::default());
     let (storage, recovered) = opened.map_err(|error| with_path(&error))?;
-    let last = recovered
-        .entries
-        .last()
-        .map_or(recovered.base, |entry| entry.id);
+    let last = recovered.entries.last().map_or(recovered.base, |entry| entry.id);
     if last.index < index {
         return Ok(None);
     }
@@ -46,21 +41,14 @@ pub fn digest(folder: &Path, index: Index) -> Result<Option<u64>, String> {
     if let Some(info) = &recovered.snapshot {
         let file = storage.snapshots().open(info.meta.last);
         let mut file = file.map_err(|error| with_path(&error))?;
-        machine = machine
-            .restore(&mut file)
-            .map_err(|error| with_path(&error))?;
+        machine = machine.restore(&mut file).map_err(|error| with_path(&error))?;
         if info.meta.last.index > index {
-            return Err(with_path(
-                &"its snapshot is newer than the entry to compare",
-            ));
+            return Err(with_path(&"its snapshot is newer than the entry to compare"));
         }
     }
     for entry in recovered.entries.iter().filter(|e| e.id.index <= index) {
         if let Payload::Command(command) = &entry.payload {
-            let at = At {
-                index: entry.id.index,
-                time_ms: entry.time_ms,
-            };
+            let at = At { index: entry.id.index, time_ms: entry.time_ms };
             machine.apply(at, command);
         }
     }

@@ -13,14 +13,10 @@ impl SmallDisk {
     pub fn mount(folder: &Path, megabytes: u64) -> Option<Self> {
         let size = format!("size={megabytes}m");
         let mut command = Command::new("mount");
-        command
-            .args(["-t", "tmpfs", "-o", &size, "raftkv-soak"])
-            .arg(folder);
+        command.args(["-t", "tmpfs", "-o", &size, "raftkv-soak"]).arg(folder);
         let streams = command.stdin(Stdio::null()).stdout(Stdio::null());
         let status = streams.stderr(Stdio::null()).status().ok()?;
-        status.success().then(|| Self {
-            folder: folder.to_path_buf(),
-        })
+        status.success().then(|| Self { folder: folder.to_path_buf() })
     }
 }
 

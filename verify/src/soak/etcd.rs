@@ -80,10 +80,8 @@ impl EtcdCaller {
             }
             Request::LoggedGet { .. } => {
                 // A write in the branch that does not run sends the transaction through the log.
-                let reply = self.post(
-                    "txn",
-                    &json!({"success": [get], "failure": [put(&key, "")]}),
-                )?;
+                let reply =
+                    self.post("txn", &json!({"success": [get], "failure": [put(&key, "")]}))?;
                 Outcome::Value(value_in(&reply["responses"][0]["response_range"])?)
             }
             Request::Put { value, .. } => {
@@ -95,9 +93,7 @@ impl EtcdCaller {
                 Outcome::Deleted(number(&reply["deleted"]) == 1)
             }
             Request::Append { value, .. } => self.append(&key, value)?,
-            Request::Cas {
-                expected, value, ..
-            } => {
+            Request::Cas { expected, value, .. } => {
                 let compare = match expected {
                     Some(value) => json!({"key": key, "target": "VALUE", "value": encoded(value)}),
                     None => json!({"key": key, "target": "CREATE", "create_revision": 0}),
@@ -129,9 +125,7 @@ impl EtcdCaller {
                 return Ok(Outcome::Appended(value.len() as u64));
             }
         }
-        Err(Outcome::NotExecuted(
-            "other clients kept changing the key".into(),
-        ))
+        Err(Outcome::NotExecuted("other clients kept changing the key".into()))
     }
 
     /// Calls a method of the KV service. After an error, the next call goes to a random node.
@@ -178,10 +172,7 @@ impl EtcdCaller {
         }
         let revision = number(&reply["header"]["revision"]);
         if revision < (self.revision + u64::from(is_write)).max(1) {
-            return Err(Outcome::Wrong(format!(
-                "after revision {}: {text}",
-                self.revision
-            )));
+            return Err(Outcome::Wrong(format!("after revision {}: {text}", self.revision)));
         }
         self.revision = revision;
         Ok(reply)
@@ -211,13 +202,8 @@ pub fn answers(lines: &[Line], clients: &Range<usize>) -> Answers {
 pub fn each_kind_was_answered(answers: &Answers) -> Result<(), String> {
     /// Fewer requests may all have met a fault.
     const MANY: usize = 20;
-    match answers
-        .iter()
-        .find(|(_, it)| it.sent >= MANY && it.answered == 0)
-    {
-        Some((kind, _)) => Err(format!(
-            "no {kind} of an etcd client succeeded in the whole run"
-        )),
+    match answers.iter().find(|(_, it)| it.sent >= MANY && it.answered == 0) {
+        Some((kind, _)) => Err(format!("no {kind} of an etcd client succeeded in the whole run")),
         None => Ok(()),
     }
 }
@@ -296,11 +282,7 @@ mod tests {
             (error(3, "etcdserver: key not found"), true, "wrong"),
         ] {
             let result = caller.judge(&reply.to_string(), is_write);
-            assert_eq!(
-                result.map_or_else(|it| it.kind(), |_| "answered"),
-                expected,
-                "{reply}"
-            );
+            assert_eq!(result.map_or_else(|it| it.kind(), |_| "answered"), expected, "{reply}");
         }
     }
 }

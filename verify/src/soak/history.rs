@@ -48,11 +48,7 @@ pub enum Request {
     /// Removes a key.
     Delete { key: String },
     /// Compare-and-swap.
-    Cas {
-        key: String,
-        expected: Option<String>,
-        value: String,
-    },
+    Cas { key: String, expected: Option<String>, value: String },
 }
 
 /// The outcome of an operation.
@@ -118,22 +114,12 @@ impl Request {
         let key = bytes(self.key());
         match self {
             Request::Get { .. } | Request::LoggedGet { .. } => Op::Get { key },
-            Request::Put { value, .. } => Op::Put {
-                key,
-                value: bytes(value),
-            },
-            Request::Append { value, .. } => Op::Append {
-                key,
-                value: bytes(value),
-            },
+            Request::Put { value, .. } => Op::Put { key, value: bytes(value) },
+            Request::Append { value, .. } => Op::Append { key, value: bytes(value) },
             Request::Delete { .. } => Op::Delete { key },
-            Request::Cas {
-                expected, value, ..
-            } => Op::Cas {
-                key,
-                expected: expected.as_deref().map(bytes),
-                value: bytes(value),
-            },
+            Request::Cas { expected, value, .. } => {
+                Op::Cas { key, expected: expected.as_deref().map(bytes), value: bytes(value) }
+            }
         }
     }
 }
@@ -197,9 +183,7 @@ impl Line {
         let maybe = |value: &mut Option<String>| *value = value.as_deref().map(&convert);
         match &mut line.request {
             Request::Put { value, .. } | Request::Append { value, .. } => all(value),
-            Request::Cas {
-                expected, value, ..
-            } => {
+            Request::Cas { expected, value, .. } => {
                 maybe(expected);
                 all(value);
             }
@@ -304,11 +288,7 @@ mod tests {
             client: 3,
             called_us: 5,
             returned_us: 9,
-            request: Request::Cas {
-                key: "k".into(),
-                expected: None,
-                value: "x".repeat(100),
-            },
+            request: Request::Cas { key: "k".into(), expected: None, value: "x".repeat(100) },
             outcome: Outcome::Differs(Some("<1.1>".into())),
         };
         let mut writer = Writer::create(&path).unwrap();

@@ -31,26 +31,16 @@ fn no_wrong_answer(lines: &[Line]) -> Result<(), String> {
     });
     match wrong {
         None => Ok(()),
-        Some((
-            Line {
-                client, request, ..
-            },
-            why,
-        )) => {
+        Some((Line { client, request, .. }, why)) => {
             let kind = request.kind();
-            Err(format!(
-                "client {client}: {kind} of {}: {why}",
-                request.key()
-            ))
+            Err(format!("client {client}: {kind} of {}: {why}", request.key()))
         }
     }
 }
 
 fn enough_answers(lines: &[Line]) -> Result<(), String> {
     for (what, is_read) in [("reads", true), ("writes", false)] {
-        let all = lines
-            .iter()
-            .filter(|line| line.request.is_read() == is_read);
+        let all = lines.iter().filter(|line| line.request.is_read() == is_read);
         let answered = all.clone().filter(|line| line.outcome.is_answer()).count();
         let all = all.count();
         if answered * 100 < all * MIN_ANSWERED_PERCENT {
@@ -115,9 +105,7 @@ fn exactly_once(lines: &[Line]) -> Result<(), String> {
     let invented = found.iter().find(|(_, parts)| !parts.is_empty());
     match invented {
         None => Ok(()),
-        Some((key, parts)) => Err(format!(
-            "{key} contains {parts:?}, which no client appended"
-        )),
+        Some((key, parts)) => Err(format!("{key} contains {parts:?}, which no client appended")),
     }
 }
 
@@ -144,10 +132,7 @@ mod tests {
             client: 1,
             called_us: u64::from(number) * 10,
             returned_us: u64::from(number) * 10 + 5,
-            request: Request::Append {
-                key: "shop/a-1".into(),
-                value: format!("<{number}>"),
-            },
+            request: Request::Append { key: "shop/a-1".into(), value: format!("<{number}>") },
             outcome,
         }
     }
@@ -157,9 +142,7 @@ mod tests {
             client: 1,
             called_us: 1000,
             returned_us: 1001,
-            request: Request::Get {
-                key: "shop/a-1".into(),
-            },
+            request: Request::Get { key: "shop/a-1".into() },
             outcome: Outcome::Value(Some(value.into())),
         }
     }
@@ -212,10 +195,7 @@ mod tests {
         lines.push(unknown(3));
         assert!(judge(&lines).unwrap_err().contains("1 of 3 writes"));
 
-        let unread = |_| Line {
-            outcome: Outcome::Unread("no answer".into()),
-            ..read("")
-        };
+        let unread = |_| Line { outcome: Outcome::Unread("no answer".into()), ..read("") };
         let mut lines: Vec<_> = reads().chain((0..20).map(unread)).collect();
         lines.push(append(1, Outcome::Appended(3)));
         assert_eq!(judge(&lines), Ok(()));
@@ -236,10 +216,7 @@ mod tests {
             client: 1,
             called_us,
             returned_us: called_us + 1,
-            request: Request::Put {
-                key: "m".into(),
-                value: value.into(),
-            },
+            request: Request::Put { key: "m".into(), value: value.into() },
             outcome,
         };
         let get = |called_us, value: &str| Line {

@@ -118,10 +118,7 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<RunResult, Str
     let mut run = Run {
         options,
         plan,
-        has_transactions: options
-            .older
-            .as_ref()
-            .map_or(Ok(true), upgrade::has_transactions)?,
+        has_transactions: options.older.as_ref().map_or(Ok(true), upgrade::has_transactions)?,
         etcd_clients: 0..0,
         history,
         keys: Keys::new(),
@@ -190,12 +187,7 @@ impl Run<'_> {
             );
             callers.push(Box::new(older));
         }
-        if self
-            .options
-            .older
-            .as_ref()
-            .map_or(Ok(true), upgrade::has_etcd)?
-        {
+        if self.options.older.as_ref().map_or(Ok(true), upgrade::has_etcd)? {
             self.etcd_clients = callers.len()..callers.len() + etcd::CLIENTS;
         }
         for client in self.etcd_clients.clone() {
@@ -239,9 +231,7 @@ impl Run<'_> {
             .then(|| Clients::connect(servers, accounts.kubernetes, seed, history, &self.notes));
         let txn_clients = txn_clients.transpose()?;
         let result = thread::scope(|scope| {
-            txn_clients
-                .iter()
-                .for_each(|all| drop(scope.spawn(|| all.work())));
+            txn_clients.iter().for_each(|all| drop(scope.spawn(|| all.work())));
             scope.spawn(|| redis.work());
             for (client, mut caller) in callers.into_iter().enumerate() {
                 let seed = seed.wrapping_mul(1000).wrapping_add(client as u64);
@@ -281,9 +271,7 @@ impl Run<'_> {
                 return Ok(index);
             }
             if self.history.now_us() - begun_us > nemesis::PROGRESS_TIMEOUT.as_micros() as u64 {
-                let known = statuses
-                    .iter()
-                    .map(|s| (s.id, s.applied, s.commit, s.last_index));
+                let known = statuses.iter().map(|s| (s.id, s.applied, s.commit, s.last_index));
                 return Err(format!(
                     "no convergence within {:?}: (node, applied, committed, last) {:?}",
                     nemesis::PROGRESS_TIMEOUT,
@@ -327,9 +315,7 @@ impl Run<'_> {
         }
         match digests.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             true => Ok(true),
-            false => Err(format!(
-                "the states after entry {index} differ: {digests:x?}"
-            )),
+            false => Err(format!("the states after entry {index} differ: {digests:x?}")),
         }
     }
 
@@ -394,14 +380,9 @@ fn callers<'a>(
         };
         let seed = options.seed.wrapping_add(client as u64);
         let clerk = Clerk::with_options(servers, testbed.accounts.shop.options(seed));
-        callers.push(Box::new(ClerkCaller(
-            clerk.map_err(|error| error.to_string())?,
-        )));
+        callers.push(Box::new(ClerkCaller(clerk.map_err(|error| error.to_string())?)));
     }
-    let (program, servers) = (
-        options.programs.kvcli.clone(),
-        testbed.nodes.addresses().join(","),
-    );
+    let (program, servers) = (options.programs.kvcli.clone(), testbed.nodes.addresses().join(","));
     let account = testbed.accounts.shop.clone();
     callers.push(Box::new(CliCaller::new(program, servers, account, cli)));
     Ok(callers)

@@ -73,23 +73,13 @@ impl Nemesis<'_> {
         self.await_progress("after the fault")?;
         let over_us = self.history.now_us();
         self.pause(fault.rest)?;
-        Ok(Event {
-            kind: fault.kind,
-            begun_us,
-            over_us,
-            note,
-        })
+        Ok(Event { kind: fault.kind, begun_us, over_us, note })
     }
 
     fn apply(&mut self, fault: &Fault) -> Verdict<String> {
         let leader = self.leader()?;
-        let others: Vec<_> = self
-            .testbed
-            .nodes
-            .ids()
-            .into_iter()
-            .filter(|id| *id != leader)
-            .collect();
+        let others: Vec<_> =
+            self.testbed.nodes.ids().into_iter().filter(|id| *id != leader).collect();
         let other = others[fault.choice as usize % others.len()];
         match fault.kind {
             Kind::KillLeader => self.crash(&[leader], fault),
@@ -118,10 +108,7 @@ impl Nemesis<'_> {
     }
 
     fn crash(&mut self, ids: &[NodeId], fault: &Fault) -> Verdict<String> {
-        self.testbed
-            .nodes
-            .kill(ids.iter().copied())
-            .map_err(error_text)?;
+        self.testbed.nodes.kill(ids.iter().copied()).map_err(error_text)?;
         if ids.len() == 1 {
             self.hold(fault)?;
         } else {
@@ -189,10 +176,7 @@ impl Nemesis<'_> {
                 self.testbed.take_snapshot(other);
             }
         }
-        let slow = Quality {
-            bytes_per_second: 200_000,
-            ..Quality::default()
-        };
+        let slow = Quality { bytes_per_second: 200_000, ..Quality::default() };
         for from in self.testbed.nodes.ids() {
             if let Some(cable) = self.testbed.cables.get(&(from, id)) {
                 cable.set(slow);
@@ -320,11 +304,7 @@ impl Nemesis<'_> {
             from != bridge && to != bridge && half.contains(&from) != half.contains(&to)
         };
         self.cut(is_cut, fault);
-        format!(
-            "bridge node {bridge}, {} on one side{}",
-            node_list(half),
-            traffic_note(fault)
-        )
+        format!("bridge node {bridge}, {} on one side{}", node_list(half), traffic_note(fault))
     }
 
     fn drop_traffic(&self, is_dropped: impl Fn(NodeId, NodeId) -> bool, leader: NodeId) -> String {
@@ -340,10 +320,7 @@ impl Nemesis<'_> {
     fn throttle(&self, id: NodeId) -> String {
         for ((_, to), cable) in &self.testbed.cables {
             if *to == id {
-                cable.set(Quality {
-                    bytes_per_second: 100_000,
-                    ..Quality::default()
-                });
+                cable.set(Quality { bytes_per_second: 100_000, ..Quality::default() });
             }
         }
         node_list(&[id])
@@ -368,17 +345,11 @@ impl Nemesis<'_> {
                 (quality, note)
             }
             _ => {
-                let quality = Quality {
-                    corrupted_permille: permille,
-                    ..Quality::default()
-                };
+                let quality = Quality { corrupted_permille: permille, ..Quality::default() };
                 (quality, format!("{permille} of 1000 chunks"))
             }
         };
-        self.testbed
-            .cables
-            .values()
-            .for_each(|cable| cable.set(quality));
+        self.testbed.cables.values().for_each(|cable| cable.set(quality));
         note
     }
 
@@ -392,10 +363,7 @@ impl Nemesis<'_> {
                 ..Quality::default()
             });
         }
-        format!(
-            "{} of 1000 chunks corrupted, as many resets",
-            fault.permille
-        )
+        format!("{} of 1000 chunks corrupted, as many resets", fault.permille)
     }
 
     /// Waits for progress during a fault, and for the rest of the fault's duration.
@@ -410,10 +378,7 @@ impl Nemesis<'_> {
     pub fn await_progress(&mut self, when: &str) -> Verdict<()> {
         let (history, begun_us) = (self.history, self.history.now_us());
         let answered = |_: &Self| history.answers_since(begun_us, PROGRESS_ANSWERS, STEP);
-        self.until(
-            &format!("fewer than {PROGRESS_ANSWERS} answers {when}"),
-            &answered,
-        )
+        self.until(&format!("fewer than {PROGRESS_ANSWERS} answers {when}"), &answered)
     }
 
     fn leader(&mut self) -> Verdict<NodeId> {
@@ -464,11 +429,7 @@ impl Nemesis<'_> {
             Some(error) => Err(format!("the history cannot be written: {error}")),
             None => Ok(()),
         }?;
-        match self
-            .testbed
-            .unexpected_exit(self.may_exit)
-            .map_err(error_text)?
-        {
+        match self.testbed.unexpected_exit(self.may_exit).map_err(error_text)? {
             Some(failure) => Err(failure),
             None => Ok(()),
         }

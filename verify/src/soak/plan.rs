@@ -178,13 +178,7 @@ impl Plan {
                 choice: random.number(),
             }));
         }
-        Self {
-            nodes,
-            direct,
-            proxied,
-            snapshot_log_bytes,
-            faults,
-        }
+        Self { nodes, direct, proxied, snapshot_log_bytes, faults }
     }
 }
 
@@ -232,13 +226,7 @@ impl Plan {
         let both = steps.into_iter().zip(between_steps);
         let mut faults: Vec<_> = both.flat_map(|(a, b)| [a, b]).map(&mut fault).collect();
         faults.push(fault((Kind::LateDowngrade, first)));
-        Self {
-            nodes: 3,
-            direct: 4,
-            proxied: 0,
-            snapshot_log_bytes: 64 << 10,
-            faults,
-        }
+        Self { nodes: 3, direct: 4, proxied: 0, snapshot_log_bytes: 64 << 10, faults }
     }
 }
 

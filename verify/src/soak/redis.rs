@@ -63,15 +63,7 @@ impl<'a> Clients<'a> {
         history: &'a History,
         events: &'a Mutex<Vec<Event>>,
     ) -> Self {
-        Self {
-            servers,
-            account,
-            seed,
-            is_upgrade,
-            history,
-            events,
-            begun: AtomicU64::new(0),
-        }
+        Self { servers, account, seed, is_upgrade, history, events, begun: AtomicU64::new(0) }
     }
 
     /// Runs the clients until the history is stopped.
@@ -134,27 +126,17 @@ impl Client<'_> {
             return match self.random.below(6) {
                 0 => Op::Get(key("string")),
                 1 => Op::Get(key("string-journal")),
-                2..4 if self.has_scripts => Op::CountInString {
-                    key: key("string-journal"),
-                    element,
-                },
-                _ => Op::Append {
-                    key: key("string"),
-                    element,
-                },
+                2..4 if self.has_scripts => {
+                    Op::CountInString { key: key("string-journal"), element }
+                }
+                _ => Op::Append { key: key("string"), element },
             };
         }
         match self.random.below(10) {
             0 => Op::Read(key("list")),
             1 => Op::Read(key("journal")),
-            2..4 => Op::Push {
-                key: key("list"),
-                element,
-            },
-            4..7 => Op::Push {
-                key: QUEUE.into(),
-                element,
-            },
+            2..4 => Op::Push { key: key("list"), element },
+            4..7 => Op::Push { key: QUEUE.into(), element },
             _ => Op::Count {
                 key: key("journal"),
                 element,
@@ -224,19 +206,11 @@ impl Client<'_> {
         let socket = connection.get_ref().socket();
         socket.set_read_timeout(Some(TIMEOUT / 10))?;
         match call(&mut connection, &["GET", "probe"])? {
-            Resp::Null => connection
-                .get_ref()
-                .socket()
-                .set_read_timeout(Some(TIMEOUT))?,
+            Resp::Null => connection.get_ref().socket().set_read_timeout(Some(TIMEOUT))?,
             reply => return Err(io::Error::other(format!("{reply:?}"))),
         }
         if self.shared.is_upgrade {
-            let script = [
-                "EVAL",
-                "return redis.call('INCRBY', KEYS[1], 0)",
-                "1",
-                "zero",
-            ];
+            let script = ["EVAL", "return redis.call('INCRBY', KEYS[1], 0)", "1", "zero"];
             self.has_scripts = call(&mut connection, &script)? == Resp::Int(0);
             self.has_lists = call(&mut connection, &["LPUSHX", "probe", "x"])? == Resp::Int(0);
         }
@@ -254,14 +228,7 @@ fn call(
 }
 
 /// The commands of every run, and those that only an upgrade adds.
-const COMMANDS: [&str; 6] = [
-    "RPUSH",
-    "LRANGE",
-    "BLPOP",
-    "BLMOVE",
-    "EVAL",
-    "EVAL without a write",
-];
+const COMMANDS: [&str; 6] = ["RPUSH", "LRANGE", "BLPOP", "BLMOVE", "EVAL", "EVAL without a write"];
 const STRING_COMMANDS: [&str; 3] = ["APPEND", "GET", "EVAL on strings"];
 
 /// How often each command succeeded.
@@ -291,11 +258,7 @@ pub fn judge(events: &[Event]) -> Result<(), String> {
     redis::check(events).map_err(|failure| failure.to_string())?;
     // An upgrade from before cluster version 5 has lists only at its very end.
     let is_upgrade = events.iter().any(|it| matches!(it.op.read(), Op::Get(_)));
-    let needed: &[&str] = if is_upgrade {
-        &STRING_COMMANDS
-    } else {
-        &COMMANDS
-    };
+    let needed: &[&str] = if is_upgrade { &STRING_COMMANDS } else { &COMMANDS };
     let successes = successes(events);
     match needed.iter().find(|it| !successes.contains_key(*it)) {
         None => Ok(()),
@@ -306,9 +269,7 @@ pub fn judge(events: &[Event]) -> Result<(), String> {
 /// Counts the operations for the report.
 pub fn summary(events: &[Event]) -> String {
     let counts = successes(events).into_iter();
-    let counts: Vec<_> = counts
-        .map(|(name, count)| format!("{count} {name}"))
-        .collect();
+    let counts: Vec<_> = counts.map(|(name, count)| format!("{count} {name}")).collect();
     let unknown = (events.iter()).filter(|it| matches!(it.outcome, Outcome::Unknown(_)));
     format!("{}; {} unknown", counts.join(", "), unknown.count())
 }

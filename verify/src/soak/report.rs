@@ -62,10 +62,7 @@ impl Report<'_> {
             Some(_) => "checks/upgrade.sh REVISION",
         };
         let (seconds, seed) = (options.seconds, options.seed);
-        writeln!(
-            f,
-            "- {seconds} s of faults; to repeat: `scripts/{script} {seconds} {seed}`"
-        )?;
+        writeln!(f, "- {seconds} s of faults; to repeat: `scripts/{script} {seconds} {seed}`")?;
         writeln!(
             f,
             "- to check the history again: `scripts/soak.sh --check {}`\n",
@@ -74,38 +71,20 @@ impl Report<'_> {
     }
 
     fn other_workloads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "| transactions | {} |",
-            transactions::summary(self.notes)
-        )?;
+        writeln!(f, "| transactions | {} |", transactions::summary(self.notes))?;
         if !self.etcd.is_empty() {
-            let counts = self
-                .etcd
-                .iter()
-                .map(|(kind, it)| format!("{} of {} {kind}", it.answered, it.sent));
+            let counts =
+                self.etcd.iter().map(|(kind, it)| format!("{} of {} {kind}", it.answered, it.sent));
             writeln!(f, "| etcd | {} |", counts.collect::<Vec<_>>().join(", "))?;
         }
         writeln!(f, "| Redis | {} |", super::redis::summary(self.redis))
     }
 
     fn metrics(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let answered: Vec<_> = self
-            .lines
-            .iter()
-            .filter(|l| l.outcome.is_answer())
-            .collect();
-        let end = self
-            .lines
-            .iter()
-            .map(|line| line.returned_us)
-            .max()
-            .unwrap_or(0);
+        let answered: Vec<_> = self.lines.iter().filter(|l| l.outcome.is_answer()).collect();
+        let end = self.lines.iter().map(|line| line.returned_us).max().unwrap_or(0);
         let seconds = (end as f64 / 1e6).max(0.001);
-        let mut times: Vec<_> = answered
-            .iter()
-            .map(|l| l.returned_us - l.called_us)
-            .collect();
+        let mut times: Vec<_> = answered.iter().map(|l| l.returned_us - l.called_us).collect();
         times.sort_unstable();
         let at = |permille: usize| {
             let place = times.len().saturating_sub(1) * permille / 1000;
@@ -118,12 +97,7 @@ impl Report<'_> {
             self.lines.len(),
             answered.len() as f64 / seconds
         )?;
-        write!(
-            f,
-            "| latency | p50 {:.1} ms, p90 {:.1} ms",
-            at(500),
-            at(900)
-        )?;
+        write!(f, "| latency | p50 {:.1} ms, p90 {:.1} ms", at(500), at(900))?;
         write!(f, ", p99 {:.1} ms, p99.9 {:.1} ms", at(990), at(999))?;
         writeln!(f, ", max {:.1} ms |", at(1000))?;
         self.other_workloads(f)?;
@@ -190,10 +164,7 @@ impl Report<'_> {
             *times += 1;
             *longest = gap.max(*longest);
         }
-        writeln!(
-            f,
-            "| fault | count | longest gap without an answer |\n| --- | --- | --- |"
-        )?;
+        writeln!(f, "| fault | count | longest gap without an answer |\n| --- | --- | --- |")?;
         for (kind, (times, longest)) in gaps {
             writeln!(f, "| {kind} | {times} | {:.2} s |", longest as f64 / 1e6)?;
         }
@@ -201,17 +172,10 @@ impl Report<'_> {
     }
 
     fn timeline(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "| from | to | fault | details |\n| --- | --- | --- | --- |"
-        )?;
+        writeln!(f, "| from | to | fault | details |\n| --- | --- | --- | --- |")?;
         for event in self.events {
             let (from, to) = (event.begun_us as f64 / 1e6, event.over_us as f64 / 1e6);
-            writeln!(
-                f,
-                "| {from:.1} s | {to:.1} s | {} | {} |",
-                event.kind, event.note
-            )?;
+            writeln!(f, "| {from:.1} s | {to:.1} s | {} | {} |", event.kind, event.note)?;
         }
         Ok(())
     }

@@ -58,10 +58,7 @@ impl Testbed {
         let mut client_cables = BTreeMap::new();
         let mut client_links = Vec::new();
         for id in nodes.ids() {
-            nodes.give(
-                id,
-                &["--snapshot-log-bytes", &snapshot_log_bytes.to_string()],
-            );
+            nodes.give(id, &["--snapshot-log-bytes", &snapshot_log_bytes.to_string()]);
             // Otherwise an empty directory would rejoin and invalidate the original one.
             nodes.give(id, &["--no-rejoin"]);
             let cable = Cable::default();
@@ -71,12 +68,7 @@ impl Testbed {
             client_links.push(link);
             client_cables.insert(id, cable);
         }
-        Ok(Self {
-            cables,
-            client_cables,
-            client_links,
-            ..Self::with(nodes, accounts)?
-        })
+        Ok(Self { cables, client_cables, client_links, ..Self::with(nodes, accounts)? })
     }
 
     /// Creates a testbed without proxies.

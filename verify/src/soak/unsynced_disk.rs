@@ -74,15 +74,9 @@ impl UnsyncedDisk {
         let staging = RealDisk::open(&staging_path)?;
         let at = |path: &Path, operation| {
             let path = path.to_path_buf();
-            move |source| StorageError::Io {
-                path,
-                operation,
-                source,
-            }
+            move |source| StorageError::Io { path, operation, source }
         };
-        let left = staging
-            .list()
-            .map_err(at(&staging_path, "list the directory"))?;
+        let left = staging.list().map_err(at(&staging_path, "list the directory"))?;
         for name in left {
             let removed = staging.remove(&name);
             removed.map_err(at(&staging_path.join(name), "remove"))?;
@@ -96,19 +90,9 @@ impl UnsyncedDisk {
             let buffered = buffered.map_err(at(&folder.join(&name), "open"))?;
             files.insert(name, buffered);
         }
-        let names = Mutex::new(Names {
-            files,
-            pending: VecDeque::new(),
-            created: 0,
-            failed: false,
-            rng,
-        });
-        Ok(Self {
-            real,
-            staging,
-            staging_path,
-            names,
-        })
+        let names =
+            Mutex::new(Names { files, pending: VecDeque::new(), created: 0, failed: false, rng });
+        Ok(Self { real, staging, staging_path, names })
     }
 
     /// Queues a change, and randomly applies some pending changes early.

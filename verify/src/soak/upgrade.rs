@@ -21,23 +21,17 @@ const REFUSALS: [&str; 5] = [
 
 /// Whether a release supports transactions. `--version` cannot tell: 0.2.0 reports 0.1.0.
 pub fn has_transactions(programs: &Programs) -> Verdict<bool> {
-    let help = raftkv::testkit::program(&programs.kvcli)
-        .args(["help", "txn"])
-        .output();
+    let help = raftkv::testkit::program(&programs.kvcli).args(["help", "txn"]).output();
     let help = help.map_err(|error| format!("{}: {error}", programs.kvcli.display()))?;
     Ok(help.status.success())
 }
 
 /// Whether a release serves the etcd API, which came with 0.4.0.
 pub fn has_etcd(programs: &Programs) -> Verdict<bool> {
-    let output = raftkv::testkit::program(&programs.kvnode)
-        .arg("--version")
-        .output();
+    let output = raftkv::testkit::program(&programs.kvnode).arg("--version").output();
     let output = output.map_err(|error| format!("{}: {error}", programs.kvnode.display()))?;
     let version = String::from_utf8_lossy(&output.stdout);
-    Ok(![" 0.1.", " 0.2.", " 0.3."]
-        .iter()
-        .any(|it| version.contains(it)))
+    Ok(![" 0.1.", " 0.2.", " 0.3."].iter().any(|it| version.contains(it)))
 }
 
 impl Nemesis<'_> {
@@ -59,18 +53,14 @@ impl Nemesis<'_> {
                 self.until("the cluster version was not raised", &|this: &Self| {
                     let mut ids = this.testbed.nodes.ids().into_iter();
                     ids.all(|id| {
-                        this.testbed
-                            .status(id)
-                            .is_some_and(|it| it.level == it.newest_level)
+                        this.testbed.status(id).is_some_and(|it| it.level == it.newest_level)
                     })
                 })?;
                 if self.older_version == Some(Kv::new(Limits::default()).newest_level()) {
                     // Without a new cluster version, a rollback stays possible.
                     self.replace(id, &older.kvnode, fault)?;
                     self.until("the older release did not rejoin", &|this: &Self| {
-                        this.testbed
-                            .status(id)
-                            .is_some_and(|it| it.leader.is_some())
+                        this.testbed.status(id).is_some_and(|it| it.leader.is_some())
                     })?;
                     self.replace(id, &current.kvnode, fault)?;
                     return Ok(format!("node {id}: accepted, at the same cluster version"));

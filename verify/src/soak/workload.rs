@@ -61,11 +61,7 @@ impl Keys {
         };
         let slots: Vec<_> = PREFIXES.into_iter().flat_map(each).collect();
         let all = slots.iter().map(|slot| slot.key.clone()).collect();
-        Self {
-            slots: Mutex::new(slots),
-            all: Mutex::new(all),
-            flood: AtomicBool::new(false),
-        }
+        Self { slots: Mutex::new(slots), all: Mutex::new(all), flood: AtomicBool::new(false) }
     }
 
     /// All keys that were ever in use.
@@ -101,10 +97,8 @@ impl Keys {
         slot.writes += 1;
         slot.unknown += usize::from(matches!(line.outcome, Outcome::Unknown(_)));
         if slot.unknown >= MAX_UNKNOWN || slot.writes >= MAX_WRITES {
-            let (number, generation) = (
-                slot.key.split('-').next().unwrap_or_default(),
-                slot.generation + 1,
-            );
+            let (number, generation) =
+                (slot.key.split('-').next().unwrap_or_default(), slot.generation + 1);
             *slot = ActiveKey {
                 key: format!("{number}-{generation}"),
                 prefix: slot.prefix,
@@ -167,9 +161,7 @@ impl<'a> Workload<'a> {
             }
             _ => self.put(LARGE),
         };
-        request.unwrap_or_else(|| Request::Get {
-            key: self.keys.any(&mut self.random),
-        })
+        request.unwrap_or_else(|| Request::Get { key: self.keys.any(&mut self.random) })
     }
 
     /// Records the outcome of the last request.
@@ -214,27 +206,16 @@ impl<'a> Workload<'a> {
         let key = self.keys.to_write(MIXED, &mut self.random)?;
         let expected = self.seen.get(&key).cloned().unwrap_or_default();
         let value = self.value(20);
-        Some(Request::Cas {
-            key,
-            expected,
-            value,
-        })
+        Some(Request::Cas { key, expected, value })
     }
 
     /// The second step of an increment: a compare-and-swap of the value that was read.
     fn increment(&mut self) -> Option<Request> {
         let key = self.counting.take()?;
         let expected = self.seen.get(&key).cloned().unwrap_or_default();
-        let number: u64 = expected
-            .as_deref()
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(0);
+        let number: u64 = expected.as_deref().and_then(|text| text.parse().ok()).unwrap_or(0);
         let value = (number + 1).to_string();
-        Some(Request::Cas {
-            key,
-            expected,
-            value,
-        })
+        Some(Request::Cas { key, expected, value })
     }
 }
 
@@ -243,13 +224,7 @@ mod tests {
     use super::*;
 
     fn end(workload: &mut Workload, request: Request, outcome: Outcome) {
-        workload.ended(&Line {
-            client: 1,
-            called_us: 1,
-            returned_us: 2,
-            request,
-            outcome,
-        });
+        workload.ended(&Line { client: 1, called_us: 1, returned_us: 2, request, outcome });
     }
 
     #[test]

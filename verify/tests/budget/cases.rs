@@ -152,11 +152,7 @@ pub fn size(words: &[Bytes]) -> usize {
 
 impl Expander {
     pub fn new(member: &Bytes) -> Self {
-        Self {
-            member: member.clone(),
-            value: name(7, MAX_VALUE - 20_000),
-            key: name(7, MAX_KEY),
-        }
+        Self { member: member.clone(), value: name(7, MAX_VALUE - 20_000), key: name(7, MAX_KEY) }
     }
 
     fn word(&self, word: &str, number: usize) -> Bytes {

@@ -18,9 +18,7 @@ pub const SESSION: u64 = 2;
 pub type Words = Vec<Bytes>;
 
 pub fn words(line: &str) -> Words {
-    line.split(' ')
-        .map(|word| word.to_string().into())
-        .collect()
+    line.split(' ').map(|word| word.to_string().into()).collect()
 }
 
 /// A state machine with one session. A clone takes O(1).
@@ -58,10 +56,7 @@ impl Store {
     }
 
     pub fn next(&self) -> At {
-        At {
-            index: self.index + 1,
-            time_ms: 0,
-        }
+        At { index: self.index + 1, time_ms: 0 }
     }
 
     pub fn apply(&mut self, command: &Bytes) -> Reply {
@@ -157,20 +152,12 @@ fn data(name: &'static str, member: Bytes, fill: impl FnOnce(&mut Store)) -> Dat
     fill(&mut store);
     store.run(&words("copy k k2"));
     let store = store.with_less_work();
-    Data {
-        name,
-        store,
-        member,
-    }
+    Data { name, store, member }
 }
 
 /// Three shapes: very many members, the most that are searched linearly, and the longest.
 fn collections(command: &str, many: usize, item: fn(Bytes) -> Words) -> Vec<Data> {
-    let shapes = [
-        ("many", many, 1),
-        ("unindexed", 128, 100),
-        ("long", 2, MAX_VALUE / 2),
-    ];
+    let shapes = [("many", many, 1), ("unindexed", 128, 100), ("long", 2, MAX_VALUE / 2)];
     let fill = |(shape, count, len)| {
         let items = (0..count).map(|number| item(name(number, len)));
         data(shape, name(count - 1, len), |it| it.load(command, items))
@@ -212,17 +199,9 @@ fn streams() -> Vec<Data> {
     let long = vec!["f".into(), name(1, MAX_VALUE - 1)];
     vec![
         data("many", "0-1".into(), fill(150_000, words("f v"), 1)),
-        data(
-            "consumers",
-            "0-1".into(),
-            fill(40_000, words("f v"), 20_000),
-        ),
+        data("consumers", "0-1".into(), fill(40_000, words("f v"), 20_000)),
         data("long", "0-1".into(), fill(2, long, 1)),
-        data(
-            "fields",
-            "0-1".into(),
-            fill(20, vec![Bytes::new(); 99_000], 1),
-        ),
+        data("fields", "0-1".into(), fill(20, vec![Bytes::new(); 99_000], 1)),
     ]
 }
 
@@ -251,22 +230,16 @@ impl Type {
             Self::List => {
                 let mut all = collections("rpush k", 1_000_000, |it| vec![it]);
                 let bits = (0..2_000_000).map(|number| vec![name(number % 2, 1)]);
-                all.push(data("alternating", "1".into(), |it| {
-                    it.load("rpush k", bits)
-                }));
+                all.push(data("alternating", "1".into(), |it| it.load("rpush k", bits)));
                 let long = (0..8).map(|number| name(number, MAX_VALUE / 2));
-                let mixed = long
-                    .chain((0..300_000).map(|_| "9".into()))
-                    .map(|it| vec![it]);
+                let mixed = long.chain((0..300_000).map(|_| "9".into())).map(|it| vec![it]);
                 all.push(data("mixed", "9".into(), |it| it.load("rpush k", mixed)));
                 all
             }
             Self::Hash => {
                 let mut all = collections("hset k", 400_000, |it| vec![it, "1".into()]);
                 let fields = (0..128).map(|number| vec![name(number, 1), name(1, 128 << 10)]);
-                all.push(data("long values", "1".into(), |it| {
-                    it.load("hset k", fields)
-                }));
+                all.push(data("long values", "1".into(), |it| it.load("hset k", fields)));
                 all
             }
             Self::Set => collections("sadd k", 400_000, |it| vec![it]),

@@ -15,19 +15,11 @@ use crate::measure::{Report, Sizes, is_selected, measure};
 use crate::native::leased;
 
 fn txn(success: Vec<Op>) -> Op {
-    Op::Txn(Txn {
-        success,
-        ..Txn::default()
-    })
+    Op::Txn(Txn { success, ..Txn::default() })
 }
 
 fn put(key: Bytes, value: Option<Bytes>, with_previous: bool) -> Op {
-    Op::Put(Put {
-        key,
-        value,
-        lease: Some(0),
-        with_previous,
-    })
+    Op::Put(Put { key, value, lease: Some(0), with_previous })
 }
 
 /// The most expensive forms of each operation, on `key` or on all keys.
@@ -68,13 +60,7 @@ fn answers(request: &Request, outcome: &Outcome) -> bool {
         Request::Op(Op::Range(_)) => matches!(outcome, Outcome::Range { .. }),
         Request::Op(Op::Put(_)) => matches!(outcome, Outcome::Put(_)),
         Request::Op(Op::Delete { .. }) => matches!(outcome, Outcome::Delete { deleted: 1.., .. }),
-        Request::Op(Op::Txn(_)) => matches!(
-            outcome,
-            Outcome::Txn {
-                succeeded: true,
-                ..
-            }
-        ),
+        Request::Op(Op::Txn(_)) => matches!(outcome, Outcome::Txn { succeeded: true, .. }),
         Request::Compact(_) | Request::Revoke(_) | Request::Revision => *outcome == Outcome::Done,
         Request::Grant { .. } => matches!(outcome, Outcome::Granted { .. }),
         Request::Renew(_) => matches!(outcome, Outcome::Renewed(ttls) if !ttls.contains(&0)),
@@ -96,10 +82,7 @@ impl Trial {
         if !is_selected(name) {
             return;
         }
-        let sizes = Sizes {
-            request: request.encode().len() as u64,
-            data: self.store.used_bytes(),
-        };
+        let sizes = Sizes { request: request.encode().len() as u64, data: self.store.used_bytes() };
         let result = match etcd::query(request) {
             Some(query) => self.read(name, sizes, request, &query),
             None => self.write(name, sizes, request),
@@ -107,9 +90,7 @@ impl Trial {
         match result {
             Ok(response) if answers(request, &response.outcome) => {}
             Err(Refusal::Exceeded(_)) => {}
-            other => self
-                .report
-                .fail(format!("{name}: {:.200}", format!("{other:?}"))),
+            other => self.report.fail(format!("{name}: {:.200}", format!("{other:?}"))),
         }
     }
 
@@ -125,9 +106,7 @@ impl Trial {
         match etcd::decode(&reply).unwrap() {
             Err(Refusal::ReadLocally { .. }) => {
                 let name = format!("{name}, read locally");
-                self.report
-                    .judge(name, sizes, || read_etcd_locally(kv, request))
-                    .0
+                self.report.judge(name, sizes, || read_etcd_locally(kv, request)).0
             }
             result => result,
         }
@@ -145,19 +124,15 @@ impl Trial {
             let mut store = store.clone();
             (store.apply(&command), store)
         };
-        let ((reply, after), cost) = self
-            .report
-            .judge(name.into(), sizes, || execute(&self.store));
+        let ((reply, after), cost) = self.report.judge(name.into(), sizes, || execute(&self.store));
         let ((other_reply, _), other) = measure(|| execute(&self.restored));
         if reply != other_reply || cost.work != other.work {
             let works = [cost.work, other.work];
-            self.report
-                .fail(format!("{name}: replicas differ; they charge {works:?}"));
+            self.report.fail(format!("{name}: replicas differ; they charge {works:?}"));
         }
         let result = etcd::decode(&reply).unwrap();
         if result.is_err() && after.used_bytes() != self.store.used_bytes() {
-            self.report
-                .fail(format!("{name}: the store has changed after {result:?}"));
+            self.report.fail(format!("{name}: the store has changed after {result:?}"));
         }
         result
     }
@@ -166,11 +141,7 @@ impl Trial {
 fn oldest_readable_revision(store: &Store) -> u64 {
     let revisions: Vec<_> = (1..=store.index).collect();
     revisions[revisions.partition_point(|&revision| {
-        let range = Range {
-            keys: Keys::one("none"),
-            revision,
-            ..Range::default()
-        };
+        let range = Range { keys: Keys::one("none"), revision, ..Range::default() };
         read_etcd_locally(&store.kv, &Request::Op(Op::Range(range))) == Err(Refusal::Compacted)
     })]
 }
@@ -179,33 +150,16 @@ fn run_all(keys: usize, key_len: usize, len: usize) {
     let (store, leases) = leased(Store::newest(), keys, key_len, len);
     let oldest = oldest_readable_revision(&store);
     let store = store.with_less_work();
-    let mut trial = Trial {
-        report: Report::default(),
-        restored: store.restored(),
-        store,
-    };
+    let mut trial = Trial { report: Report::default(), restored: store.restored(), store };
     // A comparison counts twice, with its transaction.
     let count = (MAX_OPS / 2 - MAX_DEPTH).min(MAX_REQUEST / (key_len + 4100));
-    let all: Vec<_> = (0..count)
-        .map(|it| ops(&name(it % keys, key_len), oldest))
-        .collect();
+    let all: Vec<_> = (0..count).map(|it| ops(&name(it % keys, key_len), oldest)).collect();
     for (place, (case, op)) in all[0].iter().enumerate() {
         trial.run(case, &Request::Op(op.clone()));
         // A transaction may put each key only once.
-        let count = if matches!(op, Op::Put(_)) {
-            keys
-        } else {
-            count
-        };
-        let mut repeated: Vec<_> = all
-            .iter()
-            .take(count)
-            .map(|it| it[place].1.clone())
-            .collect();
-        trial.run(
-            &format!("{case}, repeated"),
-            &Request::Op(txn(repeated.clone())),
-        );
+        let count = if matches!(op, Op::Put(_)) { keys } else { count };
+        let mut repeated: Vec<_> = all.iter().take(count).map(|it| it[place].1.clone()).collect();
+        trial.run(&format!("{case}, repeated"), &Request::Op(txn(repeated.clone())));
         if !op.writes() {
             repeated.insert(0, put("new".into(), Some("1".into()), false));
         }
@@ -221,13 +175,7 @@ fn run_all(keys: usize, key_len: usize, len: usize) {
         ("Grant", Request::Grant { id: 0, ttl_s: 9 }),
         ("Revoke", Request::Revoke(id)),
         ("Renew", Request::Renew(renewed.collect())),
-        (
-            "TimeToLive",
-            Request::TimeToLive {
-                id,
-                with_keys: true,
-            },
-        ),
+        ("TimeToLive", Request::TimeToLive { id, with_keys: true }),
         ("Leases", Request::Leases),
         ("Revision", Request::Revision),
     ] {
@@ -261,44 +209,20 @@ fn long_transactions(count: usize, past: u64) -> [(&'static str, Op); 3] {
     let keys = || (0..count).map(|it| name(it, 8));
     let puts = || Vec::from_iter(keys().map(|key| put(key, Some("2".into()), true)));
     let reads = |revision| {
-        let range = |keys| Range {
-            keys,
-            revision,
-            ..Range::default()
-        };
+        let range = |keys| Range { keys, revision, ..Range::default() };
         Vec::from_iter(keys().map(|key| Op::Range(range(Keys::one(key)))))
     };
-    let exists = |keys| Compare {
-        keys,
-        is: Comparison::NotEqual,
-        test: Test::Version(0),
-    };
+    let exists = |keys| Compare { keys, is: Comparison::NotEqual, test: Test::Version(0) };
     let guarded = |success, failure| {
         let compares = keys().map(Keys::one).map(exists).collect();
-        Op::Txn(Txn {
-            compares,
-            success,
-            failure,
-        })
+        Op::Txn(Txn { compares, success, failure })
     };
-    let all = Keys {
-        key: "\0".into(),
-        end: vec![0xff].into(),
-    };
-    let deletes = vec![
-        Op::Delete {
-            keys: all,
-            with_previous: false
-        };
-        count
-    ];
+    let all = Keys { key: "\0".into(), end: vec![0xff].into() };
+    let deletes = vec![Op::Delete { keys: all, with_previous: false }; count];
     let write = put("new".into(), Some("1".into()), false);
     [
         ("Txn of three long lists", guarded(puts(), reads(0))),
-        (
-            "Txn of puts, or else deletions of them",
-            txn(vec![guarded(puts(), deletes)]),
-        ),
+        ("Txn of puts, or else deletions of them", txn(vec![guarded(puts(), deletes)])),
         ("Txn of many past keys", guarded(reads(past), vec![write])),
     ]
 }
@@ -309,18 +233,11 @@ fn etcd_transactions_of_ten_thousand_operations_succeed_with_linear_work() {
         let mut store = Store::newest();
         let past = store.index;
         let puts = (0..count).map(|it| put(name(it, 8), Some("1".into()), false));
-        store.apply(&etcd_command(
-            &Request::Op(txn(puts.collect())),
-            SESSION,
-            past,
-        ));
+        store.apply(&etcd_command(&Request::Op(txn(puts.collect())), SESSION, past));
         long_transactions(count, past).map(|(case, op)| {
             let request = Request::Op(op);
             let command = etcd_command(&request, SESSION, store.index);
-            let sizes = Sizes {
-                request: command.len() as u64,
-                data: store.used_bytes(),
-            };
+            let sizes = Sizes { request: command.len() as u64, data: store.used_bytes() };
             let mut report = Report::default();
             let (reply, cost) = report.judge(case.into(), sizes, || store.clone().apply(&command));
             report.finish();

@@ -35,10 +35,8 @@ fn every_command_of_the_front_end_has_a_case() {
     node.send(client, b"COMMAND LIST\r\n");
     node.run();
     let list = String::from_utf8(node.receive(client).unwrap()).unwrap();
-    let names: Vec<_> = list
-        .lines()
-        .filter(|it| !it.starts_with(['*', '$']) && !it.contains('|'))
-        .collect();
+    let names: Vec<_> =
+        list.lines().filter(|it| !it.starts_with(['*', '$']) && !it.contains('|')).collect();
     assert!(names.contains(&"hello"), "{list}");
     let covered = FRONT_END.iter().map(|case| case.split(' ').next().unwrap());
     let covered: BTreeSet<_> = covered.chain(RedisRequest::names()).collect();
@@ -57,10 +55,7 @@ fn front_end_commands_stay_within_the_memory_budget() {
             let ((mut node, client), bytes) = (connected(), encoded(&commands));
             node.send(client, &bytes);
             let ((), cost) = measure(|| node.run());
-            let sizes = Sizes {
-                request: bytes.len() as u64,
-                data: 0,
-            };
+            let sizes = Sizes { request: bytes.len() as u64, data: 0 };
             report.judge_memory(format!("{case:?}, {form}"), sizes, cost);
         }
     }

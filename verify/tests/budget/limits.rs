@@ -31,10 +31,7 @@ fn a_transaction_sets_the_bits_of_a_large_bitmap_in_place() {
         store.run(&words("setbit seen 8388607 1"));
         let commands = (0..count).map(|bit| words(&format!("setbit seen {} 1", 811 * bit)));
         assert_eq!(submit_within(&mut store, &transaction(commands), 8), ":0");
-        assert_eq!(
-            store.run(&words("bitcount seen")),
-            format!(":{}", count + 1)
-        );
+        assert_eq!(store.run(&words("bitcount seen")), format!(":{}", count + 1));
     }
 }
 
@@ -69,10 +66,8 @@ fn a_transaction_keeps_no_intermediate_values() {
         let commands = (0..200).map(|_| words("bitop not a a"));
         let reply = submit_within(&mut store, &transaction(commands), 12);
         assert_eq!(reply, ":1048576");
-        let appends = (0..10_000).map(|_| Step::Append {
-            key: "a".into(),
-            value: "0123456789".into(),
-        });
+        let appends =
+            (0..10_000).map(|_| Step::Append { key: "a".into(), value: "0123456789".into() });
         let command = native::command(&store, appends.collect());
         let (reply, cost) = measure(|| store.apply(&command));
         assert!(matches!(reply, Reply::Transacted(_)), "{reply:?}");
@@ -83,10 +78,7 @@ fn a_transaction_keeps_no_intermediate_values() {
 #[test]
 fn sort_takes_memory_for_its_result_only() {
     for mut store in both_versions() {
-        store.load(
-            "rpush digits",
-            (0..4500).map(|it| vec![name(it * 7 % 10, 1)]),
-        );
+        store.load("rpush digits", (0..4500).map(|it| vec![name(it * 7 % 10, 1)]));
         let multiply = format!("sort digits by nosort {}store all", "get # ".repeat(1000));
         let multiply = RedisRequest::new(0, &words(&multiply)).unwrap();
         assert_eq!(submit_within(&mut store, &multiply, 20), ":4500000");
@@ -103,14 +95,9 @@ fn searches_of_small_sets_count_at_their_cost() {
         store.load(&format!("sadd {key}"), members);
     }
     let difference = words(&format!("zdiffstore result 9991 a{}", " b".repeat(9990)));
-    let commands = [words("set first 1")]
-        .into_iter()
-        .chain(vec![difference; 15]);
+    let commands = [words("set first 1")].into_iter().chain(vec![difference; 15]);
     let reply = store.submit(&transaction(commands));
-    assert!(
-        reply.starts_with("-ERR the work exceeds the budget"),
-        "{reply}"
-    );
+    assert!(reply.starts_with("-ERR the work exceeds the budget"), "{reply}");
     assert_eq!(store.run(&words("exists first result")), ":0");
 }
 
@@ -120,10 +107,7 @@ fn a_write_that_exceeds_the_memory_changes_nothing() {
     store.load("rpush k", (0..1_500_000).map(|it| vec![name(it % 10, 1)]));
     let pop = RedisRequest::new(0, &words("lpop k 1500000")).unwrap();
     let reply = store.clone().submit(&pop);
-    assert!(
-        reply.starts_with("-ERR the memory exceeds the budget"),
-        "{reply}"
-    );
+    assert!(reply.starts_with("-ERR the memory exceeds the budget"), "{reply}");
 
     store.apply(&Kv::limit_memory(Some(4 << 30)).unwrap());
     assert!(store.submit(&pop).starts_with("*1500000"), "larger nodes");
@@ -156,10 +140,7 @@ fn the_smallest_budget_admits_the_largest_plain_requests() {
     let mut store = Store::newest();
     for value in [1, 2].map(|number| name(number, MAX_VALUE - 100)) {
         let set = |key: &str| vec!["set".into(), key.to_string().into(), value.clone()];
-        assert_eq!(
-            store.submit(&transaction(["a", "b"].map(set).into_iter())),
-            "+OK"
-        );
+        assert_eq!(store.submit(&transaction(["a", "b"].map(set).into_iter())), "+OK");
         store.run(&words("mget a b"));
     }
     for value in [1, 2].map(|number| name(number, 1600)) {
@@ -171,10 +152,7 @@ fn the_smallest_budget_admits_the_largest_plain_requests() {
 #[test]
 fn one_more_field_does_not_copy_a_hash_of_long_values() {
     let mut store = Store::newest();
-    store.load(
-        "hset k",
-        (0..128).map(|it| vec![name(it, 1), name(1, 256 << 10)]),
-    );
+    store.load("hset k", (0..128).map(|it| vec![name(it, 1), name(1, 256 << 10)]));
     let request = RedisRequest::new(0, &words("hset k another 1")).unwrap();
     assert_eq!(submit_within(&mut store, &request, 1), ":1");
 }
@@ -182,10 +160,7 @@ fn one_more_field_does_not_copy_a_hash_of_long_values() {
 #[test]
 fn the_smallest_budget_flushes_more_than_its_size_at_once() {
     let mut store = Store::newest();
-    store.load(
-        "mset",
-        (0..20_000).map(|key| vec![name(key, 1), name(1, 4000)]),
-    );
+    store.load("mset", (0..20_000).map(|key| vec![name(key, 1), name(1, 4000)]));
     let flush = transaction([words("flushdb")].into_iter());
     assert_eq!(submit_within(&mut store, &flush, 40), "+OK");
 }
@@ -193,10 +168,7 @@ fn the_smallest_budget_flushes_more_than_its_size_at_once() {
 #[test]
 fn a_flush_of_long_names_makes_progress() {
     let mut store = Store::newest();
-    store.load(
-        "mset",
-        (0..600).map(|key| vec![name(key, 64 << 10), "1".into()]),
-    );
+    store.load("mset", (0..600).map(|key| vec![name(key, 64 << 10), "1".into()]));
     let step = words("flushsome flushall");
     assert!((0..600).any(|_| store.run(&step) == ":0"));
 }
@@ -204,21 +176,13 @@ fn a_flush_of_long_names_makes_progress() {
 #[test]
 fn a_native_transaction_that_exceeds_the_budget_changes_nothing() {
     let (mut store, _) = native::leased(Store::newest(), 300, 50_000, 1);
-    let delete = |number| Step::Delete {
-        key: name(number, 50_000),
-    };
+    let delete = |number| Step::Delete { key: name(number, 50_000) };
     // From cluster version 9, the deletions alone would fit into the budget.
-    let create = |number| Step::Add {
-        key: name(number, 50_000),
-        amount: 1,
-    };
+    let create = |number| Step::Add { key: name(number, 50_000), amount: 1 };
     let before = store.used_bytes();
     let steps = (0..10).map(delete).chain((300..600).map(create));
     let reply = store.apply(&native::command(&store, steps.collect()));
-    assert!(
-        matches!(&reply, Reply::Refused(why) if why.contains("budget")),
-        "{reply:?}"
-    );
+    assert!(matches!(&reply, Reply::Refused(why) if why.contains("budget")), "{reply:?}");
     assert_eq!(store.used_bytes(), before, "it is rolled back");
     let reply = store.apply(&native::command(&store, (0..300).map(delete).collect()));
     assert!(matches!(reply, Reply::Transacted(_)), "{reply:?}");
@@ -228,12 +192,9 @@ fn a_native_transaction_that_exceeds_the_budget_changes_nothing() {
 #[test]
 fn a_script_of_quick_commands_on_large_data_counts_as_slow() {
     // From cluster version 7, all effects carry the time of their evaluation, and so need it.
-    for (version, moves, is_slow, needed) in [
-        (6, 0, false, 5),
-        (6, 5, true, 6),
-        (7, 0, false, 7),
-        (7, 5, true, 7),
-    ] {
+    for (version, moves, is_slow, needed) in
+        [(6, 0, false, 5), (6, 5, true, 6), (7, 0, false, 7), (7, 5, true, 7)]
+    {
         let mut store = Store::new(version);
         store.load("rpush k", [vec![name(1, MAX_VALUE)]]);
         let script = format!("for i = 1, {moves} do redis.call('rpoplpush', 'k', 'k') end");

@@ -36,9 +36,8 @@ pub fn max_work() -> u64 {
 }
 
 pub fn is_selected(case: &str) -> bool {
-    env::var("RAFTKV_BUDGET_ONLY").map_or(true, |names| {
-        names.split(',').any(|name| case.starts_with(name))
-    })
+    env::var("RAFTKV_BUDGET_ONLY")
+        .map_or(true, |names| names.split(',').any(|name| case.starts_with(name)))
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,11 +56,7 @@ fn cpu_time() -> Duration {
 pub fn measure<T>(run: impl FnOnce() -> T) -> (T, Cost) {
     let (mut result, mut work, start) = (None, 0, cpu_time());
     let memory = allocation_counter::measure(|| work = charged_work(|| result = Some(run())));
-    let cost = Cost {
-        memory: memory.bytes_max,
-        cpu: cpu_time() - start,
-        work,
-    };
+    let cost = Cost { memory: memory.bytes_max, cpu: cpu_time() - start, work };
     (result.unwrap(), cost)
 }
 
@@ -125,9 +120,7 @@ impl Report {
             }
         }
         if share > 1.0 {
-            self.fail(format!(
-                "{name}: too much CPU time, {share:.1} times the limit: {cost:?}"
-            ));
+            self.fail(format!("{name}: too much CPU time, {share:.1} times the limit: {cost:?}"));
         }
         if share > self.closest.0 {
             self.closest = (share, name.clone());

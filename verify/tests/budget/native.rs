@@ -19,12 +19,8 @@ pub fn command(store: &Store, steps: Vec<Step>) -> Bytes {
         on_failure: OnFailure::GoOn,
         ..Transaction::default()
     });
-    let command = Command::Execute {
-        session: SESSION,
-        seq: store.index,
-        lowest_unanswered: store.index,
-        op,
-    };
+    let command =
+        Command::Execute { session: SESSION, seq: store.index, lowest_unanswered: store.index, op };
     command.to_bytes()
 }
 
@@ -94,19 +90,11 @@ fn kind(step: &Step) -> &'static str {
 }
 
 fn run(report: &mut Report, store: &Store, name: String, steps: Vec<Step>) {
-    let sizes = |request: &Bytes| Sizes {
-        request: request.len() as u64,
-        data: store.used_bytes(),
-    };
+    let sizes = |request: &Bytes| Sizes { request: request.len() as u64, data: store.used_bytes() };
     if steps[0].only_reads() {
-        let query = Query::Transact(Transaction {
-            then: steps.clone(),
-            ..Transaction::default()
-        });
+        let query = Query::Transact(Transaction { then: steps.clone(), ..Transaction::default() });
         let query = query.to_bytes();
-        report.judge(format!("{name}, as a read"), sizes(&query), || {
-            store.kv.query(0, &query)
-        });
+        report.judge(format!("{name}, as a read"), sizes(&query), || store.kv.query(0, &query));
     }
     let command = command(store, steps);
     if (store.kv.gate())(&command).is_ok() {
@@ -130,10 +118,7 @@ fn native_steps_keep_the_budget() {
         let all = (0..count).map(|it| steps(&key(it), &key(it + 1), leases[it % leases.len()]));
         let all: Vec<_> = all.collect();
         for (place, first) in all[0].iter().enumerate() {
-            for count in [1, 256, count]
-                .into_iter()
-                .filter(|_| is_selected(kind(first)))
-            {
+            for count in [1, 256, count].into_iter().filter(|_| is_selected(kind(first))) {
                 let steps = all.iter().take(count).map(|steps| steps[place].clone());
                 let name = format!("{count} of {} on {shape}", kind(first));
                 run(&mut report, &store, name, steps.collect());
@@ -150,10 +135,7 @@ fn in_database_1(steps: Vec<Step>) -> RedisRequest {
         Step::DeleteRange { .. } => write,
         _ => grow,
     };
-    let transaction = Transaction {
-        then: steps,
-        ..Transaction::default()
-    };
+    let transaction = Transaction { then: steps, ..Transaction::default() };
     let encoded = match command == query {
         true => Query::Transact(transaction).to_bytes(),
         false => codec::to_bytes(&Op::Transact(transaction)),
@@ -186,10 +168,7 @@ fn native_steps_in_another_database_keep_the_budget() {
                 let steps = all.iter().filter(|step| kind(step) == wanted);
                 let request = in_database_1(steps.take(count).cloned().collect());
                 let (command, query) = (store.command(&request), request.query());
-                let sizes = Sizes {
-                    request: command.len() as u64,
-                    data: store.used_bytes(),
-                };
+                let sizes = Sizes { request: command.len() as u64, data: store.used_bytes() };
                 let name = format!("{count} of {wanted} on {shape} in database 1");
                 let (reply, _) = report.judge(name.clone(), sizes, || match &query {
                     Some(query) => store.kv.query(0, query),

@@ -45,10 +45,7 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn sizes(&self, command: &Bytes) -> Sizes {
-        Sizes {
-            request: command.len() as u64,
-            data: self.data.store.used_bytes(),
-        }
+        Sizes { request: command.len() as u64, data: self.data.store.used_bytes() }
     }
 
     /// Executes a request as a cluster does.
@@ -60,10 +57,7 @@ impl Trial<'_> {
             // Lua has a time limit of its own.
             let (evaluated, cost) = measure(|| store.kv.evaluate(store.next(), &command));
             let sizes = self.sizes(&evaluated);
-            let sizes = Sizes {
-                request: sizes.request + command.len() as u64,
-                ..sizes
-            };
+            let sizes = Sizes { request: sizes.request + command.len() as u64, ..sizes };
             (self.report).judge_memory(format!("{name}, evaluated"), sizes, cost);
             command = evaluated;
         }
@@ -108,11 +102,7 @@ fn in_script(case: &str, expander: &Expander) -> Words {
     }
     let last = if is_full() { "9999" } else { "19" };
     let script = SCRIPT.replace("LAST", last);
-    let head = [
-        "eval".into(),
-        script.into(),
-        numbered.len().to_string().into(),
-    ];
+    let head = ["eval".into(), script.into(), numbered.len().to_string().into()];
     [&head[..], &numbered, &words].concat()
 }
 
@@ -138,10 +128,7 @@ fn run_all(wanted: Type) {
             trial.run("in a transaction", &transaction);
             let script = RedisRequest::new(0, &in_script(case, &expander)).unwrap();
             let reply = trial.run("in a script", &script);
-            assert!(
-                reply == "$-1" || reply.contains("changed nothing"),
-                "{case}: {reply}"
-            );
+            assert!(reply == "$-1" || reply.contains("changed nothing"), "{case}: {reply}");
         }
     }
     report.finish();

@@ -21,12 +21,7 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 3 };
 fn with_leader(test: impl Fn(&mut Lab, usize)) {
     for seed in 1..=SEEDS {
         println!("seed {seed}");
-        let mut lab = Lab::new(Setup {
-            seed,
-            servers: 3,
-            clients: 1,
-            trace: Trace::Off,
-        });
+        let mut lab = Lab::new(Setup { seed, servers: 3, clients: 1, trace: Trace::Off });
         let leader = lab.check_one_leader();
         write(&mut lab, 1000 * MS, |_| {});
         test(&mut lab, leader);
@@ -117,12 +112,7 @@ fn no_write_waits_for_an_election_timeout_when_the_leader_stops() {
 fn no_operation_waits_for_an_election_timeout_while_members_change() {
     for seed in 1..=SEEDS {
         for changed in [Changed::Added, Changed::Replaced, Changed::Removed] {
-            let trial = Trial {
-                nodes: 3,
-                changed,
-                seed,
-                crash: None,
-            };
+            let trial = Trial { nodes: 3, changed, seed, crash: None };
             let slowest = trial.slowest_operation();
             let slowest = slowest.unwrap_or_else(|failure| panic!("{trial:?}: {failure}"));
             assert!(slowest < ELECTION, "{trial:?}: {} ms", slowest / MS);

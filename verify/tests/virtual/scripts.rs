@@ -15,11 +15,7 @@ const MAJORITY: Range<usize> = 6..8;
 
 /// Begins a script, and lets a few milliseconds pass.
 fn begin(lab: &mut Lab, client: usize, variant: Variant) -> Call {
-    let op = RedisOp::Count {
-        key: "journal".into(),
-        element: lab.now().to_string(),
-        variant,
-    };
+    let op = RedisOp::Count { key: "journal".into(), element: lab.now().to_string(), variant };
     let call = lab.begin(client, Action::Redis(op));
     let pause = Duration::from_millis(1 + lab.below(10));
     lab.run_to(lab.after(pause));
@@ -29,10 +25,7 @@ fn begin(lab: &mut Lab, client: usize, variant: Variant) -> Call {
 #[track_caller]
 fn finish(lab: &mut Lab, calls: &[Call]) {
     let have_replies = |lab: &mut Lab| calls.iter().all(|it| lab.record(*it).reply().is_some());
-    assert!(
-        lab.run_until(Duration::from_secs(10), have_replies),
-        "a script has no reply"
-    );
+    assert!(lab.run_until(Duration::from_secs(10), have_replies), "a script has no reply");
 }
 
 /// Runs a script of a random variant at each client.
@@ -51,9 +44,7 @@ fn depose_and_reelect(lab: &mut Lab, variants: &[Variant]) {
     run_any(lab, MINORITY);
     lab.disconnect(old);
     MINORITY.for_each(|client| lab.connect_client(client, &[old]));
-    let calls = MINORITY
-        .zip(variants)
-        .map(|(client, variant)| begin(lab, client, *variant));
+    let calls = MINORITY.zip(variants).map(|(client, variant)| begin(lab, client, *variant));
     let calls: Vec<_> = calls.collect();
     lab.check_one_leader();
     let write = begin(lab, MAJORITY.start, Variant::Always);
@@ -61,10 +52,7 @@ fn depose_and_reelect(lab: &mut Lab, variants: &[Variant]) {
     run_any(lab, MAJORITY);
     for call in &calls {
         let record = lab.record(*call);
-        assert!(
-            record.reply().is_none(),
-            "an isolated leader answers {record:?}"
-        );
+        assert!(record.reply().is_none(), "an isolated leader answers {record:?}");
     }
     lab.connect(old);
     let new = lab.check_one_leader();

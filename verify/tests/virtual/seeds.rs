@@ -41,12 +41,7 @@ impl Test {
     /// Runs the test from one seed, and returns the hash of its trace.
     pub fn from(self, seed: u64, trace: Trace) -> u64 {
         let start = if IS_SHORT { Lab::short } else { Lab::new };
-        let mut lab = start(Setup {
-            seed,
-            servers: self.servers,
-            clients: self.clients,
-            trace,
-        });
+        let mut lab = start(Setup { seed, servers: self.servers, clients: self.clients, trace });
         (self.body)(&mut lab);
         lab.check_end();
         lab.trace_hash()

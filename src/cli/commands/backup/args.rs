@@ -70,11 +70,9 @@ pub const RESTORE: Spec = Spec {
             || args.is_missing_only
             || args.includes_leased
         {
-            return Err(
-                "a Request cannot represent --db, --missing, --leased or --dry-run: use \
+            return Err("a Request cannot represent --db, --missing, --leased or --dry-run: use \
                  cli::batch::run"
-                    .into(),
-            );
+                .into());
         }
         let (file, start, end) = (args.file, args.start, args.end);
         Ok(Command::Backup(BackupCommand::Restore { file, start, end }))

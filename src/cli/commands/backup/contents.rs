@@ -119,9 +119,7 @@ mod tests {
         let cluster = Cluster::of_stores(1);
         let clerk = cluster.clerk();
         clerk.put_with("due", "old", Life::For(HOUR_MS)).unwrap();
-        clerk
-            .put_with("later", "old", Life::For(2 * HOUR_MS))
-            .unwrap();
+        clerk.put_with("later", "old", Life::For(2 * HOUR_MS)).unwrap();
         let store = cluster.node(1).with_machine(|store| {
             let mut bytes = Vec::new();
             Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
@@ -129,12 +127,7 @@ mod tests {
         });
         let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Nobody);
         let backup = Contents { store, now_ms, by };
-        clerk
-            .txn()
-            .put("due", "new")
-            .delete("later")
-            .commit()
-            .unwrap();
+        clerk.txn().put("due", "new").delete("later").commit().unwrap();
 
         let restored = Restore {
             backup: &backup,

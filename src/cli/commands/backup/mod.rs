@@ -124,12 +124,7 @@ pub(in crate::cli) fn download(
     });
     bar.finish_and_clear();
     let info = info?;
-    Ok(BackupFile {
-        file: file.display().to_string(),
-        revision: snapshot,
-        bytes: info.bytes,
-        node,
-    })
+    Ok(BackupFile { file: file.display().to_string(), revision: snapshot, bytes: info.bytes, node })
 }
 
 /// The result of asking one node for a snapshot.
@@ -177,9 +172,7 @@ fn first_snapshot(
             thread::sleep(RETRY_INTERVAL);
         }
     }
-    Err(unavailable(
-        Vec::from_iter(failures.into_values()).join("; "),
-    ))
+    Err(unavailable(Vec::from_iter(failures.into_values()).join("; ")))
 }
 
 /// Waits for a node that has applied `revision`. Returns all that have, with the leader last.

@@ -56,11 +56,7 @@ impl Restored {
         let Some((_, error)) = self.refused.first() else {
             return Ok(());
         };
-        let names: Vec<_> = self
-            .refused
-            .iter()
-            .map(|(key, _)| key.to_string())
-            .collect();
+        let names: Vec<_> = self.refused.iter().map(|(key, _)| key.to_string()).collect();
         let (keys, count, names) = (self.keys, names.len(), names.join(" "));
         Err(Failure::Partly {
             done: format!("{keys} keys were restored and {count} refused ({names}); {rest}"),
@@ -156,23 +152,14 @@ pub(crate) fn run(
     if args.includes_leased {
         leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
     }
-    let restore = Restore {
-        backup: &backup,
-        clerk,
-        status: leader_status(clerk)?,
-        leases,
-        args,
-        interrupt,
-    };
+    let restore =
+        Restore { backup: &backup, clerk, status: leader_status(clerk)?, leases, args, interrupt };
     let source = backup.clerk(Options::default());
     let names = match args.is_whole() {
         true => libraries::names(&source)?,
         false => Vec::new(),
     };
-    let plan = restore.check(
-        &names,
-        may_ask && !args.is_confirmed && !args.is_missing_only,
-    )?;
+    let plan = restore.check(&names, may_ask && !args.is_confirmed && !args.is_missing_only)?;
     if args.includes_leased && plan.leased > 0 {
         let warning = format!(
             "kvcli: warning: {} keys are skipped, because their lease has ended or they are not \
@@ -265,10 +252,7 @@ impl Restore<'_> {
             return Ok(());
         }
         let database = plan.databases.first().copied().unwrap_or(0);
-        match self
-            .clerk
-            .announce_restore(database, plan.keys, self.backup.revision())
-        {
+        match self.clerk.announce_restore(database, plan.keys, self.backup.revision()) {
             // The cluster is older, or will deny the first key with a better message.
             Ok(_) | Err(Error::No { .. } | Error::Denied { .. }) => Ok(()),
             Err(error) => Err(error.into()),
@@ -433,9 +417,7 @@ impl Restore<'_> {
             Ok(())
         })?;
         let mut differing = 0;
-        for batch in collections
-            .chunks(COMPARED_TOGETHER)
-            .chain(strings.chunks(COMPARED_TOGETHER))
+        for batch in collections.chunks(COMPARED_TOGETHER).chain(strings.chunks(COMPARED_TOGETHER))
         {
             let jobs = batch.iter().map(|(key, _)| {
                 transaction(key.database, [vec!["fingerprint".into(), key.name.clone()]])

@@ -82,8 +82,5 @@ pub(super) fn longest_window(report: &Report) -> Option<(NodeId, u64)> {
         let is_cut_off = report.leader.is_some() && it.leader != report.leader;
         !is_cut_off && it.gauge(gauge::ARCHIVE_LAG_MS) < Some(CURRENT_LAG_MS)
     });
-    current
-        .filter_map(window)
-        .filter(|it| it.1 > 0)
-        .max_by_key(|it| it.1)
+    current.filter_map(window).filter(|it| it.1 > 0).max_by_key(|it| it.1)
 }

@@ -18,10 +18,7 @@ pub(super) fn of_node(status: &Status) -> Option<Finding> {
 pub(super) fn of_client(tls: &Credentials) -> Option<Finding> {
     let expiry = near_expiry(tls.left_s()?)?;
     let (path, _key) = tls.settings()?.own.as_ref()?;
-    let what = format!(
-        "the certificate of this client, {}, {expiry}",
-        path.display()
-    );
+    let what = format!("the certificate of this client, {}, {expiry}", path.display());
     let meaning = "nodes reject an expired certificate, and those of other clients may be as old";
     Some(finding(Severity::Warning, what, meaning, ADVICE))
 }

@@ -115,10 +115,7 @@ fn unequal_founders(report: &Report) -> Option<Finding> {
     let states: Vec<String> = report.statuses().map(describe).collect();
     Some(finding(
         Severity::Bad,
-        format!(
-            "the nodes have different initial data: {}",
-            states.join(", ")
-        ),
+        format!("the nodes have different initial data: {}", states.join(", ")),
         "they refuse each other, and form no cluster",
         report.health.advice()?,
     ))
@@ -221,10 +218,7 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
             "this is normal during an upgrade. If all nodes run one program, their data is unequal",
             "finish the upgrade, or see docs/clients/rust.md#comparing-replicas",
         ));
-    } else if let Some(late) = report
-        .statuses()
-        .find(|it| comparison.lacks_digest_of(it.id))
-    {
+    } else if let Some(late) = report.statuses().find(|it| comparison.lacks_digest_of(it.id)) {
         findings.push(not_compared(&format!("node {} gave no digest", late.id)));
     }
 }
@@ -275,9 +269,7 @@ mod tests {
         client.apply(&()).unwrap();
         cluster.wait_for("a finding about the fields", |_| {
             let findings = super::super::examine(client.clerk()).unwrap().0;
-            findings
-                .into_iter()
-                .find(|it| it.what.contains("the same fields"))
+            findings.into_iter().find(|it| it.what.contains("the same fields"))
         });
     }
 }

@@ -17,21 +17,15 @@ const LAG_POLL: Duration = Duration::from_millis(50);
 
 /// Other findings explain the remaining voters, and a cluster without a leader.
 fn working_voters(report: &Report) -> Vec<NodeId> {
-    report
-        .health
-        .voters(|condition| condition == Condition::Working && report.leader.is_some())
+    report.health.voters(|condition| condition == Condition::Working && report.leader.is_some())
 }
 
 pub(super) fn unconnected_voters(report: &Report) -> Vec<Finding> {
     let voters = working_voters(report);
     let mut findings = Vec::new();
-    for status in report
-        .statuses()
-        .filter(|status| voters.contains(&status.id))
-    {
-        for peer in voters
-            .iter()
-            .filter(|peer| status.gauge(&gauges::unconnected(**peer)).is_some())
+    for status in report.statuses().filter(|status| voters.contains(&status.id)) {
+        for peer in
+            voters.iter().filter(|peer| status.gauge(&gauges::unconnected(**peer)).is_some())
         {
             findings.push(finding(
                 Severity::Warning,
@@ -64,11 +58,7 @@ pub(super) fn lagging_voters(report: &Report, clerk: &Clerk) -> Vec<Finding> {
     while !voters.is_empty() && Instant::now() < deadline {
         thread::sleep(LAG_POLL);
         let latest = poll();
-        voters.retain(|id| {
-            latest
-                .as_ref()
-                .is_some_and(|latest| lags(*id, &first, latest))
-        });
+        voters.retain(|id| latest.as_ref().is_some_and(|latest| lags(*id, &first, latest)));
     }
     let leader = first.id;
     let findings = voters.iter().map(|id| {

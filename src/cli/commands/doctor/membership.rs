@@ -13,12 +13,7 @@ pub(super) fn blocked_change(members: &MembersReport) -> Option<Finding> {
     let blocker = members.blocker.as_ref()?;
     let what = format!("a membership change is blocked: {blocker}");
     let meaning = "no other membership change can start until it completes";
-    Some(finding(
-        Severity::Warning,
-        what,
-        meaning,
-        "kvcli member list shows its progress",
-    ))
+    Some(finding(Severity::Warning, what, meaning, "kvcli member list shows its progress"))
 }
 
 /// Members that run, but not at their recorded addresses. This client may reach a node through a
@@ -30,14 +25,8 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
         let is_elsewhere = node.address != *recorded;
         let is_missed = report.health.state == State::Partitioned
             || report.health.condition(id) == Some(Condition::Unheard);
-        let has_fallback = report
-            .statuses()
-            .any(|it| it.gauge(&gauges::fallback(id)).is_some());
-        let address = if is_elsewhere {
-            node.address.as_str()
-        } else {
-            "HOST:PORT"
-        };
+        let has_fallback = report.statuses().any(|it| it.gauge(&gauges::fallback(id)).is_some());
+        let address = if is_elsewhere { node.address.as_str() } else { "HOST:PORT" };
         let mut advice = format!("if it has moved: kvcli member move {id}={address}");
         if report.leader.is_none() {
             advice += ". That needs a leader: first give every node the new addresses in --cluster \
@@ -60,9 +49,7 @@ pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
     if report.leader.is_none() {
         return Vec::new();
     }
-    let moving = report
-        .statuses()
-        .filter(|status| status.gauge(gauges::MOVING).is_some());
+    let moving = report.statuses().filter(|status| status.gauge(gauges::MOVING).is_some());
     let findings = moving.map(|Status { id, members, .. }| {
         let remedy = match members.iter().find(|(_, address)| address.is_empty()) {
             Some((peer, _)) => format!("add node {peer} to its --cluster or --join and restart it"),
@@ -87,16 +74,11 @@ pub(super) fn stale_lists(report: &Report) -> Vec<Finding> {
     let addresses =
         |status: &Status| -> BTreeMap<NodeId, String> { status.members.iter().cloned().collect() };
     let right = addresses(leader);
-    let others = report
-        .statuses()
-        .filter(|it| addresses(it) != right && !report.is_lost(it.id));
+    let others = report.statuses().filter(|it| addresses(it) != right && !report.is_lost(it.id));
     let findings = others.map(|status| {
         finding(
             Severity::Warning,
-            format!(
-                "node {} has a different member list than the leader",
-                status.id
-            ),
+            format!("node {} has a different member list than the leader", status.id),
             "it has not received the last membership change, or was removed",
             "check kvcli member list, and stop removed nodes",
         )

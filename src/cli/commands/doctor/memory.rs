@@ -19,12 +19,7 @@ pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     let all = near_quota(report).into_iter().chain(full_databases(report));
     let all = all.chain(unsafe_quota(report)).chain(shared_policy(report));
     let all = all.chain(shrunk_caches(report));
-    all.chain(
-        report
-            .statuses()
-            .filter_map(near_memory_limit)
-            .collect::<Vec<_>>(),
-    )
+    all.chain(report.statuses().filter_map(near_memory_limit).collect::<Vec<_>>())
 }
 
 fn severity(used: u64, quota: u64) -> Severity {
@@ -121,11 +116,7 @@ fn shared_policy(report: &Report) -> Option<Finding> {
     let numbers: Vec<_> = exposed.map(|it| it.number.to_string()).collect();
     let (policy, list) = (usage.policy.name(), numbers.join(", "));
     let sharing = usage.databases.iter().filter(|it| it.quota.is_none());
-    let databases = if numbers.len() > 1 {
-        "the databases"
-    } else {
-        "database"
-    };
+    let databases = if numbers.len() > 1 { "the databases" } else { "database" };
     (!numbers.is_empty() && sharing.count() > 1).then(|| {
         finding(
             Severity::Warning,
@@ -151,31 +142,27 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
         return None;
     }
     let (users, limited) = (clerk.users().ok()?, clerk.database_grants().ok()?);
-    exposed
-        .into_iter()
-        .find_map(|(number, policy): (u8, Policy)| {
-            let (mut seen, mut names) = (BTreeSet::new(), Vec::new());
-            for user in users.iter().filter(|user| !user.is_admin()) {
-                let own = limited.get(&user.id).into_iter().flatten();
-                let own = own.filter(|it| it.database == number).map(|it| &it.grant);
-                let writes = |grant: &&Grant| grant.right == Right::Write;
-                let grants: BTreeSet<_> = user.grants.iter().chain(own).filter(writes).collect();
-                if !grants.is_empty() && seen.insert(grants) {
-                    names.push(&*user.name);
-                }
+    exposed.into_iter().find_map(|(number, policy): (u8, Policy)| {
+        let (mut seen, mut names) = (BTreeSet::new(), Vec::new());
+        for user in users.iter().filter(|user| !user.is_admin()) {
+            let own = limited.get(&user.id).into_iter().flatten();
+            let own = own.filter(|it| it.database == number).map(|it| &it.grant);
+            let writes = |grant: &&Grant| grant.right == Right::Write;
+            let grants: BTreeSet<_> = user.grants.iter().chain(own).filter(writes).collect();
+            if !grants.is_empty() && seen.insert(grants) {
+                names.push(&*user.name);
             }
-            let ([one, other, ..], policy) = (&names[..], policy.name()) else {
-                return None;
-            };
-            Some(finding(
-                Severity::Warning,
-                format!(
-                    "{policy} evicts in database {number}, where {one} and {other} may both write"
-                ),
-                "one user's writes can evict the other's keys",
-                "give each application its own database: see kvcli help quota, and kvcli help user",
-            ))
-        })
+        }
+        let ([one, other, ..], policy) = (&names[..], policy.name()) else {
+            return None;
+        };
+        Some(finding(
+            Severity::Warning,
+            format!("{policy} evicts in database {number}, where {one} and {other} may both write"),
+            "one user's writes can evict the other's keys",
+            "give each application its own database: see kvcli help quota, and kvcli help user",
+        ))
+    })
 }
 
 /// The operator has raised or removed the quota, and the store has grown past the automatic one.

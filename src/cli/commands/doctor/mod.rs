@@ -118,13 +118,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     history::compare_embedded(&mut findings, &report, clerk);
     findings.extend(links::lagging_voters(&report, clerk));
     findings.extend(memory::shared_database(&report, clerk));
-    findings.extend(
-        clerk
-            .options()
-            .tls
-            .as_deref()
-            .and_then(certificates::of_client),
-    );
+    findings.extend(clerk.options().tls.as_deref().and_then(certificates::of_client));
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));
     }
@@ -177,12 +171,7 @@ fn finding(
     meaning: impl Into<String>,
     advice: impl Into<String>,
 ) -> Finding {
-    Finding {
-        severity,
-        what: what.into(),
-        meaning: meaning.into(),
-        advice: advice.into(),
-    }
+    Finding { severity, what: what.into(), meaning: meaning.into(), advice: advice.into() }
 }
 
 #[cfg(test)]

@@ -142,17 +142,11 @@ fn old_version(status: &Status, newest: u32) -> Option<Finding> {
 }
 
 fn many_clients(status: &Status) -> Option<Finding> {
-    let (clients, limit) = (
-        status.gauge(gauge::CLIENTS)?,
-        status.gauge(gauge::MAX_CLIENTS)?,
-    );
+    let (clients, limit) = (status.gauge(gauge::CLIENTS)?, status.gauge(gauge::MAX_CLIENTS)?);
     (clients >= limit - limit / 10).then(|| {
         finding(
             Severity::Warning,
-            format!(
-                "node {} has {clients} of at most {limit} clients",
-                status.id
-            ),
+            format!("node {} has {clients} of at most {limit} clients", status.id),
             "at the limit, it refuses new clients",
             "look for clients that leak connections, or raise --max-clients and ulimit -n",
         )
@@ -178,10 +172,7 @@ fn insecure(status: &Status) -> Option<Finding> {
     status.access.is_open.then(|| {
         finding(
             Severity::Warning,
-            format!(
-                "node {} allows unauthenticated access (--insecure)",
-                status.id
-            ),
+            format!("node {} allows unauthenticated access (--insecure)", status.id),
             "anyone who can connect can read and write all data, or impersonate a node",
             "enable TLS and add an administrator: see kvcli help tls and kvcli help user",
         )

@@ -30,18 +30,9 @@ impl Forms for Findings {
     fn raw(&self) -> Vec<String> {
         let line = |it: &Finding| {
             let word = |text: &str| lexer::word(text.as_bytes()).into_owned();
-            format!(
-                "{} {} {}",
-                it.severity.name(),
-                word(&it.what),
-                word(&it.advice)
-            )
+            format!("{} {} {}", it.severity.name(), word(&it.what), word(&it.advice))
         };
-        if self.0.is_empty() {
-            vec!["ok".into()]
-        } else {
-            self.0.iter().map(line).collect()
-        }
+        if self.0.is_empty() { vec!["ok".into()] } else { self.0.iter().map(line).collect() }
     }
 
     fn json(&self) -> Value {
@@ -67,12 +58,7 @@ impl Forms for Findings {
             return format!("all is well{window}");
         }
         let one = |it: &Finding| {
-            let Finding {
-                severity,
-                what,
-                meaning,
-                advice,
-            } = it;
+            let Finding { severity, what, meaning, advice } = it;
             format!(
                 "{}: {}\n  means: {meaning}\n  do: {advice}",
                 severity.name(),

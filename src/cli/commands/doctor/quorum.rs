@@ -96,11 +96,7 @@ fn loss(report: &Report, is_voter: bool) -> (Severity, String) {
         1 => "one more voter may fail".into(),
         spare => format!("{spare} more voters may fail"),
     };
-    let severity = if is_voter && spare <= 0 {
-        Severity::Danger
-    } else {
-        Severity::Warning
-    };
+    let severity = if is_voter && spare <= 0 { Severity::Danger } else { Severity::Warning };
     (severity, meaning)
 }
 
@@ -119,9 +115,7 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
     let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
     let (severity, meaning) = loss(report, is_voter);
     let cause = node.cause()?;
-    let advice = cause
-        .advice()
-        .map_or_else(|| advice_if_down(report, node), String::from);
+    let advice = cause.advice().map_or_else(|| advice_if_down(report, node), String::from);
     if cause.has_responded() {
         let what = format!("{name} at {address} gives no status: {reason}");
         let meaning = "a server runs there, but this client cannot check it";
@@ -132,11 +126,8 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
 }
 
 fn advice_if_down(report: &Report, node: &Node) -> String {
-    let is_followed = |id| {
-        report
-            .statuses()
-            .any(|status| Health::seen_by(status).leader == Some(id))
-    };
+    let is_followed =
+        |id| report.statuses().any(|status| Health::seen_by(status).leader == Some(id));
     match node.id {
         Some(id) if report.health.state == State::NoLeader && is_followed(id) => {
             "it still leads. If no client reaches it, restart it, so that another node leads".into()

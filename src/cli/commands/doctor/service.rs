@@ -104,9 +104,7 @@ fn connect(address: &str, options: &Options) -> Option<Client> {
 fn failure(address: &str, options: &Options) -> Option<String> {
     match connect(address, options)?.call(&[b"EXISTS", b"doctor"]) {
         Ok(Reply::Error(why))
-            if ["CLUSTERDOWN", "LOADING"]
-                .iter()
-                .any(|it| why.starts_with(it)) =>
+            if ["CLUSTERDOWN", "LOADING"].iter().any(|it| why.starts_with(it)) =>
         {
             Some(why)
         }

@@ -41,11 +41,7 @@ fn check(findings: &Findings, expected: &[(Severity, &str)]) {
 fn a_clock_that_is_a_second_off_is_reported() {
     let skewed = |ms| {
         let gauges = [(gauge::CLOCK_SKEW_MS, ms), (gauge::CLOCK_SKEW_NODE, 3)];
-        with(|status| {
-            status
-                .gauges
-                .extend(gauges.map(|(name, it)| (name.into(), it)))
-        })
+        with(|status| status.gauges.extend(gauges.map(|(name, it)| (name.into(), it))))
     };
     assert!(skewed(999).0.is_empty());
     let what = "the clock of node 3 differs from the majority's by 120.0 s";
@@ -68,10 +64,7 @@ fn a_scheduled_backup_that_is_overdue_or_has_never_succeeded_is_reported() {
     let failed = reporting(gauge::BACKUP_FAILURES, 1);
     check(&failed, &[(Severity::Warning, never)]);
     let lost = "node 1 has no backup from which its latest state can be restored";
-    check(
-        &reporting(gauge::BACKUP_NEEDED, 1),
-        &[(Severity::Warning, lost)],
-    );
+    check(&reporting(gauge::BACKUP_NEEDED, 1), &[(Severity::Warning, lost)]);
     let late = reporting(gauge::BACKUP_AGE_MS, 7_200_000);
     assert!(late.0[0].what.contains("backup of node 1 is overdue"));
 }
@@ -87,18 +80,13 @@ fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
                 (gauge::ARCHIVE_WINDOW_MS, status.id * 7_200_000),
                 (gauge::ARCHIVE_LAG_MS, lag_ms * u64::from(status.id == 3)),
             ];
-            status
-                .gauges
-                .extend(gauges.map(|(name, value)| (name.into(), value)));
+            status.gauges.extend(gauges.map(|(name, value)| (name.into(), value)));
         }
         found(answers)
     };
     let [four, six] = [4, 6].map(|hours| crate::cli::output::format::duration(hours * 3_600_000));
     let window = format!("the log archive of node 3 can restore any moment of the last {six}");
-    assert_eq!(
-        reporting([1, 1, 0], 1000).table(),
-        format!("all is well\n\n{window}")
-    );
+    assert_eq!(reporting([1, 1, 0], 1000).table(), format!("all is well\n\n{window}"));
     let gaps = "every node's log archive has a gap";
     check(&reporting([1, 2, 1], 0), &[(Severity::Warning, gaps)]);
     let behind = reporting([0; 3], 4 * 3_600_000);
@@ -123,9 +111,7 @@ fn a_lowered_quota_is_reported_in_place_of_a_full_database() {
         ];
         let mut answers = sound();
         for status in answers.iter_mut().flatten() {
-            status
-                .gauges
-                .extend(gauges.map(|(name, it)| (name.into(), it)));
+            status.gauges.extend(gauges.map(|(name, it)| (name.into(), it)));
         }
         check(&found(answers), &[(severity, &what)]);
     }
@@ -178,10 +164,7 @@ fn a_majority_without_a_leader_cannot_write() {
     let mut answers = sound();
     answers[1] = Ok(status(2, RoleName::Candidate, 5));
     let findings = found(answers);
-    check(
-        &findings,
-        &[(Severity::Bad, "3 of 3 voters answer, no leader")],
-    );
+    check(&findings, &[(Severity::Bad, "3 of 3 voters answer, no leader")]);
 }
 
 #[test]
@@ -191,10 +174,7 @@ fn a_cluster_of_two_voters_gets_a_warning() {
         status.members.truncate(2);
         Ok(status)
     });
-    check(
-        &found(both.collect()),
-        &[(Severity::Warning, "there are 2 voters")],
-    );
+    check(&found(both.collect()), &[(Severity::Warning, "there are 2 voters")]);
 }
 
 /// It took the two addresses that it had asked for two voters.
@@ -209,10 +189,7 @@ fn no_voter_count_is_reported_if_no_node_answers() {
 #[test]
 fn disk_problems_are_reported_with_their_measurements() {
     let disk = |disk: DiskStatus| with(|status| status.disk = disk);
-    let hangs = disk(DiskStatus {
-        write_ms: 2100,
-        ..DiskStatus::default()
-    });
+    let hangs = disk(DiskStatus { write_ms: 2100, ..DiskStatus::default() });
     let sentence = "node 1 has a stalled disk: a write is pending for 2.1 s";
     check(&hangs, &[(Severity::Danger, sentence)]);
     let full = disk(DiskStatus {
@@ -227,10 +204,7 @@ fn disk_problems_are_reported_with_their_measurements() {
     });
     let sentence = "node 1 detected corruption: log-3 is damaged at offset 9";
     check(&damaged, &[(Severity::Danger, sentence)]);
-    let nearly_full = disk(DiskStatus {
-        free_bytes: Some(100 << 20),
-        ..DiskStatus::default()
-    });
+    let nearly_full = disk(DiskStatus { free_bytes: Some(100 << 20), ..DiskStatus::default() });
     let sentence = "node 1 is low on disk space: 100.0 MiB";
     check(&nearly_full, &[(Severity::Warning, sentence)]);
 }
@@ -400,10 +374,7 @@ fn a_survivor_beside_restored_nodes_is_not_called_empty() {
         status.gauges.push((gauge::ORIGIN.into(), 9));
     }
     let table = found(answers).table();
-    assert!(
-        table.contains("node 1 has data and was not restored"),
-        "{table}"
-    );
+    assert!(table.contains("node 1 has data and was not restored"), "{table}");
     assert!(table.contains("see kvnode recover"), "{table}");
 }
 
@@ -428,10 +399,7 @@ fn a_missing_connection_is_reported_only_between_voters_that_work() {
     let mut answers = sound();
     let unconnected = (crate::health::gauges::unconnected(3), 1);
     answers[0].as_mut().unwrap().gauges.push(unconnected);
-    check(
-        &found(answers.clone()),
-        &[(Severity::Warning, "node 1 cannot reach node 3")],
-    );
+    check(&found(answers.clone()), &[(Severity::Warning, "node 1 cannot reach node 3")]);
     answers[2] = Err("connection refused".into());
     assert!(!found(answers).table().contains("cannot reach"));
 }
@@ -441,10 +409,7 @@ fn a_leader_that_followers_hear_is_not_called_absent() {
     let mut answers = sound();
     answers[1] = Err("timed out".into());
     let text = found(answers).table();
-    assert!(
-        text.contains("no status from the leader") && !text.contains("no leader"),
-        "{text}"
-    );
+    assert!(text.contains("no status from the leader") && !text.contains("no leader"), "{text}");
     assert!(!text.contains("member replace"), "{text}");
 }
 
@@ -471,10 +436,7 @@ fn a_voter_lags_by_one_entry_unless_it_gets_a_snapshot_or_the_term_has_changed()
     };
     let lags = |latest| links::lags(1, &report(5, 10, 9, None), &latest);
     assert!(lags(report(5, 10, 9, None)));
-    assert!(
-        !lags(report(5, 9000, 10, None)),
-        "it only trails under load"
-    );
+    assert!(!lags(report(5, 9000, 10, None)), "it only trails under load");
     assert!(!lags(report(5, 10, 9, Some((1, 2)))));
     assert!(!lags(report(6, 11, 0, None)));
 }

@@ -44,9 +44,7 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-const SUBCOMMANDS: &[&str] = &[
-    "list", "add", "promote", "demote", "remove", "replace", "move",
-];
+const SUBCOMMANDS: &[&str] = &["list", "add", "promote", "demote", "remove", "replace", "move"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let word = arguments.required("the subcommand")?;
@@ -59,11 +57,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"list" if node.is_some() || force => return Err("member list takes no arguments".into()),
         b"list" => return Ok(Command::Members),
         b"add" => {
-            let role = if learner {
-                MemberRole::Learner
-            } else {
-                MemberRole::Voter
-            };
+            let role = if learner { MemberRole::Learner } else { MemberRole::Voter };
             let (id, address) = id_and_address(node)?;
             ChangeRequest::Add { id, address, role }
         }
@@ -81,9 +75,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         other => {
             let words = SUBCOMMANDS.join(", ");
             let other = lexer::word(other);
-            return Err(format!(
-                "member has no subcommand {other}; expected one of {words}"
-            ));
+            return Err(format!("member has no subcommand {other}; expected one of {words}"));
         }
     };
     Ok(Command::ChangeMembers { change, force })
@@ -110,12 +102,8 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
         Some((id, address)) => (id, Some(crate::input::address(address))),
         None => (text, None),
     };
-    let wrong = || {
-        format!(
-            "{} is not a node ID: expected a positive integer",
-            lexer::word(id.as_bytes())
-        )
-    };
+    let wrong =
+        || format!("{} is not a node ID: expected a positive integer", lexer::word(id.as_bytes()));
     let id = id.parse().ok().filter(|id| *id != 0).ok_or_else(wrong)?;
     // `Routes` validates the address format.
     if let Some(address) = address {
@@ -138,19 +126,12 @@ mod tests {
 
     #[test]
     fn each_subcommand_parses_to_its_change() {
-        let add = |role| ChangeRequest::Add {
-            id: 4,
-            address: "h:7000".into(),
-            role,
-        };
+        let add = |role| ChangeRequest::Add { id: 4, address: "h:7000".into(), role };
         let replace = |address: Option<&str>| ChangeRequest::Replace {
             id: 3,
             address: address.map(String::from),
         };
-        let moved = ChangeRequest::Move {
-            id: 2,
-            address: "[::1]:7".into(),
-        };
+        let moved = ChangeRequest::Move { id: 2, address: "[::1]:7".into() };
         let table = [
             ("add 4=h:7000", add(MemberRole::Voter), false),
             ("add 4=h:7000 --learner", add(MemberRole::Learner), false),

@@ -55,11 +55,7 @@ impl Listing {
         }
         // Outgoing voters that were removed, or whose data directory was replaced.
         for voter in configuration.outgoing() {
-            if !configuration
-                .members()
-                .iter()
-                .any(|now| is_same(now, voter))
-            {
+            if !configuration.members().iter().any(|now| is_same(now, voter)) {
                 let mut row = Row::of(&report, voter, MemberRole::Voter);
                 row.becomes = Some(GONE);
                 rows.push(row);
@@ -114,15 +110,7 @@ impl Listing {
     /// The member table, followed by a summary.
     pub fn table(&self) -> String {
         let mut table = new_table();
-        table.set_header([
-            "id",
-            "role",
-            "folder",
-            "address",
-            "behind",
-            "last heard",
-            "note",
-        ]);
+        table.set_header(["id", "role", "folder", "address", "behind", "last heard", "note"]);
         for row in &self.rows {
             table.add_row(row.cells(self.report.leader));
         }
@@ -163,10 +151,9 @@ impl Listing {
         };
         match (self.is_of_leader(), report.leader) {
             (true, _) => what,
-            (false, Some(leader)) => format!(
-                "{what} (according to node {}: leader {leader} does not answer)",
-                report.id
-            ),
+            (false, Some(leader)) => {
+                format!("{what} (according to node {}: leader {leader} does not answer)", report.id)
+            }
             (false, None) => format!("{what} (according to node {}: no leader)", report.id),
         }
     }
@@ -177,10 +164,7 @@ impl Listing {
         let set = |set: &VoterSet, when: &str| {
             let (voters, quorum) = (set.voters, set.voters / 2 + 1);
             if self.is_of_leader() {
-                format!(
-                    "{} of {voters} voters{when} answer, a quorum needs {quorum}",
-                    set.live
-                )
+                format!("{} of {voters} voters{when} answer, a quorum needs {quorum}", set.live)
             } else {
                 format!("of {voters} voters{when} a quorum needs {quorum}")
             }
@@ -228,9 +212,8 @@ impl Listing {
                  empty: kvcli member replace {id}[=HOST:PORT]"
             ));
         }
-        if let Some(Member {
-            id, address, role, ..
-        }) = members().chain(configuration.outgoing()).find(silent)
+        if let Some(Member { id, address, role, .. }) =
+            members().chain(configuration.outgoing()).find(silent)
         {
             let start = match &**address {
                 "" => format!(
@@ -270,11 +253,7 @@ impl Listing {
     /// The whole report as JSON, for programs.
     pub fn json(&self) -> Value {
         let (report, configuration) = (&self.report, self.configuration());
-        let voter_sets: Vec<_> = self
-            .voter_sets()
-            .iter()
-            .map(|set| set.voters / 2 + 1)
-            .collect();
+        let voter_sets: Vec<_> = self.voter_sets().iter().map(|set| set.voters / 2 + 1).collect();
         json!({
             "node": report.id,
             "leader": report.leader,
@@ -334,11 +313,7 @@ impl Row {
             None => self.role.into(),
         };
         let unknown = || {
-            if leads {
-                "-".to_string()
-            } else {
-                "?".to_string()
-            }
+            if leads { "-".to_string() } else { "?".to_string() }
         };
         let heard = |ms: u64| match ms {
             0..1000 => "now".to_string(),
@@ -364,10 +339,7 @@ impl Row {
             format!("address={address}"),
         ];
         let becomes = self.becomes.map(String::from);
-        let note = self
-            .note
-            .as_ref()
-            .map(|note| lexer::word(note.as_bytes()).into_owned());
+        let note = self.note.as_ref().map(|note| lexer::word(note.as_bytes()).into_owned());
         let more = [
             ("becomes", becomes),
             ("folder", self.folder.clone()),
@@ -375,9 +347,7 @@ impl Row {
             ("silent_ms", self.silent_ms.map(|ms| ms.to_string())),
             ("note", note),
         ];
-        let known = more
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)));
+        let known = more.into_iter().filter_map(|(name, value)| Some((name, value?)));
         words.extend(known.map(|(name, value)| format!("{name}={value}")));
         words.join(" ")
     }
@@ -421,10 +391,7 @@ fn is_same(one: &Member, other: &Member) -> bool {
 
 /// A member's role before the current change. A new voter was joining: none enters as a voter.
 fn role_before(configuration: &Configuration, member: &Member) -> MemberRole {
-    let voted = configuration
-        .outgoing()
-        .iter()
-        .any(|voter| is_same(voter, member));
+    let voted = configuration.outgoing().iter().any(|voter| is_same(voter, member));
     match (configuration.is_joint(), voted, member.role) {
         (true, true, _) => MemberRole::Voter,
         (true, false, MemberRole::Voter) => MemberRole::Joining,

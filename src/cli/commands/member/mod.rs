@@ -55,11 +55,7 @@ pub fn change(
         let step = match poll(clerk, &goal, &changed) {
             Ok(ChangeState::Done { sentence, index }) => {
                 let is_new = changed.is_new;
-                break Ok(Done {
-                    sentence,
-                    index,
-                    is_new,
-                });
+                break Ok(Done { sentence, index, is_new });
             }
             Ok(ChangeState::Undone(sentence)) => break Err((exit::NO, sentence)),
             Ok(ChangeState::TooSlow(sentence)) => break Err((exit::UNKNOWN, sentence)),
@@ -106,25 +102,18 @@ fn no_progress(timeout: Duration, text: &str) -> String {
 fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChanged, Failure> {
     let maybe = "The change may have begun: `kvcli member list` shows it, and the command is safe \
                  to repeat";
-    let open = |code, what: String| Failure::Unfinished {
-        sentence: format!("{what}. {maybe}"),
-        code,
-    };
-    clerk
-        .change_members(change.clone(), force)
-        .map_err(|error| match error {
-            Error::Cancelled {
-                maybe_executed: true,
-            } => open(exit::INTERRUPTED, "cancelled".into()),
-            Error::Unknown { asked, waited } => {
-                let asked: Vec<_> = asked.iter().map(ToString::to_string).collect();
-                let (waited, asked) = (waited.as_secs_f64(), asked.join("; "));
-                let what =
-                    format!("outcome unknown: no confirmation within {waited:.1} s ({asked})");
-                open(exit::UNKNOWN, what)
-            }
-            error => Failure::Client(error),
-        })
+    let open =
+        |code, what: String| Failure::Unfinished { sentence: format!("{what}. {maybe}"), code };
+    clerk.change_members(change.clone(), force).map_err(|error| match error {
+        Error::Cancelled { maybe_executed: true } => open(exit::INTERRUPTED, "cancelled".into()),
+        Error::Unknown { asked, waited } => {
+            let asked: Vec<_> = asked.iter().map(ToString::to_string).collect();
+            let (waited, asked) = (waited.as_secs_f64(), asked.join("; "));
+            let what = format!("outcome unknown: no confirmation within {waited:.1} s ({asked})");
+            open(exit::UNKNOWN, what)
+        }
+        error => Failure::Client(error),
+    })
 }
 
 fn poll(clerk: &Clerk, goal: &Goal, changed: &MembersChanged) -> Result<ChangeState, Error> {

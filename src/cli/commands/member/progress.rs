@@ -58,11 +58,7 @@ impl Goal {
     /// The target state of `change`.
     pub fn of(change: &ChangeRequest) -> Self {
         match change {
-            ChangeRequest::Add {
-                id,
-                role: MemberRole::Learner,
-                ..
-            } => Goal::Learns(*id),
+            ChangeRequest::Add { id, role: MemberRole::Learner, .. } => Goal::Learns(*id),
             ChangeRequest::Add { id, .. } | ChangeRequest::Promote(id) => Goal::Votes(*id),
             ChangeRequest::Demote(id) => Goal::Learns(*id),
             ChangeRequest::Remove(id) => Goal::IsGone(*id),
@@ -121,10 +117,9 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
         return step(report, known, blocked(report, &text));
     }
     match (goal.is_reached(member), member) {
-        (Some(true), _) => ChangeState::Done {
-            sentence: describe(goal.id(), member),
-            index: newest.index,
-        },
+        (Some(true), _) => {
+            ChangeState::Done { sentence: describe(goal.id(), member), index: newest.index }
+        }
         (Some(false), _) | (None, None) => ChangeState::Undone(format!(
             "superseded by another change: {}; `kvcli member list` shows the members",
             describe(goal.id(), member)

@@ -37,9 +37,7 @@ fn asked(answers: [Result<Status, &str>; 3]) -> Report {
     let address = |place| format!("127.0.0.1:{}", 7001 + place);
     let answers = answers.into_iter().enumerate();
     Report::new(
-        answers
-            .map(|(place, answer)| (address(place), answer.map_err(String::from)))
-            .collect(),
+        answers.map(|(place, answer)| (address(place), answer.map_err(String::from))).collect(),
     )
 }
 
@@ -69,10 +67,7 @@ node 3 at 127.0.0.1:7003 does not answer: connection refused
 #[test]
 fn verbose_adds_the_counters_of_the_state_machine() {
     let table = one_down().table(true);
-    assert!(
-        table.contains("│ last index    ┆      41 ┆      41 │"),
-        "{table}"
-    );
+    assert!(table.contains("│ last index    ┆      41 ┆      41 │"), "{table}");
     assert!(table.contains("│ keys "), "{table}");
 }
 
@@ -93,11 +88,7 @@ fn the_tables_fit_80_columns_after_a_restore() {
 
 #[test]
 fn without_a_quorum_the_summary_says_what_to_do() {
-    let report = asked([
-        Err("timed out"),
-        Err("timed out"),
-        Ok(status(3, RoleName::Candidate, 9)),
-    ]);
+    let report = asked([Err("timed out"), Err("timed out"), Ok(status(3, RoleName::Candidate, 9))]);
     assert!(!report.has_quorum());
     assert_eq!(
         report.summary(),
@@ -109,10 +100,7 @@ fn without_a_quorum_the_summary_says_what_to_do() {
         Err("refused"),
     ]);
     let summary = report.summary();
-    assert!(
-        summary.starts_with("2 of 3 voters answer, no leader;"),
-        "{summary}"
-    );
+    assert!(summary.starts_with("2 of 3 voters answer, no leader;"), "{summary}");
     assert!(summary.contains("a new cluster needs all"), "{summary}");
     let report = asked([Err("refused"), Err("refused"), Err("refused")]);
     assert!(report.summary().starts_with("0 of 3 servers answer: check"));
@@ -133,10 +121,8 @@ fn of_two_nodes_claiming_leadership_the_higher_term_wins() {
 #[test]
 fn every_member_is_listed_once_whether_queried_twice_or_not_at_all() {
     let first = || Ok(status(1, RoleName::Leader, 5));
-    let report = Report::new(vec![
-        ("localhost:7001".into(), first()),
-        ("127.0.0.1:7001".into(), first()),
-    ]);
+    let report =
+        Report::new(vec![("localhost:7001".into(), first()), ("127.0.0.1:7001".into(), first())]);
     let ids: Vec<_> = report.nodes.iter().map(|node| node.id).collect();
     assert_eq!(ids, [Some(1), Some(2), Some(3)]);
     assert!(report.table(false).contains("was not asked"));
@@ -153,10 +139,7 @@ fn lines_and_json_carry_exact_numbers() {
          uptime_ms=3725000 \
          write_ms=0 verified_bytes=0 verified_times=0 keys=7 sessions=2"
     );
-    assert_eq!(
-        lines[2],
-        "id=3 address=127.0.0.1:7003 error=\"connection refused\""
-    );
+    assert_eq!(lines[2], "id=3 address=127.0.0.1:7003 error=\"connection refused\"");
     let json = one_down().json();
     assert_eq!(json["nodes"][1]["log_bytes"], 3 << 20);
     assert_eq!(json["nodes"][2]["error"], "connection refused");
@@ -176,10 +159,7 @@ fn mixed_releases_show_the_cluster_version_and_what_each_node_supports() {
 
 #[test]
 fn sizes_and_durations_are_formatted_compactly() {
-    assert_eq!(
-        [0, 1023, 1024, 5 << 40].map(size),
-        ["0 B", "1023 B", "1.0 KiB", "5.0 TiB"]
-    );
+    assert_eq!([0, 1023, 1024, 5 << 40].map(size), ["0 B", "1023 B", "1.0 KiB", "5.0 TiB"]);
     assert_eq!(
         [999, 61_000, 3_600_000, 90_000_000].map(duration),
         ["0s", "1m 01s", "1h 00m", "1d 01h"]
@@ -197,11 +177,7 @@ fn a_removed_node_is_listed_but_not_counted() {
         ("127.0.0.1:7004".into(), Ok(removed)),
     ]);
     assert!(!report.has_quorum());
-    assert!(
-        report
-            .summary()
-            .starts_with("1 of 3 voters answers, leader 1")
-    );
+    assert!(report.summary().starts_with("1 of 3 voters answers, leader 1"));
     assert_eq!(report.lines().len(), 4);
 }
 
@@ -252,22 +228,11 @@ fn disk_problems_are_described_in_words() {
     assert!(table.contains(expected), "{table}");
     let lines = report.lines();
     assert!(lines[0].contains(" write_ms=3240 "), "{}", lines[0]);
-    assert!(
-        lines[1].ends_with(" no_space=\"there is no space for the log\""),
-        "{}",
-        lines[1]
-    );
-    assert!(
-        lines[2].ends_with(" damage=\"log-1 is damaged at offset 7\""),
-        "{}",
-        lines[2]
-    );
+    assert!(lines[1].ends_with(" no_space=\"there is no space for the log\""), "{}", lines[1]);
+    assert!(lines[2].ends_with(" damage=\"log-1 is damaged at offset 7\""), "{}", lines[2]);
     let json = report.json();
     assert_eq!(json["nodes"][0]["write_ms"], 3240);
-    assert_eq!(
-        json["nodes"][1]["no_space"],
-        "there is no space for the log"
-    );
+    assert_eq!(json["nodes"][1]["no_space"], "there is no space for the log");
     assert_eq!(json["nodes"][2]["damage"], "log-1 is damaged at offset 7");
 }
 
@@ -281,10 +246,8 @@ fn verbose_shows_stage_latencies_and_omits_unused_stages() {
         max_ns,
     };
     let mut follower = status(1, RoleName::Follower, 5);
-    follower.stages = vec![
-        stage("sync", 12, [250_049, 1_843_199, 9_000_000]),
-        stage("round", 0, [0; 3]),
-    ];
+    follower.stages =
+        vec![stage("sync", 12, [250_049, 1_843_199, 9_000_000]), stage("round", 0, [0; 3])];
     let mut leader = status(2, RoleName::Leader, 5);
     leader.stages = vec![
         stage("sync", 12, [240_000, 700_000, 800_000]),

@@ -53,12 +53,7 @@ pub const SPEC: Spec = Spec {
             "add, passwd: password file; - is standard input",
         ),
     ],
-    operands: &[
-        Operand::OneOf(SUBCOMMANDS),
-        Operand::Value,
-        Operand::OneOf(RIGHTS),
-        Operand::Key,
-    ],
+    operands: &[Operand::OneOf(SUBCOMMANDS), Operand::Value, Operand::OneOf(RIGHTS), Operand::Key],
     required: 1,
     build,
     ..Spec::BASE
@@ -89,11 +84,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     Ok(Command::User(match &*word {
         b"list" if name.is_some() => return Err("user list takes no arguments".into()),
         b"list" => UserCommand::List,
-        b"add" => UserCommand::Add {
-            name: known()?,
-            grants: granted,
-            proof,
-        },
+        b"add" => UserCommand::Add { name: known()?, grants: granted, proof },
         b"passwd" => UserCommand::Password { name, proof },
         b"grant" | b"revoke" => {
             let (name, grant) = (known()?, grant(right, arguments.operand())?);
@@ -105,9 +96,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"remove" => UserCommand::Change(Change::Remove { name: known()? }),
         other => {
             let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
-            return Err(format!(
-                "user has no subcommand {other}; expected one of {words}"
-            ));
+            return Err(format!("user has no subcommand {other}; expected one of {words}"));
         }
     }))
 }
@@ -157,9 +146,7 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
         (b"write", _) => Right::Write,
         (other, _) => {
             let (other, rights) = (lexer::word(other), RIGHTS.join(", "));
-            return Err(format!(
-                "unknown permission {other}; expected one of {rights}"
-            ));
+            return Err(format!("unknown permission {other}; expected one of {rights}"));
         }
     };
     let prefix = prefix.unwrap_or_default();
@@ -202,21 +189,11 @@ mod tests {
             (
                 "add ann --read a/ --write b/ --read ''",
                 add(
-                    &[
-                        grant(Right::Read, "a/"),
-                        grant(Right::Read, ""),
-                        grant(Right::Write, "b/"),
-                    ],
+                    &[grant(Right::Read, "a/"), grant(Right::Read, ""), grant(Right::Write, "b/")],
                     asked(),
                 ),
             ),
-            (
-                "passwd",
-                UserCommand::Password {
-                    name: None,
-                    proof: asked(),
-                },
-            ),
+            ("passwd", UserCommand::Password { name: None, proof: asked() }),
             (
                 "passwd ann --new-password-file -",
                 UserCommand::Password {
@@ -226,10 +203,7 @@ mod tests {
             ),
             (
                 "grant ann admin",
-                UserCommand::Change(Change::Grant {
-                    name: name(),
-                    grant: grant(Right::Admin, ""),
-                }),
+                UserCommand::Change(Change::Grant { name: name(), grant: grant(Right::Admin, "") }),
             ),
             (
                 "revoke ann write a/",
@@ -260,10 +234,7 @@ mod tests {
             ("grant ann fly a/", "unknown permission fly"),
             ("grant ann read a/ --admin", "are for add only"),
             ("remove ann --certificate", "for add and passwd only"),
-            (
-                "passwd --certificate --new-password-file f",
-                "cannot be used together",
-            ),
+            ("passwd --certificate --new-password-file f", "cannot be used together"),
         ];
         for (words, part) in table {
             let error = parsed(&format!("user {words}")).unwrap_err();

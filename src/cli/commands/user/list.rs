@@ -25,11 +25,7 @@ pub(super) struct Rights {
 
 impl Listing {
     fn rights(&self) -> Rights {
-        Rights {
-            users: self.0.clone(),
-            database_grants: BTreeMap::new(),
-            has_tls: false,
-        }
+        Rights { users: self.0.clone(), database_grants: BTreeMap::new(), has_tls: false }
     }
 }
 
@@ -84,11 +80,7 @@ impl Forms for Rights {
         };
         let line = |user: &User| {
             let grants = self.each(user, right).concat();
-            format!(
-                "name={} login={}{grants}",
-                shown_name(user),
-                self.login(user)
-            )
+            format!("name={} login={}{grants}", shown_name(user), self.login(user))
         };
         if self.users.is_empty() {
             vec!["(empty)".into()]
@@ -141,25 +133,16 @@ mod tests {
     use super::*;
 
     fn user(name: &str, password: &str, grants: &[(Right, &'static str)]) -> User {
-        let grants = grants.iter().map(|(right, prefix)| Grant {
-            right: *right,
-            prefix: (*prefix).into(),
-        });
-        User {
-            id: 7,
-            name: name.into(),
-            password: password.into(),
-            grants: grants.collect(),
-        }
+        let grants =
+            grants.iter().map(|(right, prefix)| Grant { right: *right, prefix: (*prefix).into() });
+        User { id: 7, name: name.into(), password: password.into(), grants: grants.collect() }
     }
 
     #[test]
     fn users_are_listed_with_their_login_method_and_rights() {
         let rights = [(Right::Read, ""), (Right::Write, "a b/")];
-        let listing = Listing(vec![
-            user("root", "set", &[(Right::Admin, "")]),
-            user("web", "", &rights),
-        ]);
+        let listing =
+            Listing(vec![user("root", "set", &[(Right::Admin, "")]), user("web", "", &rights)]);
         assert_eq!(
             listing.raw(),
             [
@@ -174,10 +157,7 @@ mod tests {
                 + r#"{"login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
                 + r#"{"prefix":"a b/","right":"write"}]}]}"#
         );
-        let with_tls = Rights {
-            has_tls: true,
-            ..listing.rights()
-        };
+        let with_tls = Rights { has_tls: true, ..listing.rights() };
         assert!(with_tls.raw()[0].contains("login=password,certificate "));
         let table = listing.table();
         for part in ["administrator", "read all keys", "write \"a b/\""] {

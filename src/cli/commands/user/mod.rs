@@ -50,23 +50,15 @@ pub(crate) fn execute_in_selected(
         && let Some(user) = clerk.users()?.iter().find(|user| user.name == *name)
         && user.grants.contains(grant)
     {
-        let limited = clerk
-            .database_grants()?
-            .remove(&user.id)
-            .unwrap_or_default();
-        let is_limited = limited
-            .iter()
-            .any(|it| it.database == number && it.grant == *grant);
+        let limited = clerk.database_grants()?.remove(&user.id).unwrap_or_default();
+        let is_limited = limited.iter().any(|it| it.database == number && it.grant == *grant);
         let answer = execute_in(clerk, command, is_limited.then_some(number), is_piped)?;
         let warning = if is_limited {
             "still has this right in all databases: repeat the command to revoke that too"
         } else {
             "had this right in all databases, and has lost it in all of them"
         };
-        write_line(
-            &mut io::stderr(),
-            &format!("kvcli: warning: \"{name}\" {warning}"),
-        );
+        write_line(&mut io::stderr(), &format!("kvcli: warning: \"{name}\" {warning}"));
         return Ok(answer);
     }
     execute_in(clerk, command, selected, is_piped)
@@ -89,11 +81,7 @@ pub(crate) fn execute_in(
             };
             return Ok(Answer::Of(std::rc::Rc::new(rights)));
         }
-        UserCommand::Add {
-            name,
-            grants,
-            proof,
-        } => {
+        UserCommand::Add { name, grants, proof } => {
             let users = clerk.users()?;
             if users.iter().any(|user| user.name == *name) {
                 return Err(refusal(format!("user \"{name}\" already exists")));
@@ -113,11 +101,7 @@ pub(crate) fn execute_in(
             } else if database.is_some() && grants.iter().any(can_be_limited) {
                 unlimited.extend(grants.extract_if(.., |it| !can_be_limited(it)));
             }
-            Change::Add {
-                name: name.clone(),
-                password: hashed(name, proof, is_piped)?,
-                grants,
-            }
+            Change::Add { name: name.clone(), password: hashed(name, proof, is_piped)?, grants }
         }
         UserCommand::Password { name, proof } => {
             let name = name.clone().or_else(|| own_name(clerk));
@@ -125,9 +109,7 @@ pub(crate) fn execute_in(
                 .ok_or_else(|| Failure::Input("NAME is missing: you are not logged in".into()))?;
             let is_it = |user: &User| user.name == name;
             if !clerk.users()?.iter().any(is_it) {
-                return Err(refusal(format!(
-                    "there is no user \"{name}\" that you may change"
-                )));
+                return Err(refusal(format!("there is no user \"{name}\" that you may change")));
             }
             let password = hashed(&name, proof, is_piped)?;
             Change::Password { name, password }
@@ -232,8 +214,6 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
     if password == again {
         Ok(password)
     } else {
-        Err(Failure::Input(
-            "the passwords do not match: try again".into(),
-        ))
+        Err(Failure::Input("the passwords do not match: try again".into()))
     }
 }

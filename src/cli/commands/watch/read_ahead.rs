@@ -36,12 +36,7 @@ impl ReadAhead {
     pub fn start(watcher: Watcher) -> io::Result<Self> {
         let ((sender, changes), (taken, sizes)) =
             (bounded(MAX_REVISIONS), bounded(MAX_REVISIONS + 2));
-        let read_ahead = Self {
-            changes,
-            taken,
-            is_idle: Arc::default(),
-            stop: watcher.stopper(),
-        };
+        let read_ahead = Self { changes, taken, is_idle: Arc::default(), stop: watcher.stopper() };
         let is_idle = read_ahead.is_idle.clone();
         let thread = thread::Builder::new().name("watch".into());
         thread.spawn(move || poll(watcher, &sender, &sizes, &is_idle))?;
@@ -49,8 +44,7 @@ impl ReadAhead {
     }
 
     pub fn next_within(&self, timeout: Duration) -> Next {
-        self.is_idle
-            .store(self.changes.is_empty(), Ordering::SeqCst);
+        self.is_idle.store(self.changes.is_empty(), Ordering::SeqCst);
         match self.changes.recv_timeout(timeout) {
             Ok(next) => {
                 self.is_idle.store(false, Ordering::SeqCst);

@@ -85,11 +85,7 @@ struct Saved {
 
 fn lease(id: i64, ttl: Duration, left: Duration) -> import::Lease {
     let (ttl_ms, left_ms) = (ttl.as_millis() as u64, left.as_millis() as u64);
-    import::Lease {
-        id,
-        ttl_ms,
-        left_ms,
-    }
+    import::Lease { id, ttl_ms, left_ms }
 }
 
 impl<'a> Copy<'a> {
@@ -132,12 +128,7 @@ impl<'a> Copy<'a> {
             }
         };
         // In the same history, a deletion or a new key would have a later revision than the copy.
-        if saved
-            .created
-            .iter()
-            .chain([&saved.revision])
-            .any(|it| *it <= self.revision)
-        {
+        if saved.created.iter().chain([&saved.revision]).any(|it| *it <= self.revision) {
             crate::cli::migrate::follow::check_loss(saved.deleted.len(), self.inventory.len())?;
         }
         self.revision = saved.revision;
@@ -205,16 +196,8 @@ impl<'a> Copy<'a> {
                 return Err(Failure::Interrupted);
             }
         }
-        let file = file
-            .into_inner()
-            .map_err(|it| self.failed(it.into_error()))?;
-        Ok(Ok(Saved {
-            revision: pages.revision,
-            file: file.file,
-            places,
-            created,
-            deleted,
-        }))
+        let file = file.into_inner().map_err(|it| self.failed(it.into_error()))?;
+        Ok(Ok(Saved { revision: pages.revision, file: file.file, places, created, deleted }))
     }
 
     fn is_new(&self, found: &KeyValue) -> bool {
@@ -336,8 +319,7 @@ impl<'a> Copy<'a> {
             }
             Step::Put(Put { key, .. }) if is_refused => self.skip_key(key, &error.to_string()),
             Step::Lease(lease) | Step::NewLease(lease) if is_refused => {
-                self.report
-                    .skip(&format!("lease {:x}", lease.id), &error.to_string());
+                self.report.skip(&format!("lease {:x}", lease.id), &error.to_string());
             }
             _ => {
                 let done = format!("{} keys were imported before the error", self.written);

@@ -21,11 +21,7 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(url: &Url, timeout: Duration) -> Self {
-        Self {
-            url: url.clone(),
-            timeout,
-            connection: None,
-        }
+        Self { url: url.clone(), timeout, connection: None }
     }
 
     /// Calls a method such as `kv/range`, which must be safe to repeat.
@@ -69,9 +65,7 @@ impl Gateway {
         each: &mut dyn FnMut(T) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut input = self.url.connect(&[], self.timeout)?;
-        input
-            .get_ref()
-            .send(self.request(method, token, request).as_bytes())?;
+        input.get_ref().send(self.request(method, token, request).as_bytes())?;
         let head = Head::read(&mut input)?;
         if head.status != 200 || !head.is_chunked {
             return Err(refusal(head.status, &head.read_body(&mut input)?));
@@ -83,10 +77,7 @@ impl Gateway {
             read_line(&mut input)?;
             if let Some(end) = line[start..].iter().rposition(|byte| *byte == b'\n') {
                 let rest = line.split_off(start + end + 1);
-                for complete in line
-                    .split(|byte| *byte == b'\n')
-                    .filter(|it| !it.is_empty())
-                {
+                for complete in line.split(|byte| *byte == b'\n').filter(|it| !it.is_empty()) {
                     let fields = parse(complete)?;
                     let failed = || Error::Unavailable(fields["error"]["message"].to_string());
                     let result = fields.get("result").ok_or_else(failed)?;

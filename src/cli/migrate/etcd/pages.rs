@@ -64,11 +64,8 @@ impl Pages {
         let Some(key) = self.start.clone() else {
             return Ok(None);
         };
-        let mut request = RangeRequest {
-            key,
-            revision: self.revision as i64,
-            ..range(&self.scope)
-        };
+        let mut request =
+            RangeRequest { key, revision: self.revision as i64, ..range(&self.scope) };
         let page = loop {
             request.limit = self.limit as i64;
             match call(&request) {
@@ -80,11 +77,7 @@ impl Pages {
         if self.revision == 0 {
             self.revision = revision_of(&page)?;
         }
-        let largest = page
-            .kvs
-            .iter()
-            .map(|it| it.key.len() + it.value.len())
-            .max();
+        let largest = page.kvs.iter().map(|it| it.key.len() + it.value.len()).max();
         if let Some(bytes) = largest {
             self.limit = (PAGE_BYTES / bytes.max(1)).clamp(1, MAX_LIMIT.min(self.limit * 2));
         }
@@ -100,10 +93,7 @@ impl Pages {
             // The import would read the same pages forever.
             _ => return Err(Error::Malformed),
         }
-        let keys = page
-            .kvs
-            .into_iter()
-            .map(|it| KeyValue::of(it, !request.keys_only));
+        let keys = page.kvs.into_iter().map(|it| KeyValue::of(it, !request.keys_only));
         Ok(Some(keys.collect()))
     }
 
@@ -150,10 +140,7 @@ mod tests {
         while let Some(page) = pages.read_with(&mut call).unwrap() {
             read.extend(page.into_iter().map(|it| it.key));
         }
-        assert!(
-            read.iter()
-                .eq(keys.iter().filter(|it| it.starts_with(prefix)))
-        );
+        assert!(read.iter().eq(keys.iter().filter(|it| it.starts_with(prefix))));
         (largest, counted)
     }
 

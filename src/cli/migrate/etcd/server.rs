@@ -72,11 +72,8 @@ impl Client {
     /// The current revision, which cannot be below one that was `seen`. The read is linearizable,
     /// so a member that is behind or cut off from its majority cannot answer it.
     pub fn head(&mut self, prefix: &[u8], seen: u64) -> Result<u64, Error> {
-        let request = pb::RangeRequest {
-            range_end: Bytes::new(),
-            count_only: true,
-            ..range(prefix)
-        };
+        let request =
+            pb::RangeRequest { range_end: Bytes::new(), count_only: true, ..range(prefix) };
         let reply = self.range(&request)?;
         let head = revision_of(&reply)?;
         (head >= seen).then_some(head).ok_or(Error::Lost(REPLACED))
@@ -84,11 +81,8 @@ impl Client {
 
     /// The number of keys at this revision, or with 0 at the current one.
     pub fn count(&mut self, prefix: &[u8], revision: u64) -> Result<u64, Error> {
-        let request = pb::RangeRequest {
-            revision: revision as i64,
-            count_only: true,
-            ..range(prefix)
-        };
+        let request =
+            pb::RangeRequest { revision: revision as i64, count_only: true, ..range(prefix) };
         let reply = self.range(&request)?;
         Ok(reply.count.unsigned_abs())
     }
@@ -161,10 +155,7 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
             Err(error) => return Err(failed(error)),
         };
         for found in page {
-            let key = Key {
-                database: 0,
-                name: found.key,
-            };
+            let key = Key { database: 0, name: found.key };
             let Some(value) = found.value else {
                 sink.report.skip_key(&key, TOO_LARGE);
                 continue;

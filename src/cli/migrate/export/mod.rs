@@ -52,17 +52,9 @@ pub const SPEC: Spec = Spec {
     ],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
-        Opt::taking(
-            "--format",
-            "jsonl|rdb",
-            "the file's format; jsonl by default",
-        ),
+        Opt::taking("--format", "jsonl|rdb", "the file's format; jsonl by default"),
         Opt::taking("--for", "SERVER", "RDB for this server, such as redis-7.2"),
-        Opt::taking(
-            "--leased-ttl",
-            "TIME",
-            "write leased keys to RDB, with this TTL",
-        ),
+        Opt::taking("--leased-ttl", "TIME", "write leased keys to RDB, with this TTL"),
         Opt::flag("--no-libraries", "leave out the function libraries"),
     ],
     operands: &[Operand::Value],
@@ -115,21 +107,13 @@ pub struct Exported {
 
 impl Forms for Exported {
     fn code(&self) -> u8 {
-        if self.skipped == 0 {
-            exit::DONE
-        } else {
-            exit::NO
-        }
+        if self.skipped == 0 { exit::DONE } else { exit::NO }
     }
 
     fn raw(&self) -> Vec<String> {
         let mut line = format!("exported={} revision={}", self.keys, self.revision);
         if let Some(dialect) = self.dialect {
-            line += &format!(
-                " skipped={} rdb_version={}",
-                self.skipped,
-                dialect.version()
-            );
+            line += &format!(" skipped={} rdb_version={}", self.skipped, dialect.version());
         }
         vec![line]
     }
@@ -146,11 +130,7 @@ impl Forms for Exported {
     fn table(&self) -> String {
         let mut line = format!("{} keys exported at revision {}", self.keys, self.revision);
         if let Some(dialect) = self.dialect {
-            line += &format!(
-                ", {} skipped. The file is for {}",
-                self.skipped,
-                dialect.readers()
-            );
+            line += &format!(", {} skipped. The file is for {}", self.skipped, dialect.readers());
         }
         line
     }
@@ -281,11 +261,7 @@ impl Export<'_> {
             lines::write(out, record)
         })?;
         libraries::export(&functions, out)?;
-        Ok(Exported {
-            keys: bar.position(),
-            revision,
-            ..Exported::default()
-        })
+        Ok(Exported { keys: bar.position(), revision, ..Exported::default() })
     }
 
     fn source(&self) -> Result<Source<'_>, Failure> {
@@ -307,9 +283,7 @@ impl Export<'_> {
         let scan = Scan::prefix(self.args.prefix.clone());
         let read = self.clerk.txn().scan(scan).commit()?;
         let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
-            return Err(Error::BadAnswer(
-                "a range was answered without records".into(),
-            ));
+            return Err(Error::BadAnswer("a range was answered without records".into()));
         };
         let elsewhere = self.is_in_other_databases()?;
         if next.is_some() || elsewhere == Some(true) {
@@ -361,30 +335,21 @@ impl Export<'_> {
 
     fn snapshot(&self) -> Result<Source<'_>, Failure> {
         let folder = std::env::temp_dir().join(random_name());
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&folder)
-            .map_err(|error| {
-                let folder = folder.display();
-                Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
-            })?;
+        DirBuilder::new().mode(0o700).create(&folder).map_err(|error| {
+            let folder = folder.display();
+            Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
+        })?;
         let file = folder.join("snapshot");
         let downloaded = download(self.clerk, &file, None, self.interrupt);
         let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
         // The open file stays readable, and cannot be left behind.
         let _ = fs::remove_dir_all(&folder);
-        opened
-            .map(Source::Snapshot)
-            .map_err(|failure| match failure {
-                Failure::Unfinished { sentence, code } => Failure::Unfinished {
-                    sentence: format!("{FROM_SNAPSHOT}: {sentence}"),
-                    code,
-                },
-                Failure::Client(error) => Failure::Partly {
-                    done: FROM_SNAPSHOT.into(),
-                    error,
-                },
-                other => other,
-            })
+        opened.map(Source::Snapshot).map_err(|failure| match failure {
+            Failure::Unfinished { sentence, code } => {
+                Failure::Unfinished { sentence: format!("{FROM_SNAPSHOT}: {sentence}"), code }
+            }
+            Failure::Client(error) => Failure::Partly { done: FROM_SNAPSHOT.into(), error },
+            other => other,
+        })
     }
 }

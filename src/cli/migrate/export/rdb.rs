@@ -60,10 +60,7 @@ impl Options {
 }
 
 fn name(record: &Record) -> Key {
-    Key {
-        database: record.database,
-        name: record.key.clone(),
-    }
+    Key { database: record.database, name: record.key.clone() }
 }
 
 fn note(bar: &ProgressBar, text: &str) {
@@ -89,11 +86,7 @@ fn oldest_dialect(keys: &mut Keys, bar: &ProgressBar) -> Result<Dialect, Failure
         Ok(())
     })?;
     if let Some(key) = cause.filter(|_| oldest >= Dialect::Redis7_4) {
-        let what = if oldest == Dialect::Redis7_4 {
-            "the field TTLs"
-        } else {
-            "a string"
-        };
+        let what = if oldest == Dialect::Redis7_4 { "the field TTLs" } else { "a string" };
         let warning = format!(
             "warning: because of {what} in key {key}, only {} loads this file. For Valkey or an \
              older Redis, name the server, as in --for valkey-9.1",
@@ -161,10 +154,5 @@ pub(super) fn write(
         Ok(())
     })?;
     writer.finish()?;
-    Ok(Exported {
-        keys: bar.position(),
-        revision,
-        dialect: Some(dialect),
-        skipped,
-    })
+    Ok(Exported { keys: bar.position(), revision, dialect: Some(dialect), skipped })
 }

@@ -39,10 +39,7 @@ pub fn is_gzip(file: &File) -> bool {
 /// The input, decompressed if it is gzip.
 pub fn unpacked<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut head = Vec::new();
-    input
-        .by_ref()
-        .take(GZIP.len() as u64)
-        .read_to_end(&mut head)?;
+    input.by_ref().take(GZIP.len() as u64).read_to_end(&mut head)?;
     let is_packed = head == GZIP;
     let whole = Cursor::new(head).chain(input);
     if is_packed {
@@ -65,9 +62,7 @@ pub fn saved(mut input: impl Read, interrupt: &Interrupt) -> io::Result<Option<F
 /// Why a file with these first bytes is not read, and what to do, if its format is a known one.
 pub fn advice(head: &[u8]) -> Option<String> {
     if let Some((_, command)) = COMPRESSED.iter().find(|it| head.starts_with(it.0)) {
-        return Some(format!(
-            "it is compressed. Run: {command} FILE | kvcli import -"
-        ));
+        return Some(format!("it is compressed. Run: {command} FILE | kvcli import -"));
     }
     let what = match head {
         [b'*', b'1'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => "an append-only file",
@@ -82,9 +77,7 @@ pub fn refuse_directory(path: &Path) -> Failure {
     let has_aof = entries.any(|entry| {
         let name = entry.file_name();
         let endings = [".aof", ".manifest", "appendonlydir"];
-        endings
-            .into_iter()
-            .any(|it| name.to_string_lossy().ends_with(it))
+        endings.into_iter().any(|it| name.to_string_lossy().ends_with(it))
     });
     // An RDB file beside an append-only file is usually older.
     let why = if has_aof {

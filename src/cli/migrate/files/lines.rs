@@ -82,10 +82,7 @@ pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
         // As text, each zero of a bitmap would take six bytes.
         Content::String(value) if value.len() > MAX_PAYLOAD / 2 => {
             let encoded = Base64Display::new(value, &BASE64_STANDARD);
-            writeln!(
-                out,
-                "{head},\"value\":{{\"base64\":\"{encoded}\"}}{expiry}}}"
-            )
+            writeln!(out, "{head},\"value\":{{\"base64\":\"{encoded}\"}}{expiry}}}")
         }
         Content::String(value) => {
             out.write_all(format!("{head},\"value\":{}{expiry}}}\n", text(value)).as_bytes())
@@ -115,10 +112,7 @@ fn write_collection(
             1 => (String::new(), expiry),
             _ => (format!(",\"part\":{number}"), ""),
         };
-        let (name, more) = (
-            row_type.name(),
-            rows.peek().map_or("", |_| ",\"more\":true"),
-        );
+        let (name, more) = (row_type.name(), rows.peek().map_or("", |_| ",\"more\":true"));
         let line =
             format!("{head},\"type\":\"{name}\"{part},\"value\":[{value}]{more}{expiry}}}\n");
         out.write_all(line.as_bytes())?;
@@ -133,9 +127,7 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
     let mut assembler = Assembler::default();
     for number in 1_u64.. {
         line.clear();
-        let read = (&mut *input)
-            .take(MAX_LINE as u64)
-            .read_until(b'\n', &mut line);
+        let read = (&mut *input).take(MAX_LINE as u64).read_until(b'\n', &mut line);
         let parsed = match read.map_err(unreadable)? {
             0 => break,
             MAX_LINE if !line.ends_with(b"\n") => {
@@ -271,12 +263,7 @@ fn parse(line: &[u8]) -> Result<Parsed, String> {
         Some(name) => {
             let row_type = RowType::named(name.as_bytes());
             let row_type = row_type.ok_or_else(|| format!("type {name:?} is not {TYPES}"))?;
-            Body::Rows(Part {
-                row_type,
-                rows: rows(row_type, line.value)?,
-                number,
-                has_more,
-            })
+            Body::Rows(Part { row_type, rows: rows(row_type, line.value)?, number, has_more })
         }
     };
     Ok(Parsed { key, expiry, body })

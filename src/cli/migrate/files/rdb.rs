@@ -27,9 +27,7 @@ pub struct Selection {
 }
 
 pub fn unix_ms() -> i64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |it| it.as_millis() as i64)
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64)
 }
 
 fn open<R: Read>(name: &str, input: R) -> Result<File<BufReader<R>>, Failure> {
@@ -92,11 +90,7 @@ pub fn read(
             .map_err(|it| invalid(name, file.position(), &it))?
         {
             None => return Ok(()),
-            Some(Record::Key {
-                database,
-                name,
-                end_ms,
-            }) => (database, Bytes::from(name), end_ms),
+            Some(Record::Key { database, name, end_ms }) => (database, Bytes::from(name), end_ms),
             Some(Record::Library(code)) => {
                 libraries::import(code.into(), sink)?;
                 continue;
@@ -125,16 +119,8 @@ pub fn read_dump(
     clock_ahead_ms: i64,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
-    let selection = Selection {
-        database: None,
-        clock_ahead_ms,
-    };
-    let mut value = Value::new(
-        sink,
-        selection,
-        (key.database.into(), key.name.clone()),
-        None,
-    );
+    let selection = Selection { database: None, clock_ahead_ms };
+    let mut value = Value::new(sink, selection, (key.database.into(), key.name.clone()), None);
     value.expiry = left_ms.map_or(Expiry::Never, Expiry::In);
     let decoded = Payload::visit(payload, &mut value);
     value.finish()?;
@@ -184,9 +170,7 @@ impl<'a, 'b> Value<'a, 'b> {
     /// Keeps the sink's error for [`finish`](Self::finish).
     fn keep(&mut self, result: Result<(), Failure>) -> Result<(), Error> {
         self.failure = result.err();
-        self.failure
-            .as_ref()
-            .map_or(Ok(()), |_| Err(Error::Stopped))
+        self.failure.as_ref().map_or(Ok(()), |_| Err(Error::Stopped))
     }
 
     fn finish(self) -> Result<(), Failure> {

@@ -156,9 +156,7 @@ pub(super) fn check_loss(gone: usize, imported: usize) -> Result<(), Failure> {
     if gone <= imported / 2 {
         return Ok(());
     }
-    Err(loss_at_source(&format!(
-        "has come back without {gone} of its {imported} keys"
-    )))
+    Err(loss_at_source(&format!("has come back without {gone} of its {imported} keys")))
 }
 
 fn loss_at_source(what: &str) -> Failure {
@@ -202,14 +200,7 @@ fn run<S: Source>(
     interrupt: &Interrupt,
     report: &Report,
 ) -> Result<Followed, Failure> {
-    let mut driver = Driver {
-        source,
-        until,
-        interrupt,
-        report,
-        copies: 1,
-        losses: 0,
-    };
+    let mut driver = Driver { source, until, interrupt, report, copies: 1, losses: 0 };
     interrupt.catches_termination.store(true, Ordering::SeqCst);
     driver.run()
 }
@@ -311,11 +302,7 @@ impl<S: Source> Driver<'_, S> {
             0 => String::new(),
             count => format!(", {count} changed keys to compare"),
         };
-        Ok(format!(
-            "{} changes applied, lag {lag} {}{waiting}",
-            progress.changes,
-            S::UNIT
-        ))
+        Ok(format!("{} changes applied, lag {lag} {}{waiting}", progress.changes, S::UNIT))
     }
 
     fn switch(&mut self, asked: Instant) -> Result<Followed, Stop> {
@@ -326,11 +313,7 @@ impl<S: Source> Driver<'_, S> {
         let writes = self.source.progress().writes;
         let seconds = catch_up.as_secs_f64();
         report.note(&format!("caught up in {seconds:.2} s; comparing"));
-        let mut comparison = Comparison {
-            report,
-            compared: 0,
-            differing: 0,
-        };
+        let mut comparison = Comparison { report, compared: 0, differing: 0 };
         self.source.compare_rest(&mut comparison)?;
         if doubt.is_none() {
             // The source may have been replaced during the comparison.
@@ -419,18 +402,10 @@ mod tests {
     }
 
     fn follow(change: impl FnOnce(&mut Counter)) -> Result<Followed, Failure> {
-        let mut source = Counter {
-            head: 3,
-            ..Counter::default()
-        };
+        let mut source = Counter { head: 3, ..Counter::default() };
         change(&mut source);
         let idle = Some(Duration::ZERO);
-        run(
-            &mut source,
-            Until { idle },
-            &Interrupt::that_ends(),
-            &Report::quiet(),
-        )
+        run(&mut source, Until { idle }, &Interrupt::that_ends(), &Report::quiet())
     }
 
     #[test]
@@ -451,10 +426,7 @@ mod tests {
 
     #[test]
     fn sigterm_is_caught_after_a_failure_until_the_command_ends() {
-        let mut source = Counter {
-            losses: MAX_LOSSES + 1,
-            ..Counter::default()
-        };
+        let mut source = Counter { losses: MAX_LOSSES + 1, ..Counter::default() };
         let interrupt = Interrupt::that_ends();
         let is_caught = || interrupt.catches_termination.load(Ordering::SeqCst);
         let busy = interrupt.begin();

@@ -29,26 +29,15 @@ pub const SPEC: Spec = Spec {
               Each key or line that is skipped is named on standard error, and the exit code is \
               then 1, as it is if the copy differs from its source. If the keys do not fit the \
               memory quota, nothing is written.",
-    examples: &[
-        "import keys.jsonl",
-        "import keys.jsonl --dry-run",
-        "import redis://db1 --follow",
-    ],
+    examples: &["import keys.jsonl", "import keys.jsonl --dry-run", "import redis://db1 --follow"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "write all keys to this database"),
         Opt::flag("--dry-run", "check keys and rights, but write nothing"),
         Opt::flag("--follow", "keep up with a URL until Ctrl-C"),
-        Opt::taking(
-            "--until-idle",
-            "TIME",
-            "stop following after this long without a change",
-        ),
+        Opt::taking("--until-idle", "TIME", "stop following after this long without a change"),
         Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
-        Opt::flag(
-            "--empty-values",
-            "let etcd output without values empty keys",
-        ),
+        Opt::flag("--empty-values", "let etcd output without values empty keys"),
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
         Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
         Opt::taking("--redis-key", "FILE", "its private key"),
@@ -109,11 +98,7 @@ fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, Stri
             ));
         }
     };
-    Ok(Some(Settings {
-        authority,
-        own,
-        ..Settings::default()
-    }))
+    Ok(Some(Settings { authority, own, ..Settings::default() }))
 }
 
 impl Args {

@@ -144,11 +144,7 @@ impl Import<'_> {
         let report = Report::new();
         redis::checks::note_surroundings(&server, follows, &report);
         redis::role::check_peers(&mut server, &report);
-        if follows
-            && self
-                .version
-                .is_some_and(|it| it < cluster_version::DATABASES)
-        {
+        if follows && self.version.is_some_and(|it| it < cluster_version::DATABASES) {
             return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
         }
         if follows || args.is_dry_run && !server.info.is_raftkv() {
@@ -253,12 +249,7 @@ impl Import<'_> {
             return Ok(None);
         }
         let why = match self.clerk.first_revision() {
-            _ if self
-                .version
-                .is_some_and(|it| it < cluster_version::DATABASES) =>
-            {
-                NEEDS_V7
-            }
+            _ if self.version.is_some_and(|it| it < cluster_version::DATABASES) => NEEDS_V7,
             Ok(revision) => return Ok(Some(revision)),
             Err(Error::Denied { .. }) => "needs an administrator",
             Err(Error::No { .. }) => NEEDS_V7,
@@ -352,19 +343,13 @@ impl Import<'_> {
             return self.load(|sink| read_file(name, saved, args, sink));
         };
         let checked = size(spool.len());
-        warn(&format!(
-            "only the first {checked} of {name} were checked against the quota: {why}"
-        ));
+        warn(&format!("only the first {checked} of {name} were checked against the quota: {why}"));
         self.load(|sink| read_file(name, saved.chain(input), args, sink))
     }
 
     /// Reads the quota. Returns it if it needs a pass of its own, which a dry run does not.
     fn connect(&mut self) -> Result<Option<Capacity>, Failure> {
-        let clerk = if self.is_online {
-            self.clerk
-        } else {
-            self.first_contact
-        };
+        let clerk = if self.is_online { self.clerk } else { self.first_contact };
         match leader_status(clerk) {
             Ok(status) => {
                 self.is_online = true;
@@ -514,9 +499,7 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     }
     let object = head.trim_ascii_start().strip_prefix(b"{");
     let fields = object.unwrap_or_default().trim_ascii_start();
-    let is_etcd = ETCD_FIELDS
-        .iter()
-        .any(|it| fields.starts_with(it.as_bytes()));
+    let is_etcd = ETCD_FIELDS.iter().any(|it| fields.starts_with(it.as_bytes()));
     let input: &mut dyn BufRead = &mut BufReader::with_capacity(64 << 10, head.chain(file));
     match is_etcd {
         true => etcdctl::read(name, input, args.allows_empty_values, sink),

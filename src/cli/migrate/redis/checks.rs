@@ -14,9 +14,7 @@ const OVERHEAD_BYTES: u64 = 1 << 20;
 pub fn note_surroundings(server: &Server, follows: bool, report: &Report) {
     let info = &server.info;
     for (other, _) in info.databases().filter(|it| it.0 != server.url.database) {
-        report.note(&format!(
-            "database {other} has keys too: end the URL in /{other} for them"
-        ));
+        report.note(&format!("database {other} has keys too: end the URL in /{other} for them"));
     }
     if server.is_shard() {
         report.note("this is one node of a Redis Cluster: import each primary");
@@ -55,9 +53,7 @@ pub fn obstacle_to_following(server: &mut Server, report: &Report) -> io::Result
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
         // Rights are checked before a redirection. Those to keys are checked with the real keys.
         if let Err(why) = server.call(&words)?
-            && !["MOVED ", "ASK ", "to access"]
-                .iter()
-                .any(|it| why.contains(it))
+            && !["MOVED ", "ASK ", "to access"].iter().any(|it| why.contains(it))
         {
             refused.push(format!("{} ({why})", words[0].escape_ascii()));
         }

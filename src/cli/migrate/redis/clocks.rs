@@ -23,11 +23,7 @@ pub fn ahead_ms<E>(known_ms: i64, read: impl FnOnce() -> Result<i64, E>) -> Resu
     let before = unix_ms();
     let time = read()?.saturating_sub(known_ms);
     let ahead = time - time.clamp(before, unix_ms().max(before));
-    Ok(if ahead.abs() > NEGLIGIBLE_MS {
-        known_ms + ahead
-    } else {
-        known_ms
-    })
+    Ok(if ahead.abs() > NEGLIGIBLE_MS { known_ms + ahead } else { known_ms })
 }
 
 /// The source's Unix time in milliseconds, or this host's if the source does not tell.

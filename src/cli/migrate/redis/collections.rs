@@ -121,9 +121,7 @@ impl Reader<'_, '_> {
             };
             let words = found.words();
             pages.record(words.chunks(width));
-            let new = words
-                .chunks(width)
-                .filter(|row| seen.insert(xxh3_128(&row[0])));
+            let new = words.chunks(width).filter(|row| seen.insert(xxh3_128(&row[0])));
             let mut rows: Vec<_> = new.map(<[_]>::to_vec).collect();
             if row_type == RowType::Hash && self.server.has_field_ttls && !rows.is_empty() {
                 rows = self.with_ttls(rows)?;
@@ -233,17 +231,12 @@ impl Reader<'_, '_> {
             let row = vec![group.clone(), consumer.field("name", ""), seen];
             self.row(RowType::Consumer, row)?;
         }
-        self.by_id(
-            &[b"XPENDING", key, &group],
-            &[],
-            Pages::default(),
-            |this, mut row| {
-                if let [_id, _consumer, idle, _deliveries] = &mut row[..] {
-                    *idle = time(idle);
-                }
-                row.insert(0, group.clone());
-                this.row(RowType::Pending, row)
-            },
-        )
+        self.by_id(&[b"XPENDING", key, &group], &[], Pages::default(), |this, mut row| {
+            if let [_id, _consumer, idle, _deliveries] = &mut row[..] {
+                *idle = time(idle);
+            }
+            row.insert(0, group.clone());
+            this.row(RowType::Pending, row)
+        })
     }
 }

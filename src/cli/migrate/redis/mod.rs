@@ -84,9 +84,7 @@ impl Url {
             has_percent,
             database: match database {
                 "" => 0,
-                text => text
-                    .parse()
-                    .or(Err("the URL must end in a database number"))?,
+                text => text.parse().or(Err("the URL must end in a database number"))?,
             },
             tls,
         })
@@ -295,16 +293,9 @@ fn copy_rows(
         let mut fingerprint = Fingerprint::default();
         let on_row = &mut |row_type, row: Vec<Bytes>| {
             fingerprint.add_row(row_type, &row);
-            sink.as_mut()
-                .map_or(Ok(()), |it| it.row(row_type, row).map_err(Stop::Sink))
+            sink.as_mut().map_or(Ok(()), |it| it.row(row_type, row).map_err(Stop::Sink))
         };
-        let has_parts = Reader {
-            server,
-            key,
-            ttl_command: b"HPTTL",
-            on_row,
-        }
-        .read(collection)?;
+        let has_parts = Reader { server, key, ttl_command: b"HPTTL", on_row }.read(collection)?;
         Ok::<_, Stop>((has_parts, fingerprint))
     };
     match read(server, Some(sink))? {
@@ -368,12 +359,9 @@ impl Writes {
     /// Whether only a write can explain that `later` differs.
     fn proves_write(self, later: Self) -> bool {
         match (self, later) {
-            (
-                Self::Counted {
-                    saved_at: before, ..
-                },
-                Self::Counted { saved_at, since },
-            ) => before == saved_at || since > 0,
+            (Self::Counted { saved_at: before, .. }, Self::Counted { saved_at, since }) => {
+                before == saved_at || since > 0
+            }
             (Self::Last(_), Self::Last(_)) => true,
             _ => false,
         }

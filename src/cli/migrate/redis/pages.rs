@@ -45,22 +45,14 @@ pub struct Pages {
 
 impl Default for Pages {
     fn default() -> Self {
-        Self {
-            count: 1,
-            max_count: MAX_COUNT,
-            largest_bytes: 0,
-            unread: None,
-        }
+        Self { count: 1, max_count: MAX_COUNT, largest_bytes: 0, unread: None }
     }
 }
 
 impl Pages {
     /// For a collection that fits one reply.
     pub fn of_small() -> Self {
-        Self {
-            count: MAX_COUNT,
-            ..Self::default()
-        }
+        Self { count: MAX_COUNT, ..Self::default() }
     }
 
     /// `extent` is `None` if the server does not tell it.
@@ -73,11 +65,7 @@ impl Pages {
             (Some(_), None) => CAUTIOUS_COUNT,
             _ => MAX_COUNT,
         };
-        Self {
-            max_count,
-            unread: extent,
-            ..Self::default()
-        }
+        Self { max_count, unread: extent, ..Self::default() }
     }
 
     pub fn count(&self, reply_bytes: u64) -> usize {
@@ -92,9 +80,7 @@ impl Pages {
         self.largest_bytes /= 2;
         for words in elements {
             let bytes: u64 = words.iter().map(|word| word.len() as u64).sum();
-            self.largest_bytes = self
-                .largest_bytes
-                .max(bytes + WORD_BYTES * words.len() as u64);
+            self.largest_bytes = self.largest_bytes.max(bytes + WORD_BYTES * words.len() as u64);
             if let Some(unread) = &mut self.unread {
                 unread.bytes = unread.bytes.saturating_sub(bytes);
                 unread.elements = unread.elements.saturating_sub(1);
@@ -123,19 +109,13 @@ mod tests {
                 elements.extend(vec![element; 1 << (random.next_u64() % 14)]);
             }
             let bytes = |page: &[Bytes]| page.iter().map(Bytes::len).sum::<usize>();
-            let extent = Extent {
-                bytes: bytes(&elements) as u64,
-                elements: elements.len() as u64,
-            };
+            let extent = Extent { bytes: bytes(&elements) as u64, elements: elements.len() as u64 };
             let mut pages = Pages::of_large(Some(extent), &info);
             let mut unread = &elements[..];
             while !unread.is_empty() {
                 let (page, rest) =
                     unread.split_at(pages.count(reply_bytes(&info)).min(unread.len()));
-                assert!(
-                    bytes(page) <= SPARE / 2,
-                    "a page is too large with seed {seed}"
-                );
+                assert!(bytes(page) <= SPARE / 2, "a page is too large with seed {seed}");
                 pages.record(page.chunks(1));
                 unread = rest;
             }

@@ -189,8 +189,7 @@ impl Info {
 
     /// The number and the key count of each database that has keys.
     pub fn databases(&self) -> impl Iterator<Item = (u32, &str)> {
-        self.numbered("db")
-            .map(|(number, line)| (number, part(line, "keys")))
+        self.numbered("db").map(|(number, line)| (number, part(line, "keys")))
     }
 
     fn numbered(&self, prefix: &'static str) -> impl Iterator<Item = (u32, &str)> {
@@ -206,9 +205,7 @@ impl Info {
             // The server may be full.
             return Some(0);
         }
-        let limit = self
-            .number("maxmemory")
-            .filter(|it| *it > 0 && !self.is_raftkv())?;
+        let limit = self.number("maxmemory").filter(|it| *it > 0 && !self.is_raftkv())?;
         let exempt = self.number("mem_not_counted_for_evict").unwrap_or(0);
         Some(limit.saturating_sub(self.number("used_memory")?.saturating_sub(exempt)))
     }
@@ -222,9 +219,5 @@ fn part<'a>(line: &'a str, name: &str) -> &'a str {
 }
 
 fn address(host: &str, port: &str) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

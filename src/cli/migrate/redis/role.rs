@@ -34,9 +34,7 @@ pub struct Peers {
 
 impl Peers {
     pub fn record(&mut self, info: &Info) {
-        info.replicas()
-            .filter_map(|it| it.address)
-            .for_each(|it| self.add(it));
+        info.replicas().filter_map(|it| it.address).for_each(|it| self.add(it));
     }
 
     fn add(&mut self, address: String) {
@@ -79,15 +77,11 @@ pub fn doubt(server: &mut Server) -> io::Result<Option<String>> {
         return Ok(None);
     }
     if server.info.is_link_down() {
-        return Ok(Some(
-            "the source is a replica without a link to its primary".into(),
-        ));
+        return Ok(Some("the source is a replica without a link to its primary".into()));
     }
     let slots = server.read_slots()?;
     if slots != server.slots || slots.is_some_and(|it| it.is_migrating) {
-        return Ok(Some(
-            "hash slots have moved to or from the source, or are moving".into(),
-        ));
+        return Ok(Some("hash slots have moved to or from the source, or are moving".into()));
     }
     let is_down = server.is_shard()
         && text(server.call(&[b"CLUSTER", b"INFO"])?).contains("cluster_state:fail");
@@ -165,9 +159,7 @@ pub fn wait_for_link(server: &mut Server) -> io::Result<bool> {
 }
 
 fn catch_up(server: &mut Server, primary: &Info) -> io::Result<bool> {
-    wait_until(server, |it| {
-        it.history() == primary.history() && it.offset() >= primary.offset()
-    })
+    wait_until(server, |it| it.history() == primary.history() && it.offset() >= primary.offset())
 }
 
 /// Returns false after [`MAX_LAG`].
@@ -247,9 +239,7 @@ fn judge_peers(server: &mut Server) -> (Option<Info>, Verdict) {
         return (Some(primary), Verdict::Unknown(why.into()));
     }
     let lost = &server.peers.addresses - &linked;
-    let verdicts = lost
-        .iter()
-        .map(|it| judge_peer(&primary, it, ask_peer(server, it, false)));
+    let verdicts = lost.iter().map(|it| judge_peer(&primary, it, ask_peer(server, it, false)));
     let verdict = verdicts.max().unwrap_or(Verdict::Current);
     (Some(primary), verdict)
 }
@@ -278,30 +268,16 @@ mod tests {
         let primary = Info("role:master\nmaster_replid:a".into());
         for (peer, expected) in [
             (Ok("role:slave master_replid:a"), "Current"),
-            (
-                Ok("role:slave master_replid:b master_link_status:down"),
-                "Current",
-            ),
-            (
-                Ok("role:slave master_replid:b master_replid2:a master_link_status:up"),
-                "Doubtful",
-            ),
-            (
-                Ok("role:master master_replid:b master_replid2:a"),
-                "Doubtful",
-            ),
+            (Ok("role:slave master_replid:b master_link_status:down"), "Current"),
+            (Ok("role:slave master_replid:b master_replid2:a master_link_status:up"), "Doubtful"),
+            (Ok("role:master master_replid:b master_replid2:a"), "Doubtful"),
             (Ok("role:master master_replid:b"), "Unknown"),
             (Err(ErrorKind::ConnectionRefused), "Unknown"),
             (Err(ErrorKind::TimedOut), "Unknown"),
         ] {
-            let info = peer
-                .map(|it| Info(it.replace(' ', "\n")))
-                .map_err(io::Error::from);
+            let info = peer.map(|it| Info(it.replace(' ', "\n"))).map_err(io::Error::from);
             let verdict = format!("{:?}", judge_peer(&primary, "peer", info));
-            assert!(
-                verdict.starts_with(expected),
-                "the peer is misjudged: {peer:?}"
-            );
+            assert!(verdict.starts_with(expected), "the peer is misjudged: {peer:?}");
         }
     }
 }

@@ -163,14 +163,7 @@ impl<'a> Server<'a> {
             None => &b"0"[..],
         };
         let count = cursor.pages.count(reply_bytes(&self.info)).to_string();
-        let page = self.call(&[
-            b"SCAN",
-            start,
-            b"MATCH",
-            pattern,
-            b"COUNT",
-            count.as_bytes(),
-        ])?;
+        let page = self.call(&[b"SCAN", start, b"MATCH", pattern, b"COUNT", count.as_bytes()])?;
         if cursor.next.is_some() && cursor.run_id != self.run_id() {
             *cursor = Cursor::default();
             return Ok(Some(Vec::new()));
@@ -247,13 +240,7 @@ mod tests {
             ("C", vec![0..=9, 12..=12], false),
         ] {
             let slots = Slots::parse(&nodes.replace(own, "myself"));
-            assert_eq!(
-                slots,
-                Some(Slots {
-                    ranges,
-                    is_migrating
-                })
-            );
+            assert_eq!(slots, Some(Slots { ranges, is_migrating }));
         }
     }
 }

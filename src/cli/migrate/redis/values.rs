@@ -49,10 +49,7 @@ pub struct Ttl {
 impl Ttl {
     /// `None` for a key without a TTL.
     pub fn left_ms(self) -> Option<u64> {
-        Some(
-            self.ms?
-                .saturating_sub(self.read_at.elapsed().as_millis() as u64),
-        )
+        Some(self.ms?.saturating_sub(self.read_at.elapsed().as_millis() as u64))
     }
 }
 
@@ -112,9 +109,7 @@ pub fn read(
     mut each: impl FnMut(&mut Server, Fetched) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut first = 0;
-    for keys in batches(keys, reply_bytes(&server.info), |key| {
-        key.len() as u64 + WORD_BYTES
-    }) {
+    for keys in batches(keys, reply_bytes(&server.info), |key| key.len() as u64 + WORD_BYTES) {
         server.refresh()?;
         let limit = reply_bytes(&server.info);
         let measured = measure(server, keys, first)?;
@@ -132,27 +127,15 @@ pub fn read(
             let mut answers = server.pipeline(&commands)?.into_iter();
             let read_at = Instant::now();
             for it in batch {
-                let whole = it
-                    .command(limit)
-                    .and_then(|name| Some((name, answers.next()?)));
+                let whole = it.command(limit).and_then(|name| Some((name, answers.next()?)));
                 let (ms, value) = match answers.next() {
                     Some(Ok(Tree::Number(ms @ -1..))) => (ms, value_of(server, it, whole)?),
                     Some(Err(why)) => (-1, Some(Value::Unreadable(why))),
                     _ => continue,
                 };
                 if let Some(value) = value {
-                    let ttl = Ttl {
-                        ms: u64::try_from(ms).ok(),
-                        read_at,
-                    };
-                    each(
-                        server,
-                        Fetched {
-                            index: it.index,
-                            ttl,
-                            value,
-                        },
-                    )?;
+                    let ttl = Ttl { ms: u64::try_from(ms).ok(), read_at };
+                    each(server, Fetched { index: it.index, ttl, value })?;
                 }
             }
         }
@@ -184,9 +167,8 @@ fn measure<'a>(
 
     let mut collections = Vec::from_iter(all.iter_mut().filter(|it| it.row_type().is_some()));
     for batch in collections.chunks_mut(MEASURED_TOGETHER) {
-        let commands = batch
-            .iter()
-            .map(|it| [&b"MEMORY"[..], b"USAGE", it.key, b"SAMPLES", SAMPLES]);
+        let commands =
+            batch.iter().map(|it| [&b"MEMORY"[..], b"USAGE", it.key, b"SAMPLES", SAMPLES]);
         let answers = server.pipeline(&Vec::from_iter(commands))?;
         for (it, answer) in batch.iter_mut().zip(answers) {
             it.bytes = count(answer);
@@ -212,10 +194,7 @@ fn value_of(
         (None, None, Some(len)) if len > MAX_STRING as u64 => string(Err(too_long(len))),
         (None, None, Some(len)) => {
             // The allocator rounds the reply up, and the application needs memory too.
-            let fits = server
-                .info
-                .spare_bytes()
-                .is_none_or(|spare| len <= spare / 2);
+            let fits = server.info.spare_bytes().is_none_or(|spare| len <= spare / 2);
             match fits.then(|| server.call(&[b"GET", it.key])).transpose()? {
                 Some(Ok(whole)) => string(Ok(whole)),
                 _ => string_in_parts(server, it.key, len)?,
@@ -282,10 +261,7 @@ pub fn visit<V: Visitor + Default>(
                 Err(Stop::Key(why)) => visitor.refuse(why),
                 other => other?,
             }
-            found[fetched.index] = Some(Found {
-                end_ms,
-                value: visitor,
-            });
+            found[fetched.index] = Some(Found { end_ms, value: visitor });
         }
         Ok(())
     });

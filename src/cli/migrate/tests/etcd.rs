@@ -48,11 +48,7 @@ impl Etcd {
             let key = change.trim_start_matches('-');
             let old = etcd.keys_at(revision).remove(key).unwrap_or_default();
             let version = number(&old["version"]) + 1;
-            let created = if version == 1 {
-                revision
-            } else {
-                number(&old["create_revision"])
-            };
+            let created = if version == 1 { revision } else { number(&old["create_revision"]) };
             let kv = json!({
                 "key": BASE64_STANDARD.encode(key),
                 "value": BASE64_STANDARD.encode(revision.to_string()),
@@ -83,11 +79,8 @@ impl Etcd {
         let last = self.history.last().filter(|_| self.was_read);
         let head = last.map_or(COPIED, |it| it.0.max(COPIED));
         self.was_read = true;
-        let [start, end] = ["key", "range_end"].map(|it| {
-            BASE64_STANDARD
-                .decode(request[it].as_str().unwrap_or(""))
-                .unwrap()
-        });
+        let [start, end] = ["key", "range_end"]
+            .map(|it| BASE64_STANDARD.decode(request[it].as_str().unwrap_or("")).unwrap());
         let mut keys = self.keys_at(match number(&request["revision"]) {
             0 => head,
             revision => revision,
@@ -118,10 +111,7 @@ impl Etcd {
                     self.history = restored.history;
                 }
                 let start = number(&request["create_request"]["start_revision"]);
-                let events = self
-                    .history
-                    .iter()
-                    .filter(|it| (start..start + 3).contains(&it.0));
+                let events = self.history.iter().filter(|it| (start..start + 3).contains(&it.0));
                 let events = json!({"events": Vec::from_iter(events.map(|it| &it.2))});
                 json!({"result": self.watch_end.take().unwrap_or(events)})
             }
@@ -133,24 +123,15 @@ impl Etcd {
         let address = serve(move |socket| {
             let lines = (&mut *socket).lines().map_while(Result::ok);
             let head: Vec<_> = lines.take_while(|it| !it.is_empty()).collect();
-            let length = head
-                .iter()
-                .find_map(|it| it.strip_prefix("Content-Length: "))?;
+            let length = head.iter().find_map(|it| it.strip_prefix("Content-Length: "))?;
             let body = (&mut *socket).take(length.parse().unwrap());
             let request: Value = serde_json::from_reader(body).unwrap();
-            let reply = etcd
-                .lock()
-                .answer(head[0].split(' ').nth(1)?, &request)
-                .to_string();
+            let reply = etcd.lock().answer(head[0].split(' ').nth(1)?, &request).to_string();
             let chunks = format!("{:x}\r\n{reply}\n\r\n", reply.len() + 1);
             // A watch without later changes stays open.
             let start = number(&request["create_request"]["start_revision"]);
             let is_idle = start > 0 && etcd.lock().history.iter().all(|it| it.0 < start + 3);
-            let chunks = if is_idle {
-                chunks
-            } else {
-                chunks + "0\r\n\r\n"
-            };
+            let chunks = if is_idle { chunks } else { chunks + "0\r\n\r\n" };
             let response = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
             socket.get_mut().write_all(response.as_bytes()).ok()
         });
@@ -162,10 +143,7 @@ impl Etcd {
     fn copy_into<T>(self, target: &Clerk, prefix: &str, then: impl FnOnce(&mut Copy) -> T) -> T {
         let etcd = self.start();
         let report = Report::quiet();
-        let settings = Settings {
-            prefix: prefix.as_bytes(),
-            ..settings()
-        };
+        let settings = Settings { prefix: prefix.as_bytes(), ..settings() };
         let mut copy = Copy::new(etcd, settings, target, &report);
         copy.copy_keys(&Interrupt::that_ends()).unwrap();
         assert_eq!(copy.revision, COPIED);
@@ -176,12 +154,7 @@ impl Etcd {
 }
 
 fn settings() -> Settings<'static> {
-    Settings {
-        is_followed: true,
-        prefix: b"",
-        leased_ttl: None,
-        first_revision: 10,
-    }
+    Settings { is_followed: true, prefix: b"", leased_ttl: None, first_revision: 10 }
 }
 
 fn follow(copy: &mut Copy) -> Result<Followed, Failure> {
@@ -194,15 +167,7 @@ fn found(target: &Clerk, key: &str) -> Versioned {
 
 #[test]
 fn a_copy_holds_one_revision_and_keeps_the_order_of_creations_and_changes() {
-    let history = [
-        (9, "d"),
-        (9, "e"),
-        (10, "c"),
-        (13, "b"),
-        (50, "a"),
-        (60, "d"),
-        (101, "-e"),
-    ];
+    let history = [(9, "d"), (9, "e"), (10, "c"), (13, "b"), (50, "a"), (60, "d"), (101, "-e")];
     let target = store("");
     Etcd::with(&history).copy_into(&target, "", |copy| copy.finish().unwrap());
     let keys = ["e", "c", "b", "a", "d"].map(|key| found(&target, key));
@@ -215,15 +180,8 @@ fn a_copy_holds_one_revision_and_keeps_the_order_of_creations_and_changes() {
 
 #[test]
 fn a_broken_watch_resumes_at_the_next_revision() {
-    let history = [
-        (99, "a"),
-        (100, "b"),
-        (101, "a"),
-        (102, "c"),
-        (102, "d"),
-        (103, "e"),
-        (104, "-b"),
-    ];
+    let history =
+        [(99, "a"), (100, "b"), (101, "a"), (102, "c"), (102, "d"), (103, "e"), (104, "-b")];
     let target = store("");
     let followed = Etcd::with(&history).copy_into(&target, "", follow).unwrap();
     assert!(followed.is_equal());
@@ -240,26 +198,18 @@ fn a_later_key_is_created_after_those_whose_revisions_were_raised() {
     let history = [(99, "a"), (100, "b"), (101, "c")];
     let etcd = Etcd::with(&history).start();
     let report = Report::quiet();
-    let settings = Settings {
-        first_revision: 500,
-        ..settings()
-    };
+    let settings = Settings { first_revision: 500, ..settings() };
     let mut copy = Copy::new(etcd, settings, &target, &report);
     copy.copy_keys(&Interrupt::that_ends()).unwrap();
     follow(&mut copy).unwrap();
-    assert_eq!(
-        ["a", "b", "c"].map(|key| found(&target, key).created),
-        [500, 501, 502]
-    );
+    assert_eq!(["a", "b", "c"].map(|key| found(&target, key).created), [500, 501, 502]);
 }
 
 #[test]
 fn changes_outside_the_prefix_only_advance_the_position() {
     let target = store("SET b own");
     let history = [(50, "b"), (101, "a1"), (102, "b"), (103, "-b")];
-    let followed = Etcd::with(&history)
-        .copy_into(&target, "a", follow)
-        .unwrap();
+    let followed = Etcd::with(&history).copy_into(&target, "a", follow).unwrap();
     assert!(followed.is_equal());
     assert_eq!(run(&target, "MGET a1 b"), "101 own");
 }
@@ -290,11 +240,7 @@ fn an_etcd_with_another_history_at_the_same_revision_is_copied_again() {
     etcd.restored = Some(Box::new(Etcd::with(&[(30, "a"), (101, "b")])));
     let target = store("");
     assert!(etcd.copy_into(&target, "", follow).unwrap().is_equal());
-    assert_eq!(
-        run(&target, "MGET a b"),
-        "30 101",
-        "the old history was kept"
-    );
+    assert_eq!(run(&target, "MGET a b"), "30 101", "the old history was kept");
 }
 
 #[test]
@@ -321,9 +267,7 @@ fn another_cluster_at_the_same_address_fails_the_import_and_deletes_nothing() {
 
 #[test]
 fn the_comparison_finds_a_difference_at_each_position() {
-    for damage in [
-        "SET a 1", "SET b 1", "DEL b", "SET c 1", "SET d 1", "DEL d", "SET e 1",
-    ] {
+    for damage in ["SET a 1", "SET b 1", "DEL b", "SET c 1", "SET d 1", "DEL d", "SET e 1"] {
         let target = store("");
         let followed = Etcd::with(&[(20, "b"), (30, "d")]).copy_into(&target, "", |copy| {
             run(&target, damage);
@@ -338,30 +282,19 @@ fn leases_outlast_the_import_and_then_get_their_own_time() {
     let seconds = |target: &Clerk| {
         let mut leases = target.leases().unwrap();
         leases.retain(|it| it.left_ms > 0);
-        Vec::from_iter(
-            leases
-                .iter()
-                .map(|it| [it.ttl_ms / 1000, it.left_ms / 1000]),
-        )
+        Vec::from_iter(leases.iter().map(|it| [it.ttl_ms / 1000, it.left_ms / 1000]))
     };
     // Lease 4 has ended, and lease 5 has no key.
     for (prefix, kept) in [("", 4), ("lease", 3)] {
-        let mut etcd = Etcd::with(&[
-            (21, "lease1"),
-            (22, "lease2"),
-            (23, "lease3"),
-            (24, "lease4"),
-        ]);
+        let mut etcd =
+            Etcd::with(&[(21, "lease1"), (22, "lease2"), (23, "lease3"), (24, "lease4")]);
         etcd.leases = [(1, [5, 0]), (2, [599, 58]), (3, [601, 60]), (5, [90, 80])].into();
         let target = store("");
         etcd.copy_into(&target, prefix, |copy| {
             assert_eq!(seconds(&target), [[600; 2], [600; 2], [601; 2], [600; 2]]);
             copy.finish().unwrap();
         });
-        assert_eq!(
-            seconds(&target),
-            [[5, 5], [599, 60], [601, 61], [90, 81]][..kept]
-        );
+        assert_eq!(seconds(&target), [[5, 5], [599, 60], [601, 61], [90, 81]][..kept]);
     }
 }
 

@@ -14,10 +14,7 @@ use crate::client::Error;
 fn a_load_is_repeated_only_if_the_compiler_has_timed_out() {
     for (why, is_repeated) in [
         ("the compiler did not start in time; try again", true),
-        (
-            "the script takes too long to compile; simplify or split it",
-            true,
-        ),
+        ("the script takes too long to compile; simplify or split it", true),
         ("user_function:2: Incomplete statement", false),
     ] {
         let mut refusal = Some(Error::No {

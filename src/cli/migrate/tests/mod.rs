@@ -24,9 +24,7 @@ use crate::client::Clerk;
 const LONG: Duration = Duration::from_secs(60);
 
 /// Goes straight to catching up and comparing.
-const AT_ONCE: Until = Until {
-    idle: Some(Duration::ZERO),
-};
+const AT_ONCE: Until = Until { idle: Some(Duration::ZERO) };
 
 /// Starts a server that calls `answer` for each request of a connection, until that returns `None`.
 fn serve(
@@ -102,10 +100,6 @@ fn following_is_refused_with_an_option_that_it_would_not_obey() {
         ("dump.rdb", false),
     ] {
         let line = format!("import {arguments} --follow");
-        assert_eq!(
-            Invocation::parse_line(line.as_bytes()).is_ok(),
-            is_valid,
-            "{line}"
-        );
+        assert_eq!(Invocation::parse_line(line.as_bytes()).is_ok(), is_valid, "{line}");
     }
 }

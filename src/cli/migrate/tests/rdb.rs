@@ -13,14 +13,7 @@ fn file(records: &[&[u8]]) -> Vec<u8> {
 /// A string, and a hash whose field `f` expires with it. The field `g` has no TTL.
 fn expiring_at(end_ms: i64) -> Vec<u8> {
     let end = end_ms.to_le_bytes();
-    file(&[
-        b"\xfc",
-        &end,
-        b"\0\x01k\x01v",
-        b"\x18\x01h",
-        &end,
-        b"\x02\x01\x01f\x01v\0\x01g\x01v",
-    ])
+    file(&[b"\xfc", &end, b"\0\x01k\x01v", b"\x18\x01h", &end, b"\x02\x01\x01f\x01v\0\x01g\x01v"])
 }
 
 #[test]
@@ -30,10 +23,7 @@ fn keys_and_fields_expire_at_their_time_on_the_clock_of_their_server() {
             let clerk = store("");
             let began = unix_ms();
             let file = expiring_at(began + left_ms + clock_ahead_ms);
-            let selection = Selection {
-                database: None,
-                clock_ahead_ms,
-            };
+            let selection = Selection { database: None, clock_ahead_ms };
             load(&clerk, |sink| read("", &file[..], selection, sink).unwrap());
             let expected = match left_ms {
                 0 => -2..=-2,
@@ -41,10 +31,7 @@ fn keys_and_fields_expire_at_their_time_on_the_clock_of_their_server() {
             };
             for command in ["PTTL k", "HPTTL h FIELDS 1 f"] {
                 let ttl: i64 = run(&clerk, command)[1..].parse().unwrap();
-                assert!(
-                    expected.contains(&ttl),
-                    "{command}: {ttl}, not {expected:?}"
-                );
+                assert!(expected.contains(&ttl), "{command}: {ttl}, not {expected:?}");
             }
             assert_eq!(run(&clerk, "PTTL h; HPTTL h FIELDS 1 g"), ":-1 :-1");
         }
@@ -54,16 +41,11 @@ fn keys_and_fields_expire_at_their_time_on_the_clock_of_their_server() {
 #[test]
 fn a_key_beyond_database_15_is_reported_unless_it_is_left_out_or_moved() {
     let file = file(&[b"\xfe\x0f\0\x01a\x01v", b"\xfe\x10\0\x01b\x01v"]);
-    for (database, target, skipped, in_database_0) in [
-        (None, None, 1, ""),
-        (Some(15), None, 0, ""),
-        (Some(16), Some(0), 0, "b"),
-    ] {
+    for (database, target, skipped, in_database_0) in
+        [(None, None, 1, ""), (Some(15), None, 0, ""), (Some(16), Some(0), 0, "b")]
+    {
         let clerk = store("");
-        let selection = Selection {
-            database,
-            ..Selection::default()
-        };
+        let selection = Selection { database, ..Selection::default() };
         let report = load(&clerk, |sink| {
             sink.database = target;
             read("", &file[..], selection, sink).unwrap();
@@ -79,9 +61,8 @@ fn the_start_of_an_append_only_file_is_reported_as_incomplete() {
     for name in [&b"\x08aof-base"[..], b"\x0caof-preamble"] {
         for flag in [0, 1] {
             let file = file(&[b"\xfa", name, &[1, b'0' + flag]]);
-            let report = load(&store(""), |sink| {
-                read("", &file[..], Selection::default(), sink).unwrap()
-            });
+            let report =
+                load(&store(""), |sink| read("", &file[..], Selection::default(), sink).unwrap());
             assert_eq!(report.skipped.get(), u64::from(flag));
         }
     }
@@ -111,10 +92,9 @@ fn a_newer_file_is_refused_only_for_an_unknown_type_or_record() {
         let bytes = [header, record, b"\xff", &[0; 8]].concat();
         match crate::cli::migrate::files::rdb::verify("", &bytes[..], &Interrupt::that_ends()) {
             Ok(_) => assert!(is_read, "{record:?}"),
-            Err(error) => assert!(
-                !is_read && error.to_string().contains("not supported"),
-                "{error}"
-            ),
+            Err(error) => {
+                assert!(!is_read && error.to_string().contains("not supported"), "{error}")
+            }
         }
     }
 }

@@ -98,10 +98,7 @@ impl Redis {
     fn send(&mut self, commands: &str) {
         let sent = self.stream.len();
         for command in commands.split_terminator("; ") {
-            encode(
-                &Vec::from_iter(command.split(' ').map(str::as_bytes)),
-                &mut self.stream,
-            );
+            encode(&Vec::from_iter(command.split(' ').map(str::as_bytes)), &mut self.stream);
         }
         if let Some(replica) = &mut self.replica {
             // The replica may have left for a new copy.
@@ -205,8 +202,7 @@ impl Redis {
         until: Until,
         interrupt: &Interrupt,
     ) -> (Followed, u64) {
-        self.try_follow(clerk, after_copy, until, interrupt)
-            .unwrap()
+        self.try_follow(clerk, after_copy, until, interrupt).unwrap()
     }
 
     fn try_follow(
@@ -250,14 +246,8 @@ fn exactly_the_keys_that_others_have_changed_in_the_target_differ() {
                 3 => (format!("SADD a{one}{other} y"), String::new()),
                 // The copy has expired before the command that builds on it.
                 4 | 5 => (format!("DEL b{one}"), format!("SADD b{one} {step}")),
-                6 => (
-                    format!("DEL b{one}"),
-                    format!("SADD b{one} z; RENAME b{one} b{other}"),
-                ),
-                7 => (
-                    String::new(),
-                    format!("SUNIONSTORE b{one} b{other} a{one}{other}"),
-                ),
+                6 => (format!("DEL b{one}"), format!("SADD b{one} z; RENAME b{one} b{other}")),
+                7 => (String::new(), format!("SUNIONSTORE b{one} b{other} a{one}{other}")),
                 8 => (String::new(), format!("DEL b{one} a{one}{other}")),
                 _ => (String::new(), format!("SMOVE b{one} b{other} x")),
             };
@@ -280,21 +270,13 @@ fn exactly_the_keys_that_others_have_changed_in_the_target_differ() {
             let read = format!("SORT {key} ALPHA; PTTL {key}");
             run(&source, &read) != run(&target, &read)
         });
-        assert_eq!(
-            BTreeSet::from_iter(differing),
-            foreign,
-            "seed {seed}: the copy is wrong"
-        );
+        assert_eq!(BTreeSet::from_iter(differing), foreign, "seed {seed}: the copy is wrong");
         assert_eq!(
             followed.differing,
             foreign.len() as u64,
             "seed {seed}: differences are miscounted"
         );
-        assert_eq!(
-            (skipped, followed.is_source_busy),
-            (0, false),
-            "seed {seed}"
-        );
+        assert_eq!((skipped, followed.is_source_busy), (0, false), "seed {seed}");
     }
 }
 
@@ -330,24 +312,16 @@ fn ttls_are_true_before_the_comparison_whatever_the_clocks_say() {
     let mut redis = Redis::with("");
     redis.info = format!("server_time_usec:{now_ms}000");
     run(&redis.keys, "SET a 1 EX 900; SET b 2 EX 900");
-    redis.send(&format!(
-        "SET a 1 EX 900; SET b 2 PXAT {}",
-        now_ms + 900_000
-    ));
+    redis.send(&format!("SET a 1 EX 900; SET b 2 PXAT {}", now_ms + 900_000));
     let target = store("");
     let reader = target.sibling();
     let (sender, ttls) = crossbeam::channel::bounded(1);
-    redis.on_scan.push_back(Box::new(move |_| {
-        sender.send(run(&reader, "TTL a; TTL b")).unwrap()
-    }));
+    redis.on_scan.push_back(Box::new(move |_| sender.send(run(&reader, "TTL a; TTL b")).unwrap()));
     let (followed, _) = redis.follow_into(&target, "");
     assert!(followed.is_equal());
     assert_eq!((followed.changes, followed.compared), (2, 2));
     for ttl in ttls.recv().unwrap().split(' ') {
-        assert!(
-            ttl[1..].parse::<u64>().unwrap().abs_diff(900) < LONG.as_secs(),
-            "{ttl}"
-        );
+        assert!(ttl[1..].parse::<u64>().unwrap().abs_diff(900) < LONG.as_secs(), "{ttl}");
     }
 }
 
@@ -378,15 +352,9 @@ fn during_the_switch_an_expiry_is_harmless_and_a_single_write_is_not() {
         ("", "SET a 1", true),
     ] {
         let mut redis = Redis::with("SET a 1; HSET h f 1 g 2");
-        redis
-            .on_scan
-            .push_back(Box::new(move |redis| redis.write(command)));
+        redis.on_scan.push_back(Box::new(move |redis| redis.write(command)));
         let (followed, _) = redis.follow_into(&store(""), ttl);
-        assert_eq!(
-            (followed.differing, followed.is_source_busy),
-            (0, is_busy),
-            "{ttl}; {command}"
-        );
+        assert_eq!((followed.differing, followed.is_source_busy), (0, is_busy), "{ttl}; {command}");
     }
 }
 
@@ -410,22 +378,13 @@ fn a_new_copy_deletes_what_the_source_has_lost_and_nothing_else() {
     redis.write("SET followed 1");
     redis.on_scan.push_back(Box::new(|redis| {
         redis.send("MULTI; INCR half");
-        redis
-            .replica
-            .take()
-            .unwrap()
-            .shutdown(Shutdown::Both)
-            .unwrap();
+        redis.replica.take().unwrap().shutdown(Shutdown::Both).unwrap();
         redis.has_backlog = false;
         redis.write("DEL copied followed; SET later 1");
     }));
     let target = store("SET own 1");
     let (followed, _) = redis.follow_into(&target, "");
-    assert_eq!(
-        run(&target, "KEYS *"),
-        "kept later own",
-        "wrong keys remain"
-    );
+    assert_eq!(run(&target, "KEYS *"), "kept later own", "wrong keys remain");
     assert_eq!((followed.copies, followed.differing), (2, 1));
 }
 
@@ -459,27 +418,19 @@ fn a_key_that_has_left_the_source_without_a_deletion_is_compared() {
 
 #[test]
 fn writes_to_another_database_do_not_restart_the_comparison_at_the_switch() {
-    let mut redis = Redis::with(&String::from_iter(
-        (0..30).map(|it| format!("SET {it} 1; ")),
-    ));
+    let mut redis = Redis::with(&String::from_iter((0..30).map(|it| format!("SET {it} 1; "))));
     let target = Arc::new(store(""));
     for _ in 0..30 {
         let target = target.clone();
         redis.on_scan.push_back(Box::new(move |_| {
             let sets =
                 (0..200).map(|it| vec!["set".into(), format!("{it:0900}").into(), "1".into()]);
-            target
-                .redis(vec![transaction(1, sets)])
-                .unwrap()
-                .remove(0)
-                .unwrap();
+            target.redis(vec![transaction(1, sets)]).unwrap().remove(0).unwrap();
         }));
     }
     let (sender, further_scans) = crossbeam::channel::bounded(2);
     for sender in [sender.clone(), sender] {
-        redis
-            .on_scan
-            .push_back(Box::new(move |_| sender.send(()).unwrap()));
+        redis.on_scan.push_back(Box::new(move |_| sender.send(()).unwrap()));
     }
     assert!(redis.follow_into(&target, "").0.is_equal());
     // The last page of a scan may be empty.
@@ -521,10 +472,7 @@ fn changed_keys_come_in_pages_until_they_are_forgotten() {
         from = page.next;
     }
     assert_eq!(listed, names);
-    assert_eq!(
-        clerk.changed_keys(1, Some(start)).unwrap().keys,
-        Some(Vec::new())
-    );
+    assert_eq!(clerk.changed_keys(1, Some(start)).unwrap().keys, Some(Vec::new()));
     (0..30).for_each(|_| drop(run(&clerk, &write)));
     assert_eq!(clerk.changed_keys(0, Some(start)).unwrap().keys, None);
 }
@@ -551,18 +499,12 @@ fn a_copy_is_inconsistent_only_if_its_keys_were_certainly_written() {
         let case = format!("from {before:?} to {after:?}");
         let mut source = Redis::with("SET a 1");
         source.info = before;
-        source
-            .on_scan
-            .push_back(Box::new(|source| source.info = after));
+        source.on_scan.push_back(Box::new(|source| source.info = after));
         let report = load(&store(""), |sink| {
             sink.prefix = prefix.as_bytes();
             read(&mut Server::open(&source.start(), LONG).unwrap(), sink).unwrap();
         });
-        assert_eq!(
-            report.is_inconsistent.get(),
-            is_inconsistent,
-            "the source is misjudged {case}"
-        );
+        assert_eq!(report.is_inconsistent.get(), is_inconsistent, "the source is misjudged {case}");
     }
 }
 
@@ -581,12 +523,9 @@ fn a_shard_needs_no_right_to_its_slots_or_its_clock() {
 
 #[test]
 fn only_a_peer_that_asks_for_a_login_gets_the_password() {
-    for (answer, gets_password) in [
-        ("-NOAUTH", true),
-        ("-NOPERM", true),
-        ("+role:master", false),
-        ("HTTP/1.1 400", false),
-    ] {
+    for (answer, gets_password) in
+        [("-NOAUTH", true), ("-NOPERM", true), ("+role:master", false), ("HTTP/1.1 400", false)]
+    {
         let (sender, commands) = crossbeam::channel::bounded::<String>(8);
         let peer = serve_commands(move |command, mut socket| {
             sender.send(command.into()).ok()?;
@@ -594,11 +533,7 @@ fn only_a_peer_that_asks_for_a_login_gets_the_password() {
         });
         let url = Url::parse(&format!("redis://:secret@{peer}"), None).unwrap();
         drop(connect_to_peer(&url, &peer.to_string(), true, LONG));
-        assert_eq!(
-            commands.try_iter().any(|it| it == "AUTH secret"),
-            gets_password,
-            "{answer}"
-        );
+        assert_eq!(commands.try_iter().any(|it| it == "AUTH secret"), gets_password, "{answer}");
     }
 }
 
@@ -732,10 +667,7 @@ fn the_last_write_of_a_store_moves_with_each_change_but_not_with_time() {
         ("XREADGROUP GROUP g c STREAMS s >", false),
         ("EVAL return(1) 0", false),
         ("SCRIPT LOAD return(2)", false),
-        (
-            r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##,
-            true,
-        ),
+        (r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##, true),
         ("FUNCTION DELETE l", true),
         ("XACK s g 1-0", true),
         ("FLUSHALL", true),
@@ -746,10 +678,6 @@ fn the_last_write_of_a_store_moves_with_each_change_but_not_with_time() {
         let after = last_write(&node);
         assert_eq!(after > before, is_write, "{command}");
         node.pass(10);
-        assert_eq!(
-            last_write(&node),
-            after,
-            "an expiry counts as a write after {command}"
-        );
+        assert_eq!(last_write(&node), after, "an expiry counts as a write after {command}");
     }
 }

@@ -32,20 +32,8 @@ fn lines_split_into_words() {
 #[test]
 fn a_syntax_error_reports_its_column() {
     let table = [
-        (
-            "get 'a",
-            GrammarError::Unterminated {
-                quote: '\'',
-                column: 5,
-            },
-        ),
-        (
-            "get \"a\\\"",
-            GrammarError::Unterminated {
-                quote: '"',
-                column: 5,
-            },
-        ),
+        ("get 'a", GrammarError::Unterminated { quote: '\'', column: 5 }),
+        ("get \"a\\\"", GrammarError::Unterminated { quote: '"', column: 5 }),
         (r#"put "\q""#, GrammarError::BadEscape { column: 6 }),
         (r#"put "\x4""#, GrammarError::BadEscape { column: 6 }),
         (r#"put "\"#, GrammarError::BadEscape { column: 6 }),
@@ -73,11 +61,7 @@ fn words_are_quoted_only_when_necessary() {
         (b"(missing)", "\"(missing)\"", "\"(missing)\""),
         (b"a\nb\0", r#""a\nb\x00""#, r#""a\nb\x00""#),
         (b"\xff\xc3", r#""\xff\xc3""#, r#""\xff\xc3""#),
-        (
-            "a\u{202e}b".as_bytes(),
-            r#""a\xe2\x80\xaeb""#,
-            r#""a\xe2\x80\xaeb""#,
-        ),
+        ("a\u{202e}b".as_bytes(), r#""a\xe2\x80\xaeb""#, r#""a\xe2\x80\xaeb""#),
     ];
     for (bytes, as_word, as_line) in table {
         assert_eq!(word(bytes), *as_word);

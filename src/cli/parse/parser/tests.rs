@@ -35,12 +35,7 @@ fn put(key: &'static str, value: &'static str) -> Command {
 }
 
 fn scan(start: &'static str, end: Option<&'static str>, extent: Extent) -> Command {
-    Command::Scan(Range {
-        start: bytes(start),
-        end: end.map(bytes),
-        extent,
-        keys_only: false,
-    })
+    Command::Scan(Range { start: bytes(start), end: end.map(bytes), extent, keys_only: false })
 }
 
 #[test]
@@ -59,9 +54,8 @@ fn every_help_example_parses_to_its_own_command() {
 
 #[test]
 fn the_public_parser_rejects_commands_that_a_request_cannot_represent() {
-    for line in [
-        "show k", "quota", "history", "verify", "export", "import f", "select 1", "count",
-    ] {
+    for line in ["show k", "quota", "history", "verify", "export", "import f", "select 1", "count"]
+    {
         assert!(refused(line).contains("cannot represent"), "{line}");
         let invocation = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
         assert_eq!(invocation.command(), None, "{line}");
@@ -80,9 +74,8 @@ fn command_names_and_option_names_are_unique() {
     assert_eq!(names.len(), count);
     for spec in catalog::COMMANDS {
         let all = || spec.options.iter().chain(COMMON);
-        let mut options: Vec<_> = all()
-            .flat_map(|option| std::iter::once(option.name).chain(option.short))
-            .collect();
+        let mut options: Vec<_> =
+            all().flat_map(|option| std::iter::once(option.name).chain(option.short)).collect();
         let count = options.len();
         options.sort_unstable();
         options.dedup();
@@ -100,20 +93,8 @@ fn assert_parsed<const N: usize>(table: [(&str, Command); N]) {
 fn key_commands_are_parsed() {
     let key = || bytes("k");
     assert_parsed([
-        (
-            "get k",
-            Command::Get {
-                key: key(),
-                meta: false,
-            },
-        ),
-        (
-            "GET k",
-            Command::Get {
-                key: key(),
-                meta: false,
-            },
-        ),
+        ("get k", Command::Get { key: key(), meta: false }),
+        ("GET k", Command::Get { key: key(), meta: false }),
         ("put k v", put("k", "v")),
         ("set k v", put("k", "v")),
         ("put k ''", put("k", "")),
@@ -131,28 +112,9 @@ fn key_commands_are_parsed() {
                 life: Life::UntilDeleted,
             },
         ),
-        (
-            "del a b",
-            Command::Delete {
-                keys: vec![bytes("a"), bytes("b")],
-            },
-        ),
-        (
-            "cas k a b",
-            Command::Cas {
-                key: key(),
-                expected: Some(bytes("a")),
-                value: bytes("b"),
-            },
-        ),
-        (
-            "cas k --missing b",
-            Command::Cas {
-                key: key(),
-                expected: None,
-                value: bytes("b"),
-            },
-        ),
+        ("del a b", Command::Delete { keys: vec![bytes("a"), bytes("b")] }),
+        ("cas k a b", Command::Cas { key: key(), expected: Some(bytes("a")), value: bytes("b") }),
+        ("cas k --missing b", Command::Cas { key: key(), expected: None, value: bytes("b") }),
     ]);
 }
 
@@ -200,10 +162,7 @@ fn a_parse_error_suggests_the_correct_syntax() {
         ("satus", "did you mean status?"),
         ("frobnicate", "run help for a list"),
         ("get", "usage: get KEY"),
-        (
-            "get a b",
-            "unexpected argument b; quote arguments that contain spaces",
-        ),
+        ("get a b", "unexpected argument b; quote arguments that contain spaces"),
         ("put k", "VALUE is missing"),
         ("put k v --file f", "cannot be used together"),
         ("put k --fiel f", "did you mean --file?"),
@@ -278,13 +237,9 @@ fn every_redis_command_that_kvcli_lacks_points_to_redis_cli() {
     let lacking = names::served().filter(|name| catalog::find(name.as_bytes()).is_none());
     let lacking: Vec<_> = lacking.chain(["shutdown", "replicaof"]).collect();
     assert!(lacking.contains(&"hset") && lacking.contains(&"ping"));
-    let lines = lacking.iter().flat_map(|name| {
-        [
-            name.to_uppercase(),
-            format!("{name} k -1 v"),
-            format!("help {name}"),
-        ]
-    });
+    let lines = lacking
+        .iter()
+        .flat_map(|name| [name.to_uppercase(), format!("{name} k -1 v"), format!("help {name}")]);
     let other_syntax = ["set k v EX 10", "SCAN 0 MATCH a*", "expire k 10 NX"];
     for line in lines.chain(other_syntax.map(String::from)) {
         let message = refused(&line);

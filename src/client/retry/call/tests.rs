@@ -111,50 +111,26 @@ fn every_attempt_outcome_leads_to_the_specified_next_step() {
     let done = || reply(Reply::Done);
     let table: &[(&str, &[Answered], &str)] = &[
         ("the reply", &[done()], "a|Done"),
-        (
-            "a hint is followed at once",
-            &[not_leader(Some("c:1")), done()],
-            "ac|Done",
-        ),
-        (
-            "no hint: the next in turn",
-            &[not_leader(None), done()],
-            "ab|Done",
-        ),
+        ("a hint is followed at once", &[not_leader(Some("c:1")), done()], "ac|Done"),
+        ("no hint: the next in turn", &[not_leader(None), done()], "ab|Done"),
         (
             "leadership lost: repeated",
             &[Ok(Answer::Unknown(Doubt::LeadershipLost)), done()],
             "ab|Done",
         ),
         ("timeout: repeated", &[in_doubt(), done()], "ab|Done"),
-        (
-            "shutting down: repeated",
-            &[Ok(Answer::Unknown(Doubt::ShuttingDown)), done()],
-            "ab|Done",
-        ),
+        ("shutting down: repeated", &[Ok(Answer::Unknown(Doubt::ShuttingDown)), done()], "ab|Done"),
         ("no answer: repeated", &[lost(), done()], "ab|Done"),
         ("nonsense: repeated", &[garbage(), done()], "ab|Done"),
-        (
-            "busy: the same server after a pause",
-            &[busy(), done()],
-            "a-a|Done",
-        ),
+        ("busy: the same server after a pause", &[busy(), done()], "a-a|Done"),
         (
             "its disk is full: likewise, and then who leads instead",
             &[no_space(), not_leader(Some("c:1")), done()],
             "a-ac|Done",
         ),
-        (
-            "the session is full: likewise",
-            &[reply(Reply::TooManyInFlight), done()],
-            "a-a|Done",
-        ),
+        ("the session is full: likewise", &[reply(Reply::TooManyInFlight), done()], "a-a|Done"),
         ("invalid: no", &[invalid()], "a|no"),
-        (
-            "refused by the store: no",
-            &[reply(Reply::Refused("too large".into()))],
-            "a|no",
-        ),
+        ("refused by the store: no", &[reply(Reply::Refused("too large".into()))], "a|no"),
     ];
     for (name, script, expected) in table {
         assert_eq!(play(Idempotency::Once, script), *expected, "{name}");
@@ -166,10 +142,7 @@ fn a_write_is_unknown_exactly_if_an_attempt_may_have_been_executed() {
     let table: &[(&[Answered], &str)] = &[
         (&[not_sent()], "a|unavailable"),
         (&[not_leader(None)], "a|unavailable"),
-        (
-            &[not_sent(), not_leader(Some("c:1")), not_sent()],
-            "abc-|unavailable",
-        ),
+        (&[not_sent(), not_leader(Some("c:1")), not_sent()], "abc-|unavailable"),
         (&[busy()], "a-|refused"),
         (&[no_space()], "a-|no space"),
         (&[no_space(), busy()], "a-a-|refused"),
@@ -183,10 +156,7 @@ fn a_write_is_unknown_exactly_if_an_attempt_may_have_been_executed() {
         (&[lost(), not_sent(), not_leader(None)], "abc-|unknown"),
         (&[lost(), busy()], "ab-|unknown"),
         (&[lost(), invalid()], "ab|unknown"),
-        (
-            &[lost(), reply(Reply::Refused("too large".into()))],
-            "ab|no",
-        ),
+        (&[lost(), reply(Reply::Refused("too large".into()))], "ab|no"),
     ];
     for (script, expected) in table {
         assert_eq!(play(Idempotency::Once, script), *expected, "{script:?}");
@@ -196,11 +166,7 @@ fn a_write_is_unknown_exactly_if_an_attempt_may_have_been_executed() {
 #[test]
 fn a_read_never_has_an_unknown_outcome() {
     for script in [[lost()], [in_doubt()], [garbage()]] {
-        assert_eq!(
-            play(Idempotency::Harmless, &script),
-            "a|unavailable",
-            "{script:?}"
-        );
+        assert_eq!(play(Idempotency::Harmless, &script), "a|unavailable", "{script:?}");
     }
     let lost_then_gone = [lost(), reply(Reply::NoSession(4))];
     assert_eq!(play(Idempotency::Harmless, &lost_then_gone), "ab|reopen");
@@ -227,10 +193,7 @@ fn a_session_is_reopened_only_if_nothing_of_the_write_is_in_doubt() {
 fn a_non_idempotent_request_is_not_retried_after_an_unknown_outcome() {
     let over = || Ok(Answer::Transferring);
     let single = |script: &[Answered]| play(Idempotency::Single, script);
-    assert_eq!(
-        single(&[not_leader(Some("c:1")), over()]),
-        "ac|transferring"
-    );
+    assert_eq!(single(&[not_leader(Some("c:1")), over()]), "ac|transferring");
     assert_eq!(single(&[not_sent(), busy(), over()]), "ab-b|transferring");
     assert_eq!(single(&[lost(), over()]), "a|unknown");
     assert_eq!(single(&[in_doubt(), over()]), "a|unknown");
@@ -252,11 +215,7 @@ fn a_membership_change_is_retried_after_an_unknown_outcome() {
 fn half_gone() -> Routes {
     let mut routes = routes();
     let members = vec![(2, "b:1".to_string()), (4, "d:1".to_string())];
-    let list = MemberList {
-        index: 5,
-        lineage: 7,
-        members,
-    };
+    let list = MemberList { index: 5, lineage: 7, members };
     routes.learned(&list).unwrap();
     routes
 }
@@ -299,11 +258,8 @@ fn from_another_cluster(idempotency: Idempotency, before: &[Answered], answer: A
             AttemptOutcome::GoOn
         );
     }
-    let members = Some(Box::new(MemberList {
-        index: 50,
-        lineage: 8,
-        members: vec![(1, "x:1".into())],
-    }));
+    let members =
+        Some(Box::new(MemberList { index: 50, lineage: 8, members: vec![(1, "x:1".into())] }));
     let answered = answer.map(|answer| super::Answered { answer, members });
     let heard = call.heard(Duration::ZERO, 1, answered, &mut routes);
     assert_eq!(routes.known(), 5, "the list is not taken in");
@@ -324,19 +280,13 @@ fn an_answer_from_a_recreated_cluster_ends_the_call_and_flags_a_possible_executi
     assert_eq!(kind(Idempotency::Once, &[lost()], busy()), Kind::Unknown);
     assert_eq!(kind(Idempotency::Harmless, &[lost()], done()), Kind::Usage);
     let error = from_another_cluster(Idempotency::Once, &[], done()).to_string();
-    assert!(
-        error.contains("b:1") && error.contains("restored or recovered"),
-        "{error}"
-    );
+    assert!(error.contains("b:1") && error.contains("restored or recovered"), "{error}");
 }
 
 #[test]
 fn a_round_asks_each_server_once_and_then_pauses() {
     let nobody_leads = vec![not_leader(None); 7];
-    assert_eq!(
-        play(Idempotency::Once, &nobody_leads),
-        "abc-abc-a|unavailable"
-    );
+    assert_eq!(play(Idempotency::Once, &nobody_leads), "abc-abc-a|unavailable");
     let each_names_the_other = [
         not_leader(Some("b:1")),
         not_leader(Some("a:1")),
@@ -354,16 +304,9 @@ fn the_next_call_starts_with_the_last_known_leader() {
     let done = [reply(Reply::Done)];
     assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "c|Done");
     let c_is_gone = [not_sent(), reply(Reply::Done)];
-    assert_eq!(
-        play_on(&mut routes, Idempotency::Once, &c_is_gone),
-        "ca|Done"
-    );
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &c_is_gone), "ca|Done");
     assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "a|Done");
-    assert_eq!(
-        routes.leader_changes(),
-        2 - 1,
-        "from c to a; the first is no change"
-    );
+    assert_eq!(routes.leader_changes(), 2 - 1, "from c to a; the first is no change");
 }
 
 #[test]
@@ -535,16 +478,9 @@ fn a_read_that_the_deadline_cuts_short_does_not_hide_an_earlier_answer() {
         call.next(Duration::ZERO, &mut routes);
         call.heard(Duration::ZERO, 0, not_leader(None), &mut routes);
         call.next(Duration::ZERO, &mut routes);
-        assert!(matches!(
-            call.next(DEADLINE - left, &mut routes),
-            Next::Ask { .. }
-        ));
+        assert!(matches!(call.next(DEADLINE - left, &mut routes), Next::Ask { .. }));
         call.heard(DEADLINE, 0, lost(), &mut routes);
         let last = call.last_words(&routes).remove(0).word;
-        assert_eq!(
-            matches!(last, AttemptError::NotLeader(_)),
-            is_kept,
-            "{last:?}"
-        );
+        assert_eq!(matches!(last, AttemptError::NotLeader(_)), is_kept, "{last:?}");
     }
 }

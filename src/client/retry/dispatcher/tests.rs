@@ -53,16 +53,10 @@ fn a_write_opens_a_session_and_is_retried_with_the_same_sequence_number() {
     dispatcher.begin(Duration::ZERO, write("y"), "second");
     let opening = asked(&mut dispatcher);
     assert_eq!(numbered(&opening), None);
-    assert!(
-        dispatcher.step().is_none(),
-        "one session is enough for both"
-    );
+    assert!(dispatcher.step().is_none(), "one session is enough for both");
     answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
     let (first, second) = (asked(&mut dispatcher), asked(&mut dispatcher));
-    assert_eq!(
-        (numbered(&first), numbered(&second)),
-        (Some((40, 1)), Some((40, 2)))
-    );
+    assert_eq!((numbered(&first), numbered(&second)), (Some((40, 1)), Some((40, 2))));
     let not_leader = Answer::NotLeader(NotLeader {
         id: 1,
         role: RoleName::Follower,
@@ -201,11 +195,7 @@ fn all_waiting_writes_fail_if_no_session_can_be_opened() {
 #[test]
 fn an_expired_caller_owned_session_is_reported_and_not_replaced() {
     let mut dispatcher = dispatcher();
-    dispatcher.begin(
-        Duration::ZERO,
-        RequestKind::Submit(Bytes::from_static(b"any")),
-        "own",
-    );
+    dispatcher.begin(Duration::ZERO, RequestKind::Submit(Bytes::from_static(b"any")), "own");
     let attempt = asked(&mut dispatcher);
     answer(&mut dispatcher, &attempt, reply(Reply::NoSession(40)));
     let Some(Step::Done("own", Err(error @ Error::No { .. }))) = dispatcher.step() else {
@@ -292,9 +282,7 @@ fn a_new_leader_ends_pauses_and_overdue_attempts_elsewhere() {
     }
     assert_eq!(rerouter.due(&dispatcher), OVERDUE);
     let mut check = |dispatcher: &mut _, leader: Option<&str>| {
-        rerouter.check(OVERDUE, dispatcher, leader.map(Into::into), |it| {
-            it == "a:1"
-        })
+        rerouter.check(OVERDUE, dispatcher, leader.map(Into::into), |it| it == "a:1")
     };
     assert!(check(&mut dispatcher, None).is_empty());
     assert!(dispatcher.step().is_none());
@@ -334,12 +322,7 @@ fn a_write_that_a_full_session_refused_acknowledges_the_replies_since() {
     let Ask::Submit(again) = asked(&mut dispatcher).ask else {
         panic!("the write is not repeated");
     };
-    let Command::Execute {
-        seq,
-        lowest_unanswered,
-        ..
-    } = codec::decode(&again).unwrap()
-    else {
+    let Command::Execute { seq, lowest_unanswered, .. } = codec::decode(&again).unwrap() else {
         panic!("the write is not repeated");
     };
     assert_eq!((seq, lowest_unanswered), (2, 2), "the session stays full");

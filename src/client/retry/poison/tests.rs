@@ -19,11 +19,7 @@ struct Bench {
 
 fn body(words: &[&'static str]) -> Bytes {
     let words = words.iter().map(|word| Bytes::from(*word)).collect();
-    let request = Request {
-        unix_us: 0,
-        seed: 0,
-        jobs: vec![Job::single(0, words)],
-    };
+    let request = Request { unix_us: 0, seed: 0, jobs: vec![Job::single(0, words)] };
     request.encode().into()
 }
 
@@ -85,10 +81,7 @@ impl Bench {
     }
 
     fn execute(&mut self, ask: &Ask) -> Answer {
-        let at = At {
-            index: self.store.last().index + 1,
-            time_ms: 0,
-        };
+        let at = At { index: self.store.last().index + 1, time_ms: 0 };
         Answer::Reply(codec::to_bytes(&match ask {
             Ask::Submit(command) => self.store.apply(at, &self.store.evaluate(at, command)),
             Ask::Query(query) => self.store.query(0, query),
@@ -151,8 +144,7 @@ impl Bench {
     }
 
     fn is_withdrawn(&mut self) -> bool {
-        self.finish()
-            .is_err_and(|error| error.refusal() == Some(crate::client::Cause::LeaderDied))
+        self.finish().is_err_and(|error| error.refusal() == Some(crate::client::Cause::LeaderDied))
     }
 }
 
@@ -174,10 +166,7 @@ fn a_trusted_script_outlives_one_leader_but_not_two() {
 /// would give up after a single crash.
 #[test]
 fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
-    let known_good = KnownGood {
-        is_trusting: true,
-        ..KnownGood::default()
-    };
+    let known_good = KnownGood { is_trusting: true, ..KnownGood::default() };
     for death in deaths() {
         for dead in 0..8_u8 {
             let mut check = PoisonCheck::of(&expensive_read()).unwrap();
@@ -188,11 +177,7 @@ fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
                 let again = if is_dead { &death } else { &follows() };
                 judge(&closed()) == Verdict::Confirm && judge(again) == Verdict::Withdraw
             });
-            assert_eq!(
-                is_withdrawn,
-                dead.count_ones() >= 2,
-                "dead: {dead:03b}, {death:?}"
-            );
+            assert_eq!(is_withdrawn, dead.count_ones() >= 2, "dead: {dead:03b}, {death:?}");
         }
     }
 }
@@ -227,11 +212,7 @@ fn a_suspect_is_not_redirected_to_a_new_leader() {
         call.heard(AT_ONCE, 0, closed(), routes);
         routes.set_leader(1);
         call.redirect(1);
-        assert_eq!(
-            call.next(AT_ONCE, routes),
-            first,
-            "the suspect reached the next leader"
-        );
+        assert_eq!(call.next(AT_ONCE, routes), first, "the suspect reached the next leader");
     }
 }
 
@@ -264,11 +245,7 @@ fn a_withdrawn_script_has_an_unknown_outcome_unless_its_session_answers() {
     assert_eq!(bench.finish().unwrap_err().kind(), Kind::Unknown);
 
     // The number of a `ONCE` script belongs to its client.
-    let numbers = crate::kv::Numbers {
-        session: 2,
-        seq: 9,
-        lowest_unanswered: 1,
-    };
+    let numbers = crate::kv::Numbers { session: 2, seq: 9, lowest_unanswered: 1 };
     let once = RequestKind::Submit(numbers.command(&body(SCRIPT)));
     bench.dispatcher.begin(bench.now, once, ());
     bench.die(LONG);
@@ -330,10 +307,7 @@ fn an_expensive_read_is_withdrawn_also_if_its_leader_dies_between_two_attempts()
     bench.refuse();
     bench.now = bench.dispatcher.due().unwrap();
     bench.dispatcher.wake(bench.now);
-    assert_eq!(
-        [bench.refuse().server, bench.refuse().server],
-        [held.server; 2]
-    );
+    assert_eq!([bench.refuse().server, bench.refuse().server], [held.server; 2]);
     assert!(bench.is_withdrawn());
 }
 

@@ -167,17 +167,12 @@ impl Link {
         timeout: Duration,
     ) -> Result<bool, String> {
         if self.waiting.len() >= MAX_WAITING {
-            return Err(format!(
-                "{MAX_WAITING} requests wait for this server already"
-            ));
+            return Err(format!("{MAX_WAITING} requests wait for this server already"));
         }
         if let Ask::Submit(bytes) | Ask::Query(bytes) = &ask
             && bytes.len() > frame::MAX_PAYLOAD - OVERHEAD
         {
-            return Err(format!(
-                "the request has {} bytes, more than can be sent",
-                bytes.len()
-            ));
+            return Err(format!("the request has {} bytes, more than can be sent", bytes.len()));
         }
         self.last_id += 1;
         let (id, is_large) = (self.last_id, is_large(&ask));
@@ -190,16 +185,7 @@ impl Link {
             self.held.insert(id, request);
         }
         let (sent, until) = (now, now + timeout);
-        self.waiting.insert(
-            id,
-            Waiting {
-                tag,
-                sent,
-                until,
-                is_large,
-                is_write,
-            },
-        );
+        self.waiting.insert(id, Waiting { tag, sent, until, is_large, is_write });
         Ok(needs_flush)
     }
 
@@ -248,8 +234,7 @@ impl Link {
                 Ok(count) => {
                     self.heard = clock.elapsed();
                     if !self.established {
-                        self.round_trip
-                            .record(self.heard.saturating_sub(self.opened));
+                        self.round_trip.record(self.heard.saturating_sub(self.opened));
                     }
                     let opened = match &mut self.session {
                         None => self.take(&scratch[..count], cluster, completions),
@@ -320,23 +305,16 @@ impl Link {
             let Some((response, len)) = next(rest, frame::MAX_PAYLOAD)? else {
                 return Ok(used);
             };
-            let Response {
-                id,
-                answer,
-                members,
-            } = response;
+            let Response { id, answer, members } = response;
             used += len;
             if id == 0 || id > self.last_id {
-                return Err(format!(
-                    "the server answers request {id}, which was never sent"
-                ));
+                return Err(format!("the server answers request {id}, which was never sent"));
             }
             self.last_answered = self.last_answered.max(id);
             let members = members.or(self.unseen_members.take());
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
-                self.round_trip
-                    .record(self.heard.saturating_sub(waiting.sent));
+                self.round_trip.record(self.heard.saturating_sub(waiting.sent));
                 completions.push(Completion {
                     tag: waiting.tag,
                     server: self.server,
@@ -522,8 +500,7 @@ mod tests {
         let (mut link, listener) = established();
         let ask = Ask::Submit(Bytes::from(vec![0; REQUEST_BYTES]));
         for tag in 0..64 {
-            link.ask(tag, (ask.clone(), 0), Duration::ZERO, TIMEOUT)
-                .unwrap();
+            link.ask(tag, (ask.clone(), 0), Duration::ZERO, TIMEOUT).unwrap();
             link.flush().unwrap();
         }
         (link, listener)
@@ -533,10 +510,7 @@ mod tests {
     fn requests_to_a_slow_server_are_copied_one_at_a_time() {
         let (link, _server) = congested();
         let copied = link.out.len();
-        assert!(
-            copied < 2 * REQUEST_BYTES,
-            "the link has copied {copied} bytes"
-        );
+        assert!(copied < 2 * REQUEST_BYTES, "the link has copied {copied} bytes");
     }
 
     #[test]
@@ -545,17 +519,11 @@ mod tests {
         link.expire(TIMEOUT / 2, &mut Vec::new());
         assert!(!link.held.is_empty());
         link.expire(60 * TIMEOUT, &mut Vec::new());
-        assert!(
-            link.held.is_empty(),
-            "they would be sent before their retries"
-        );
+        assert!(link.held.is_empty(), "they would be sent before their retries");
 
         let (mut link, _server) = congested();
         link.abandon(TIMEOUT, TIMEOUT, &mut Vec::new());
-        assert!(
-            link.held.is_empty(),
-            "they would be sent to a former leader"
-        );
+        assert!(link.held.is_empty(), "they would be sent to a former leader");
     }
 
     #[test]
@@ -565,8 +533,7 @@ mod tests {
             for read_len in 1..100 {
                 let mut frames = [Vec::new(), Vec::new(), Vec::new()];
                 for (tag, out) in frames.iter_mut().enumerate() {
-                    link.ask(tag, (Ask::Status, 0), Duration::ZERO, TIMEOUT)
-                        .unwrap();
+                    link.ask(tag, (Ask::Status, 0), Duration::ZERO, TIMEOUT).unwrap();
                     let response = Response {
                         id: link.last_id,
                         answer: Answer::Reply(vec![tag as u8].into()),
@@ -578,19 +545,13 @@ mod tests {
                 frames.reverse();
                 let mut completions = Vec::new();
                 for bytes in frames.concat().chunks(read_len) {
-                    link.take(bytes, &mut String::new(), &mut completions)
-                        .unwrap();
+                    link.take(bytes, &mut String::new(), &mut completions).unwrap();
                 }
-                let found = completions
-                    .into_iter()
-                    .map(|it| match it.result.unwrap().answer {
-                        Answer::Reply(bytes) => (it.tag, usize::from(bytes[0])),
-                        other => panic!("{other:?}"),
-                    });
-                let expected = (0..3)
-                    .rev()
-                    .filter(|tag| *tag != late)
-                    .map(|tag| (tag, tag));
+                let found = completions.into_iter().map(|it| match it.result.unwrap().answer {
+                    Answer::Reply(bytes) => (it.tag, usize::from(bytes[0])),
+                    other => panic!("{other:?}"),
+                });
+                let expected = (0..3).rev().filter(|tag| *tag != late).map(|tag| (tag, tag));
                 assert_eq!(
                     Vec::from_iter(found),
                     Vec::from_iter(expected),

@@ -222,10 +222,7 @@ impl Multiplexer {
     /// As [`Transport::discard_lost_writes`](super::Transport::discard_lost_writes).
     pub(crate) fn discard_lost_writes(&mut self) {
         for place in 0..self.links.len() {
-            if self.links[place]
-                .as_deref()
-                .is_some_and(Link::has_lost_write)
-            {
+            if self.links[place].as_deref().is_some_and(Link::has_lost_write) {
                 self.close(place, WRITE_DISCARDED);
             }
         }
@@ -312,13 +309,7 @@ impl Multiplexer {
             let is_ended = event.is_read_closed();
             if event.is_readable() || is_ended {
                 let (cluster, completions) = (&mut self.cluster, &mut self.completions);
-                result = link.read(
-                    is_ended,
-                    &mut self.scratch,
-                    self.start,
-                    cluster,
-                    completions,
-                );
+                result = link.read(is_ended, &mut self.scratch, self.start, cluster, completions);
             }
             match result.and_then(|()| link.flush()) {
                 Ok(()) => {}
@@ -340,12 +331,7 @@ impl Multiplexer {
 
     fn close(&mut self, place: usize, why: &str) {
         if let Some(mut link) = self.links[place].take() {
-            link.end(
-                self.poll.registry(),
-                why,
-                self.start.elapsed(),
-                &mut self.completions,
-            );
+            link.end(self.poll.registry(), why, self.start.elapsed(), &mut self.completions);
         }
     }
 }

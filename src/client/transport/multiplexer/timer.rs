@@ -32,10 +32,7 @@ impl Timer {
     pub(super) fn arm(&mut self, now: Duration, until: Duration) -> io::Result<()> {
         if self.armed != Some(until) {
             let after = until.saturating_sub(now).max(Duration::from_nanos(1));
-            let zero = Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
-            };
+            let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
             let setting = Itimerspec {
                 it_interval: zero,
                 it_value: Timespec::try_from(after).unwrap_or(zero),

@@ -11,10 +11,7 @@ fn with_previous(mut request: pb::WatchCreateRequest) -> pb::WatchCreateRequest 
 #[test]
 fn events_have_stamps_and_previous_values_and_a_deletion_only_its_key() {
     let mut node = Node::new();
-    let (full, plain) = (
-        node.watch(with_previous(key("k", 0))),
-        node.watch(key("k", 0)),
-    );
+    let (full, plain) = (node.watch(with_previous(key("k", 0))), node.watch(key("k", 0)));
     let (first, second) = (node.put("k", "1"), node.put("k", "2"));
     let third = node.transact(vec![delete("k")]);
     node.settle();
@@ -27,10 +24,7 @@ fn events_have_stamps_and_previous_values_and_a_deletion_only_its_key() {
         lease: 0,
     };
     let (one, two) = (version("1", 1, first), version("2", 2, second));
-    let gone = pb::KeyValue {
-        create_revision: 0,
-        ..version("", 0, third)
-    };
+    let gone = pb::KeyValue { create_revision: 0, ..version("", 0, third) };
     let event = |kind: pb::EventType, now: &pb::KeyValue, prev_kv| pb::Event {
         r#type: kind as i32,
         kv: Some(now.clone()),
@@ -53,12 +47,7 @@ fn changes_of_one_key_in_one_revision_are_one_event() {
     let mut node = Node::new();
     node.put("a", "old");
     let peer = node.watch(with_previous(range("a", "z", 0)));
-    node.transact(vec![
-        put("a", "1"),
-        put("brief", "1"),
-        put("a", "2"),
-        delete("brief"),
-    ]);
+    node.transact(vec![put("a", "1"), put("brief", "1"), put("a", "2"), delete("brief")]);
     node.settle();
     let events = peer.only().events;
     assert_eq!(events.len(), 1);
@@ -79,10 +68,7 @@ fn every_range_gets_exactly_its_keys_whether_it_is_current_or_behind() {
     let revisions = names.map(|name| node.put(name, "v"));
     node.settle();
     for ((key, end), current) in pairs.into_iter().zip(current) {
-        let keys = Keys {
-            key: bytes(key),
-            end: bytes(end),
-        };
+        let keys = Keys { key: bytes(key), end: bytes(end) };
         let changes = names.iter().zip(revisions);
         let changes = changes.filter(|(name, _)| keys.contains(name.as_bytes()));
         let expected = Vec::from_iter(changes.map(|(_, revision)| revision));
@@ -128,9 +114,7 @@ fn a_revision_is_split_only_into_fragments() {
     request.fragment = true;
     let pieces = node.watch(request);
     let small = node.put("a", "v");
-    let large = node.transact(Vec::from(
-        ["b", "c", "d"].map(|it| put(it, vec![0; 600_000])),
-    ));
+    let large = node.transact(Vec::from(["b", "c", "d"].map(|it| put(it, vec![0; 600_000]))));
     node.settle();
     let shape = |peer: &Peer| {
         let shape = |it: &pb::WatchResponse| (it.events.len(), it.fragment, revision_of(it));

@@ -49,10 +49,7 @@ fn a_revision_that_is_too_large_for_a_watch_counts_as_compacted() {
             with_previous: false,
         })));
     }
-    let with_previous = |start| pb::WatchCreateRequest {
-        prev_kv: true,
-        ..range("k", "l", start)
-    };
+    let with_previous = |start| pb::WatchCreateRequest { prev_kv: true, ..range("k", "l", start) };
     // The watch that fails comes first, so the other one must be served after a failure.
     let (current, plain) = (node.watch(with_previous(0)), node.watch(range("k", "l", 0)));
     let deleted = node.etcd(&store::Request::Op(store::Op::Delete {

@@ -121,10 +121,7 @@ impl Node {
         let has_leader = Arc::new(AtomicBool::new(true));
         let is_led = has_leader.clone();
         let is_led = Arc::new(move || is_led.load(Ordering::SeqCst));
-        let limits = Limits {
-            history_bytes,
-            ..Limits::default()
-        };
+        let limits = Limits { history_bytes, ..Limits::default() };
         let mut node = Self {
             kv: Kv::new(limits),
             index: 0,
@@ -174,10 +171,7 @@ impl Node {
     }
 
     fn transact(&mut self, then: Vec<Step>) -> Revision {
-        self.native(Op::Transact(Transaction {
-            then,
-            ..Transaction::default()
-        }))
+        self.native(Op::Transact(Transaction { then, ..Transaction::default() }))
     }
 
     fn put(&mut self, key: &str, value: impl Into<Bytes>) -> Revision {
@@ -189,21 +183,15 @@ impl Node {
     }
 
     fn etcd(&mut self, request: &store::Request) -> Revision {
-        let numbers = Numbers {
-            session: self.session,
-            seq: self.index,
-            lowest_unanswered: self.index,
-        };
+        let numbers =
+            Numbers { session: self.session, seq: self.index, lowest_unanswered: self.index };
         let reply = self.apply(&store::command(numbers, &request.encode()));
         response::decode(&reply).unwrap().unwrap().revision
     }
 
     fn open_as(&mut self, principal: Principal, requires_leader: bool) -> Arc<Peer> {
         let id = next_id(&self.engine.last_id);
-        let peer = Arc::new(Peer {
-            id,
-            ..Peer::default()
-        });
+        let peer = Arc::new(Peer { id, ..Peer::default() });
         let client = engine::Client::new(principal, requires_leader, peer.clone());
         self.engine.take(Input::Open(id, client), self.now);
         peer
@@ -283,10 +271,7 @@ impl Node {
 }
 
 fn header(revision: Revision) -> pb::ResponseHeader {
-    pb::ResponseHeader {
-        revision: revision as i64,
-        ..Default::default()
-    }
+    pb::ResponseHeader { revision: revision as i64, ..Default::default() }
 }
 
 fn revision_of(response: &pb::WatchResponse) -> Revision {
@@ -303,11 +288,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn put(key: &str, value: impl Into<Bytes>) -> Step {
-    Step::Put {
-        key: bytes(key),
-        value: value.into(),
-        life: Life::UntilDeleted,
-    }
+    Step::Put { key: bytes(key), value: value.into(), life: Life::UntilDeleted }
 }
 
 fn delete(key: &str) -> Step {

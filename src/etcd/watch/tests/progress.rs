@@ -44,10 +44,7 @@ fn progress_does_not_overtake_events() {
     let written = [(); 12].map(|()| node.put("k", vec![0; 400_000]));
     let peer = node.open();
     peer.is_slow.store(true, Ordering::SeqCst);
-    node.queue(
-        &peer,
-        pb::WatchUnion::Create(notified(key("k", written[0]))),
-    );
+    node.queue(&peer, pb::WatchUnion::Create(notified(key("k", written[0]))));
     node.ask_progress(&peer);
     let (mut events, mut requested) = (0, 0);
     for _ in 0..20 {

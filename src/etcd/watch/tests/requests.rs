@@ -141,12 +141,7 @@ fn permissions_hold_at_creation_and_when_users_change() {
         grants: vec![grant.clone()],
     }));
     node.settle();
-    assert!(
-        anonymous
-            .only()
-            .cancel_reason
-            .ends_with("user name is empty")
-    );
+    assert!(anonymous.only().cancel_reason.ends_with("user name is empty"));
     let unknown = node.open_as(Principal::User(ann + 100), false);
     assert!(refusal(&mut node, &unknown, key("a/1", 0)).ends_with("invalid auth token"));
 

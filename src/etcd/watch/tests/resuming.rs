@@ -57,9 +57,7 @@ fn a_prompt_watcher_gets_a_deletion_that_exceeds_the_history() {
     let mut request = range("jobs/", "jobs0", 0);
     request.prev_kv = true;
     let peer = node.watch(request);
-    let deleted = node.transact(Vec::from_iter(
-        (0..20).map(|it| delete(&format!("jobs/{it}"))),
-    ));
+    let deleted = node.transact(Vec::from_iter((0..20).map(|it| delete(&format!("jobs/{it}")))));
     node.put("heartbeat", "v");
     node.put("heartbeat", "v");
     node.settle();
@@ -86,27 +84,11 @@ fn large_writes_to_a_full_store_end_only_their_own_watches() {
 fn each_redis_write_of_a_revision_is_an_event() {
     let mut node = Node::newest();
     let peer = node.watch(key("n", 0));
-    let set = |fill| {
-        Job::single(
-            0,
-            vec!["SET".into(), "n".into(), vec![fill; 1 << 20].into()],
-        )
-    };
-    let request = Request {
-        unix_us: 0,
-        seed: 0,
-        jobs: Vec::from_iter((0..5).map(set)),
-    };
-    let numbers = Numbers {
-        session: node.session,
-        seq: 1,
-        lowest_unanswered: 1,
-    };
+    let set = |fill| Job::single(0, vec!["SET".into(), "n".into(), vec![fill; 1 << 20].into()]);
+    let request = Request { unix_us: 0, seed: 0, jobs: Vec::from_iter((0..5).map(set)) };
+    let numbers = Numbers { session: node.session, seq: 1, lowest_unanswered: 1 };
     node.apply(&numbers.command(&request.encode()));
     node.settle();
     let events = peer.only().events.into_iter();
-    assert_eq!(
-        Vec::from_iter(events.map(|it| it.kv.unwrap().value[0])),
-        [0, 1, 2, 3, 4]
-    );
+    assert_eq!(Vec::from_iter(events.map(|it| it.kv.unwrap().value[0])), [0, 1, 2, 3, 4]);
 }

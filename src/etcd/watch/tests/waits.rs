@@ -3,10 +3,7 @@
 use super::*;
 
 fn wait(node: &mut Node, key: &str, after: Revision) -> (Id, Arc<AtomicBool>) {
-    let (id, fired) = (
-        next_id(&node.engine.last_id),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let (id, fired) = (next_id(&node.engine.last_id), Arc::new(AtomicBool::new(false)));
     let flag = fired.clone();
     let then = Box::new(move || flag.store(true, Ordering::SeqCst));
     let input = Input::Wait(id, Keys::one(bytes(key)), after, then);

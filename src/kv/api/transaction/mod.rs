@@ -302,11 +302,7 @@ impl Condition {
     }
 
     fn equal(key: impl Into<Bytes>, test: Test) -> Self {
-        Self {
-            key: key.into(),
-            is: Comparison::Equal,
-            test,
-        }
+        Self { key: key.into(), is: Comparison::Equal, test }
     }
 }
 

@@ -14,11 +14,7 @@ pub(in crate::kv) struct Builder<K: TreeKey, V> {
 
 impl<K: TreeKey, V> Builder<K, V> {
     pub fn new() -> Self {
-        Self {
-            leaves: Vec::new(),
-            keys: Vec::new(),
-            values: Vec::new(),
-        }
+        Self { leaves: Vec::new(), keys: Vec::new(), values: Vec::new() }
     }
 
     /// `key` must be above all earlier ones.

@@ -40,10 +40,7 @@ enum Undo<K: TreeKey, V> {
 
 impl<K: TreeKey, V: Clone> Clone for Journaled<K, V> {
     fn clone(&self) -> Self {
-        Self {
-            tree: self.tree.clone(),
-            undo: self.undo.clone(),
-        }
+        Self { tree: self.tree.clone(), undo: self.undo.clone() }
     }
 }
 

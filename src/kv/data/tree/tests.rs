@@ -139,13 +139,10 @@ fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
     let read = |tree: &Tree<MapKey, u16>, keys: &[u16]| {
         let keys: Vec<_> = keys.iter().map(|it| it.to_be_bytes()).collect();
         let values = std::cell::RefCell::new(Vec::new());
-        tree.prefetch(
-            &Vec::from_iter(keys.iter().map(|it| &it[..])),
-            |_, value| {
-                values.borrow_mut().push(*value);
-                0
-            },
-        );
+        tree.prefetch(&Vec::from_iter(keys.iter().map(|it| &it[..])), |_, value| {
+            values.borrow_mut().push(*value);
+            0
+        });
         values.into_inner()
     };
     assert!(read(&tree, &[1]).is_empty());

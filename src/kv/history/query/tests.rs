@@ -50,11 +50,8 @@ fn indexed_watch_queries_match_unindexed_ones() {
     ] {
         for (revision, skip) in [(2, 0), (3, 0), (3, 500), (4, 5000), (10, 999), (11, 0)] {
             for (limit_bytes, looked) in [(0, None), (300, None), (1, Some(5))] {
-                let watch = Watch {
-                    from: Position { revision, skip },
-                    limit_bytes,
-                    ..range.clone()
-                };
+                let watch =
+                    Watch { from: Position { revision, skip }, limit_bytes, ..range.clone() };
                 plain.lookup.read.store(0, Ordering::Relaxed);
                 let expected = plain.answer_watch(&watch, looked);
                 assert_eq!(indexed.answer_watch(&watch, looked), expected, "{watch:?}");
@@ -73,19 +70,13 @@ fn write(history: &mut History, dice: &mut Dice, log: &mut Vec<(Position, Change
         let key = dice.pick(&KEYS).repeat(key_len);
         let [now, previous] = [800, 500].map(|chance| {
             let len = (len + dice.below(50)) as usize;
-            dice.chance(chance)
-                .then(|| Value::restored(vec![0; len], None))
+            dice.chance(chance).then(|| Value::restored(vec![0; len], None))
         });
-        let state = now
-            .as_ref()
-            .map_or(Now::Deleted, |it| Now::Value(it.by_ref()));
+        let state = now.as_ref().map_or(Now::Deleted, |it| Now::Value(it.by_ref()));
         let before = previous.as_ref().map(Value::by_ref);
         let event = Event::new(revision, key.as_bytes(), state, before);
         history.push(event);
-        log.push((
-            Position { revision, skip },
-            event.change(Values::NewAndPrevious),
-        ));
+        log.push((Position { revision, skip }, event.change(Values::NewAndPrevious)));
     }
 }
 
@@ -93,9 +84,7 @@ fn write(history: &mut History, dice: &mut Dice, log: &mut Vec<(Position, Change
 fn check_watch(events: &Events, log: &[(Position, Change)], mut watch: Watch) -> bool {
     let history = events.history.as_ref().unwrap();
     let from = watch.from;
-    let own = log
-        .iter()
-        .filter(|(at, it)| *at >= from && watch.contains(&it.key));
+    let own = log.iter().filter(|(at, it)| *at >= from && watch.contains(&it.key));
     let mut expected = Vec::from_iter(own.map(|(_, it)| it.clone()));
     if watch.values == Values::New {
         expected.iter_mut().for_each(|it| it.previous = None);
@@ -112,10 +101,7 @@ fn check_watch(events: &Events, log: &[(Position, Change)], mut watch: Watch) ->
     while let Some(reply) = events.answer_watch(&watch, None) {
         let Reply::Changes(page) = reply else {
             let is_unknown = watch.from.revision <= history.compacted.forgotten();
-            assert!(
-                is_unknown || has_dropped(rest),
-                "ended for no reason: {watch:?}"
-            );
+            assert!(is_unknown || has_dropped(rest), "ended for no reason: {watch:?}");
             return false;
         };
         assert!(rest.starts_with(&page.changes), "a gap: {watch:?}");
@@ -139,10 +125,7 @@ fn a_watch_without_a_gap_gets_all_its_changes_with_their_values() {
         let mut now_ms = 0;
         for last in 1..60_u64 {
             now_ms += dice.pick(&[0, 0, 0, 500, 1500]);
-            let spare = Spare {
-                replicated: 0,
-                total: dice.pick(&[0, 100_000]),
-            };
+            let spare = Spare { replicated: 0, total: dice.pick(&[0, 100_000]) };
             history.tick(now_ms, size, Some(spare), 0);
             // A watcher's copy makes the next change begin a block.
             let _copy = dice.chance(300).then(|| history.clone());
@@ -193,14 +176,8 @@ fn a_watch_outlasts_many_large_changes_and_gets_the_pages_before_a_loss() {
         let reply = events.answer_watch(&Watch::key("a", 1), None);
         assert!(matches!(reply, Some(Reply::Changes(it)) if it.changes.len() == 2));
         let mut all = Watch::prefix("", 1);
-        assert!(matches!(
-            events.answer_watch(&all, None),
-            Some(Reply::Forgotten(_))
-        ));
+        assert!(matches!(events.answer_watch(&all, None), Some(Reply::Forgotten(_))));
         all.limit_bytes = 1;
-        assert!(matches!(
-            events.answer_watch(&all, None),
-            Some(Reply::Changes(_))
-        ));
+        assert!(matches!(events.answer_watch(&all, None), Some(Reply::Changes(_))));
     }
 }

@@ -21,17 +21,11 @@ const LEASE: u64 = 1;
 static ZEROS: [u8; 3 << 20] = [0; _];
 
 fn limits() -> Limits {
-    Limits {
-        history_bytes: 20_000,
-        ..Limits::default()
-    }
+    Limits { history_bytes: 20_000, ..Limits::default() }
 }
 
 fn new_keyspace() -> Keyspace {
-    let mut keyspace = Keyspace {
-        unstamped: Some(Unstamped::default()),
-        ..Keyspace::default()
-    };
+    let mut keyspace = Keyspace { unstamped: Some(Unstamped::default()), ..Keyspace::default() };
     let (index, time_ms) = (1, 0);
     keyspace.first.raise(At { index, time_ms });
     (keyspace.first.details_mut().deadlines).grant(LEASE, 100, u64::MAX);
@@ -82,10 +76,7 @@ fn summary(keyspace: &Keyspace) -> u64 {
     for store in keyspace.all() {
         let details = store.details().unwrap();
         let (deadlines, history) = (&details.deadlines, &details.history);
-        let leased = deadlines
-            .lease(LEASE)
-            .into_iter()
-            .flat_map(|it| it.keys.iter());
+        let leased = deadlines.lease(LEASE).into_iter().flat_map(|it| it.keys.iter());
         let expiring = (0..deadlines.keys()).filter_map(|rank| deadlines.nth_key(rank));
         for key in leased.map(|(key, ())| key.convert()).chain(expiring) {
             digest.bytes(&key);
@@ -113,10 +104,7 @@ fn summary(keyspace: &Keyspace) -> u64 {
 
 /// Whether a unit is rolled back, and its changes.
 fn unit() -> impl Strategy<Value = (bool, Vec<Change>)> {
-    (
-        any::<bool>(),
-        vec((0..12u8, 0..3u8, 0..30u8, any::<u8>()), 0..12),
-    )
+    (any::<bool>(), vec((0..12u8, 0..3u8, 0..30u8, any::<u8>()), 0..12))
 }
 
 proptest! {

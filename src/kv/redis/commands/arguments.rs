@@ -63,9 +63,7 @@ pub(super) fn unknown_subcommand(cx: &Context, words: Words) -> Outcome {
 
 /// An integer of at least `least`. Anything else gets `error`.
 pub(super) fn at_least(word: &[u8], least: i64, error: &'static str) -> Outcome<usize> {
-    Ok(integer(word)
-        .filter(|number| *number >= least)
-        .ok_or(error)? as usize)
+    Ok(integer(word).filter(|number| *number >= least).ok_or(error)? as usize)
 }
 
 /// An integer whose sign can be reversed.
@@ -87,24 +85,15 @@ pub(crate) fn database(word: &[u8]) -> Result<u8, Value> {
     let number = i32::try_from(integer_arg(word)?).map_err(|_| {
         Value::error("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;
-    let number = u8::try_from(number)
-        .ok()
-        .filter(|number| *number < DATABASES);
+    let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
     number.ok_or(Value::error("ERR DB index is out of range"))
 }
 
 /// The ranks from `start` to `stop` inclusive. Negative ones count from the end.
 pub(super) fn ranks((start, stop): (i64, i64), len: usize) -> Range<usize> {
     let from_front = |rank: i64| if rank < 0 { rank + len as i64 } else { rank };
-    let (start, stop) = (
-        from_front(start).max(0),
-        from_front(stop).min(len as i64 - 1),
-    );
-    if start > stop {
-        0..0
-    } else {
-        start as usize..stop as usize + 1
-    }
+    let (start, stop) = (from_front(start).max(0), from_front(stop).min(len as i64 - 1));
+    if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 
 pub(super) fn two_integers(first: &[u8], second: &[u8]) -> Outcome<(i64, i64)> {
@@ -125,11 +114,7 @@ impl<I: DoubleEndedIterator> Iterator for Directed<I> {
     type Item = I::Item;
 
     fn next(&mut self) -> Option<I::Item> {
-        if self.is_reversed {
-            self.items.next_back()
-        } else {
-            self.items.next()
-        }
+        if self.is_reversed { self.items.next_back() } else { self.items.next() }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -154,8 +139,7 @@ pub(super) fn timeout(cx: &Context, word: &[u8]) -> Outcome<u64> {
 
 pub(super) fn timeout_ms(cx: &Context, ms: i64) -> Outcome<u64> {
     let timeout = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;
-    ms.checked_add(cx.unix_ms)
-        .ok_or("ERR timeout is out of range")?;
+    ms.checked_add(cx.unix_ms).ok_or("ERR timeout is out of range")?;
     Ok(timeout)
 }
 
@@ -174,19 +158,10 @@ impl<'a> MultiPop<'a> {
         };
         let is_back = sides.iter().position(|name| is(side, name)).ok_or(SYNTAX)? == 1;
         let mut options = Options(rest);
-        let count = options
-            .value("count")
-            .map(|it| at_least(it, 1, "ERR count should be greater than 0"));
+        let count =
+            options.value("count").map(|it| at_least(it, 1, "ERR count should be greater than 0"));
         let count = count.transpose()?.unwrap_or(1);
-        if options.remain() {
-            Err(SYNTAX.into())
-        } else {
-            Ok(Self {
-                keys,
-                is_back,
-                count,
-            })
-        }
+        if options.remain() { Err(SYNTAX.into()) } else { Ok(Self { keys, is_back, count }) }
     }
 }
 
@@ -251,11 +226,7 @@ pub(super) struct Scan<'a> {
 pub(super) fn cursor(word: &[u8]) -> Outcome<u64> {
     let text = str::from_utf8(word).unwrap_or("?");
     let wrapped = || text.parse::<i64>().ok().map(|cursor| cursor as u64);
-    let cursor = text
-        .parse()
-        .ok()
-        .or_else(wrapped)
-        .or(text.is_empty().then_some(0));
+    let cursor = text.parse().ok().or_else(wrapped).or(text.is_empty().then_some(0));
     Ok(cursor.ok_or("ERR invalid cursor")?)
 }
 
@@ -267,9 +238,7 @@ impl<'a> Scan<'a> {
         let (mut options, mut pattern, mut count, mut kind) = (Options(words), &b"*"[..], 10, None);
         while options.remain() {
             if let Some(value) = options.value("count") {
-                count = Some(integer_arg(value)?)
-                    .filter(|count| *count > 0)
-                    .ok_or(SYNTAX)?;
+                count = Some(integer_arg(value)?).filter(|count| *count > 0).ok_or(SYNTAX)?;
             } else if let Some(value) = options.value("match") {
                 pattern = value;
             } else {
@@ -277,11 +246,7 @@ impl<'a> Scan<'a> {
             }
         }
         let count = count.min(Self::MAX_COUNT) as usize;
-        Ok(Self {
-            pattern: self::pattern(pattern)?,
-            count,
-            kind,
-        })
+        Ok(Self { pattern: self::pattern(pattern)?, count, kind })
     }
 
     pub fn matches(&self, name: &[u8]) -> bool {

@@ -54,21 +54,11 @@ impl Field {
             Some(index) => offset(index, width)?,
             None => offset(place, 1)?,
         };
-        Ok(Self {
-            is_signed,
-            width: width as usize,
-            offset,
-            overflow,
-            action: Action::Get,
-        })
+        Ok(Self { is_signed, width: width as usize, offset, overflow, action: Action::Get })
     }
 
     fn least(&self) -> i128 {
-        if self.is_signed {
-            -1 << (self.width - 1)
-        } else {
-            0
-        }
+        if self.is_signed { -1 << (self.width - 1) } else { 0 }
     }
 
     fn wrapped(&self, number: i128) -> i128 {
@@ -83,10 +73,8 @@ impl Field {
     /// `bytes` are those at its [`places`](Self::places).
     fn apply(&self, bytes: &mut [u8]) -> Value {
         let bits = self.offset % 8..self.offset % 8 + self.width;
-        let old = self.wrapped(
-            bits.clone()
-                .fold(0, |all, at| all << 1 | i128::from(bit(bytes, at))),
-        );
+        let old =
+            self.wrapped(bits.clone().fold(0, |all, at| all << 1 | i128::from(bit(bytes, at))));
         let wanted = match self.action {
             Action::Get => return Value::Int(old as i64),
             Action::Set(value) if self.is_signed => i128::from(value),
@@ -102,11 +90,7 @@ impl Field {
         for (shift, at) in bits.rev().enumerate() {
             set_bit(bytes, at, new >> shift & 1 == 1);
         }
-        Value::Int(if matches!(self.action, Action::Set(_)) {
-            old
-        } else {
-            new
-        } as i64)
+        Value::Int(if matches!(self.action, Action::Set(_)) { old } else { new } as i64)
     }
 }
 
@@ -118,16 +102,10 @@ fn fields(words: Words) -> Outcome<Vec<Field>> {
             fields.push(Field::parse(kind, place, overflow)?);
         } else if let Some([kind, place, value]) = options.take("set") {
             let field = Field::parse(kind, place, overflow)?;
-            fields.push(Field {
-                action: Action::Set(integer_arg(value)?),
-                ..field
-            });
+            fields.push(Field { action: Action::Set(integer_arg(value)?), ..field });
         } else if let Some([kind, place, amount]) = options.take("incrby") {
             let field = Field::parse(kind, place, overflow)?;
-            fields.push(Field {
-                action: Action::Add(integer_arg(amount)?),
-                ..field
-            });
+            fields.push(Field { action: Action::Add(integer_arg(amount)?), ..field });
         } else {
             overflow = match options.value("overflow").ok_or(SYNTAX)? {
                 name if is(name, "wrap") => Overflow::Wrap,
@@ -168,9 +146,7 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
     }))?;
     if len.is_some() && (!changed.is_empty() || old.is_none_or(|old| old.len() < padded)) {
         let parts = changed.iter();
-        let parts: Vec<_> = parts
-            .map(|(at, byte)| (*at, std::slice::from_ref(byte)))
-            .collect();
+        let parts: Vec<_> = parts.map(|(at, byte)| (*at, std::slice::from_ref(byte))).collect();
         cx.overwrite("setbit", key, padded, &parts)?;
     }
     Ok(Value::Array(replies))

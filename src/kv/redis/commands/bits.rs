@@ -32,9 +32,7 @@ pub(super) fn offset(word: &[u8], factor: i64) -> Outcome<usize> {
 }
 
 pub(super) fn bit(bytes: &[u8], offset: usize) -> bool {
-    bytes
-        .get(offset / 8)
-        .is_some_and(|byte| byte & 0x80 >> (offset % 8) != 0)
+    bytes.get(offset / 8).is_some_and(|byte| byte & 0x80 >> (offset % 8) != 0)
 }
 
 pub(super) fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
@@ -44,18 +42,13 @@ pub(super) fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
 
 /// The byte that holds a bit; 0 beyond the end of the string.
 fn byte_at(cx: &Context, key: &[u8], offset: usize) -> Outcome<[u8; 1]> {
-    let bytes = cx
-        .string(key)?
-        .map(|it| it.read(offset / 8..offset / 8 + 1));
+    let bytes = cx.string(key)?.map(|it| it.read(offset / 8..offset / 8 + 1));
     Ok([bytes.and_then(|mut bytes| bytes.pop()).unwrap_or(0)])
 }
 
 fn getbit(cx: &mut Context, words: Words) -> Outcome {
     let offset = offset(words[2], 1)?;
-    Ok(Value::flag(bit(
-        &byte_at(cx, words[1], offset)?,
-        offset % 8,
-    )))
+    Ok(Value::flag(bit(&byte_at(cx, words[1], offset)?, offset % 8)))
 }
 
 fn setbit(cx: &mut Context, words: Words) -> Outcome {

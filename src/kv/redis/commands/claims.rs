@@ -22,34 +22,22 @@ pub const ROWS: Rows = &[
 fn xack(cx: &mut Context, words: Words) -> Outcome {
     let group = words[2];
     cx.update(words[1], Kind::Stream, "", |stream| {
-        let ids = if stream.group(group).is_some() {
-            ids(&words[3..])?
-        } else {
-            Vec::new()
-        };
-        Ok(Value::count(
-            ids.into_iter()
-                .filter(|id| stream.acknowledge(group, *id))
-                .count(),
-        ))
+        let ids = if stream.group(group).is_some() { ids(&words[3..])? } else { Vec::new() };
+        Ok(Value::count(ids.into_iter().filter(|id| stream.acknowledge(group, *id)).count()))
     })
 }
 
 /// The stream of `words[1]`, which must have the group `words[2]`.
 fn stream_with_group(cx: &Context, words: Words) -> Outcome<(Collection, Group)> {
     let stream = cx.read(words[1], Kind::Stream)?;
-    let group = stream
-        .group(words[2])
-        .ok_or_else(|| no_group(words[1], words[2]))?;
+    let group = stream.group(words[2]).ok_or_else(|| no_group(words[1], words[2]))?;
     Ok((stream, group))
 }
 
 fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
     let all = |consumer| stream.pending_ids(group, consumer, Id::MIN..=Id::MAX);
     cx.charge_v5(4 * stream.consumers(group).len())?;
-    let consumers = stream
-        .consumers(group)
-        .map(|(name, _)| (name, all(Some(name)).len()));
+    let consumers = stream.consumers(group).map(|(name, _)| (name, all(Some(name)).len()));
     let consumers = consumers.filter(|(_, count)| *count > 0);
     let consumers = consumers.map(|(name, count)| {
         Value::Array(vec![Value::copied(name), Value::text(count.to_string())])
@@ -59,11 +47,7 @@ fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
         Value::count(all(None).len()),
         all(None).next().map_or(Value::Null, Value::from),
         all(None).next_back().map_or(Value::Null, Value::from),
-        if consumers.is_empty() {
-            Value::NullArray
-        } else {
-            Value::Array(consumers)
-        },
+        if consumers.is_empty() { Value::NullArray } else { Value::Array(consumers) },
     ]))
 }
 
@@ -91,12 +75,8 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
         if idle >= min_idle {
             let (consumer, deliveries) =
                 (Value::copied(&pending.consumer), pending.deliveries as i64);
-            let line = Value::Array(vec![
-                id.into(),
-                consumer,
-                Value::Int(idle),
-                Value::Int(deliveries),
-            ]);
+            let line =
+                Value::Array(vec![id.into(), consumer, Value::Int(idle), Value::Int(deliveries)]);
             room.push(&mut found, line)?;
         }
     }
@@ -164,11 +144,7 @@ impl<'a> Claim<'a> {
         if !self.page.admits_entry((!self.just_id).then_some(fields)) {
             return Ok(false);
         }
-        let reply = if self.just_id {
-            id.into()
-        } else {
-            entry((id, fields))
-        };
+        let reply = if self.just_id { id.into() } else { entry((id, fields)) };
         self.room.push(&mut self.claimed, reply)?;
         let pending = Pending {
             consumer: self.consumer.into(),
@@ -179,8 +155,7 @@ impl<'a> Claim<'a> {
                 incremented(before)
             }),
         };
-        self.stream
-            .touch_consumer(self.group, self.consumer, self.now_ms as u64);
+        self.stream.touch_consumer(self.group, self.consumer, self.now_ms as u64);
         self.stream.set_pending(self.group, id, &pending);
         cx.check_growth(self.stream.size().saturating_sub(self.size_before))?;
         Ok(true)
@@ -261,15 +236,9 @@ fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
         }
     }
     let (stream, _) = stream_with_group(cx, words)?;
-    let mut claim = Claim {
-        just_id,
-        ..Claim::new(cx, words, stream.clone(), min_idle)?
-    };
+    let mut claim = Claim { just_id, ..Claim::new(cx, words, stream.clone(), min_idle)? };
     let mut next = Id::MIN;
-    for (tried, id) in stream
-        .pending_ids(words[2], None, start..=Id::MAX)
-        .enumerate()
-    {
+    for (tried, id) in stream.pending_ids(words[2], None, start..=Id::MAX).enumerate() {
         let is_done =
             tried == ATTEMPTS * count || claim.claimed.len() + claim.deleted.len() == count;
         if is_done || !claim.take(cx, id)? {

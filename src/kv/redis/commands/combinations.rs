@@ -57,9 +57,7 @@ impl Source {
     fn members(&self) -> impl Iterator<Item = (&[u8], f64)> {
         let is_plain = self.set.kind == Kind::Set;
         let plain = is_plain.then(|| self.set.fields().map(|(member, _)| (member, 1.0)));
-        let scored = self
-            .set
-            .scored(0..if is_plain { 0 } else { self.set.len() });
+        let scored = self.set.scored(0..if is_plain { 0 } else { self.set.len() });
         let all = plain.into_iter().flatten().chain(scored);
         all.map(|(member, score)| (member, or_zero(score * self.weight)))
     }
@@ -88,12 +86,10 @@ impl Combination {
         if count < 1 {
             let command = text(words[0]).to_ascii_lowercase();
             return Err(
-                format!("ERR at least 1 input key is needed for '{command}' command").into(),
+                format!("ERR at least 1 input key is needed for '{command}' command").into()
             );
         }
-        let (keys, rest) = words[start + 1..]
-            .split_at_checked(count as usize)
-            .ok_or(SYNTAX)?;
+        let (keys, rest) = words[start + 1..].split_at_checked(count as usize).ok_or(SYNTAX)?;
         let source = |key: &&[u8]| {
             let set = Some(cx.collection(key)?.unwrap_or(Collection::new(SORTED)))
                 .filter(|set| matches!(set.kind, Kind::Set | SORTED))
@@ -144,9 +140,7 @@ impl Combination {
             for (member, score) in self.sources.iter().flat_map(Source::members) {
                 cx.charge_v5(4 + member.len() / 32)?;
                 budget::search(all.len(), member.len());
-                let sum = all
-                    .entry(member)
-                    .and_modify(|it| *it = (self.aggregate)(*it, score));
+                let sum = all.entry(member).and_modify(|it| *it = (self.aggregate)(*it, score));
                 sum.or_insert_with(|| {
                     budget::allocate(MAP_ENTRY);
                     score
@@ -159,9 +153,7 @@ impl Combination {
         let mut found = Vec::new();
         for (member, score) in self.sources[0].members() {
             cx.charge_v5((self.sources.len() + 3) * (1 + member.len() / 64))?;
-            let others = self.sources[1..]
-                .iter()
-                .take_while(|_| budget::check().is_ok());
+            let others = self.sources[1..].iter().take_while(|_| budget::check().is_ok());
             let mut others = others.map(|source| source.score(member));
             let score = match self.operation {
                 Operation::Difference => others.all(|other| other.is_none()).then_some(score),

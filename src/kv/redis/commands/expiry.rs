@@ -43,10 +43,7 @@ impl Unit {
             ("exat", Self::AtSeconds),
             ("pxat", Self::AtMillis),
         ];
-        names
-            .into_iter()
-            .find(|(name, _)| is(option, name))
-            .map(|(_, unit)| unit)
+        names.into_iter().find(|(name, _)| is(option, name)).map(|(_, unit)| unit)
     }
 
     /// Parses an expiry argument of `command` to a TTL in milliseconds; below 1 if it is past.
@@ -93,9 +90,7 @@ fn left_ms(cx: &Context, until: Until) -> Option<i64> {
 fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let mut given = [false; 4];
     for word in &words[3..] {
-        let place = ["nx", "xx", "gt", "lt"]
-            .iter()
-            .position(|name| is(word, name));
+        let place = ["nx", "xx", "gt", "lt"].iter().position(|name| is(word, name));
         given[place.ok_or_else(|| format!("ERR Unsupported option {}", text(word)))?] = true;
     }
     let [nx, xx, gt, lt] = given;
@@ -122,21 +117,17 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
 fn persist(cx: &mut Context, words: Words) -> Outcome {
     let (key, at) = (words[1], cx.at);
     let expires = cx.until(key)?.is_some_and(|until| until != Until::Deleted);
-    Ok(Value::flag(
-        expires && cx.writing(key)?.set_until(at, key, Until::Deleted),
-    ))
+    Ok(Value::flag(expires && cx.writing(key)?.set_until(at, key, Until::Deleted)))
 }
 
 fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let seconds = |ms: i64| ms.saturating_add(500) / 1000;
-    Ok(Value::Int(
-        match (cx.until(words[1])?.map(|until| left_ms(cx, until)), unit) {
-            (None, _) => -2,
-            (Some(None), _) => -1,
-            (Some(Some(left)), Unit::Millis) => left,
-            (Some(Some(left)), Unit::Seconds) => seconds(left),
-            (Some(Some(left)), Unit::AtMillis) => left.saturating_add(cx.unix_ms),
-            (Some(Some(left)), Unit::AtSeconds) => seconds(left.saturating_add(cx.unix_ms)),
-        },
-    ))
+    Ok(Value::Int(match (cx.until(words[1])?.map(|until| left_ms(cx, until)), unit) {
+        (None, _) => -2,
+        (Some(None), _) => -1,
+        (Some(Some(left)), Unit::Millis) => left,
+        (Some(Some(left)), Unit::Seconds) => seconds(left),
+        (Some(Some(left)), Unit::AtMillis) => left.saturating_add(cx.unix_ms),
+        (Some(Some(left)), Unit::AtSeconds) => seconds(left.saturating_add(cx.unix_ms)),
+    }))
 }

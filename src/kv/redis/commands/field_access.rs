@@ -132,11 +132,7 @@ fn hsetex(cx: &mut Context, words: Words) -> Outcome {
     let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(Ttl::Remove));
     cx.expire_fields(words[1], pairs.iter().map(|[name, _]| *name));
     cx.update(words[1], Kind::Hash, "hset", |hash| {
-        let fails = |wanted| {
-            pairs
-                .iter()
-                .any(|[it, _]| hash.field(it).is_some() != wanted)
-        };
+        let fails = |wanted| pairs.iter().any(|[it, _]| hash.field(it).is_some() != wanted);
         if exist.is_some_and(fails) {
             return Ok(Value::Int(0));
         }

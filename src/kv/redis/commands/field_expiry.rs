@@ -68,9 +68,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     cx.read_fields(words[1], Kind::Hash, &[])?;
     let left = left_ms(cx, words[0], words[2], unit)?;
     let mut options = Options(&words[3..]);
-    let condition = ["nx", "xx", "gt", "lt"]
-        .into_iter()
-        .find(|name| options.flag(name));
+    let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| options.flag(name));
     let bad_count = "ERR Parameter `numFields` should be greater than 0";
     let names = names(options.0, bad_count)?;
     let end = cx.at.time_ms.saturating_add_signed(left);
@@ -99,11 +97,7 @@ fn persist(cx: &mut Context, words: Words) -> Outcome {
     cx.read_fields(words[1], Kind::Hash, &[])?;
     let names = names(&words[2..], BAD_COUNT)?;
     change_each(cx, (words[1], names), "hpersist", |hash, name| {
-        if hash.persist_field(name) {
-            DONE
-        } else {
-            NO_TTL
-        }
+        if hash.persist_field(name) { DONE } else { NO_TTL }
     })
 }
 

@@ -114,10 +114,7 @@ fn stats(cx: &mut Context, _: Words) -> Outcome {
         ("functions_count", Value::count(libraries.function_count())),
     ]);
     // A function runs on a copy of the state, so none is running in this one.
-    Ok(Value::map([
-        ("running_script", Value::Null),
-        ("engines", Value::map([("LUA", counts)])),
-    ]))
+    Ok(Value::map([("running_script", Value::Null), ("engines", Value::map([("LUA", counts)]))]))
 }
 
 fn list(cx: &mut Context, words: Words) -> Outcome {
@@ -157,10 +154,7 @@ fn describe(library: &Library, has_code: bool, room: Room) -> Outcome {
         let description = it.description.as_deref();
         Value::map([
             ("name", Value::text(&it.name)),
-            (
-                "description",
-                description.map_or(Value::Null, Value::copied),
-            ),
+            ("description", description.map_or(Value::Null, Value::copied)),
             ("flags", Value::Set(flags.collect())),
         ])
     };

@@ -92,9 +92,7 @@ fn geodist(cx: &mut Context, words: Words) -> Outcome {
     };
     let set = cx.read(words[1], SORTED)?;
     let ends = position_of(&set, words[2]).zip(position_of(&set, words[3]));
-    Ok(ends.map_or(Value::Null, |(from, to)| {
-        distance_reply(from.distance(to) / unit)
-    }))
+    Ok(ends.map_or(Value::Null, |(from, to)| distance_reply(from.distance(to) / unit)))
 }
 
 /// Replies with one value for each of the named members.
@@ -105,13 +103,9 @@ fn describe(cx: &Context, words: Words, reply: fn(Option<Position>) -> Value) ->
 }
 
 fn geohash(cx: &mut Context, words: Words) -> Outcome {
-    describe(cx, words, |position| {
-        position.map_or(Value::Null, |it| Value::text(it.geohash()))
-    })
+    describe(cx, words, |position| position.map_or(Value::Null, |it| Value::text(it.geohash())))
 }
 
 fn geopos(cx: &mut Context, words: Words) -> Outcome {
-    describe(cx, words, |position| {
-        position.map_or(Value::NullArray, position_reply)
-    })
+    describe(cx, words, |position| position.map_or(Value::NullArray, position_reply))
 }

@@ -48,11 +48,7 @@ enum Form {
 
 impl Form {
     fn of_radius(name: &[u8]) -> Self {
-        if name.contains(&b'_') {
-            Self::ReadOnlyRadius
-        } else {
-            Self::Radius
-        }
+        if name.contains(&b'_') { Self::ReadOnlyRadius } else { Self::Radius }
     }
 
     fn is_search(self) -> bool {
@@ -167,9 +163,7 @@ impl<'a> Search<'a> {
                 let count = Some(integer_arg(count)?).filter(|count| *count > 0);
                 self.count = Some(count.ok_or("ERR COUNT must be > 0")? as usize);
             } else if self.form == Form::Radius
-                && let Some(key) = options
-                    .value("store")
-                    .or_else(|| options.value("storedist"))
+                && let Some(key) = options.value("store").or_else(|| options.value("storedist"))
             {
                 self.destination = Some(key);
                 self.stores_distance = is(word, "storedist");
@@ -201,10 +195,7 @@ impl<'a> Search<'a> {
                 None => "FROMMEMBER or FROMLONLAT",
                 Some(_) => "BYRADIUS and BYBOX",
             };
-            format!(
-                "exactly one of {missing} can be specified for {}",
-                text(name)
-            )
+            format!("exactly one of {missing} can be specified for {}", text(name))
         } else if self.takes_any && self.count.is_none() {
             "the ANY argument requires COUNT argument".into()
         } else {
@@ -234,22 +225,14 @@ impl<'a> Search<'a> {
         let found = candidates.filter_map(|(member, score)| {
             budget::work(POSITION_WORK);
             let distance = area.distance_within(Position::of_score(score))?;
-            Some(Found {
-                member,
-                score,
-                distance,
-            })
+            Some(Found { member, score, distance })
         });
         let found = found.take(most);
         if self.is_descending.is_none() && (self.count.is_none() || self.takes_any) {
             return Ok(budget::collect::<_, 32>(found)?);
         }
         // Members at the same distance keep the order in which they were found.
-        let sign = if self.is_descending == Some(true) {
-            -1.0
-        } else {
-            1.0
-        };
+        let sign = if self.is_descending == Some(true) { -1.0 } else { 1.0 };
         let compare = |a: &(usize, Found), b: &(usize, Found)| {
             let by_distance = (sign * a.1.distance).total_cmp(&(sign * b.1.distance));
             by_distance.then(a.0.cmp(&b.0))
@@ -325,10 +308,7 @@ fn georadius(cx: &mut Context, words: Words) -> Outcome {
 
 fn georadiusbymember(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
-    let mut search = Search {
-        form: Form::of_radius(words[0]),
-        ..Search::default()
-    };
+    let mut search = Search { form: Form::of_radius(words[0]), ..Search::default() };
     // As in Redis, the radius is not checked if the key is missing.
     if set.exists() {
         search.around_member(&set, words[2])?;
@@ -341,11 +321,7 @@ fn geosearch(cx: &mut Context, words: Words, is_stored: bool) -> Outcome {
     let source = 1 + usize::from(is_stored);
     let set = cx.read(words[source], SORTED)?;
     let search = Search {
-        form: if is_stored {
-            Form::SearchStore
-        } else {
-            Form::Search
-        },
+        form: if is_stored { Form::SearchStore } else { Form::Search },
         destination: is_stored.then_some(words[1]),
         ..Search::default()
     };

@@ -39,19 +39,11 @@ pub(super) fn pending_size(group: &[u8], consumer: &[u8]) -> usize {
 }
 
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> String {
-    format!(
-        "NOGROUP No such key '{}' or consumer group '{}'",
-        text(key),
-        text(group)
-    )
+    format!("NOGROUP No such key '{}' or consumer group '{}'", text(key), text(group))
 }
 
 pub(super) fn no_group_in(key: &[u8], group: &[u8]) -> String {
-    format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        text(group),
-        text(key)
-    )
+    format!("NOGROUP No such consumer group '{}' for key name '{}'", text(group), text(key))
 }
 
 /// The arguments of `XREAD` and `XREADGROUP`.
@@ -138,9 +130,7 @@ fn before_last(stream: &Collection) -> Id {
 
 /// Up to `count` entries after an id.
 fn after(stream: &Collection, id: Id, count: usize) -> std::ops::Range<usize> {
-    let ranks = id
-        .next()
-        .map_or(0..0, |next| stream.ranks_of(next..=Id::MAX));
+    let ranks = id.next().map_or(0..0, |next| stream.ranks_of(next..=Id::MAX));
     ranks.start..ranks.start + count.min(ranks.len())
 }
 
@@ -179,12 +169,10 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
     }
     read.reply(cx, found).map_err(|mut stop| {
         if let Stop::Blocked(wait) = &mut stop {
-            let kept = words[..words.len() - read.ids.len()]
-                .iter()
-                .map(|it| Bytes::copy_from_slice(it));
-            wait.words = kept
-                .chain(positions.iter().map(|(_, id)| id.to_string().into()))
-                .collect();
+            let kept =
+                words[..words.len() - read.ids.len()].iter().map(|it| Bytes::copy_from_slice(it));
+            wait.words =
+                kept.chain(positions.iter().map(|(_, id)| id.to_string().into())).collect();
         }
         stop
     })
@@ -209,25 +197,14 @@ struct Reader<'a> {
 
 impl Delivery {
     fn record(&self, stream: &mut Collection, reader: Reader) {
-        let Reader {
-            group: name,
-            consumer,
-            no_ack,
-            now_ms,
-            is_v5,
-        } = reader;
+        let Reader { group: name, consumer, no_ack, now_ms, is_v5 } = reader;
         let mut group = stream.group(name).unwrap_or_default();
         if is_v5 || !self.is_repeated && !no_ack && !self.ids.is_empty() {
             stream.touch_consumer(name, consumer, now_ms);
         } else {
             stream.see_consumer(name, consumer, now_ms);
         }
-        for id in self
-            .ids
-            .iter()
-            .copied()
-            .take_while(|_| budget::check().is_ok())
-        {
+        for id in self.ids.iter().copied().take_while(|_| budget::check().is_ok()) {
             let mut deliveries = 1;
             if self.is_repeated {
                 let Some(old) = stream.entry(id).and(stream.pending(name, id)) else {
@@ -238,11 +215,8 @@ impl Delivery {
                 group = advanced(stream, group, id, is_v5);
             }
             if self.is_repeated || !no_ack {
-                let pending = Pending {
-                    consumer: consumer.into(),
-                    delivered_ms: now_ms,
-                    deliveries,
-                };
+                let pending =
+                    Pending { consumer: consumer.into(), delivered_ms: now_ms, deliveries };
                 stream.set_pending(name, id, &pending);
             }
         }
@@ -268,9 +242,7 @@ fn to_deliver(
         _ => {
             let start = id(word)?.next().unwrap_or(Id::MAX);
             let ids = stream.pending_ids(group, Some(consumer), start..=Id::MAX);
-            let fitting = ids
-                .take(most)
-                .take_while(|id| page.admits_entry(stream.entry(*id)));
+            let fitting = ids.take(most).take_while(|id| page.admits_entry(stream.entry(*id)));
             budget::collect::<_, 16>(fitting)?
         }
     })
@@ -278,9 +250,7 @@ fn to_deliver(
 
 fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
     let read = Read::parse(cx, words, true)?;
-    let [name, consumer] = read
-        .reader
-        .ok_or("ERR Missing GROUP option for XREADGROUP")?;
+    let [name, consumer] = read.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     check_name(consumer)?;
     let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
     // If a key is listed twice, the second read continues after the entries of the first.
@@ -290,9 +260,8 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         cx.writing(key)?;
         let stream = cx.read(key, Kind::Stream)?;
         let missing = || format!("{} in XREADGROUP with GROUP option", no_group(key, name));
-        let last = reached
-            .entry(key)
-            .or_insert(stream.group(name).ok_or_else(missing)?.last_delivered);
+        let last =
+            reached.entry(key).or_insert(stream.group(name).ok_or_else(missing)?.last_delivered);
         check_group_id(cx, word)?;
         let is_repeated = *word != b">";
         if is_repeated {
@@ -337,13 +306,7 @@ fn record_all(
     [group, consumer]: [&[u8]; 2],
     no_ack: bool,
 ) -> Outcome<()> {
-    let reader = Reader {
-        group,
-        consumer,
-        no_ack,
-        now_ms: cx.unix_ms as u64,
-        is_v5: cx.is_v5(),
-    };
+    let reader = Reader { group, consumer, no_ack, now_ms: cx.unix_ms as u64, is_v5: cx.is_v5() };
     for (key, delivery) in deliveries {
         let is_new = cx.update(key, Kind::Stream, "", |stream| {
             let is_new = !stream.has_consumer(group, consumer);
@@ -420,11 +383,8 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
         return unknown_subcommand(cx, words);
     };
     let (key, name, is_new) = (words[2], words[3], event == "xgroup-create");
-    let (creates, read) = if words.len() > 5 {
-        group_options(words, is_new)?
-    } else {
-        (false, None)
-    };
+    let (creates, read) =
+        if words.len() > 5 { group_options(words, is_new)? } else { (false, None) };
     words[3..].iter().try_for_each(|name| check_name(name))?;
     let (now_ms, is_v5) = (cx.unix_ms as u64, cx.is_v5());
     cx.update(key, Kind::Stream, event, |stream| {
@@ -457,13 +417,7 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
                 if exists && is_new {
                     return Err("BUSYGROUP Consumer Group name already exists".into());
                 }
-                stream.set_group(
-                    name,
-                    Group {
-                        last_delivered,
-                        read,
-                    },
-                );
+                stream.set_group(name, Group { last_delivered, read });
                 Value::OK
             }
         };

@@ -38,9 +38,7 @@ fn hset(cx: &mut Context, words: Words) -> Outcome {
     };
     cx.expire_fields(words[1], pairs.iter().map(|[name, _]| *name));
     cx.update(words[1], Kind::Hash, "hset", |hash| {
-        let added = pairs
-            .iter()
-            .filter(|[name, value]| hash.set_field(name, value));
+        let added = pairs.iter().filter(|[name, value]| hash.set_field(name, value));
         Ok(Value::count(added.count()))
     })
 }
@@ -48,9 +46,7 @@ fn hset(cx: &mut Context, words: Words) -> Outcome {
 fn hsetnx(cx: &mut Context, words: Words) -> Outcome {
     cx.expire_fields(words[1], [words[2]].into_iter());
     cx.update(words[1], Kind::Hash, "hset", |hash| {
-        Ok(Value::flag(
-            hash.field(words[2]).is_none() && hash.set_field(words[2], words[3]),
-        ))
+        Ok(Value::flag(hash.field(words[2]).is_none() && hash.set_field(words[2], words[3])))
     })
 }
 
@@ -59,37 +55,20 @@ pub(super) fn remove(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     if kind == Kind::Hash {
         cx.expire_fields(words[1], words[2..].iter().copied());
     }
-    cx.update(
-        words[1],
-        kind,
-        if kind == Kind::Hash { "hdel" } else { "srem" },
-        |all| {
-            Ok(Value::count(
-                words[2..]
-                    .iter()
-                    .filter(|name| all.remove_field(name))
-                    .count(),
-            ))
-        },
-    )
+    cx.update(words[1], kind, if kind == Kind::Hash { "hdel" } else { "srem" }, |all| {
+        Ok(Value::count(words[2..].iter().filter(|name| all.remove_field(name)).count()))
+    })
 }
 
 /// `HEXISTS` and `SISMEMBER`.
 pub(super) fn contains(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
-    Ok(Value::flag(
-        cx.read_fields(words[1], kind, &words[2..])?
-            .field(words[2])
-            .is_some(),
-    ))
+    Ok(Value::flag(cx.read_fields(words[1], kind, &words[2..])?.field(words[2]).is_some()))
 }
 
 fn values(cx: &Context, words: Words) -> Outcome<Vec<Value>> {
     let hash = cx.read_fields(words[1], Kind::Hash, &words[2..])?;
-    cx.room.collect(
-        words[2..]
-            .iter()
-            .map(|name| hash.field(name).map_or(Value::Null, Value::copied)),
-    )
+    cx.room
+        .collect(words[2..].iter().map(|name| hash.field(name).map_or(Value::Null, Value::copied)))
 }
 
 fn hget(cx: &mut Context, words: Words) -> Outcome {
@@ -102,9 +81,7 @@ fn hmget(cx: &mut Context, words: Words) -> Outcome {
 
 fn hstrlen(cx: &mut Context, words: Words) -> Outcome {
     Ok(Value::count(
-        cx.read_fields(words[1], Kind::Hash, &words[2..])?
-            .field(words[2])
-            .map_or(0, <[u8]>::len),
+        cx.read_fields(words[1], Kind::Hash, &words[2..])?.field(words[2]).map_or(0, <[u8]>::len),
     ))
 }
 
@@ -115,9 +92,7 @@ fn pair((name, value): (&[u8], &[u8])) -> (Value, Value) {
 fn hgetall(cx: &mut Context, words: Words) -> Outcome {
     let hash = cx.read(words[1], Kind::Hash)?;
     if cx.is_query {
-        return cx
-            .room
-            .pack(Shape::Map, hash.fields().flat_map(<[_; 2]>::from));
+        return cx.room.pack(Shape::Map, hash.fields().flat_map(<[_; 2]>::from));
     }
     cx.room.pairs(hash.fields().map(pair)).map(Value::Map)
 }
@@ -160,11 +135,8 @@ fn hincrbyfloat(cx: &mut Context, words: Words) -> Outcome {
 /// `HRANDFIELD` and `SRANDMEMBER`.
 pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     let has_count = words.len() > 2;
-    let (count, with_values) = if has_count {
-        random_count(&words[2..], "withvalues")?
-    } else {
-        (-1, false)
-    };
+    let (count, with_values) =
+        if has_count { random_count(&words[2..], "withvalues")? } else { (-1, false) };
     let all = cx.read(words[1], kind)?;
     let ranks = random_ranks(cx, all.len(), count)?;
     let fields = all.nth_fields(ranks)?;
@@ -172,11 +144,7 @@ pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
         return cx.room.pairs(fields.map(pair)).map(Value::Pairs);
     }
     let mut names = cx.room.strings(fields.map(|(name, _)| name))?;
-    Ok(if has_count {
-        Value::Array(names)
-    } else {
-        names.pop().unwrap_or(Value::Null)
-    })
+    Ok(if has_count { Value::Array(names) } else { names.pop().unwrap_or(Value::Null) })
 }
 
 fn hrandfield(cx: &mut Context, words: Words) -> Outcome {
@@ -207,12 +175,9 @@ pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     let count = super::pages::Page::new(cx).count_scanned(&all, cursor, scan.count);
     let (page, next): (Vec<_>, _) = match all.scan_index(cursor, count) {
         Some((page, next)) => (page.collect(), next),
-        None if kind == Kind::Set => (
-            super::sets::members(&all)
-                .map(|it| (it, &b""[..]))
-                .collect(),
-            0,
-        ),
+        None if kind == Kind::Set => {
+            (super::sets::members(&all).map(|it| (it, &b""[..])).collect(), 0)
+        }
         None => (all.fields().collect(), 0),
     };
     cx.charge_v5(page.iter().map(|(name, _)| 1 + name.len() / 64).sum())?;

@@ -44,9 +44,7 @@ pub(super) fn type_name(value: &value::Value) -> &'static str {
 }
 
 fn type_of(cx: &mut Context, words: Words) -> Outcome {
-    Ok(Value::Simple(
-        cx.value(words[1])?.map_or("none", type_name).into(),
-    ))
+    Ok(Value::Simple(cx.value(words[1])?.map_or("none", type_name).into()))
 }
 
 /// The value and expiry of `from`, after checking that they may be moved or copied to `database`.
@@ -56,11 +54,8 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
         if database != 0 {
             return Err("ERR a key with a lease cannot leave database 0".into());
         }
-        let authorizer = Authorizer {
-            users: cx.users,
-            principal: cx.principal,
-            store: &cx.keyspace.first,
-        };
+        let authorizer =
+            Authorizer { users: cx.users, principal: cx.principal, store: &cx.keyspace.first };
         if !cx.has_full_access {
             authorizer.attach(lease).map_err(denied)?;
         }
@@ -78,11 +73,7 @@ fn rename(cx: &mut Context, words: Words) -> Outcome {
         cx.delete_as("rename_from", from)?;
         cx.put(to, value, until, "rename_to")?;
     }
-    Ok(if replaces {
-        Value::OK
-    } else {
-        Value::flag(moves)
-    })
+    Ok(if replaces { Value::OK } else { Value::flag(moves) })
 }
 
 fn move_key(cx: &mut Context, words: Words) -> Outcome {
@@ -99,8 +90,7 @@ fn move_key(cx: &mut Context, words: Words) -> Outcome {
         return Ok(Value::Int(0));
     };
     cx.delete_as("move_from", key)?;
-    cx.within(target, |cx| cx.put(key, value, until, "move_to"))
-        .map(|()| Value::Int(1))
+    cx.within(target, |cx| cx.put(key, value, until, "move_to")).map(|()| Value::Int(1))
 }
 
 fn copy(cx: &mut Context, words: Words) -> Outcome {
@@ -131,8 +121,7 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
             |_| format!("ERR lease {lease} has {most} keys already, the limit for one lease");
         details.check_room(lease, to).map_err(full)?;
     }
-    cx.within(target, |cx| cx.put(to, value, until, "copy_to"))
-        .map(|()| Value::Int(1))
+    cx.within(target, |cx| cx.put(to, value, until, "copy_to")).map(|()| Value::Int(1))
 }
 
 /// The encoding that Redis would choose for a new value, with its default thresholds.
@@ -166,9 +155,7 @@ fn object(cx: &mut Context, words: Words) -> Outcome {
     let eviction = cx.keyspace.eviction_of(cx.database);
     if words.len() == 3 && is(words[1], "freq") && eviction.policy().is_lfu() {
         let uses = eviction.frequency(cx.database, words[2]);
-        return Ok(cx
-            .value(words[2])?
-            .map_or(Value::Null, |_| Value::Int(uses.into())));
+        return Ok(cx.value(words[2])?.map_or(Value::Null, |_| Value::Int(uses.into())));
     }
     let describe: fn(&value::Value) -> Outcome = match (
         &*text(words[1]).to_ascii_lowercase(),

@@ -92,11 +92,7 @@ fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcom
 }
 
 fn keys(cx: &mut Context, words: Words) -> Outcome {
-    let scan = Scan {
-        pattern: pattern(words[1])?,
-        count: 0,
-        kind: None,
-    };
+    let scan = Scan { pattern: pattern(words[1])?, count: 0, kind: None };
     let (map, ranks) = candidates(cx, &scan.pattern)?;
     matching(cx, &map, ranks, &scan).map(Value::Array)
 }
@@ -112,10 +108,8 @@ pub(crate) fn hash_of(key: &[u8]) -> u64 {
 
 /// The rank of a cursor's key; that of the first key if it is not found.
 fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome<usize> {
-    let (bucket, hash) = (
-        (cursor >> HASH_BITS) as usize * BUCKET % PERIOD,
-        cursor % (1 << HASH_BITS),
-    );
+    let (bucket, hash) =
+        ((cursor >> HASH_BITS) as usize * BUCKET % PERIOD, cursor % (1 << HASH_BITS));
     for margin in MARGINS.into_iter().filter(|_| cursor != 0) {
         for near in (ranks.start + bucket..ranks.end + margin).step_by(PERIOD) {
             let start = near.saturating_sub(margin).max(ranks.start);
@@ -135,10 +129,7 @@ fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome
 fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     let (cursor, scan) = (cursor(words[0])?, Scan::parse(&words[1..], true)?);
     let (map, ranks) = candidates(cx, &scan.pattern)?;
-    let known = cx
-        .script_cursor
-        .as_ref()
-        .filter(|_| cx.caller == Caller::Script);
+    let known = cx.script_cursor.as_ref().filter(|_| cx.caller == Caller::Script);
     let resumed = known.and_then(Cell::take);
     let resumed = resumed.filter(|(name, _)| *name == (cx.database, cursor));
     let start = match resumed.as_ref().map_or(from, |(_, key)| key) {
@@ -200,11 +191,8 @@ fn randomkey(cx: &mut Context, _: Words) -> Outcome {
 
 /// The databases that `FLUSHDB` or `FLUSHALL` empties.
 fn flushed(cx: &Context, command: &[u8]) -> Outcome<Range<u8>> {
-    let databases = if is(command, "flushall") {
-        0..DATABASES
-    } else {
-        cx.database..cx.database + 1
-    };
+    let databases =
+        if is(command, "flushall") { 0..DATABASES } else { cx.database..cx.database + 1 };
     cx.allow_in(databases.clone().map(Some), Right::Write, users::Range::ALL)?;
     Ok(databases)
 }
@@ -241,9 +229,7 @@ fn check_atomic(cx: &Context, keys: usize, advice: &str) -> Outcome<()> {
 
 fn flush(cx: &mut Context, words: Words) -> Outcome {
     if !matches!(&words[1..], [] | [_])
-        || words
-            .get(1)
-            .is_some_and(|it| !is(it, "async") && !is(it, "sync"))
+        || words.get(1).is_some_and(|it| !is(it, "async") && !is(it, "sync"))
     {
         return Err(SYNTAX.into());
     }
@@ -267,9 +253,7 @@ fn flush_some(cx: &mut Context, words: Words) -> Outcome {
             is_admitted
         });
     }
-    Ok(Value::count(
-        databases.map(|database| size(cx, database)).sum(),
-    ))
+    Ok(Value::count(databases.map(|database| size(cx, database)).sum()))
 }
 
 /// Moves the keys of database 0 one by one, because native clients watch them. Small databases are
@@ -303,9 +287,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     }
     for (database, keys) in pair.into_iter().rev().zip(contents) {
         for (key, value) in keys_from(&keys, 0) {
-            cx.within(database, |cx| {
-                cx.put(&key, value.clone(), until(value), "move_to")
-            })?;
+            cx.within(database, |cx| cx.put(&key, value.clone(), until(value), "move_to"))?;
         }
     }
     Ok(Value::OK)

@@ -18,11 +18,8 @@ fn runs(a: &[u8], b: &[u8]) -> Vec<Run> {
     for (i, x) in a.iter().enumerate() {
         for (j, y) in b.iter().enumerate() {
             let (above, cell) = (i * width + j, (i + 1) * width + j + 1);
-            longest[cell] = if x == y {
-                longest[above] + 1
-            } else {
-                longest[above + 1].max(longest[cell - 1])
-            };
+            longest[cell] =
+                if x == y { longest[above] + 1 } else { longest[above + 1].max(longest[cell - 1]) };
         }
     }
     let (mut i, mut j, mut runs) = (a.len(), b.len(), Vec::<Run>::new());
@@ -46,11 +43,7 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
             return Err("ERR The specified keys must contain string values".into());
         }
     }
-    let (a, b, mut options) = (
-        cx.bytes(words[1])?,
-        cx.bytes(words[2])?,
-        Options(&words[3..]),
-    );
+    let (a, b, mut options) = (cx.bytes(words[1])?, cx.bytes(words[2])?, Options(&words[3..]));
     let (mut only_length, mut indexes, mut with_lengths, mut shortest) = (false, false, false, 0);
     while options.remain() {
         if options.flag("len") {
@@ -74,27 +67,13 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
     let runs = runs(&a, &b);
     let length = Value::count(runs.iter().map(|run| run.2).sum());
     if !indexes {
-        let bytes = runs
-            .iter()
-            .rev()
-            .flat_map(|(start, _, len)| &a[*start..][..*len]);
-        return Ok(if only_length {
-            length
-        } else {
-            Value::Bulk(bytes.copied().collect())
-        });
+        let bytes = runs.iter().rev().flat_map(|(start, _, len)| &a[*start..][..*len]);
+        return Ok(if only_length { length } else { Value::Bulk(bytes.copied().collect()) });
     }
-    let matches = runs
-        .iter()
-        .filter(|run| run.2 as i64 >= shortest)
-        .map(|(i, j, len)| {
-            let span =
-                |start: usize| Value::Array([start, start + len - 1].map(Value::count).into());
-            let length = with_lengths.then(|| Value::count(*len));
-            Value::Array([span(*i), span(*j)].into_iter().chain(length).collect())
-        });
-    Ok(Value::map([
-        ("matches", Value::Array(cx.room.collect(matches)?)),
-        ("len", length),
-    ]))
+    let matches = runs.iter().filter(|run| run.2 as i64 >= shortest).map(|(i, j, len)| {
+        let span = |start: usize| Value::Array([start, start + len - 1].map(Value::count).into());
+        let length = with_lengths.then(|| Value::count(*len));
+        Value::Array([span(*i), span(*j)].into_iter().chain(length).collect())
+    });
+    Ok(Value::map([("matches", Value::Array(cx.room.collect(matches)?)), ("len", length)]))
 }

@@ -54,17 +54,12 @@ pub(super) fn length(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
 }
 
 fn push_all(cx: &mut Context, key: &[u8], elements: Words, is_right: bool) -> Outcome {
-    cx.update(
-        key,
-        Kind::List,
-        if is_right { "rpush" } else { "lpush" },
-        |list| {
-            for element in elements {
-                list.splice(end_ranks(list.len(), 0, is_right), Some(element));
-            }
-            Ok(Value::count(list.len()))
-        },
-    )
+    cx.update(key, Kind::List, if is_right { "rpush" } else { "lpush" }, |list| {
+        for element in elements {
+            list.splice(end_ranks(list.len(), 0, is_right), Some(element));
+        }
+        Ok(Value::count(list.len()))
+    })
 }
 
 fn push(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
@@ -72,27 +67,18 @@ fn push(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 }
 
 fn pushx(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
-    if cx.exists(words[1])? {
-        push(cx, words, is_right)
-    } else {
-        Ok(Value::Int(0))
-    }
+    if cx.exists(words[1])? { push(cx, words, is_right) } else { Ok(Value::Int(0)) }
 }
 
 /// Removes up to `count` elements; `None` if the key is missing.
 fn take(cx: &mut Context, key: &[u8], count: usize, is_right: bool) -> Outcome<Option<Vec<Value>>> {
     let room = cx.room;
-    cx.update(
-        key,
-        Kind::List,
-        if is_right { "rpop" } else { "lpop" },
-        |list| {
-            let (ranks, exists) = (end_ranks(list.len(), count, is_right), list.exists());
-            let taken = room.strings(directed(list.elements(ranks.clone()), is_right))?;
-            list.splice(ranks, None);
-            Ok(exists.then_some(taken))
-        },
-    )
+    cx.update(key, Kind::List, if is_right { "rpop" } else { "lpop" }, |list| {
+        let (ranks, exists) = (end_ranks(list.len(), count, is_right), list.exists());
+        let taken = room.strings(directed(list.elements(ranks.clone()), is_right))?;
+        list.splice(ranks, None);
+        Ok(exists.then_some(taken))
+    })
 }
 
 fn take_one(cx: &mut Context, key: &[u8], is_right: bool) -> Outcome<Option<Value>> {
@@ -111,10 +97,7 @@ fn pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 }
 
 fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
-    let (keys, timeout) = (
-        &words[1..words.len() - 1],
-        timeout(cx, words[words.len() - 1])?,
-    );
+    let (keys, timeout) = (&words[1..words.len() - 1], timeout(cx, words[words.len() - 1])?);
     for key in keys {
         if !cx.skips(key, Kind::List)?
             && let Some(element) = take_one(cx, key, is_right)?
@@ -130,10 +113,7 @@ fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
         if !cx.skips(key, Kind::List)?
             && let Some(taken) = take(cx, key, pop.count, pop.is_back)?
         {
-            return Ok(Some(Value::Array(vec![
-                Value::copied(key),
-                Value::Array(taken),
-            ])));
+            return Ok(Some(Value::Array(vec![Value::copied(key), Value::Array(taken)])));
         }
     }
     Ok(None)
@@ -145,14 +125,9 @@ fn lmpop(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn blmpop(cx: &mut Context, words: Words) -> Outcome {
-    let (pop, timeout) = (
-        MultiPop::parse(&words[2..], ["left", "right"])?,
-        timeout(cx, words[1])?,
-    );
-    pop_first(cx, &pop)?.map_or_else(
-        || cx.block(Kind::List, pop.keys, timeout, Value::NullArray),
-        Ok,
-    )
+    let (pop, timeout) = (MultiPop::parse(&words[2..], ["left", "right"])?, timeout(cx, words[1])?);
+    pop_first(cx, &pop)?
+        .map_or_else(|| cx.block(Kind::List, pop.keys, timeout, Value::NullArray), Ok)
 }
 
 /// Moves an element between the keys `words[1]` and `words[2]`.
@@ -168,16 +143,12 @@ fn transfer(
         true => Collection::new(Kind::List),
         false => cx.read(source, Kind::List)?,
     };
-    let element = cx
-        .room
-        .strings(list.elements(end_ranks(list.len(), 1, from)))?
-        .pop();
+    let element = cx.room.strings(list.elements(end_ranks(list.len(), 1, from)))?.pop();
     // While this clone exists, the changes below would have to copy shared tree nodes.
     drop(list);
     let Some(Value::Bulk(element)) = element else {
-        return timeout.map_or(Ok(Value::Null), |it| {
-            cx.block(Kind::List, &[source], it, Value::Null)
-        });
+        return timeout
+            .map_or(Ok(Value::Null), |it| cx.block(Kind::List, &[source], it, Value::Null));
     };
     // The push comes first: it may fail, and a list that rotates must keep its TTL.
     push_all(cx, destination, &[&element], to)?;
@@ -185,18 +156,8 @@ fn transfer(
 }
 
 fn lmove(cx: &mut Context, words: Words) -> Outcome {
-    let side = |word| {
-        ["left", "right"]
-            .iter()
-            .position(|name| is(word, name))
-            .ok_or(SYNTAX)
-    };
-    transfer(
-        cx,
-        words,
-        (side(words[3])? == 1, side(words[4])? == 1),
-        words.get(5),
-    )
+    let side = |word| ["left", "right"].iter().position(|name| is(word, name)).ok_or(SYNTAX);
+    transfer(cx, words, (side(words[3])? == 1, side(words[4])? == 1), words.get(5))
 }
 
 fn rpoplpush(cx: &mut Context, words: Words) -> Outcome {
@@ -212,11 +173,7 @@ fn rank_of(index: &[u8], len: usize) -> Outcome<Option<usize>> {
 
 fn lindex(cx: &mut Context, words: Words) -> Outcome {
     let list = cx.read(words[1], Kind::List)?;
-    let rank = if list.exists() {
-        rank_of(words[2], list.len())?
-    } else {
-        None
-    };
+    let rank = if list.exists() { rank_of(words[2], list.len())? } else { None };
     let element = list.elements(rank.map_or(0..0, |rank| rank..rank + 1));
     Ok(cx.room.strings(element)?.pop().unwrap_or(Value::Null))
 }
@@ -231,10 +188,7 @@ fn lset(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn lrange(cx: &mut Context, words: Words) -> Outcome {
-    let (bounds, list) = (
-        two_integers(words[2], words[3])?,
-        cx.read(words[1], Kind::List)?,
-    );
+    let (bounds, list) = (two_integers(words[2], words[3])?, cx.read(words[1], Kind::List)?);
     cx.array_of(list.elements(ranks(bounds, list.len())))
 }
 
@@ -260,27 +214,15 @@ fn positions<'a>(
     let ranks = end_ranks(list.len(), within, is_right);
     let elements = directed(ranks.clone(), is_right).zip(directed(list.elements(ranks), is_right));
     elements.filter_map(move |(rank, element)| {
-        let cost = 1 + if element.len() == wanted.len() {
-            wanted.len() / 64
-        } else {
-            0
-        };
-        cx.charge_v5(cost)
-            .map(|()| (element == wanted).then_some(rank))
-            .transpose()
+        let cost = 1 + if element.len() == wanted.len() { wanted.len() / 64 } else { 0 };
+        cx.charge_v5(cost).map(|()| (element == wanted).then_some(rank)).transpose()
     })
 }
 
 fn linsert(cx: &mut Context, words: Words) -> Outcome {
-    let after = ["before", "after"]
-        .iter()
-        .position(|name| is(words[2], name))
-        .ok_or(SYNTAX)?;
+    let after = ["before", "after"].iter().position(|name| is(words[2], name)).ok_or(SYNTAX)?;
     let list = cx.read(words[1], Kind::List)?;
-    let Some(pivot) = positions(cx, &list, words[3], (usize::MAX, LEFT))
-        .next()
-        .transpose()?
-    else {
+    let Some(pivot) = positions(cx, &list, words[3], (usize::MAX, LEFT)).next().transpose()? else {
         return Ok(Value::Int(-i64::from(list.exists())));
     };
     drop(list);
@@ -323,11 +265,7 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
     let (mut options, mut rank, mut count, mut within) = (Options(&words[3..]), 1, None, 0);
     while options.remain() {
         if let Some(value) = options.value("rank") {
-            rank = if cx.is_v5() {
-                integer_arg(value)?
-            } else {
-                negatable(value)?
-            };
+            rank = if cx.is_v5() { integer_arg(value)? } else { negatable(value)? };
             if rank == 0 {
                 return Err(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
@@ -342,10 +280,7 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
             within = at_least(value, 0, "ERR MAXLEN can't be negative")?;
         }
     }
-    let (list, skip) = (
-        cx.read(words[1], Kind::List)?,
-        rank.unsigned_abs() as usize - 1,
-    );
+    let (list, skip) = (cx.read(words[1], Kind::List)?, rank.unsigned_abs() as usize - 1);
     let found = positions(cx, &list, words[2], (unlimited_if_zero(within), rank < 0));
     let found = found.take(skip.saturating_add(count.map_or(1, unlimited_if_zero)));
     let (mut room, mut reply) = (cx.room, Ok(Vec::new()));
@@ -360,9 +295,5 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
         }
     }
     let mut found = reply?;
-    Ok(if count.is_some() {
-        Value::Array(found)
-    } else {
-        found.pop().unwrap_or(Value::Null)
-    })
+    Ok(if count.is_some() { Value::Array(found) } else { found.pop().unwrap_or(Value::Null) })
 }

@@ -65,11 +65,7 @@ fn authorize(
     cx: &mut Context,
     check: impl FnOnce(&Authorizer) -> Result<(), String>,
 ) -> Outcome<()> {
-    let authorizer = Authorizer {
-        users: cx.users,
-        principal: cx.principal,
-        store: cx.keys_mut(),
-    };
+    let authorizer = Authorizer { users: cx.users, principal: cx.principal, store: cx.keys_mut() };
     check(&authorizer).map_err(denied)
 }
 
@@ -105,17 +101,14 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
     let (at, limits, room) = (cx.at, cx.limits, cx.room.0);
     let keys = cx.keys_mut();
     let reply = match &query {
-        Query::Get { key } => keys
-            .refuse_key(key)
-            .or_else(|| keys.get_within(key, room).map(Reply::Value)),
+        Query::Get { key } => {
+            keys.refuse_key(key).or_else(|| keys.get_within(key, room).map(Reply::Value))
+        }
         Query::Scan(scan) => keys.scan_within(scan, limits, room).map(Reply::Page),
         Query::Transact(transaction) => {
             keys.read(at.index, at.time_ms, transaction, (room, limits))
         }
-        Query::Size => Some(Reply::Size {
-            keys: keys.len() as u64,
-            bytes: keys.bytes(),
-        }),
+        Query::Size => Some(Reply::Size { keys: keys.len() as u64, bytes: keys.bytes() }),
         Query::Leases { .. } | Query::LeaseKeys { .. } => return Err(refusal(NO_LEASES)),
         Query::Users => return Err(refusal(NO_KEYS)),
     };
@@ -127,9 +120,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
 fn note_reads(cx: &Context, query: &Query) {
     let note = |key: &[u8]| {
         if cx.keys().is_some_and(|keys| keys.value(key).is_some()) {
-            cx.keyspace
-                .eviction_of(cx.database)
-                .note_read(cx.database, key);
+            cx.keyspace.eviction_of(cx.database).note_read(cx.database, key);
         }
     };
     match query {
@@ -148,9 +139,9 @@ fn note_reads(cx: &Context, query: &Query) {
 fn encoded(cx: &Context, reply: Reply) -> Outcome {
     match reply {
         Reply::Refused(why) => Err(refusal(why)),
-        Reply::Failed { step, failure } => Err(refusal(format!(
-            "step {step}: {failure}; nothing was changed"
-        ))),
+        Reply::Failed { step, failure } => {
+            Err(refusal(format!("step {step}: {failure}; nothing was changed")))
+        }
         reply => {
             let reply = Value::Bulk(codec::to_bytes(&reply));
             { cx.room }.take_value(&reply).map(|()| reply)

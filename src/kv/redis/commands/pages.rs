@@ -25,17 +25,9 @@ pub(super) struct Page {
 
 impl Page {
     pub fn new(cx: &Context) -> Self {
-        let (size, memory) = if cx.is_v5() {
-            (usize::MAX, usize::MAX)
-        } else {
-            (MAX_PAGE, budget::memory() / 3)
-        };
-        Self {
-            size,
-            memory,
-            is_empty: true,
-            begins_stream: false,
-        }
+        let (size, memory) =
+            if cx.is_v5() { (usize::MAX, usize::MAX) } else { (MAX_PAGE, budget::memory() / 3) };
+        Self { size, memory, is_empty: true, begins_stream: false }
     }
 
     /// Admits the next entry if it is small. A consumer would take an empty list for the end of a

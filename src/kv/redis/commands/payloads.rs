@@ -69,10 +69,8 @@ struct Builder<'a, 'b> {
 impl Builder<'_, '_> {
     fn add(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), String> {
         let (cx, new) = (self.cx, || Collection::new(row_type.kind()));
-        let (all, longest) = (
-            self.collection.get_or_insert_with(new),
-            row.iter().map(|it| it.len()),
-        );
+        let (all, longest) =
+            (self.collection.get_or_insert_with(new), row.iter().map(|it| it.len()));
         let longest = match row_type {
             RowType::Stream => longest.skip(1).sum(),
             _ => longest.max().unwrap_or(0),
@@ -116,13 +114,8 @@ impl Visitor for Builder<'_, '_> {
 fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
     let payload = Payload::open(payload).and_then(|it| it.at_cluster_version(cx.version));
     let payload = payload.ok_or("ERR DUMP payload version or checksum are wrong")?;
-    let mut builder = Builder {
-        cx,
-        string: None,
-        collection: None,
-        has_rows: false,
-        refusal: None,
-    };
+    let mut builder =
+        Builder { cx, string: None, collection: None, has_rows: false, refusal: None };
     // RDB stores many small elements in one string (a listpack). Without this minimum, a low
     // `--max-value-bytes` would refuse collections whose elements all fit.
     let decoded = payload.decode(cx.max_string.max(1 << 20), &mut builder);
@@ -140,24 +133,16 @@ fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
         let value = value::Value::restored(bytes, None);
         return Ok(Some(value.marked_long(cx.limits.max_value_bytes)));
     }
-    Ok(builder
-        .collection
-        .filter(Collection::exists)
-        .map(|mut all| {
-            all.pack_integers();
-            all.index_if_long();
-            value::Value::of_collection(all, None)
-        }))
+    Ok(builder.collection.filter(Collection::exists).map(|mut all| {
+        all.pack_integers();
+        all.index_if_long();
+        value::Value::of_collection(all, None)
+    }))
 }
 
 fn restore(cx: &mut Context, words: Words) -> Outcome {
     let (key, mut options) = (words[1], Options(&words[4..]));
-    let [
-        mut replaces,
-        mut is_absolute,
-        mut has_idle_time,
-        mut has_frequency,
-    ] = [false; 4];
+    let [mut replaces, mut is_absolute, mut has_idle_time, mut has_frequency] = [false; 4];
     // Eviction counts a restored key as just used, so its former uses are only checked.
     while options.remain() {
         if options.flag("replace") {

@@ -31,9 +31,7 @@ fn allow(cx: &Context, right: Right, channel: &[u8]) -> Outcome<Origin> {
     if !cx.has_full_access {
         budget::work(cx.permission_work);
     }
-    cx.users
-        .allow_channel(cx.database, cx.principal, right, channel)
-        .map_err(denied)
+    cx.users.allow_channel(cx.database, cx.principal, right, channel).map_err(denied)
 }
 
 /// How many subscriptions get a message. Below cluster version 8, all of them count.
@@ -67,9 +65,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
     let (channel, message, at) = (words[1], words[2], cx.at);
     let origin = allow(cx, Right::Write, channel)?;
     let refusal = |why| Stop::Refused(format!("ERR {why}"));
-    cx.limits
-        .check_value("the message", channel.len() + message.len())
-        .map_err(refusal)?;
+    cx.limits.check_value("the message", channel.len() + message.len()).map_err(refusal)?;
     let subscribers = &cx.state.subscribers;
     let is_sharded = is(words[0], "spublish");
     let count = if is_sharded {
@@ -85,14 +81,8 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
         budget::work(work);
         receivers(cx, Topic::Channel, channel, true, origin)
     };
-    let published = Published {
-        text: message,
-        is_sharded,
-        origin,
-    };
-    cx.keyspace
-        .first
-        .notify(at, channel, Effect::Message(published));
+    let published = Published { text: message, is_sharded, origin };
+    cx.keyspace.first.notify(at, channel, Effect::Message(published));
     Ok(count)
 }
 
@@ -117,9 +107,7 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
     match (unsharded.unwrap_or(&name), &words[2..]) {
         ("channels", [] | [_]) => {
             let pattern = pattern(words.get(2).copied().unwrap_or(b"*"))?;
-            let found = names(cx, topic)?
-                .into_iter()
-                .filter(|name| matches(&pattern, name));
+            let found = names(cx, topic)?.into_iter().filter(|name| matches(&pattern, name));
             cx.room.strings(found).map(Value::Array)
         }
         ("numpat", []) if unsharded.is_none() => Ok(Value::count(names(cx, Topic::Pattern)?.len())),
@@ -127,10 +115,7 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
             let origins = channels.iter().map(|name| allow(cx, Right::Read, name));
             let origins = origins.collect::<Outcome<Vec<_>>>()?;
             let pairs = channels.iter().zip(origins).flat_map(|(name, origin)| {
-                [
-                    Value::copied(name),
-                    receivers(cx, topic, name, false, origin),
-                ]
+                [Value::copied(name), receivers(cx, topic, name, false, origin)]
             });
             cx.room.collect(pairs).map(Value::Array)
         }
@@ -144,10 +129,5 @@ fn report(cx: &mut Context, words: Words) -> Outcome {
     let counts = words[4..].as_chunks::<2>().0.iter();
     let counts = counts.map(|[name, count]| (*name, integer(count).unwrap_or(0).max(0) as u64));
     let (id, is_first) = ((node as u64, report as u64), words[3] == b"1");
-    Ok(Value::flag(cx.state.subscribers.report(
-        id,
-        is_first,
-        counts,
-        cx.at.time_ms,
-    )))
+    Ok(Value::flag(cx.state.subscribers.report(id, is_first, counts, cx.at.time_ms)))
 }

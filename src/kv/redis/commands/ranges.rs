@@ -113,9 +113,7 @@ impl<'a> Interval<'a> {
 
 fn count(cx: &mut Context, words: Words, by: By) -> Outcome {
     let interval = Interval::parse(words[2], words[3], by)?;
-    Ok(Value::count(
-        interval.ranks(&cx.read(words[1], SORTED)?).len(),
-    ))
+    Ok(Value::count(interval.ranks(&cx.read(words[1], SORTED)?).len()))
 }
 
 fn remove(cx: &mut Context, words: Words, by: By) -> Outcome {
@@ -178,11 +176,7 @@ fn select(
         return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
     }
     let is_swapped = is_reversed && by != By::Rank;
-    let (min, max) = if is_swapped {
-        (words[2], words[1])
-    } else {
-        (words[1], words[2])
-    };
+    let (min, max) = if is_swapped { (words[2], words[1]) } else { (words[1], words[2]) };
     let (interval, set) = (Interval::parse(min, max, by)?, cx.read(words[0], SORTED)?);
     let all = interval.ranks(&set);
     // Negative numbers become huge: such an offset skips all, and such a count takes all.
@@ -194,26 +188,12 @@ fn select(
         (_, false) => all.start + offset..all.start + offset + count,
         (_, true) => all.end - offset - count..all.end - offset,
     };
-    Ok(Selection {
-        set,
-        ranks,
-        is_reversed,
-        with_scores,
-    })
+    Ok(Selection { set, ranks, is_reversed, with_scores })
 }
 
 fn range(cx: &mut Context, words: Words, fixed: Option<(By, bool)>) -> Outcome {
-    let Selection {
-        set,
-        ranks,
-        is_reversed,
-        with_scores,
-    } = select(cx, &words[1..], fixed, false)?;
-    listing(
-        cx.room,
-        directed(set.scored(ranks), is_reversed),
-        with_scores,
-    )
+    let Selection { set, ranks, is_reversed, with_scores } = select(cx, &words[1..], fixed, false)?;
+    listing(cx.room, directed(set.scored(ranks), is_reversed), with_scores)
 }
 
 fn zrangestore(cx: &mut Context, words: Words) -> Outcome {

@@ -41,9 +41,7 @@ pub const ROWS: Rows = &[
 pub(super) fn integers(set: &Collection) -> Option<Vec<&[u8]>> {
     let members = (set.len() <= 512).then(|| set.fields())?;
     budget::work(100 * set.len());
-    let mut all = members
-        .map(|(it, _)| Some((integer(it)?, it)))
-        .collect::<Option<Vec<_>>>()?;
+    let mut all = members.map(|(it, _)| Some((integer(it)?, it))).collect::<Option<Vec<_>>>()?;
     all.sort_unstable();
     Some(all.into_iter().map(|(_, member)| member).collect())
 }
@@ -56,12 +54,7 @@ pub(super) fn members(set: &Collection) -> impl Iterator<Item = &[u8]> {
 
 fn sadd(cx: &mut Context, words: Words) -> Outcome {
     cx.update(words[1], Kind::Set, "sadd", |set| {
-        Ok(Value::count(
-            words[2..]
-                .iter()
-                .filter(|member| set.add_member(member))
-                .count(),
-        ))
+        Ok(Value::count(words[2..].iter().filter(|member| set.add_member(member)).count()))
     })
 }
 
@@ -76,11 +69,7 @@ fn smembers(cx: &mut Context, words: Words) -> Outcome {
 fn smismember(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], Kind::Set)?;
     cx.room
-        .collect(
-            words[2..]
-                .iter()
-                .map(|it| Value::flag(set.field(it).is_some())),
-        )
+        .collect(words[2..].iter().map(|it| Value::flag(set.field(it).is_some())))
         .map(Value::Array)
 }
 
@@ -92,15 +81,8 @@ fn smove(cx: &mut Context, words: Words) -> Outcome {
     let is_member = cx.read(source, Kind::Set)?.field(member).is_some();
     cx.read(destination, Kind::Set)?;
     if is_member && source != destination {
-        cx.update(
-            source,
-            Kind::Set,
-            "srem",
-            |set| Ok(set.remove_field(member)),
-        )?;
-        cx.update(destination, Kind::Set, "sadd", |set| {
-            Ok(set.add_member(member))
-        })?;
+        cx.update(source, Kind::Set, "srem", |set| Ok(set.remove_field(member)))?;
+        cx.update(destination, Kind::Set, "sadd", |set| Ok(set.add_member(member)))?;
     }
     Ok(Value::flag(is_member))
 }
@@ -114,11 +96,7 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
     let len = cx.read(words[1], Kind::Set)?.len();
     let (ranks, room) = (random_ranks(cx, len, count.unwrap_or(1) as i64)?, cx.room);
     let mut taken = cx.update(words[1], Kind::Set, "spop", |set| {
-        let taken = room.strings(
-            ranks
-                .iter()
-                .filter_map(|rank| Some(set.nth_field(*rank)?.0)),
-        )?;
+        let taken = room.strings(ranks.iter().filter_map(|rank| Some(set.nth_field(*rank)?.0)))?;
         for member in &taken {
             budget::check()?;
             if let Value::Bulk(member) = member {
@@ -127,19 +105,11 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
         }
         Ok(taken)
     })?;
-    Ok(if count.is_some() {
-        Value::Set(taken)
-    } else {
-        taken.pop().unwrap_or(Value::Null)
-    })
+    Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
 }
 
 fn srandmember(cx: &mut Context, words: Words) -> Outcome {
-    if words.len() > 3 {
-        Err(SYNTAX.into())
-    } else {
-        random(cx, words, Kind::Set)
-    }
+    if words.len() > 3 { Err(SYNTAX.into()) } else { random(cx, words, Kind::Set) }
 }
 
 type Combine = fn(&Context, &mut [Collection]) -> Outcome<Collection>;
@@ -174,9 +144,7 @@ fn difference(cx: &Context, sets: &mut [Collection]) -> Outcome<Collection> {
 }
 
 fn union(cx: &Context, sets: &mut [Collection]) -> Outcome<Collection> {
-    sets.iter()
-        .chain(&*sets)
-        .try_for_each(|set| cx.charge_pass_v5(set))?;
+    sets.iter().chain(&*sets).try_for_each(|set| cx.charge_pass_v5(set))?;
     Ok(Collection::union(sets)?)
 }
 
@@ -189,9 +157,7 @@ fn combined(cx: &Context, keys: Words, combine: Combine) -> Outcome<Collection> 
 }
 
 fn show(cx: &mut Context, words: Words, combine: Combine) -> Outcome {
-    cx.room
-        .strings(members(&combined(cx, &words[1..], combine)?))
-        .map(Value::Set)
+    cx.room.strings(members(&combined(cx, &words[1..], combine)?)).map(Value::Set)
 }
 
 fn store(cx: &mut Context, words: Words, combine: Combine, event: &'static str) -> Outcome {
@@ -204,16 +170,10 @@ fn sintercard(cx: &mut Context, words: Words) -> Outcome {
     let (keys, rest) = words[2..].split_at_checked(keys).ok_or(error)?;
     let (mut options, mut limit) = (Options(rest), 0);
     while options.remain() {
-        limit = at_least(
-            options.value("limit").ok_or(SYNTAX)?,
-            0,
-            "ERR LIMIT can't be negative",
-        )?;
+        limit = at_least(options.value("limit").ok_or(SYNTAX)?, 0, "ERR LIMIT can't be negative")?;
     }
     let mut sets = read_all(cx, keys)?;
     sets.sort_by_key(Collection::len);
     let limit = unlimited_if_zero(limit);
-    filter(cx, &sets, true, |members| {
-        Value::count(members.take(limit).count())
-    })
+    filter(cx, &sets, true, |members| Value::count(members.take(limit).count()))
 }

@@ -60,11 +60,7 @@ impl<'a> Sort<'a> {
     }
 
     fn directed(&self, order: Ordering) -> Ordering {
-        if self.is_descending {
-            order.reverse()
-        } else {
-            order
-        }
+        if self.is_descending { order.reverse() } else { order }
     }
 
     /// At least the first `wanted` of `len` elements, in order.
@@ -160,21 +156,13 @@ enum Lookup<'a> {
     /// Any other pattern without `*`.
     Nothing,
     /// `before*after`, or `before*after->field` for a hash.
-    Key {
-        before: &'a [u8],
-        after: &'a [u8],
-        field: Option<&'a [u8]>,
-    },
+    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Lookup<'a> {
     fn parse(pattern: &'a [u8]) -> Self {
         let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-            return if pattern == b"#" {
-                Self::Element
-            } else {
-                Self::Nothing
-            };
+            return if pattern == b"#" { Self::Element } else { Self::Nothing };
         };
         let rest = &pattern[star + 1..];
         let arrow = rest.windows(2).position(|pair| pair == b"->");
@@ -190,11 +178,7 @@ impl<'a> Lookup<'a> {
         let (before, after, field) = match self {
             Self::Element => return Ok(Some(Bytes::copy_from_slice(element))),
             Self::Nothing => return Ok(None),
-            Self::Key {
-                before,
-                after,
-                field,
-            } => (before, after, field),
+            Self::Key { before, after, field } => (before, after, field),
         };
         let key = [before, element, after].concat();
         cx.charge_v5(2 + (key.len() + field.map_or(0, <[u8]>::len)) / 64)?;

@@ -52,22 +52,17 @@ pub(super) fn listing<'a>(
 ) -> Outcome {
     match with_scores {
         true => room.pairs(members.map(pair)).map(Value::Pairs),
-        false => room
-            .strings(members.map(|(member, _)| member))
-            .map(Value::Array),
+        false => room.strings(members.map(|(member, _)| member)).map(Value::Array),
     }
 }
 
 /// The flags of `ZADD` in the order of its syntax, and the words after them.
 fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
-    let (mut flags, mut rest) = (
-        [false, false, false, false, false, is(words[0], "zincrby")],
-        &words[2..],
-    );
+    let (mut flags, mut rest) =
+        ([false, false, false, false, false, is(words[0], "zincrby")], &words[2..]);
     while let Some(word) = rest.first()
-        && let Some(place) = ["nx", "xx", "gt", "lt", "ch", "incr"]
-            .iter()
-            .position(|it| is(word, it))
+        && let Some(place) =
+            ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|it| is(word, it))
     {
         (flags[place], rest) = (true, &rest[1..]);
     }
@@ -88,59 +83,44 @@ fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
 
 fn zadd(cx: &mut Context, words: Words) -> Outcome {
     let ([nx, xx, gt, lt, ch, incr], rest) = zadd_flags(words)?;
-    let pairs = rest
-        .chunks(2)
-        .map(|pair| Ok((float_arg(pair[0])?, pair[1])));
+    let pairs = rest.chunks(2).map(|pair| Ok((float_arg(pair[0])?, pair[1])));
     budget::allocate(36 * rest.len());
     let pairs = pairs.collect::<Outcome<Vec<_>>>()?;
-    cx.update(
-        words[1],
-        SORTED,
-        if incr { "zincr" } else { "zadd" },
-        |set| {
-            let (mut count, mut last) = (0, Value::Null);
-            for (given, member) in pairs {
-                let old = set.score(member);
-                if if old.is_some() { nx } else { xx } {
-                    continue;
-                }
-                let new = old.filter(|_| incr).map_or(given, |old| old + given);
-                if new.is_nan() {
-                    return Err("ERR resulting score is not a number (NaN)".into());
-                }
-                if old.is_none_or(|old| !(gt && new <= old || lt && new >= old)) {
-                    count += i64::from(old.is_none_or(|old| ch && old != new));
-                    set.set_score(member, old, new);
-                    last = Value::Double(new);
-                }
+    cx.update(words[1], SORTED, if incr { "zincr" } else { "zadd" }, |set| {
+        let (mut count, mut last) = (0, Value::Null);
+        for (given, member) in pairs {
+            let old = set.score(member);
+            if if old.is_some() { nx } else { xx } {
+                continue;
             }
-            Ok(if incr { last } else { Value::Int(count) })
-        },
-    )
+            let new = old.filter(|_| incr).map_or(given, |old| old + given);
+            if new.is_nan() {
+                return Err("ERR resulting score is not a number (NaN)".into());
+            }
+            if old.is_none_or(|old| !(gt && new <= old || lt && new >= old)) {
+                count += i64::from(old.is_none_or(|old| ch && old != new));
+                set.set_score(member, old, new);
+                last = Value::Double(new);
+            }
+        }
+        Ok(if incr { last } else { Value::Int(count) })
+    })
 }
 
 fn zrem(cx: &mut Context, words: Words) -> Outcome {
     cx.update(words[1], SORTED, "zrem", |set| {
-        let remove = |member: &&[u8]| {
-            set.rank(member)
-                .map(|rank| set.remove_ranks(rank..rank + 1))
-        };
+        let remove = |member: &&[u8]| set.rank(member).map(|rank| set.remove_ranks(rank..rank + 1));
         Ok(Value::count(words[2..].iter().filter_map(remove).count()))
     })
 }
 
 fn zscore(cx: &mut Context, words: Words) -> Outcome {
-    Ok(cx
-        .read(words[1], SORTED)?
-        .score(words[2])
-        .map_or(Value::Null, Value::Double))
+    Ok(cx.read(words[1], SORTED)?.score(words[2]).map_or(Value::Null, Value::Double))
 }
 
 fn zmscore(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
-    let scores = words[2..]
-        .iter()
-        .map(|it| set.score(it).map_or(Value::Null, Value::Double));
+    let scores = words[2..].iter().map(|it| set.score(it).map_or(Value::Null, Value::Double));
     cx.room.collect(scores).map(Value::Array)
 }
 
@@ -152,9 +132,7 @@ fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
         _ => return Err(wrong_arity(if is_reversed { "zrevrank" } else { "zrank" }).into()),
     };
     let set = cx.read(words[1], SORTED)?;
-    let rank = set
-        .rank(words[2])
-        .map(|it| if is_reversed { set.len() - 1 - it } else { it });
+    let rank = set.rank(words[2]).map(|it| if is_reversed { set.len() - 1 - it } else { it });
     if !with_score {
         return Ok(rank.map_or(Value::Null, Value::count));
     }
@@ -167,17 +145,12 @@ fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
 /// Removes up to `count` members, and returns them with their scores.
 fn take(cx: &mut Context, key: &[u8], count: usize, is_max: bool) -> Outcome<Vec<(Value, Value)>> {
     let room = cx.room;
-    cx.update(
-        key,
-        SORTED,
-        if is_max { "zpopmax" } else { "zpopmin" },
-        |set| {
-            let ranks = end_ranks(set.len(), count, is_max);
-            let taken = room.pairs(directed(set.scored(ranks.clone()), is_max).map(pair))?;
-            set.remove_ranks(ranks);
-            Ok(taken)
-        },
-    )
+    cx.update(key, SORTED, if is_max { "zpopmax" } else { "zpopmin" }, |set| {
+        let ranks = end_ranks(set.len(), count, is_max);
+        let taken = room.pairs(directed(set.scored(ranks.clone()), is_max).map(pair))?;
+        set.remove_ranks(ranks);
+        Ok(taken)
+    })
 }
 
 fn pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
@@ -192,10 +165,7 @@ fn pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
 }
 
 fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
-    let (keys, timeout) = (
-        &words[1..words.len() - 1],
-        timeout(cx, words[words.len() - 1])?,
-    );
+    let (keys, timeout) = (&words[1..words.len() - 1], timeout(cx, words[words.len() - 1])?);
     for key in keys {
         if !cx.skips(key, SORTED)?
             && let Some((member, score)) = take(cx, key, 1, is_max)?.pop()
@@ -216,10 +186,7 @@ fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
             budget::allocate(128 * taken.len());
             budget::check()?;
             let pairs = taken.map(|(member, score)| Value::Array(vec![member, score]));
-            return Ok(Some(Value::Array(vec![
-                Value::copied(key),
-                Value::Array(pairs.collect()),
-            ])));
+            return Ok(Some(Value::Array(vec![Value::copied(key), Value::Array(pairs.collect())])));
         }
     }
     Ok(None)
@@ -231,25 +198,17 @@ fn zmpop(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn bzmpop(cx: &mut Context, words: Words) -> Outcome {
-    let (pop, timeout) = (
-        MultiPop::parse(&words[2..], ["min", "max"])?,
-        timeout(cx, words[1])?,
-    );
+    let (pop, timeout) = (MultiPop::parse(&words[2..], ["min", "max"])?, timeout(cx, words[1])?);
     pop_first(cx, &pop)?.map_or_else(|| cx.block(SORTED, pop.keys, timeout, Value::NullArray), Ok)
 }
 
 fn zrandmember(cx: &mut Context, words: Words) -> Outcome {
     let has_count = words.len() > 2;
-    let (count, with_scores) = if has_count {
-        random_count(&words[2..], "withscores")?
-    } else {
-        (-1, false)
-    };
+    let (count, with_scores) =
+        if has_count { random_count(&words[2..], "withscores")? } else { (-1, false) };
     let set = cx.read(words[1], SORTED)?;
     let ranks = random_ranks(cx, set.len(), count)?;
-    let members = ranks
-        .into_iter()
-        .map_while(|rank| set.scored(rank..rank + 1).next());
+    let members = ranks.into_iter().map_while(|rank| set.scored(rank..rank + 1).next());
     match listing(cx.room, members, with_scores)? {
         Value::Array(mut one) if !has_count => Ok(one.pop().unwrap_or(Value::Null)),
         all => Ok(all),
@@ -271,11 +230,7 @@ fn zscan(cx: &mut Context, words: Words) -> Outcome {
     let found = page.into_iter().filter(|(member, _)| scan.matches(member));
     let words = found.flat_map(|(member, score)| {
         budget::work(FLOAT_WORK);
-        let score = if cx.is_v5() {
-            format_float(score, 17)
-        } else {
-            format_shortest(score)
-        };
+        let score = if cx.is_v5() { format_float(score, 17) } else { format_shortest(score) };
         [Value::copied(member), Value::text(score)]
     });
     Ok(Scan::reply(next, cx.room.collect(words)?))

@@ -42,10 +42,7 @@ pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5: bool) -
         last < first_id(stream) || has_gap_from(stream, last)
     };
     let counted = group.read.filter(|_| !has_skipped()).map(incremented);
-    Group {
-        last_delivered: id,
-        read: counted.or_else(|| count_up_to(stream, id)),
-    }
+    Group { last_delivered: id, read: counted.or_else(|| count_up_to(stream, id)) }
 }
 
 /// The number of entries that a group has yet to deliver, if the counters determine it.
@@ -67,10 +64,7 @@ fn progress(cx: &Context, stream: &Collection, group: Group) -> [(&'static str, 
     [
         ("last-delivered-id", group.last_delivered.into()),
         ("entries-read", number(group.read.map(|read| read as i64))),
-        (
-            "lag",
-            number(lag(stream, group, cx.is_v5()).map(|lag| lag as i64)),
-        ),
+        ("lag", number(lag(stream, group, cx.is_v5()).map(|lag| lag as i64))),
     ]
 }
 
@@ -102,22 +96,12 @@ fn pending(
 ) -> Outcome {
     // The description around these lines.
     budget::allocate(1536);
-    let lines = stream
-        .pending_ids(group, consumer, Id::MIN..=Id::MAX)
-        .take(count)
-        .map(|id| {
-            let pending = stream.pending(group, id).unwrap_or_default();
-            let owner = consumer.is_none().then(|| Value::copied(&pending.consumer));
-            let numbers =
-                [pending.delivered_ms, pending.deliveries].map(|it| Value::Int(it as i64));
-            Value::Array(
-                [id.into()]
-                    .into_iter()
-                    .chain(owner)
-                    .chain(numbers)
-                    .collect(),
-            )
-        });
+    let lines = stream.pending_ids(group, consumer, Id::MIN..=Id::MAX).take(count).map(|id| {
+        let pending = stream.pending(group, id).unwrap_or_default();
+        let owner = consumer.is_none().then(|| Value::copied(&pending.consumer));
+        let numbers = [pending.delivered_ms, pending.deliveries].map(|it| Value::Int(it as i64));
+        Value::Array([id.into()].into_iter().chain(owner).chain(numbers).collect())
+    });
     let lines = Value::Array(room.collect(lines)?);
     room.take(lines.size() + 256 + group.len() + consumer.map_or(0, <[u8]>::len))?;
     Ok(lines)
@@ -131,23 +115,16 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
     for (group, state) in stream.groups() {
         let mut consumers = Vec::new();
         for (name, times) in stream.consumers(group) {
-            let start = [
-                ("name", Value::copied(name)),
-                ("seen-time", Value::Int(times.seen_ms as i64)),
-            ];
+            let start =
+                [("name", Value::copied(name)), ("seen-time", Value::Int(times.seen_ms as i64))];
             let active_ms = times.active_ms.map_or(-1, |it| it as i64);
             let active = (!cx.is_v5()).then_some(("active-time", Value::Int(active_ms)));
             consumers.push(Value::map(start.into_iter().chain(active).chain([
                 ("pel-count", pending_count(stream, group, Some(name))),
-                (
-                    "pending",
-                    pending(&mut room, stream, (group, Some(name)), count)?,
-                ),
+                ("pending", pending(&mut room, stream, (group, Some(name)), count)?),
             ])));
         }
-        let start = [("name", Value::copied(group))]
-            .into_iter()
-            .chain(progress(cx, stream, state));
+        let start = [("name", Value::copied(group))].into_iter().chain(progress(cx, stream, state));
         groups.push(Value::map(start.chain([
             ("pel-count", pending_count(stream, group, None)),
             ("pending", pending(&mut room, stream, (group, None), count)?),
@@ -189,15 +166,11 @@ fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
 
 fn xinfo(cx: &mut Context, words: Words) -> Outcome {
     let subject = text(words[1]).to_ascii_lowercase();
-    if !matches!(
-        (&*subject, words.len()),
-        ("stream", 3..) | ("groups", 3) | ("consumers", 4)
-    ) {
+    if !matches!((&*subject, words.len()), ("stream", 3..) | ("groups", 3) | ("consumers", 4)) {
         return unknown_subcommand(cx, words);
     }
-    let stream = &Some(cx.read(words[2], Kind::Stream)?)
-        .filter(Collection::exists)
-        .ok_or(NO_KEY)?;
+    let stream =
+        &Some(cx.read(words[2], Kind::Stream)?).filter(Collection::exists).ok_or(NO_KEY)?;
     if subject == "stream" {
         return describe(cx, stream, words);
     }
@@ -212,9 +185,7 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
         });
         return cx.room.collect(groups).map(Value::Array);
     };
-    stream
-        .group(group)
-        .ok_or_else(|| no_group_in(words[2], group))?;
+    stream.group(group).ok_or_else(|| no_group_in(words[2], group))?;
     let since = |time_ms: u64| cx.unix_ms.saturating_sub(time_ms as i64).max(0);
     let consumers = stream.consumers(group).map(|(name, times)| {
         let fields = [

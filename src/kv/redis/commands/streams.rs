@@ -37,14 +37,8 @@ fn number(digits: &[u8]) -> Option<u64> {
 /// Parses `ms-seq`, or `ms` with the sequence number `missing`.
 fn id_or(word: &[u8], missing: u64) -> Outcome<Id> {
     let mut parts = word.splitn(2, |byte| *byte == b'-').map(number);
-    let id = parts
-        .next()
-        .flatten()
-        .zip(parts.next().unwrap_or(Some(missing)));
-    Ok(id
-        .filter(|_| word.len() < 128)
-        .map(|(ms, seq)| Id(ms, seq))
-        .ok_or(INVALID_ID)?)
+    let id = parts.next().flatten().zip(parts.next().unwrap_or(Some(missing)));
+    Ok(id.filter(|_| word.len() < 128).map(|(ms, seq)| Id(ms, seq)).ok_or(INVALID_ID)?)
 }
 
 pub(super) fn id(word: &[u8]) -> Outcome<Id> {
@@ -63,18 +57,16 @@ pub(super) fn id_or_end(word: &[u8], missing: u64) -> Outcome<Id> {
 /// The first id of a range. `(` excludes the given one.
 pub(super) fn start_id(word: &[u8]) -> Outcome<Id> {
     match word.strip_prefix(b"(") {
-        Some(word) => Ok(id(word)?
-            .next()
-            .ok_or("ERR invalid start ID for the interval")?),
+        Some(word) => Ok(id(word)?.next().ok_or("ERR invalid start ID for the interval")?),
         None => id_or_end(word, 0),
     }
 }
 
 pub(super) fn interval(start: &[u8], end: &[u8]) -> Outcome<RangeInclusive<Id>> {
     Ok(start_id(start)?..=match end.strip_prefix(b"(") {
-        Some(end) => id_or(end, u64::MAX)?
-            .previous()
-            .ok_or("ERR invalid end ID for the interval")?,
+        Some(end) => {
+            id_or(end, u64::MAX)?.previous().ok_or("ERR invalid end ID for the interval")?
+        }
         None => id_or_end(end, u64::MAX)?,
     })
 }
@@ -90,10 +82,7 @@ impl From<Id> for Value {
 }
 
 pub(super) fn entry((id, fields): (Id, Fields)) -> Value {
-    Value::Array(vec![
-        id.into(),
-        Value::Array(fields.map(Value::copied).collect()),
-    ])
+    Value::Array(vec![id.into(), Value::Array(fields.map(Value::copied).collect())])
 }
 
 #[derive(Clone, Copy)]
@@ -169,17 +158,12 @@ impl Trim {
             None => 0,
         };
         if self.is_approximate {
-            let limit = self
-                .limit
-                .map_or(100 * TRIM_STEP, |it| if it == 0 { usize::MAX } else { it });
+            let limit =
+                self.limit.map_or(100 * TRIM_STEP, |it| if it == 0 { usize::MAX } else { it });
             count = count.min(limit);
             // As a node in Redis, a step begins at a fixed entry, whatever was trimmed before.
             let removed = || stream.counters().added.saturating_sub(stream.len() as u64);
-            let offset = if is_v5 {
-                0
-            } else {
-                removed() % TRIM_STEP as u64
-            };
+            let offset = if is_v5 { 0 } else { removed() % TRIM_STEP as u64 };
             let excess = count.saturating_sub((offset as usize + count) % TRIM_STEP)..count;
             if count < stream.len() && (is_v5 || fits_a_node(stream, excess.clone(), version)) {
                 count = excess.start;
@@ -240,9 +224,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
     let bytes = fields.iter().map(|field| field.len()).sum();
-    cx.limits
-        .check_value("the entry", bytes)
-        .map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+    cx.limits.check_value("the entry", bytes).map_err(|why| Stop::Refused(format!("ERR {why}")))?;
     let unix_ms = cx.unix_ms as u64;
     let version = cx.version;
     let packs = cx.packs();
@@ -278,18 +260,11 @@ pub(super) fn ids(words: Words) -> Outcome<Vec<Id>> {
 fn xdel(cx: &mut Context, words: Words) -> Outcome {
     cx.update(words[1], Kind::Stream, "xdel", |stream| {
         let before = stream.len();
-        for id in if stream.exists() {
-            ids(&words[2..])?
-        } else {
-            Vec::new()
-        } {
+        for id in if stream.exists() { ids(&words[2..])? } else { Vec::new() } {
             let (ranks, old) = (stream.ranks_of(id..=id), stream.counters());
             if !ranks.is_empty() {
                 stream.splice(ranks, None);
-                stream.set_counters(Counters {
-                    max_deleted: old.max_deleted.max(id),
-                    ..old
-                });
+                stream.set_counters(Counters { max_deleted: old.max_deleted.max(id), ..old });
             }
         }
         Ok(Value::count(before - stream.len()))
@@ -297,11 +272,8 @@ fn xdel(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
-    let ids = if is_reversed {
-        interval(words[3], words[2])?
-    } else {
-        interval(words[2], words[3])?
-    };
+    let ids =
+        if is_reversed { interval(words[3], words[2])? } else { interval(words[2], words[3])? };
     let (mut options, mut count) = (Options(&words[4..]), usize::MAX);
     while options.remain() {
         count = integer_arg(options.value("count").ok_or(SYNTAX)?)?.max(0) as usize;
@@ -311,9 +283,7 @@ fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
         return Ok(Value::NullArray);
     }
     let entries = directed(stream.entries(stream.ranks_of(ids)), is_reversed);
-    cx.room
-        .collect(entries.take(count).map(entry))
-        .map(Value::Array)
+    cx.room.collect(entries.take(count).map(entry)).map(Value::Array)
 }
 
 fn xsetid(cx: &mut Context, words: Words) -> Outcome {
@@ -326,11 +296,9 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
         } else {
             max_deleted = id(options.value("maxdeletedid").ok_or(SYNTAX)?)?;
             if last < max_deleted {
-                return Err(
-                    "ERR The ID specified in XSETID is smaller than the provided \
+                return Err("ERR The ID specified in XSETID is smaller than the provided \
                             max_deleted_entry_id"
-                        .into(),
-                );
+                    .into());
             }
         }
     }
@@ -342,11 +310,7 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
             let error = "ERR The ID specified in XSETID is smaller than current";
             return Err(format!("{error} max_deleted_entry_id").into());
         }
-        if stream
-            .entries(0..stream.len())
-            .next_back()
-            .is_some_and(|(top, _)| last < top)
-        {
+        if stream.entries(0..stream.len()).next_back().is_some_and(|(top, _)| last < top) {
             return Err(
                 "ERR The ID specified in XSETID is smaller than the target stream top item".into(),
             );
@@ -358,16 +322,8 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
                     .into(),
             );
         }
-        let max_deleted = if max_deleted == Id::MIN {
-            old.max_deleted
-        } else {
-            max_deleted
-        };
-        stream.set_counters(Counters {
-            last,
-            max_deleted,
-            added: added.unwrap_or(old.added),
-        });
+        let max_deleted = if max_deleted == Id::MIN { old.max_deleted } else { max_deleted };
+        stream.set_counters(Counters { last, max_deleted, added: added.unwrap_or(old.added) });
         Ok(Value::OK)
     })
 }

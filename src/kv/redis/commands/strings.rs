@@ -102,14 +102,8 @@ fn set_for(cx: &mut Context, key: &[u8], value: &[u8], left_ms: i64) -> Outcome<
 }
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
-    let (key, value, options) = (
-        words[1],
-        words[2],
-        SetOptions::parse(cx, &words[3..], true)?,
-    );
-    let left = options
-        .ttl
-        .map(|(unit, time)| unit.positive_ms(time, cx.unix_ms, "set"));
+    let (key, value, options) = (words[1], words[2], SetOptions::parse(cx, &words[3..], true)?);
+    let left = options.ttl.map(|(unit, time)| unit.positive_ms(time, cx.unix_ms, "set"));
     let left = left.transpose()?;
     let old = options.get.then(|| get(cx, key)).transpose()?;
     if let Some(wanted) = options.exists
@@ -136,8 +130,7 @@ fn setex(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
 
 fn getset(cx: &mut Context, words: Words) -> Outcome {
     let old = get(cx, words[1])?;
-    cx.set_string(words[1], words[2], Some(Until::Deleted))
-        .map(|()| old)
+    cx.set_string(words[1], words[2], Some(Until::Deleted)).map(|()| old)
 }
 
 fn getdel(cx: &mut Context, words: Words) -> Outcome {
@@ -177,25 +170,18 @@ fn append(cx: &mut Context, words: Words) -> Outcome {
     cx.check_length(len)?;
     let (at, source, limits) = (cx.at, cx.source, cx.limits);
     let keys = cx.writing(key)?;
-    keys.with_event("append", |keys| {
-        keys.append_unchecked(at, source, key, part, limits)
-    });
+    keys.with_event("append", |keys| keys.append_unchecked(at, source, key, part, limits));
     Ok(Value::count(len))
 }
 
 /// As [`ranks`], except that a negative end before the start of the value is clamped to 0.
 pub(super) fn span((start, end): (i64, i64), len: usize) -> std::ops::Range<usize> {
-    ranks(
-        (start, if end < 0 { end.max(-(len as i64)) } else { end }),
-        len,
-    )
+    ranks((start, if end < 0 { end.max(-(len as i64)) } else { end }), len)
 }
 
 fn getrange(cx: &mut Context, words: Words) -> Outcome {
     let (start, end) = two_integers(words[2], words[3])?;
-    let Some(value) = cx
-        .string(words[1])?
-        .filter(|_| end >= 0 || start >= 0 || start <= end)
+    let Some(value) = cx.string(words[1])?.filter(|_| end >= 0 || start >= 0 || start <= end)
     else {
         return Ok(Value::text(""));
     };
@@ -222,12 +208,8 @@ fn add(cx: &mut Context, key: &[u8], amount: i64) -> Outcome {
         Some(value) => value.pieces().next().and_then(integer),
         None => Some(0),
     };
-    let sum = present
-        .ok_or(NOT_AN_INTEGER)?
-        .checked_add(amount)
-        .ok_or(OVERFLOW)?;
-    cx.set_string_as("incrby", key, sum.to_string().as_bytes(), None)
-        .map(|()| Value::Int(sum))
+    let sum = present.ok_or(NOT_AN_INTEGER)?.checked_add(amount).ok_or(OVERFLOW)?;
+    cx.set_string_as("incrby", key, sum.to_string().as_bytes(), None).map(|()| Value::Int(sum))
 }
 
 fn decrby(cx: &mut Context, words: Words) -> Outcome {
@@ -248,14 +230,9 @@ pub(super) fn add_decimals(
 }
 
 fn incrbyfloat(cx: &mut Context, words: Words) -> Outcome {
-    let present = if cx.exists(words[1])? {
-        cx.bytes(words[1])?
-    } else {
-        "0".into()
-    };
+    let present = if cx.exists(words[1])? { cx.bytes(words[1])? } else { "0".into() };
     let sum = add_decimals(&present, words[2], NOT_A_FLOAT)?;
-    cx.set_string_as("incrbyfloat", words[1], sum.as_bytes(), None)
-        .map(|()| Value::text(sum))
+    cx.set_string_as("incrbyfloat", words[1], sum.as_bytes(), None).map(|()| Value::text(sum))
 }
 
 fn mget(cx: &mut Context, words: Words) -> Outcome {

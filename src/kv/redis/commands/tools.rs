@@ -24,9 +24,7 @@ const PREVIEW_BYTES: usize = 256 << 10;
 fn clock(cx: &mut Context, _: Words) -> Outcome {
     let now = cx.unix_us_or(cx.unix_ms as u64 * 1000);
     let parts = [now / 1_000_000, now % 1_000_000];
-    Ok(Value::Array(
-        parts.map(|part| Value::text(part.to_string())).into(),
-    ))
+    Ok(Value::Array(parts.map(|part| Value::text(part.to_string())).into()))
 }
 
 /// Adds imported rows to a collection. An import deletes the key and loads the rows in one
@@ -47,9 +45,7 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
             if is_v5 && row_type == RowType::Hash && row.len() == 3 {
                 return Err(refusal("expected [field, value]".into()));
             }
-            let added = row_type
-                .parse(row)
-                .and_then(|row| copy.add_row(row, now_ms, packs));
+            let added = row_type.parse(row).and_then(|row| copy.add_row(row, now_ms, packs));
             added.map_err(refusal)?;
             rest = after;
         }

@@ -38,10 +38,7 @@ pub(super) struct Estimate {
 
 impl Estimate {
     pub fn of(step: &Step<&[u8]>, version: u32) -> Self {
-        let mut estimate = Self {
-            is_v8: version >= cluster_version::ISOLATION,
-            ..Self::default()
-        };
+        let mut estimate = Self { is_v8: version >= cluster_version::ISOLATION, ..Self::default() };
         match step {
             Step::Call(call) => estimate.add(call),
             Step::Effects(effects) => {

@@ -35,11 +35,7 @@ impl Executor<'_> {
     pub(super) fn expire(&mut self, is_evaluated: bool) -> Option<Pace> {
         let deferred = self.deferred_databases();
         // A script and its effects must delete the same keys, although their sizes differ.
-        let count = if is_evaluated {
-            MOST
-        } else {
-            MOST.min(FEW + self.cx.source.len() / 4)
-        };
+        let count = if is_evaluated { MOST } else { MOST.min(FEW + self.cx.source.len() / 4) };
         if self.cx.version >= DATABASES {
             // A lease may be renewed between a script's evaluation and its log entry.
             (self.cx.keyspace).expire_keys(self.cx.at, !deferred, count, self.cx.limits);
@@ -83,9 +79,7 @@ impl Executor<'_> {
             let limit = self.cx.usage_and_quota(keyspace.share_of(*number));
             limit.is_none_or(|(usage, quota)| usage + margin(quota).max(MIN_ROOM) <= quota)
         };
-        let behind = keyspace
-            .all()
-            .filter(|it| it.has_more_overdue(FEW, self.cx.at));
+        let behind = keyspace.all().filter(|it| it.has_more_overdue(FEW, self.cx.at));
         let numbers = behind.map(Store::database).filter(has_room);
         numbers.fold(0, |all, number| all | 1 << number)
     }

@@ -65,9 +65,7 @@ impl Executor<'_> {
             is_sole,
         };
         match only_database {
-            Some(database) => self
-                .shares_before
-                .push(measure(keyspace.share_of(database))),
+            Some(database) => self.shares_before.push(measure(keyspace.share_of(database))),
             None => self.shares_before.extend(keyspace.shares().map(measure)),
         }
     }

@@ -44,10 +44,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub const UNLIMITED: Self = Self {
-        room: MAX_REPLY,
-        is_brief: false,
-    };
+    pub const UNLIMITED: Self = Self { room: MAX_REPLY, is_brief: false };
 
     pub fn is_quick(self) -> bool {
         self.room < MAX_REPLY
@@ -55,11 +52,7 @@ impl Query {
 
     /// The work that a quick query has left.
     pub fn work_after(self, done: u64) -> u64 {
-        let most = if self.is_brief {
-            BRIEF_WORK
-        } else {
-            QUICK_WORK
-        };
+        let most = if self.is_brief { BRIEF_WORK } else { QUICK_WORK };
         most.saturating_sub(done)
     }
 }
@@ -73,10 +66,7 @@ impl Executor<'_> {
             Read::Brief { room } => {
                 (self.query.room, self.query.is_brief) = (room.min(BRIEF_ROOM), true);
             }
-            Read::Locally {
-                is_at_log_time,
-                parts,
-            } => {
+            Read::Locally { is_at_log_time, parts } => {
                 if is_at_log_time {
                     overdue = Overdue::IsMissing;
                 }

@@ -58,11 +58,7 @@ impl Executor<'_> {
         {
             return Streamed::Refused(Value::NullArray);
         }
-        let Stream {
-            version,
-            known,
-            send,
-        } = stream;
+        let Stream { version, known, send } = stream;
         let heads = match spool::run(version, None, || self.measure(job, version)) {
             Ok(heads) => heads,
             Err(stop) => return Streamed::Refused(self.error_of(stop)),

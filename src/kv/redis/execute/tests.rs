@@ -17,16 +17,8 @@ fn apply(jobs: Vec<Job>) -> (Vec<JobResult>, Value) {
     apply(Command::Raise { level: 6 }.to_bytes());
     apply(Command::OpenSession.to_bytes());
     let mut submit = |seq, jobs| {
-        let numbers = Numbers {
-            session: 2,
-            seq,
-            lowest_unanswered: seq,
-        };
-        let request = Request {
-            unix_us: 0,
-            seed: 0,
-            jobs,
-        };
+        let numbers = Numbers { session: 2, seq, lowest_unanswered: seq };
+        let request = Request { unix_us: 0, seed: 0, jobs };
         response::decode(&apply(numbers.command(&request.encode()))).expect("the response is lost")
     };
     let element = Bytes::from(vec![b'x'; 8_300_000]);
@@ -81,16 +73,8 @@ fn overdue_fields_do_not_abort_a_transaction_that_watches_only_for_deletion() {
         kv.apply(at(1, 0), &Command::Raise { level: 6 }.to_bytes());
         kv.apply(at(2, 0), &Command::OpenSession.to_bytes());
         let mut submit = |seq: u64, time_ms, job| {
-            let numbers = Numbers {
-                session: 2,
-                seq,
-                lowest_unanswered: seq,
-            };
-            let request: Request = Request {
-                unix_us: 0,
-                seed: 0,
-                jobs: vec![job],
-            };
+            let numbers = Numbers { session: 2, seq, lowest_unanswered: seq };
+            let request: Request = Request { unix_us: 0, seed: 0, jobs: vec![job] };
             let reply = kv.apply(at(2 + seq, time_ms), &numbers.command(&request.encode()));
             response::decode(&reply).unwrap().remove(0).end
         };

@@ -22,10 +22,7 @@ pub(super) struct Output {
 
 impl Output {
     fn with_capacity(bytes: usize) -> Self {
-        Self {
-            buffer: Vec::with_capacity(bytes),
-            is_disputed: false,
-        }
+        Self { buffer: Vec::with_capacity(bytes), is_disputed: false }
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) {
@@ -134,10 +131,7 @@ pub(super) fn collection(
 ) {
     let len = all.len();
     // Redis counts the fields' times from the earliest, and Valkey writes each behind its field.
-    let earliest = all
-        .first_field_end()
-        .filter(|_| !dialect.is_valkey())
-        .map(unix_ms);
+    let earliest = all.first_field_end().filter(|_| !dialect.is_valkey()).map(unix_ms);
     let appends_ends = dialect.is_valkey() && all.has_field_ttls();
     earliest.inspect(|it| out.bytes(&it.to_le_bytes()));
     if all.kind != Kind::Stream {
@@ -193,11 +187,7 @@ impl<'a> Node<'a> {
         out.integer(id.0.wrapping_sub(self.base.0).cast_signed());
         out.integer(id.1.wrapping_sub(self.base.1).cast_signed());
         if shares_names {
-            words
-                .iter()
-                .skip(1)
-                .step_by(2)
-                .for_each(|it| out.string(it));
+            words.iter().skip(1).step_by(2).for_each(|it| out.string(it));
         } else {
             out.integer(pairs);
             words.iter().for_each(|it| out.string(it));

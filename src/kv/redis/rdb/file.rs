@@ -89,11 +89,7 @@ impl<R: Read> File<R> {
     /// Reads the header. `bytes` should be buffered.
     pub fn open(bytes: R) -> Result<Self, Error> {
         let (position, digest) = (0, CHECKSUM.digest());
-        let summed = Summed {
-            bytes,
-            position,
-            digest,
-        };
+        let summed = Summed { bytes, position, digest };
         let mut input = Input::new(summed, MAX_STRING);
         let header = input.array::<9>()?;
         let digits = (header.strip_prefix(b"REDIS")).or(header.strip_prefix(b"VALKEY"));
@@ -102,12 +98,7 @@ impl<R: Read> File<R> {
         if version < OLDEST_VERSION {
             return Err(Error::Unsupported(format!("RDB version {version}")));
         }
-        Ok(Self {
-            input,
-            version,
-            database: 0,
-            kind: 0,
-        })
+        Ok(Self { input, version, database: 0, kind: 0 })
     }
 
     /// The file's version, if that is newer than this reader.
@@ -150,9 +141,7 @@ impl<R: Read> File<R> {
                 KEY_METADATA => input.skip_key_metadata()?,
                 // No name may follow, so reading one could report the file as corrupt.
                 other if other > kind::ARRAY => {
-                    return Err(Error::Unsupported(format!(
-                        "the encoding or record {other}"
-                    )));
+                    return Err(Error::Unsupported(format!("the encoding or record {other}")));
                 }
                 kind => {
                     self.kind = kind;

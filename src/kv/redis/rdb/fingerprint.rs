@@ -30,10 +30,7 @@ impl Fingerprint {
     pub fn of_string<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut hasher = Xxh3Default::new();
         pieces.for_each(|piece| hasher.update(piece));
-        Self {
-            sum: hasher.digest(),
-            rows: 0,
-        }
+        Self { sum: hasher.digest(), rows: 0 }
     }
 
     /// Leaves out TTLs, and what Redis does not pass on to its replicas either: when consumers were

@@ -42,11 +42,7 @@ pub(super) fn charge(work: usize, memory: usize) -> Result<(), Error> {
 
 impl<R: Read> Input<R> {
     pub fn new(bytes: R, max_string: usize) -> Self {
-        Self {
-            bytes,
-            max_string,
-            listpack: Format::Listpack,
-        }
+        Self { bytes, max_string, listpack: Format::Listpack }
     }
 
     pub fn into_inner(self) -> R {
@@ -126,9 +122,7 @@ impl<R: Read> Input<R> {
             let mut rest = self.bytes.by_ref().take((len - bytes.len()) as u64);
             rest.read_to_end(&mut bytes)?;
         }
-        (bytes.len() == len)
-            .then_some(bytes)
-            .ok_or(Error::Truncated)
+        (bytes.len() == len).then_some(bytes).ok_or(Error::Truncated)
     }
 
     /// Skips what modules have attached to a key of any type.

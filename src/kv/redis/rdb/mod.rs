@@ -133,10 +133,8 @@ impl<'a> Payload<'a> {
 
     /// Accepts only what `RESTORE` does at this cluster version.
     pub fn at_cluster_version(self, cluster_version: u32) -> Option<Self> {
-        (is_known(self.version) || cluster_version >= CORRECTIONS).then_some(Self {
-            cluster_version,
-            ..self
-        })
+        (is_known(self.version) || cluster_version >= CORRECTIONS)
+            .then_some(Self { cluster_version, ..self })
     }
 
     /// The code of each library, if this is a payload of Redis's `FUNCTION DUMP`.

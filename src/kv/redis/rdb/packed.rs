@@ -76,11 +76,7 @@ impl<'a> Elements<'a> {
             Format::Listpack | Format::PaddedListpack => (0, bytes.get(6..)?.strip_suffix(&[END])?),
             Format::Ziplist => (0, bytes.get(10..)?.strip_suffix(&[END])?),
         };
-        Some(Self {
-            format,
-            width,
-            rest,
-        })
+        Some(Self { format, width, rest })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -168,11 +164,7 @@ pub(super) struct Listpack {
 
 impl Listpack {
     pub fn new(dialect: Dialect) -> Self {
-        Self {
-            elements: Vec::new(),
-            count: 0,
-            dialect,
-        }
+        Self { elements: Vec::new(), count: 0, dialect }
     }
 
     /// The size of the elements so far.

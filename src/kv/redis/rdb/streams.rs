@@ -48,10 +48,7 @@ pub(super) fn decode(
         let _first = id(input)?;
         (max_deleted, added) = (id(input)?, input.number()?);
     }
-    visitor.row(
-        RowType::Counters,
-        &[&text(last), &text(max_deleted), &text(added)],
-    )?;
+    visitor.row(RowType::Counters, &[&text(last), &text(max_deleted), &text(added)])?;
     for _ in 0..input.number()? {
         group(input, kind, visitor)?;
     }
@@ -99,9 +96,7 @@ fn words<'a>(elements: &mut Elements<'a>, count: i64) -> Result<Vec<Cow<'a, [u8]
 
 fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> Result<(), Error> {
     let (name, last) = (input.string()?, text(id(input)?));
-    let read = (kind >= kind::STREAM_2)
-        .then(|| input.number())
-        .transpose()?;
+    let read = (kind >= kind::STREAM_2).then(|| input.number()).transpose()?;
     // Redis writes -1 if the number is unknown.
     let read = read.and_then(|it| i64::try_from(it).ok()).map(text);
     visitor.row(RowType::Group, &[&name, &last, &read.unwrap_or_default()])?;
@@ -114,26 +109,16 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
     let mut claim = |visitor: &mut dyn Visitor, id: [u8; 16], consumer: &[u8]| {
         let (time, deliveries) = pending.remove(&id).ok_or(INVALID)?;
         let (id, deliveries) = (text(fixed_id(id)), text(deliveries.min(i64::MAX as u64)));
-        visitor.row(
-            RowType::Pending,
-            &[&name, &id, consumer, &text(time), &deliveries],
-        )
+        visitor.row(RowType::Pending, &[&name, &id, consumer, &text(time), &deliveries])
     };
     for _ in 0..input.number()? {
         let (consumer, seen) = (input.string()?, input.time()?.max(0));
-        let active = if kind >= kind::STREAM_3 {
-            input.time()?
-        } else {
-            seen
-        };
+        let active = if kind >= kind::STREAM_3 { input.time()? } else { seen };
         if active == seen {
             visitor.row(RowType::Consumer, &[&name, &consumer, &text(seen)])?;
         } else {
             let active = if active < 0 { Vec::new() } else { text(active) };
-            visitor.row(
-                RowType::IdleConsumer,
-                &[&name, &consumer, &text(seen), &active],
-            )?;
+            visitor.row(RowType::IdleConsumer, &[&name, &consumer, &text(seen), &active])?;
         }
         for _ in 0..input.number()? {
             claim(visitor, input.array()?, &consumer)?;

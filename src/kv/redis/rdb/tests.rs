@@ -41,12 +41,7 @@ fn read(bytes: &[u8]) -> Result<Vec<String>, Error> {
 
 fn decode(value: &[u8]) -> Result<Vec<String>, Error> {
     let (version, mut lines) = (REDIS_VERSION, Lines::default());
-    let decoded = Payload {
-        value,
-        version,
-        cluster_version: NEWEST,
-    }
-    .decode(1 << 20, &mut lines);
+    let decoded = Payload { value, version, cluster_version: NEWEST }.decode(1 << 20, &mut lines);
     decoded.map(|()| lines.0)
 }
 
@@ -75,12 +70,7 @@ fn a_payload_needs_its_checksum_and_before_cluster_version_9_a_known_version() {
     for version in [REDIS_VERSION + 1, VALKEY_VERSION + 1] {
         let mut newer = [b"\0\x01v", &version.to_le_bytes()[..]].concat();
         newer.extend(CHECKSUM.checksum(&newer).to_le_bytes());
-        let opens_at = |it| {
-            Payload::open(&newer)
-                .unwrap()
-                .at_cluster_version(it)
-                .is_some()
-        };
+        let opens_at = |it| Payload::open(&newer).unwrap().at_cluster_version(it).is_some();
         assert_eq!([8, 9].map(opens_at), [false, true]);
     }
 }
@@ -112,10 +102,7 @@ fn the_metadata_of_modules_is_skipped_in_payloads_and_files() {
     assert_eq!(decode(&value).unwrap(), ["v"]);
     let file = |header: &[u8]| [header, metadata, b"\0\x01k\x01v\xff", &[0; 8]].concat();
     assert_eq!(read(&file(b"REDIS0013")).unwrap(), ["v"]);
-    assert!(matches!(
-        read(&file(b"VALKEY080")),
-        Err(Error::Unsupported(_))
-    ));
+    assert!(matches!(read(&file(b"VALKEY080")), Err(Error::Unsupported(_))));
 }
 
 #[test]
@@ -128,10 +115,7 @@ fn the_new_form_of_a_disputed_string_needs_cluster_version_8_and_redis_8_8() {
             let bytes = dump_collection(&stream, written_at, |end| end);
             let is_new = written_at == 8 && matches!(len, 16_378 | 2_097_146);
             for read_at in [7, 8] {
-                let payload = Payload::open(&bytes)
-                    .unwrap()
-                    .at_cluster_version(read_at)
-                    .unwrap();
+                let payload = Payload::open(&bytes).unwrap().at_cluster_version(read_at).unwrap();
                 assert_eq!(payload.version, if is_new { 14 } else { 10 });
                 let decoded = payload.decode(usize::MAX, &mut file::Ignore);
                 assert_eq!(decoded.is_err(), is_new && read_at == 7, "{len}");

@@ -37,12 +37,7 @@ impl<W: Write> Writer<W> {
         } else {
             format!("REDIS{:04}", dialect.version())
         };
-        let mut writer = Self {
-            out,
-            dialect,
-            digest: CHECKSUM.digest(),
-            database: None,
-        };
+        let mut writer = Self { out, dialect, digest: CHECKSUM.digest(), database: None };
         writer.write(header.as_bytes())?;
         Ok(writer)
     }

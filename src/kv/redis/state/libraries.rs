@@ -46,10 +46,7 @@ impl Library {
     }
 
     pub fn script(&self) -> Script<'_> {
-        Script {
-            name: &self.digest,
-            body: &self.code,
-        }
+        Script { name: &self.digest, body: &self.code }
     }
 
     /// What the library counts against [`MAX_BYTES`] and the quota. Its encoding is smaller.
@@ -149,16 +146,12 @@ impl Libraries {
             ));
         }
         for (index, function) in library.functions.iter().enumerate() {
-            let (key, place) = (
-                function_key(function.name.as_bytes()),
-                (library.clone(), index),
-            );
+            let (key, place) = (function_key(function.name.as_bytes()), (library.clone(), index));
             if self.functions.insert(key, place).is_some() {
                 return Err(format!("ERR Function {} already exists", function.name));
             }
         }
-        self.by_name
-            .insert(Key::new(library.name.as_bytes()), library);
+        self.by_name.insert(Key::new(library.name.as_bytes()), library);
         Ok(())
     }
 
@@ -168,8 +161,7 @@ impl Libraries {
             return false;
         };
         for function in &library.functions {
-            self.functions
-                .remove(&function_key(function.name.as_bytes()));
+            self.functions.remove(&function_key(function.name.as_bytes()));
         }
         self.bytes -= library.size();
         true

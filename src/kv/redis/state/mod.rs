@@ -54,11 +54,8 @@ impl RedisState {
         if version >= BUDGET {
             keyspace.libraries = Libraries::decode(input)?;
         }
-        let state = Self {
-            scripts,
-            subscribers: Subscribers::decode(input)?,
-            uploads: Uploads::default(),
-        };
+        let state =
+            Self { scripts, subscribers: Subscribers::decode(input)?, uploads: Uploads::default() };
         (state.encode(keyspace, version) == bytes).then_some(state)
     }
 

@@ -95,17 +95,12 @@ impl ScriptCache {
     fn insert(&mut self, body: &[u8], is_loaded: bool) {
         let name = Key::new(sha1_hex(body).as_bytes());
         if self.get(&name).is_none() {
-            self.queue(is_loaded)
-                .push(name, Bytes::copy_from_slice(body));
+            self.queue(is_loaded).push(name, Bytes::copy_from_slice(body));
         }
     }
 
     fn queue(&mut self, is_loaded: bool) -> &mut Queue {
-        if is_loaded {
-            &mut self.loaded
-        } else {
-            &mut self.evaluated
-        }
+        if is_loaded { &mut self.loaded } else { &mut self.evaluated }
     }
 
     /// Moves a script to the end of its queue, or of that of `SCRIPT LOAD`.

@@ -41,11 +41,7 @@ pub(crate) enum Topic {
 impl Topic {
     /// What a name of this length counts against [`MAX_BYTES`].
     pub fn weight(self, len: usize) -> usize {
-        let factor = if self == Self::Pattern {
-            PATTERN_FACTOR
-        } else {
-            1
-        };
+        let factor = if self == Self::Pattern { PATTERN_FACTOR } else { 1 };
         OVERHEAD + (1 + len) * factor
     }
 
@@ -125,10 +121,8 @@ impl Node {
             };
             budget::work(200 + prefix.len() / 16);
             if let (Some(user), Some(databases)) = (rest.number(), rest.number()) {
-                let subscriber = Subscriber {
-                    principal: Principal::NodeFor(user),
-                    databases: databases as u16,
-                };
+                let subscriber =
+                    Subscriber { principal: Principal::NodeFor(user), databases: databases as u16 };
                 *audience.entry(subscriber).or_default() += *count;
             }
         }
@@ -162,12 +156,7 @@ impl Subscribers {
         let mut node = match self.0.get(&id) {
             Some(node) if node.report >= report => return true,
             None if !is_first || self.0.len() >= MAX_NODES => return false,
-            _ => self
-                .0
-                .remove(&id)
-                .filter(|_| !is_first)
-                .map(|it| it.1)
-                .unwrap_or_default(),
+            _ => self.0.remove(&id).filter(|_| !is_first).map(|it| it.1).unwrap_or_default(),
         };
         (node.report, node.ends_ms) = (report, now_ms.saturating_add(LEASE_MS));
         counts.for_each(|(key, count)| node.set(key, count));
@@ -176,17 +165,12 @@ impl Subscribers {
     }
 
     fn live(&self, now_ms: u64) -> impl Iterator<Item = &Node> {
-        self.0
-            .iter()
-            .map(|(_, node)| node)
-            .filter(move |node| node.ends_ms >= now_ms)
+        self.0.iter().map(|(_, node)| node).filter(move |node| node.ends_ms >= now_ms)
     }
 
     pub fn count(&self, topic: Topic, name: &[u8], now_ms: u64) -> u64 {
         let key = topic.total_key(name);
-        self.live(now_ms)
-            .filter_map(|node| Some(node.counts.get(&key[..])?.0))
-            .sum()
+        self.live(now_ms).filter_map(|node| Some(node.counts.get(&key[..])?.0)).sum()
     }
 
     /// The subscriptions to patterns that match a channel.
@@ -239,11 +223,7 @@ impl Subscribers {
     }
 
     pub(super) fn size(&self) -> usize {
-        10 + self
-            .0
-            .iter()
-            .map(|(_, node)| 40 + node.bytes)
-            .sum::<usize>()
+        10 + self.0.iter().map(|(_, node)| 40 + node.bytes).sum::<usize>()
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -263,11 +243,7 @@ impl Subscribers {
         let mut nodes = Tree::default();
         for _ in 0..input.count().filter(|count| *count <= MAX_NODES)? {
             let (id, report, ends_ms) = (input.number()?, input.number()?, input.number()?);
-            let mut node = Node {
-                report,
-                ends_ms,
-                ..Node::default()
-            };
+            let mut node = Node { report, ends_ms, ..Node::default() };
             for _ in 0..input.count()? {
                 node.set(input.string()?, input.number()?);
             }

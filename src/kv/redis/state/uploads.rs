@@ -49,10 +49,7 @@ impl Uploads {
 
     /// The bytes that a new upload of this owner may have. `room` limits all uploads together.
     pub fn free(&self, owner: UserId, room: u64) -> u64 {
-        let peers = self
-            .0
-            .iter()
-            .filter(|((it, _), _)| (*it == 0) == (owner == 0));
+        let peers = self.0.iter().filter(|((it, _), _)| (*it == 0) == (owner == 0));
         let held: u64 = peers.map(|(_, it)| it.name.len.max(PART) as u64).sum();
         let free = room.saturating_sub(self.reserved());
         free.min(share(owner, room).saturating_sub(held))
@@ -80,11 +77,7 @@ impl Uploads {
             if name.len.max(PART) as u64 > self.free(owner, room) {
                 return Err(NO_ROOM.into());
             }
-            let stored = Stored {
-                name,
-                time_ms,
-                parts: Vec::new(),
-            };
+            let stored = Stored { name, time_ms, parts: Vec::new() };
             Arc::make_mut(&mut self.0).insert(key, stored);
         }
         let stored = Arc::make_mut(&mut self.0).get_mut(&key);
@@ -138,11 +131,7 @@ impl Uploads {
             let name = Name::decode(&mut input)?;
             let (owner, time_ms, count) = (input.number()?, input.number()?, input.number()?);
             let parts = (0..count).map(|number| read(name.part_len(number as usize)?));
-            let stored = Stored {
-                name,
-                time_ms,
-                parts: parts.collect::<Option<_>>()?,
-            };
+            let stored = Stored { name, time_ms, parts: parts.collect::<Option<_>>()? };
             all.insert((owner, name.id), stored);
         }
         Some(Self(Arc::new(all))).filter(|it| it.directory() == directory)

@@ -13,9 +13,7 @@ const MIB: u64 = 1 << 20;
 
 fn with_memory(bytes: Option<u64>) -> Client {
     let mut client = Client::new();
-    client
-        .replica
-        .apply_encoded(&Kv::limit_memory(bytes).unwrap());
+    client.replica.apply_encoded(&Kv::limit_memory(bytes).unwrap());
     client
 }
 
@@ -29,10 +27,7 @@ fn a_full_store_takes_only_the_etcd_requests_that_do_not_grow_it() {
         (Request::Op(put("k", "34")), false),
         (Request::Op(put("k", "123")), true),
         (Request::Op(all(vec![all(vec![put("j", "")])])), true),
-        (
-            Request::Op(all(vec![put("j", ""), delete(Keys::one("k"))])),
-            false,
-        ),
+        (Request::Op(all(vec![put("j", ""), delete(Keys::one("k"))])), false),
         (Request::Grant { id: 8, ttl_s: 9 }, true),
         (Request::Renew(vec![7]), false),
         (Request::Revoke(7), false),
@@ -55,11 +50,7 @@ fn only_a_transaction_that_frees_memory_first_may_exceed_the_quota_by_less_than_
         ("SET b vv; DEL a".into(), true),
         ("DEL missing; SET b v".into(), true),
     ] {
-        assert_eq!(
-            client.clone().redis(&line).starts_with("-OOM"),
-            is_refused,
-            "{line}"
-        );
+        assert_eq!(client.clone().redis(&line).starts_with("-OOM"), is_refused, "{line}");
     }
 }
 
@@ -76,15 +67,10 @@ fn the_later_of_the_quota_and_maxmemory_applies() {
 
 #[test]
 fn the_budget_follows_the_logged_memory_limit_and_not_the_replicas_own() {
-    for (limit, expected) in [
-        (None, 1024 * MIB),
-        (Some(MIB), 64 * MIB),
-        (Some(520 * MIB), 65 * MIB),
-    ] {
-        let kv = with_memory(limit)
-            .replica
-            .kv
-            .with_memory_limit(Some(800 * MIB));
+    for (limit, expected) in
+        [(None, 1024 * MIB), (Some(MIB), 64 * MIB), (Some(520 * MIB), 65 * MIB)]
+    {
+        let kv = with_memory(limit).replica.kv.with_memory_limit(Some(800 * MIB));
         assert_eq!(kv.budget().memory, expected);
     }
 }
@@ -93,10 +79,7 @@ fn the_budget_follows_the_logged_memory_limit_and_not_the_replicas_own() {
 fn free_work_is_bounded_and_serves_only_its_own_command() {
     let work = 1 << 19;
     let fits = |words, within, after| {
-        let _unit = budget::start(Budget {
-            work: work as u64,
-            memory: 0,
-        });
+        let _unit = budget::start(Budget { work: work as u64, memory: 0 });
         budget::with_free_work(words, || budget::work(within));
         budget::work(after);
         budget::check().is_ok()
@@ -126,11 +109,7 @@ fn a_write_is_complete_or_undone_wherever_its_budget_ends() {
             copy.replica.kv.local.max_work = *work;
             let is_done = write(&mut copy);
             let expected = if is_done { &complete } else { &client };
-            assert_eq!(
-                copy.contents(),
-                expected.contents(),
-                "write {number} with {work} work"
-            );
+            assert_eq!(copy.contents(), expected.contents(), "write {number} with {work} work");
             is_done
         });
         assert!(enough > Some(0), "write {number}: {enough:?}");
@@ -139,11 +118,9 @@ fn a_write_is_complete_or_undone_wherever_its_budget_ends() {
 
 #[test]
 fn the_history_takes_from_one_mib_to_an_eighth_of_the_memory() {
-    for (memory, most) in [
-        (Some(800 * MIB), 100 * MIB),
-        (Some(1 << 40), 4096 * MIB),
-        (None, 4096 * MIB),
-    ] {
+    for (memory, most) in
+        [(Some(800 * MIB), 100 * MIB), (Some(1 << 40), 4096 * MIB), (None, 4096 * MIB)]
+    {
         let is_refused = [MIB - 1, MIB, most, most + 1].map(|bytes| {
             let command = Maintenance::HistorySize { bytes: Some(bytes) };
             matches!(with_memory(memory).maintain(command), Reply::Refused(_))
@@ -155,36 +132,20 @@ fn the_history_takes_from_one_mib_to_an_eighth_of_the_memory() {
 #[test]
 fn settings_need_an_administrator_or_a_node() {
     let mut client = Client::new();
-    let grants = [
-        (Right::Admin, ""),
-        (Right::Write, ""),
-        (Right::Admin, "backup"),
-    ];
+    let grants = [(Right::Admin, ""), (Right::Write, ""), (Right::Admin, "backup")];
     let [admin, writer, backup] = grants.map(|grant| client.add_user(&[grant]));
     for (command, needs_node) in [
         (Maintenance::HistorySize { bytes: None }, false),
         (Maintenance::Quota(Quota::Unlimited), false),
         (Maintenance::Checkpoint, false),
         (Maintenance::MemoryLimit { bytes: None }, true),
-        (
-            Maintenance::Clock {
-                offset_ms: 1,
-                may_go_back: true,
-            },
-            true,
-        ),
+        (Maintenance::Clock { offset_ms: 1, may_go_back: true }, true),
     ] {
         let is_denied = [Principal::Node, admin, writer, backup, Principal::Nobody].map(|by| {
-            let reply = client
-                .replica
-                .apply_encoded(&by.with_header(&command.to_bytes()));
+            let reply = client.replica.apply_encoded(&by.with_header(&command.to_bytes()));
             matches!(reply, Reply::Denied(_))
         });
-        assert_eq!(
-            is_denied,
-            [false, needs_node, true, true, true],
-            "{command:?}"
-        );
+        assert_eq!(is_denied, [false, needs_node, true, true, true], "{command:?}");
     }
 }
 
@@ -195,20 +156,13 @@ fn the_unix_clock_goes_back_only_if_the_command_says_so() {
         [(5, false, 5), (4, false, 5), (6, false, 6), (4, true, 4)]
     {
         replica.apply_encoded(&Kv::set_unix_clock(offset_ms, may_go_back).unwrap());
-        assert_eq!(
-            replica.kv.resources().unwrap().unix_offset_ms,
-            Some(expected)
-        );
+        assert_eq!(replica.kv.resources().unwrap().unix_offset_ms, Some(expected));
     }
 }
 
 #[test]
 fn commands_that_version_5_cannot_apply_need_version_6() {
-    let numbers = Numbers {
-        session: 1,
-        seq: 1,
-        lowest_unanswered: 1,
-    };
+    let numbers = Numbers { session: 1, seq: 1, lowest_unanswered: 1 };
     let old = body(job(0, "SET k v"));
     assert_eq!(Kv::level_of(&numbers.command(&old)), 5);
     let (name, mut costly) = (Name::of(1, &old), old.clone());
@@ -243,10 +197,7 @@ fn a_script_resumes_its_scan_without_searching_for_the_cursor() {
         cursor, keys = page[1], keys + #page[2] until cursor == '0' return keys";
     let words = ["EVAL", script, "0"].map(Into::into).into();
     let request = client.numbers().command(&body(Job::single(0, words)));
-    let at = At {
-        index: client.replica.at.index + 1,
-        ..client.replica.at
-    };
+    let at = At { index: client.replica.at.index + 1, ..client.replica.at };
     let effects = client.replica.kv.evaluate(at, &request);
     assert_eq!(shown(&client.replica.apply_encoded(&effects)), ":600");
 }
@@ -258,11 +209,7 @@ fn a_large_deletion_is_releasable_until_the_next_write() {
         client.redis(commands);
         client.replica.kv.resources().unwrap().releasable_bytes
     };
-    for write in [
-        "SETRANGE a 7000000 v",
-        "SETRANGE b 7000000 v",
-        "SETRANGE c 7000000 v",
-    ] {
+    for write in ["SETRANGE a 7000000 v", "SETRANGE b 7000000 v", "SETRANGE c 7000000 v"] {
         releasable_after(write);
     }
     assert!(releasable_after("FLUSHALL") > 4_000_000);

@@ -38,26 +38,16 @@ impl Client {
         let Reply::Opened(session) = replica.apply_encoded(&open) else {
             panic!("a session must open");
         };
-        Self {
-            replica,
-            session,
-            seq: 0,
-            principal: Principal::Nobody,
-        }
+        Self { replica, session, seq: 0, principal: Principal::Nobody }
     }
 
     pub(super) fn numbers(&mut self) -> Numbers {
         self.seq += 1;
-        Numbers {
-            session: self.session,
-            seq: self.seq,
-            lowest_unanswered: self.seq,
-        }
+        Numbers { session: self.session, seq: self.seq, lowest_unanswered: self.seq }
     }
 
     pub(super) fn command(&mut self, body: &[u8]) -> Bytes {
-        self.principal
-            .with_header(&request::command(self.numbers(), body))
+        self.principal.with_header(&request::command(self.numbers(), body))
     }
 
     pub(super) fn send(&mut self, request: Request) -> Result<Response, Refusal> {
@@ -65,9 +55,7 @@ impl Client {
             let command = self.command(&request.encode());
             self.replica.apply_encoded(&command)
         } else {
-            let query = self
-                .principal
-                .with_header(&request::query(&request.encode()));
+            let query = self.principal.with_header(&request::query(&request.encode()));
             self.replica.kv.query(self.replica.at.time_ms, &query)
         };
         response::decode(&reply).expect("it is an etcd reply")
@@ -107,10 +95,8 @@ impl Client {
     pub(super) fn add_user(&mut self, grants: &[(Right, &'static str)]) -> Principal {
         let users = &mut self.replica.kv.users;
         let id = users.iter().count() as u64 + 1;
-        let grant = |&(right, prefix): &(Right, &'static str)| Grant {
-            right,
-            prefix: prefix.into(),
-        };
+        let grant =
+            |&(right, prefix): &(Right, &'static str)| Grant { right, prefix: prefix.into() };
         let change = Change::Add {
             name: format!("user{id}"),
             password: String::new(),
@@ -122,10 +108,7 @@ impl Client {
 
     /// A client of a copy of the replica.
     pub(super) fn copy_as(&self, principal: Principal) -> Self {
-        Self {
-            principal,
-            ..self.clone()
-        }
+        Self { principal, ..self.clone() }
     }
 
     pub(super) fn set_quota(&mut self, bytes: u64) {
@@ -160,9 +143,7 @@ impl Client {
     }
 
     pub(super) fn query(&self, job: Job) -> String {
-        let query = self
-            .principal
-            .with_header(&redis::request::query(&body(job)));
+        let query = self.principal.with_header(&redis::request::query(&body(job)));
         shown(&self.replica.kv.query(self.replica.at.time_ms, &query))
     }
 }
@@ -181,50 +162,29 @@ pub(super) fn put(key: &str, value: impl Into<Bytes>) -> Op {
 }
 
 pub(super) fn delete(keys: Keys) -> Op {
-    Op::Delete {
-        keys,
-        with_previous: false,
-    }
+    Op::Delete { keys, with_previous: false }
 }
 
 pub(super) fn all(success: Vec<Op>) -> Op {
-    Op::Txn(Txn {
-        success,
-        ..Txn::default()
-    })
+    Op::Txn(Txn { success, ..Txn::default() })
 }
 
 pub(super) fn everything(revision: Revision) -> Range {
-    Range {
-        keys: Keys::prefix(""),
-        revision,
-        ..Range::default()
-    }
+    Range { keys: Keys::prefix(""), revision, ..Range::default() }
 }
 
 /// One Redis command, or a transaction of several that are separated by semicolons.
 pub(super) fn job(database: u8, line: &str) -> Job {
     let call = |command: &str| {
-        let words = command
-            .split_whitespace()
-            .map(|it| it.to_string().into())
-            .collect();
+        let words = command.split_whitespace().map(|it| it.to_string().into()).collect();
         Call { database, words }
     };
-    let mode = if line.contains(';') {
-        Mode::Transaction(Vec::new())
-    } else {
-        Mode::Pipeline
-    };
+    let mode = if line.contains(';') { Mode::Transaction(Vec::new()) } else { Mode::Pipeline };
     Job::of(mode, line.split(';').map(call))
 }
 
 pub(super) fn body(job: Job) -> Vec<u8> {
-    let request = redis::request::Request {
-        unix_us: 0,
-        seed: 0,
-        jobs: vec![job],
-    };
+    let request = redis::request::Request { unix_us: 0, seed: 0, jobs: vec![job] };
     assert!(request.traits().is_some(), "invalid: {request:?}");
     request.encode()
 }
@@ -241,7 +201,5 @@ pub(super) fn shown(reply: &Reply) -> String {
     for value in &results[0].replies {
         value.write(Default::default(), &mut out);
     }
-    String::from_utf8_lossy(&out)
-        .trim_end()
-        .replace("\r\n", " ")
+    String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ")
 }

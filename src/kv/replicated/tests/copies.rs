@@ -5,10 +5,7 @@ use crate::users::{Principal, Right};
 
 fn read(client: &Client, line: &str, now_ms: Option<u64>) -> String {
     let query = body(job(0, line)).into();
-    let reply = client
-        .replica
-        .kv
-        .read_redis(client.principal, &query, now_ms, 1);
+    let reply = client.replica.kv.read_redis(client.principal, &query, now_ms, 1);
     shown(&reply.unwrap())
 }
 

@@ -69,10 +69,7 @@ fn limited_user() -> Client {
         password: String::new(),
         grants: vec![everything_in(Right::Write)],
     };
-    assert_eq!(
-        client.administer(1, DatabaseOp::ChangeUsers(add)),
-        Reply::Done
-    );
+    assert_eq!(client.administer(1, DatabaseOp::ChangeUsers(add)), Reply::Done);
     let user = Principal::NodeFor(client.revision());
     let (name, grant) = ("cache".into(), everything_in(Right::Read));
     let grant = DatabaseOp::ChangeUsers(Change::Grant { name, grant });
@@ -86,13 +83,7 @@ fn only_a_reader_of_a_database_may_list_its_changed_keys() {
     let client = limited_user();
     for (database, expected) in [(0, "Denied"), (2, "Value"), (3, "Denied"), (16, "Refused")] {
         let mut query = CHANGED_KEYS_QUERY.to_vec();
-        codec::encode(
-            &ChangedKeysQuery {
-                database,
-                from: None,
-            },
-            &mut query,
-        );
+        codec::encode(&ChangedKeysQuery { database, from: None }, &mut query);
         let query = client.principal.with_header(&bytes::Bytes::from(query));
         let reply = format!("{:?}", client.replica.kv.query(0, &query));
         assert!(reply.starts_with(expected), "{database}: {reply}");
@@ -147,21 +138,11 @@ fn a_grant_for_one_database_reaches_no_other_by_any_command() {
 fn a_grant_for_one_database_exchanges_no_messages_with_another() {
     let client = limited_user();
     let users = &client.replica.kv.users;
-    for [sender, principal] in [
-        [client.principal, Principal::Node],
-        [Principal::Node, client.principal],
-    ] {
+    for [sender, principal] in
+        [[client.principal, Principal::Node], [Principal::Node, client.principal]]
+    {
         let origin = users.allow_channel(1, sender, Right::Write, b"k").unwrap();
-        let hears = |databases| {
-            users.hears(
-                Subscriber {
-                    principal,
-                    databases,
-                },
-                b"k",
-                origin,
-            )
-        };
+        let hears = |databases| users.hears(Subscriber { principal, databases }, b"k", origin);
         assert_eq!([1 << 1, 1 << 2].map(hears), [true, false]);
     }
 }
@@ -200,26 +181,14 @@ fn native_and_etcd_requests_and_watches_need_a_grant_in_their_database() {
 fn grants_in_a_database_are_changed_by_administrators_only_and_end_with_their_user() {
     let user = limited_user();
     let (name, grant) = (|| "cache".into(), || everything_in(Right::Write));
-    let widen = DatabaseOp::ChangeUsers(Change::Grant {
-        name: name(),
-        grant: grant(),
-    });
-    assert!(matches!(
-        user.clone().administer(0, widen),
-        Reply::Denied(_)
-    ));
+    let widen = DatabaseOp::ChangeUsers(Change::Grant { name: name(), grant: grant() });
+    assert!(matches!(user.clone().administer(0, widen), Reply::Denied(_)));
     let reply = user.clone().configure(1, Quota::Unlimited, None);
     assert!(matches!(reply, Reply::Denied(_)));
 
     let mut admin = user.copy_as(ADMIN);
-    let revoke = DatabaseOp::ChangeUsers(Change::Revoke {
-        name: name(),
-        grant: grant(),
-    });
-    assert!(matches!(
-        admin.administer(2, revoke.clone()),
-        Reply::Refused(_)
-    ));
+    let revoke = DatabaseOp::ChangeUsers(Change::Revoke { name: name(), grant: grant() });
+    assert!(matches!(admin.administer(2, revoke.clone()), Reply::Refused(_)));
     assert_eq!(admin.administer(1, revoke), Reply::Done);
     let reply = admin.copy_as(user.principal).within(1, "GET k");
     assert!(reply.ends_with("in database 1"), "{reply}");
@@ -271,10 +240,7 @@ fn a_full_database_leaves_the_others_their_room() {
             order.into_iter().for_each(|it| _ = client.fill(it, 400));
             for (database, room) in [(own, 100 * KIB), (other, 200 * KIB)] {
                 let usage = client.usage_of(database);
-                assert!(
-                    (room - 2 * KIB..=room).contains(&usage),
-                    "{usage} of {room}"
-                );
+                assert!((room - 2 * KIB..=room).contains(&usage), "{usage} of {room}");
             }
             assert_eq!(client.run(put("new", vec![0; 2000])), Err(Refusal::NoSpace));
             client.redis("FLUSHDB");
@@ -289,16 +255,10 @@ fn no_command_moves_keys_past_a_quota() {
     client.configure(1, Quota::Bytes(64 * KIB), None);
     client.within(2, "SETRANGE large 100000 v");
     let moves = ["MOVE large 1", "SWAPDB 1 2", "COPY large large DB 1"];
-    for line in moves
-        .into_iter()
-        .flat_map(|it| [it.into(), format!("{it}; DBSIZE")])
-    {
+    for line in moves.into_iter().flat_map(|it| [it.into(), format!("{it}; DBSIZE")]) {
         let mut copy = client.clone();
         let reply = copy.within(2, &line);
-        assert!(
-            reply.starts_with("-OOM"),
-            "{line} passes the quota: {reply}"
-        );
+        assert!(reply.starts_with("-OOM"), "{line} passes the quota: {reply}");
         assert_eq!(copy.contents(), client.contents());
     }
 }
@@ -310,20 +270,10 @@ fn the_quotas_of_databases_must_fit_into_that_of_the_cluster() {
     client.fill(0, 100);
     let left = 300 * KIB - client.usage_of(0);
     let is_refused = |reply| matches!(reply, Reply::Refused(_));
-    assert!(is_refused(client.configure(
-        1,
-        Quota::Bytes(left + 1),
-        None
-    )));
+    assert!(is_refused(client.configure(1, Quota::Bytes(left + 1), None)));
     assert_eq!(client.configure(1, Quota::Bytes(left), None), Reply::Done);
-    assert!(is_refused(
-        client.maintain(Maintenance::Quota(Quota::Bytes(left - 1)))
-    ));
-    assert!(
-        client
-            .redis("setmemory maxmemory 70000")
-            .contains("lower their quotas")
-    );
+    assert!(is_refused(client.maintain(Maintenance::Quota(Quota::Bytes(left - 1)))));
+    assert!(client.redis("setmemory maxmemory 70000").contains("lower their quotas"));
 }
 
 #[test]
@@ -350,12 +300,7 @@ fn the_eviction_threshold_shrinks_only_large_caches_to_their_floor_and_refuses_n
         }
     };
     // The automatic quota is 1 MiB.
-    as_node(
-        &mut client,
-        Maintenance::MemoryLimit {
-            bytes: Some(6 << 20),
-        },
-    );
+    as_node(&mut client, Maintenance::MemoryLimit { bytes: Some(6 << 20) });
     client.configure(1, Quota::Bytes(500 * KIB), Some("allkeys-random"));
     client.configure(2, Quota::Bytes(100 * KIB), Some("allkeys-random"));
     for (database, keys) in [(0, 50), (1, 400), (2, 80)] {
@@ -366,16 +311,10 @@ fn the_eviction_threshold_shrinks_only_large_caches_to_their_floor_and_refuses_n
     let before = client.replica.gauge("used_bytes");
     as_node(&mut client, lower);
     client.restart();
-    assert_eq!(
-        client.replica.kv.eviction_threshold(),
-        Some(before - before / 8)
-    );
+    assert_eq!(client.replica.kv.eviction_threshold(), Some(before - before / 8));
     (0..10).for_each(|_| as_node(&mut client, lower));
     let left = client.usage_of(1) / KIB;
-    assert!(
-        (248..=250).contains(&left),
-        "the cache is not at its floor: {left} KiB"
-    );
+    assert!((248..=250).contains(&left), "the cache is not at its floor: {left} KiB");
     assert!(!client.replica.kv.caches().can_shrink);
     assert_eq!([0, 2].map(|it| client.within(it, "DBSIZE")), [":50", ":80"]);
     assert_eq!([0, 1].map(|it| client.fill(it, 200)), [200, 200]);
@@ -407,10 +346,7 @@ fn a_users_compaction_holds_for_that_user_alone() {
     for (compactor, expected) in [(one, [false, true, true]), (admin, [false; 3])] {
         client.principal = compactor;
         assert!(client.send(Request::Compact(old + 1)).is_ok());
-        assert_eq!(
-            client.send(Request::Compact(old + 1)).err(),
-            Some(Refusal::Compacted)
-        );
+        assert_eq!(client.send(Request::Compact(old + 1)).err(), Some(Refusal::Compacted));
         client.restart();
         let seen = [one, other, admin].map(|user| sees_the_past(&client, user));
         assert_eq!(seen, expected, "the compaction holds for the wrong users");
@@ -419,17 +355,10 @@ fn a_users_compaction_holds_for_that_user_alone() {
 
 /// A transaction that sets a key in database 1 unless the watched one has changed.
 fn watching(database: u8, key: &'static str, revision: u64, existed: bool) -> Job {
-    let watched = Watched {
-        database,
-        key: key.into(),
-        revision,
-        left_ms: existed.then_some(u64::MAX),
-    };
+    let watched =
+        Watched { database, key: key.into(), revision, left_ms: existed.then_some(u64::MAX) };
     let words = vec!["SET".into(), "result".into(), "1".into()];
-    Job::of(
-        Mode::Transaction(vec![watched]),
-        [Call { database: 1, words }],
-    )
+    Job::of(Mode::Transaction(vec![watched]), [Call { database: 1, words }])
 }
 
 #[test]
@@ -478,17 +407,11 @@ fn no_reservation_takes_room_that_is_in_use() {
     client.fill(1, 150);
     let is_refused = |reply| matches!(reply, Reply::Refused(_));
     // Database 0 could be evicted, and database 1 stays above its quota.
-    assert_eq!(
-        client.configure(1, Quota::Bytes(64 * KIB), None),
-        Reply::Done
-    );
+    assert_eq!(client.configure(1, Quota::Bytes(64 * KIB), None), Reply::Done);
     let left = 400 * KIB - client.usage_of(0) - client.usage_of(1);
     let too_large = client.configure(2, Quota::Bytes(left + KIB), None);
     assert!(is_refused(too_large), "a reservation evicts keys");
-    assert_eq!(
-        client.configure(2, Quota::Bytes(left - KIB), None),
-        Reply::Done
-    );
+    assert_eq!(client.configure(2, Quota::Bytes(left - KIB), None), Reply::Done);
     let lowered = client.maintain(Maintenance::Quota(Quota::Bytes(390 * KIB)));
     assert!(is_refused(lowered));
 }
@@ -512,12 +435,7 @@ fn a_write_of_any_protocol_fits_its_share_to_the_byte() {
         |it| _ = it.run(put("new", "v")),
         |it| {
             let numbers = it.numbers();
-            it.replica.apply(&super::numbered(
-                numbers.session,
-                numbers.seq,
-                1,
-                super::append("v"),
-            ));
+            it.replica.apply(&super::numbered(numbers.session, numbers.seq, 1, super::append("v")));
         },
     ];
     let mut base = Client::newest();
@@ -570,10 +488,7 @@ fn a_write_evicts_a_neighbours_keys_only_from_a_cache_in_the_same_share() {
             for (quota, policy) in settings {
                 let mut client = base.clone();
                 // The writer may evict, but has no key with a TTL to give up.
-                assert_eq!(
-                    client.configure(1, writer_quota, Some("volatile-random")),
-                    Reply::Done
-                );
+                assert_eq!(client.configure(1, writer_quota, Some("volatile-random")), Reply::Done);
                 assert_eq!(client.configure(2, quota, policy), Reply::Done);
                 let replies = ["a", "b", "c"].map(|key| client.within(1, &format!("COPY k {key}")));
                 let is_shared = writer_quota != own && quota != own;
@@ -614,15 +529,9 @@ fn at_version_7_shares_shrink_with_the_clusters_quota_and_with_an_overfull_neigh
 #[test]
 fn the_gate_keeps_invalid_settings_of_a_database_out_of_the_log() {
     let gate = Client::newest().replica.kv.gate();
-    let set = |bytes, policy| DatabaseOp::SetQuota {
-        quota: Some(Quota::Bytes(bytes)),
-        policy,
-    };
+    let set = |bytes, policy| DatabaseOp::SetQuota { quota: Some(Quota::Bytes(bytes)), policy };
     let grant = |right| {
-        DatabaseOp::ChangeUsers(Change::Grant {
-            name: "ann".into(),
-            grant: everything_in(right),
-        })
+        DatabaseOp::ChangeUsers(Change::Grant { name: "ann".into(), grant: everything_in(right) })
     };
     for (database, op, is_valid) in [
         (15, set(64 * KIB, None), true),
@@ -633,13 +542,8 @@ fn the_gate_keeps_invalid_settings_of_a_database_out_of_the_log() {
         (16, grant(Right::Write), false),
         (15, grant(Right::Admin), false),
     ] {
-        let command = Administration::Execute {
-            session: 1,
-            seq: 1,
-            lowest_unanswered: 1,
-            database,
-            op,
-        };
+        let command =
+            Administration::Execute { session: 1, seq: 1, lowest_unanswered: 1, database, op };
         assert_eq!(gate(&command.to_bytes()).is_ok(), is_valid, "{command:?}");
     }
 }
@@ -649,14 +553,8 @@ fn a_user_who_loses_its_last_grant_gains_no_database() {
     let user = limited_user();
     let mut admin = user.copy_as(ADMIN);
     for (database, right) in [(1, Right::Write), (2, Right::Read)] {
-        let revoke = Change::Revoke {
-            name: "cache".into(),
-            grant: everything_in(right),
-        };
-        assert_eq!(
-            admin.administer(database, DatabaseOp::ChangeUsers(revoke)),
-            Reply::Done
-        );
+        let revoke = Change::Revoke { name: "cache".into(), grant: everything_in(right) };
+        assert_eq!(admin.administer(database, DatabaseOp::ChangeUsers(revoke)), Reply::Done);
     }
     admin.restart();
     let users = &admin.replica.kv.users;
@@ -668,26 +566,13 @@ fn a_user_neither_lists_the_grants_of_others_nor_compacts_without_writing_databa
     let mut client = limited_user();
     let mut admin = client.copy_as(ADMIN);
     for name in ["user1", "cache"] {
-        let grant = Change::Grant {
-            name: name.into(),
-            grant: everything_in(Right::Read),
-        };
-        assert_eq!(
-            admin.administer(0, DatabaseOp::ChangeUsers(grant)),
-            Reply::Done
-        );
+        let grant = Change::Grant { name: name.into(), grant: everything_in(Right::Read) };
+        assert_eq!(admin.administer(0, DatabaseOp::ChangeUsers(grant)), Reply::Done);
     }
     client = admin.copy_as(client.principal);
-    let told = client
-        .replica
-        .kv
-        .users
-        .told_database_grants(client.principal);
+    let told = client.replica.kv.users.told_database_grants(client.principal);
     assert!(told.iter().map(|it| it.0).eq(client.principal.user()));
-    assert_eq!(
-        client.send(Request::Compact(3)).err(),
-        Some(Refusal::PermissionDenied)
-    );
+    assert_eq!(client.send(Request::Compact(3)).err(), Some(Refusal::PermissionDenied));
 }
 
 /// Whoever adds a key and has a backup can sign tokens for every user.
@@ -699,10 +584,6 @@ fn only_a_node_adds_a_key_for_tokens() {
         client.replica.apply_encoded(&sender.with_header(&add));
         client.restart();
         let keys = client.replica.kv.users.token_keys();
-        assert_eq!(
-            keys.len(),
-            usize::from(sender == Principal::Node),
-            "{sender:?}"
-        );
+        assert_eq!(keys.len(), usize::from(sender == Principal::Node), "{sender:?}");
     }
 }

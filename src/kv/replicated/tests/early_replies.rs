@@ -55,11 +55,9 @@ fn encode(client: &mut Client, (sender, action): &(Principal, Action)) -> Bytes 
             client.replica.at.time_ms += ms;
             Command::Expire.to_bytes()
         }
-        Action::Begin => Command::Begin {
-            name: "first".into(),
-            password: "hash".into(),
+        Action::Begin => {
+            Command::Begin { name: "first".into(), password: "hash".into() }.to_bytes()
         }
-        .to_bytes(),
     })
 }
 
@@ -79,17 +77,11 @@ fn compare(mut client: Client, actions: &[&(Principal, Action)]) -> usize {
 }
 
 fn on_all_keys(right: Right) -> Grant {
-    Grant {
-        right,
-        prefix: Bytes::new(),
-    }
+    Grant { right, prefix: Bytes::new() }
 }
 
 fn grant(name: &str, right: Right) -> Change {
-    Change::Grant {
-        name: name.into(),
-        grant: on_all_keys(right),
-    }
+    Change::Grant { name: name.into(), grant: on_all_keys(right) }
 }
 
 fn add_admin() -> Action {
@@ -116,28 +108,15 @@ fn threats(id: i64) -> Vec<Action> {
     vec![
         Action::Etcd(Request::Revoke(id)),
         Action::Etcd(Request::Revoke(OWNERLESS)),
-        Action::Etcd(Request::Grant {
-            id: MISSING,
-            ttl_s: 5,
-        }),
-        transact(
-            vec![],
-            vec![Step::Renew { lease }, Step::Revoke { lease }],
-            vec![],
-        ),
+        Action::Etcd(Request::Grant { id: MISSING, ttl_s: 5 }),
+        transact(vec![], vec![Step::Renew { lease }, Step::Revoke { lease }], vec![]),
         transact(
             vec![Condition::missing("k")],
             vec![Step::Renew { lease }],
             vec![Step::Revoke { lease }],
         ),
         Action::Native(Op::ChangeUsers(Change::Remove { name: name() })),
-        Action::InDatabase(
-            0,
-            Change::Revoke {
-                name: name(),
-                grant: on_all_keys(Right::Write),
-            },
-        ),
+        Action::InDatabase(0, Change::Revoke { name: name(), grant: on_all_keys(Right::Write) }),
         // A first grant in database 1 ends the access of user4 to database 0, and so to its leases.
         Action::InDatabase(1, grant("user4", Right::Read)),
         Action::Roles(RoleChange::RemoveUser { name: name() }),
@@ -153,10 +132,7 @@ fn no_change_of_leases_or_rights_makes_an_early_reply_wrong() {
     for grants in [&[(Right::Admin, "")][..], &[], &[(Right::Write, "")], &[]] {
         client.add_user(grants);
     }
-    let limit = encode(
-        &mut client,
-        &(ADMIN, Action::InDatabase(0, grant("user2", Right::Write))),
-    );
+    let limit = encode(&mut client, &(ADMIN, Action::InDatabase(0, grant("user2", Right::Write))));
     assert_eq!(client.replica.apply_encoded(&limit), Reply::Done);
     client.principal = WITHOUT_GRANTS;
     let keyless = client.grant(0).unwrap();
@@ -179,25 +155,13 @@ fn no_change_of_leases_or_rights_makes_an_early_reply_wrong() {
         (nothing.clone(), ADMIN),
         (nothing.clone(), OWNER),
         (nothing, OTHER),
-        (
-            Action::Native(Op::ChangeUsers(grant("user3", Right::Admin))),
-            OTHER,
-        ),
-        (
-            Action::Roles(RoleChange::GrantRole {
-                name: "user3".into(),
-                role: "root".into(),
-            }),
-            OTHER,
-        ),
+        (Action::Native(Op::ChangeUsers(grant("user3", Right::Admin))), OTHER),
+        (Action::Roles(RoleChange::GrantRole { name: "user3".into(), role: "root".into() }), OTHER),
         (add_admin(), Principal::NodeFor(client.revision() + 1)),
     ] {
         for threat in threats(id) {
             let before = [(ADMIN, preparation.clone()), (sender, threat)];
-            compare(
-                client.clone(),
-                &Vec::from_iter(before.iter().chain(&renewals)),
-            );
+            compare(client.clone(), &Vec::from_iter(before.iter().chain(&renewals)));
         }
     }
 }
@@ -248,26 +212,17 @@ fn with_lease(limits: Limits) -> (Replica, i64) {
 /// A native or an etcd renewal.
 fn renewal(is_etcd: bool, id: i64, (session, seq, lowest_unanswered): (u64, u64, u64)) -> Bytes {
     if is_etcd {
-        let numbers = Numbers {
-            session,
-            seq,
-            lowest_unanswered,
-        };
+        let numbers = Numbers { session, seq, lowest_unanswered };
         return crate::kv::etcd::request::command(numbers, &Request::Renew(vec![id]).encode());
     }
-    let transaction = Transaction {
-        then: vec![Step::Renew { lease: id as u64 }],
-        ..Transaction::default()
-    };
+    let transaction =
+        Transaction { then: vec![Step::Renew { lease: id as u64 }], ..Transaction::default() };
     numbered(session, seq, lowest_unanswered, Op::Transact(transaction)).to_bytes()
 }
 
 fn after_expiry(replica: &Replica, id: i64) -> At {
     let deadlines = &replica.kv.keyspace.first.details().unwrap().deadlines;
-    At {
-        index: replica.at.index + 1,
-        time_ms: deadlines.lease(id as u64).unwrap().ends_ms + 1,
-    }
+    At { index: replica.at.index + 1, time_ms: deadlines.lease(id as u64).unwrap().ends_ms + 1 }
 }
 
 /// During a slow command, a copy of the state answers lease renewals. The copy skips `Get`, so a
@@ -275,10 +230,7 @@ fn after_expiry(replica: &Replica, id: i64) -> At {
 /// renewal, the lease would expire earlier than the client was told.
 #[test]
 fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
-    let (mut start, id) = with_lease(Limits {
-        max_session_reply_bytes: 100,
-        ..Limits::default()
-    });
+    let (mut start, id) = with_lease(Limits { max_session_reply_bytes: 100, ..Limits::default() });
     let (session, other) = (start.open(), start.open());
     let logs = proptest::collection::vec((3..7_u64, 1..5_u64), 1..10);
     let mut runner = TestRunner::deterministic();
@@ -304,15 +256,10 @@ fn retries_in_a_full_session_never_extend_a_lease_only_on_the_copy() {
 /// reaches `max_sessions`, and evicts the session that would recognise the retry.
 #[test]
 fn a_retry_in_a_session_that_only_the_copy_has_evicted_extends_no_lease() {
-    let (mut replica, id) = with_lease(Limits {
-        max_sessions: 2,
-        ..Limits::default()
-    });
+    let (mut replica, id) = with_lease(Limits { max_sessions: 2, ..Limits::default() });
     let retried = renewal(false, id, (replica.open(), 1, 1));
     replica.apply_encoded(&retried);
-    let close = Command::CloseSession {
-        session: replica.open(),
-    };
+    let close = Command::CloseSession { session: replica.open() };
     let mut early = replica.kv.early_replies().unwrap();
     let replies = [close.to_bytes(), Command::OpenSession.to_bytes(), retried].map(|command| {
         replica.at.time_ms += 1;
@@ -322,13 +269,7 @@ fn a_retry_in_a_session_that_only_the_copy_has_evicted_extends_no_lease() {
     let [None, Some(Reply::Opened(other)), None] = replies else {
         panic!("only the new session must be answered early: {replies:?}");
     };
-    assert_eq!(
-        early(
-            after_expiry(&replica, id),
-            &renewal(false, id, (other, 1, 1))
-        ),
-        None
-    );
+    assert_eq!(early(after_expiry(&replica, id), &renewal(false, id, (other, 1, 1))), None);
 }
 
 #[test]
@@ -356,21 +297,11 @@ fn changes_of(user: &str) -> Vec<Action> {
     let role = || "team".to_string();
     let password = || "another hash".to_string();
     let native = |change| Action::Native(Op::ChangeUsers(change));
-    let revoke = |right| Change::Revoke {
-        name: name(),
-        grant: on_all_keys(right),
-    };
+    let revoke = |right| Change::Revoke { name: name(), grant: on_all_keys(right) };
     let grants = vec![on_all_keys(Right::Admin)];
     let mut actions = vec![
-        native(Change::Add {
-            name: name(),
-            password: password(),
-            grants,
-        }),
-        native(Change::Password {
-            name: name(),
-            password: password(),
-        }),
+        native(Change::Add { name: name(), password: password(), grants }),
+        native(Change::Password { name: name(), password: password() }),
         native(Change::Remove { name: name() }),
         native(grant(user, Right::Admin)),
         native(revoke(Right::Admin)),
@@ -379,35 +310,14 @@ fn changes_of(user: &str) -> Vec<Action> {
         Action::InDatabase(1, grant(user, Right::Read)),
     ];
     let of_roles = [
-        RoleChange::AddUser {
-            name: name(),
-            password: password(),
-        },
-        RoleChange::Password {
-            name: name(),
-            password: password(),
-        },
+        RoleChange::AddUser { name: name(), password: password() },
+        RoleChange::Password { name: name(), password: password() },
         RoleChange::RemoveUser { name: name() },
-        RoleChange::GrantRole {
-            name: name(),
-            role: "root".into(),
-        },
-        RoleChange::GrantRole {
-            name: name(),
-            role: role(),
-        },
-        RoleChange::RevokeRole {
-            name: name(),
-            role: role(),
-        },
-        RoleChange::Grant {
-            role: role(),
-            grant: on_all_keys(Right::Read),
-        },
-        RoleChange::Revoke {
-            role: role(),
-            prefix: Bytes::new(),
-        },
+        RoleChange::GrantRole { name: name(), role: "root".into() },
+        RoleChange::GrantRole { name: name(), role: role() },
+        RoleChange::RevokeRole { name: name(), role: role() },
+        RoleChange::Grant { role: role(), grant: on_all_keys(Right::Read) },
+        RoleChange::Revoke { role: role(), prefix: Bytes::new() },
         RoleChange::RemoveRole { role: role() },
     ];
     actions.extend(of_roles.map(Action::Roles));
@@ -438,22 +348,14 @@ fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_
     }
     let role = || "team".to_string();
     // Only a user who has a password may change it.
-    let with_password = |name: &str| RoleChange::Password {
-        name: name.into(),
-        password: "a hash".into(),
-    };
+    let with_password =
+        |name: &str| RoleChange::Password { name: name.into(), password: "a hash".into() };
     for change in [
         with_password("user2"),
         with_password("user3"),
         RoleChange::AddRole { role: role() },
-        RoleChange::Grant {
-            role: role(),
-            grant: on_all_keys(Right::Write),
-        },
-        RoleChange::GrantRole {
-            name: "user2".into(),
-            role: role(),
-        },
+        RoleChange::Grant { role: role(), grant: on_all_keys(Right::Write) },
+        RoleChange::GrantRole { name: "user2".into(), role: role() },
     ] {
         let command = encode(&mut start, &(ADMIN, Action::Roles(change)));
         assert_eq!(start.replica.apply_encoded(&command), Reply::Done);
@@ -463,10 +365,7 @@ fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_
     let renewals = [ADMIN, OWNER, OTHER, WITHOUT_GRANTS]
         .map(|user| (user, Action::Etcd(Request::Renew(vec![OWNERLESS]))));
     let changes = NAMES.map(changes_of).concat();
-    let change = (
-        proptest::sample::select(senders),
-        proptest::sample::select(changes),
-    );
+    let change = (proptest::sample::select(senders), proptest::sample::select(changes));
     let logs = proptest::collection::vec((change, proptest::bool::weighted(0.8)), 1..10);
     let mut runner = TestRunner::deterministic();
     let mut logins = 0;
@@ -491,10 +390,7 @@ fn a_user_counts_as_unaffected_only_if_no_subset_of_the_pending_changes_affects_
         let actions = Vec::from_iter(log.iter().map(|it| &it.0).chain(&renewals));
         early += compare(start.clone(), &actions);
     }
-    assert!(
-        logins > 1000 && early > 1000,
-        "{logins} logins, {early} renewals"
-    );
+    assert!(logins > 1000 && early > 1000, "{logins} logins, {early} renewals");
 }
 
 /// A lagging node would otherwise deny etcd's snapshot call after the grant was acknowledged.

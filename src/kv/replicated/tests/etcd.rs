@@ -65,11 +65,7 @@ fn the_count_ignores_the_limit_and_the_filters() {
     for key in ["c", "b", "a"] {
         client.run(put(key, "v")).unwrap();
     }
-    let range = Range {
-        limit: 1,
-        modified: (0, client.revision() - 1),
-        ..everything(0)
-    };
+    let range = Range { limit: 1, modified: (0, client.revision() - 1), ..everything(0) };
     let Ok(Outcome::Range { found, more, count }) = client.run(Op::Range(range)) else {
         panic!("the range is valid");
     };
@@ -80,11 +76,8 @@ fn the_count_ignores_the_limit_and_the_filters() {
 #[test]
 fn comparisons_see_the_state_before_the_transaction_and_reads_see_earlier_steps() {
     let mut client = Client::new();
-    let is_missing = Compare {
-        keys: Keys::one("k"),
-        is: Comparison::Equal,
-        test: Test::Version(0),
-    };
+    let is_missing =
+        Compare { keys: Keys::one("k"), is: Comparison::Equal, test: Test::Version(0) };
     let nested = Op::Txn(Txn {
         compares: vec![is_missing],
         success: vec![Op::Range(everything(0))],
@@ -175,10 +168,7 @@ fn a_chosen_lease_id_never_collides_with_a_revision() {
     let assigned = client.grant(0).unwrap();
     assert_ne!(assigned, next);
     let ids = [next, assigned, -1, i64::MAX, client.grant(0).unwrap()];
-    assert_eq!(
-        (client.grant(-1), client.grant(ids[3])),
-        (Ok(-1), Ok(ids[3]))
-    );
+    assert_eq!((client.grant(-1), client.grant(ids[3])), (Ok(-1), Ok(ids[3])));
     assert!(matches!(client.grant(i64::MIN), Err(Refusal::Exceeded(_))));
     for (id, key) in ids.into_iter().zip(["a", "b", "c", "d", "e"]) {
         assert_eq!(client.grant(id), Err(Refusal::LeaseExists));
@@ -188,10 +178,7 @@ fn a_chosen_lease_id_never_collides_with_a_revision() {
     client.send(Request::Revoke(next)).unwrap();
     client.restart();
     assert_eq!(client.read(everything(0)).len(), 4);
-    let leases = client
-        .read(everything(before))
-        .into_iter()
-        .map(|it| it.lease);
+    let leases = client.read(everything(before)).into_iter().map(|it| it.lease);
     assert_eq!(leases.collect::<Vec<_>>(), ids);
     client.replica.at.time_ms += 10_001;
     client.replica.apply(&Command::Expire);
@@ -209,11 +196,7 @@ fn after_a_restore_lock_waiters_keep_their_order_and_the_holder_cannot_write() {
         let mut client = Client::of(client.replica.forked(1_800_000_000_000));
         client.restart();
         for (modified, created) in [((0, held), (0, 0)), ((0, 0), (0, held))] {
-            let range = Range {
-                modified,
-                created,
-                ..everything(0)
-            };
+            let range = Range { modified, created, ..everything(0) };
             assert_eq!(client.read(range).len(), 1, "nobody is ahead of the waiter");
         }
         let compares = vec![Compare {
@@ -221,10 +204,7 @@ fn after_a_restore_lock_waiters_keep_their_order_and_the_holder_cannot_write() {
             is: Comparison::Equal,
             test: Test::Created(held.cast_signed()),
         }];
-        let guarded = client.run(Op::Txn(Txn {
-            compares,
-            ..Txn::default()
-        }));
+        let guarded = client.run(Op::Txn(Txn { compares, ..Txn::default() }));
         assert!(matches!(guarded, Ok(Outcome::Txn { succeeded, .. }) if !succeeded));
         let renewed = client.send(Request::Renew(vec![lease])).unwrap();
         assert_eq!(renewed.outcome, Outcome::Renewed(vec![0]));
@@ -246,10 +226,7 @@ fn after_a_restore_a_filter_finds_the_change_of_a_key_with_an_old_lease() {
         with_previous: false,
     });
     client.run(keeps_lease).unwrap();
-    let changed = Range {
-        modified: (client.revision(), 0),
-        ..everything(0)
-    };
+    let changed = Range { modified: (client.revision(), 0), ..everything(0) };
     assert_eq!(client.read(changed).len(), 1);
 }
 
@@ -273,14 +250,8 @@ fn both_branches_and_all_comparisons_need_their_permissions() {
         Op::Range(everything(0)),
         delete(Keys::prefix("a")),
         leased("a/k", "v", foreign),
-        Op::Txn(Txn {
-            compares,
-            ..Txn::default()
-        }),
-        Op::Txn(Txn {
-            failure,
-            ..Txn::default()
-        }),
+        Op::Txn(Txn { compares, ..Txn::default() }),
+        Op::Txn(Txn { failure, ..Txn::default() }),
     ] {
         assert_eq!(client.run(op), Err(Refusal::PermissionDenied));
     }
@@ -352,12 +323,7 @@ fn kept_values_count_against_the_budget() {
         client.run(put(key, vec![0; 1 << 20])).unwrap();
     }
     let keep = |key: &'static str| {
-        Op::Put(Put {
-            key: key.into(),
-            value: None,
-            lease: Some(0),
-            with_previous: false,
-        })
+        Op::Put(Put { key: key.into(), value: None, lease: Some(0), with_previous: false })
     };
     client.replica.kv.local.max_work = 3 << 20;
     let refused = client.run(all(keys.map(keep).to_vec()));
@@ -400,10 +366,7 @@ fn the_description_of_a_request_shows_what_it_deletes() {
         describe(Request::Op(txn)),
         "etcd transaction with delete from \"a/\" in its else branch, and 2 more"
     );
-    assert_eq!(
-        describe(Request::Op(delete(Keys::prefix("")))),
-        "etcd delete all keys"
-    );
+    assert_eq!(describe(Request::Op(delete(Keys::prefix("")))), "etcd delete all keys");
     assert_eq!(describe(Request::Revoke(17)), "etcd revoke lease 0x11");
 }
 
@@ -412,27 +375,16 @@ fn a_large_transaction_needs_version_8_and_its_reply_survives_a_snapshot() {
     let mut client = Client::new();
     client.replica.apply(&Command::Raise { level: 7 });
     let mut states = Vec::new();
-    for op in [
-        put("a", "1"),
-        put("b", "2"),
-        delete(Keys::one("a")),
-        put("b", "3"),
-    ] {
+    for op in [put("a", "1"), put("b", "2"), delete(Keys::one("a")), put("b", "3")] {
         client.run(op).unwrap();
         for key in ["a", "b", "c"] {
             let keys = Keys::one(key);
-            let read = Op::Range(Range {
-                keys,
-                ..everything(client.revision())
-            });
+            let read = Op::Range(Range { keys, ..everything(client.revision()) });
             states.push((read.clone(), client.run(read).unwrap()));
         }
     }
     let write = (put("c", "4"), Outcome::Put(None));
-    let steps = [write]
-        .into_iter()
-        .chain(states.into_iter().cycle())
-        .take(10_000);
+    let steps = [write].into_iter().chain(states.into_iter().cycle()).take(10_000);
     let (ops, outcomes): (Vec<_>, Vec<_>) = steps.unzip();
     let request = Request::Op(all(ops));
     assert_eq!(client.send(request.clone()), Err(Refusal::TooManyOps));
@@ -440,13 +392,7 @@ fn a_large_transaction_needs_version_8_and_its_reply_survives_a_snapshot() {
     let command = client.command(&request.encode());
     let reply = client.replica.apply_encoded(&command);
     let outcome = response::decode(&reply).unwrap().unwrap().outcome;
-    assert!(
-        outcome
-            == Outcome::Txn {
-                succeeded: true,
-                outcomes
-            }
-    );
+    assert!(outcome == Outcome::Txn { succeeded: true, outcomes });
     client.restart();
     assert!(client.replica.apply_encoded(&command) == reply);
 }

@@ -48,12 +48,7 @@ fn ranges() -> impl Iterator<Item = (Keys, Option<Right>)> {
 
 /// Runs the operation alone, in a logged transaction, and nested in both branches.
 fn assert_allowed(client: &Client, op: Op, is_allowed: bool) {
-    let otherwise = |op| {
-        Op::Txn(Txn {
-            failure: vec![op],
-            ..Txn::default()
-        })
-    };
+    let otherwise = |op| Op::Txn(Txn { failure: vec![op], ..Txn::default() });
     let logged = |op| all(vec![delete(Keys::one("w/other")), op]);
     for op in [
         op.clone(),
@@ -84,16 +79,9 @@ fn a_comparison_needs_the_right_to_read_its_whole_range() {
             Test::Lease(0),
             Test::Value("v".into()),
         ] {
-            let compare = |keys| Compare {
-                keys,
-                is: Comparison::Equal,
-                test: test.clone(),
-            };
+            let compare = |keys| Compare { keys, is: Comparison::Equal, test: test.clone() };
             let compares = [Keys::one("r/k"), keys.clone()].map(compare).into();
-            let txn = Txn {
-                compares,
-                ..Txn::default()
-            };
+            let txn = Txn { compares, ..Txn::default() };
             assert_allowed(&client, Op::Txn(txn), right.is_some());
         }
     }
@@ -103,10 +91,7 @@ fn a_comparison_needs_the_right_to_read_its_whole_range() {
 fn a_read_needs_the_right_to_its_whole_range_with_any_option() {
     let client = user();
     for (keys, right) in ranges() {
-        let plain = Range {
-            keys,
-            ..Range::default()
-        };
+        let plain = Range { keys, ..Range::default() };
         let mut reads = vec![plain; 5];
         reads[1].count_only = true;
         reads[2].keys_only = true;
@@ -123,10 +108,7 @@ fn a_deletion_needs_the_right_to_write_its_whole_range() {
     let client = user();
     for with_previous in [false, true] {
         for (keys, right) in ranges() {
-            let op = Op::Delete {
-                keys,
-                with_previous,
-            };
+            let op = Op::Delete { keys, with_previous };
             assert_allowed(&client, op, right == Some(Right::Write));
         }
     }
@@ -159,10 +141,7 @@ fn every_request_needs_an_existing_user() {
         Request::Grant { id: 0, ttl_s: 5 },
         Request::Revoke(id),
         Request::Renew(vec![id]),
-        Request::TimeToLive {
-            id,
-            with_keys: false,
-        },
+        Request::TimeToLive { id, with_keys: false },
         Request::Leases,
         Request::Revision,
     ] {
@@ -184,11 +163,7 @@ fn a_compaction_needs_the_right_to_write_some_key() {
     ] {
         let mut client = user();
         client.principal = client.add_user(grants);
-        assert_eq!(
-            client.send(Request::Compact(3)).err(),
-            refusal,
-            "{grants:?}"
-        );
+        assert_eq!(client.send(Request::Compact(3)).err(), refusal, "{grants:?}");
         let past = client.copy_as(ADMIN).run(Op::Range(everything(2)));
         assert_eq!(past.is_ok(), refusal.is_some());
     }
@@ -205,11 +180,7 @@ fn only_its_owner_and_administrators_use_a_lease() {
             let mut client = client.copy_as(principal);
             let ttl_s = if refusal.is_none() { 10 } else { 0 };
             let renewed = client.send(Request::Renew(vec![id])).unwrap().outcome;
-            assert_eq!(
-                renewed,
-                Outcome::Renewed(vec![ttl_s]),
-                "another user's lease"
-            );
+            assert_eq!(renewed, Outcome::Renewed(vec![ttl_s]), "another user's lease");
             assert_eq!(client.run(leased("w/k", "v", id)).err(), refusal);
             assert_eq!(client.send(Request::Revoke(id)).err(), refusal);
         }
@@ -218,11 +189,9 @@ fn only_its_owner_and_administrators_use_a_lease() {
 
 #[test]
 fn listing_and_revoking_a_lease_need_the_right_to_each_of_its_keys() {
-    for (key, listing, revoking) in [
-        ("w/z", None, None),
-        ("r/k", None, DENIED),
-        ("z", DENIED, DENIED),
-    ] {
+    for (key, listing, revoking) in
+        [("w/z", None, None), ("r/k", None, DENIED), ("z", DENIED, DENIED)]
+    {
         let mut client = user();
         let (id, owner) = (client.grant(0).unwrap(), client.principal);
         client.run(leased("w/k", "v", id)).unwrap();
@@ -231,11 +200,7 @@ fn listing_and_revoking_a_lease_need_the_right_to_each_of_its_keys() {
         client.principal = owner;
         let mut list = |with_keys| client.send(Request::TimeToLive { id, with_keys }).err();
         assert_eq!([list(false), list(true)], [None, listing], "listing {key}");
-        assert_eq!(
-            client.send(Request::Revoke(id)).err(),
-            revoking,
-            "revoking deletes {key}"
-        );
+        assert_eq!(client.send(Request::Revoke(id)).err(), revoking, "revoking deletes {key}");
     }
 }
 
@@ -244,10 +209,7 @@ fn listing_and_revoking_a_lease_need_the_right_to_each_of_its_keys() {
 fn a_local_read_needs_the_same_rights_as_a_query() {
     let client = user();
     for (keys, right) in ranges() {
-        let request = Request::Op(Op::Range(Range {
-            keys,
-            ..Range::default()
-        }));
+        let request = Request::Op(Op::Range(Range { keys, ..Range::default() }));
         let read = client.replica.kv.read_etcd(client.principal, &request, 1);
         assert_eq!(read.is_ok(), right.is_some(), "{request:?}");
     }
@@ -269,12 +231,7 @@ fn only_an_administrator_gives_a_user_its_first_password() {
         let [is_v8, is_native, is_restored] = [1, 2, 4].map(|bit| case & bit != 0);
         let mut client = user();
         let before = client.replica.kv.clone();
-        let mut log = vec![
-            Command::Raise {
-                level: 7 + u32::from(is_v8),
-            }
-            .to_bytes(),
-        ];
+        let mut log = vec![Command::Raise { level: 7 + u32::from(is_v8) }.to_bytes()];
         client.replica.apply_encoded(&log[0]);
         if is_restored {
             client.restart();
@@ -298,11 +255,7 @@ fn only_an_administrator_gives_a_user_its_first_password() {
             };
             let command = sender.with_header(&command);
             let reply = client.replica.apply_encoded(&command);
-            assert_eq!(
-                reply == Reply::Done,
-                is_allowed,
-                "case {case}, {hash}: {reply:?}"
-            );
+            assert_eq!(reply == Reply::Done, is_allowed, "case {case}, {hash}: {reply:?}");
             log.push(command);
             let logged = before.users_after(&mut (100_u64..).zip(&log));
             assert_eq!(logged, client.replica.kv.users, "case {case}, {hash}");
@@ -331,46 +284,23 @@ fn lease_follows_etcd(seed: u64, level: u32) -> bool {
     }
     client.principal = user;
     let may = |right: Right| {
-        keys.iter().all(|key| {
-            grants
-                .iter()
-                .any(|it| it.0 >= right && key.starts_with(it.1))
-        })
+        keys.iter().all(|key| grants.iter().any(|it| it.0 >= right && key.starts_with(it.1)))
     };
     let lease = id as u64;
-    let attach = Step::Expire {
-        key: "own/old".into(),
-        life: Life::Lease(lease),
-    };
-    let attach = Transaction {
-        then: vec![attach],
-        ..Transaction::default()
-    };
+    let attach = Step::Expire { key: "own/old".into(), life: Life::Lease(lease) };
+    let attach = Transaction { then: vec![attach], ..Transaction::default() };
     let attach = user.with_header(&native(&mut client, crate::kv::Op::Transact(attach)).to_bytes());
     let writes = [
         matches!(client.replica.apply_encoded(&attach), Reply::Transacted(_)),
         client.run(leased("own/new", "v", id)).is_ok(),
-        client
-            .run(all(vec![all(vec![leased("own/nested", "v", id)])]))
-            .is_ok(),
+        client.run(all(vec![all(vec![leased("own/nested", "v", id)])])).is_ok(),
         client.redis("COPY own/old own/copy") == ":1",
     ];
     let is_revoked = client.clone().send(Request::Revoke(id)).is_ok();
-    let list = user.with_header(
-        &Query::LeaseKeys {
-            lease,
-            start: "".into(),
-        }
-        .to_bytes(),
-    );
+    let list = user.with_header(&Query::LeaseKeys { lease, start: "".into() }.to_bytes());
     let reads = [
         matches!(client.replica.kv.query(0, &list), Reply::Page(_)),
-        client
-            .send(Request::TimeToLive {
-                id,
-                with_keys: true,
-            })
-            .is_ok(),
+        client.send(Request::TimeToLive { id, with_keys: true }).is_ok(),
     ];
     writes == [id != ownerless || may(Right::Write); 4]
         && is_revoked == may(Right::Write)
@@ -392,11 +322,7 @@ fn a_name_that_older_nodes_refuse_needs_cluster_version_8() {
         let numbers = client.numbers();
         let change = Change::Remove { name: name.into() };
         let commands = [
-            Command::Begin {
-                name: name.into(),
-                password: String::new(),
-            }
-            .to_bytes(),
+            Command::Begin { name: name.into(), password: String::new() }.to_bytes(),
             native(&mut client, crate::kv::Op::ChangeUsers(change.clone())).to_bytes(),
             Administration::ChangeRoles(numbers, RoleChange::RemoveUser { name: name.into() })
                 .to_bytes(),
@@ -410,11 +336,7 @@ fn a_name_that_older_nodes_refuse_needs_cluster_version_8() {
             .to_bytes(),
         ];
         let versions = commands.map(|it| Kv::level_of(&ADMIN.with_header(&it)));
-        let expected = if name.len() == 64 {
-            [2, 2, 7, 7]
-        } else {
-            [8; 4]
-        };
+        let expected = if name.len() == 64 { [2, 2, 7, 7] } else { [8; 4] };
         assert_eq!(versions, expected, "{name}");
     }
 }

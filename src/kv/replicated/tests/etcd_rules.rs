@@ -7,10 +7,7 @@ use crate::kv::etcd::response::{Outcome, Refusal};
 use crate::kv::{Command, Comparison, Limits};
 
 fn holds(client: &mut Client, compares: Vec<Compare>) -> bool {
-    let outcome = client.run(Op::Txn(Txn {
-        compares,
-        ..Txn::default()
-    }));
+    let outcome = client.run(Op::Txn(Txn { compares, ..Txn::default() }));
     matches!(outcome.unwrap(), Outcome::Txn { succeeded, .. } if succeeded)
 }
 
@@ -75,11 +72,7 @@ fn revision_filters_include_both_bounds() {
     }
     let only = (client.revision() - 1, client.revision() - 1);
     for (modified, created) in [(only, (0, 0)), ((0, 0), only)] {
-        let found = client.read(Range {
-            modified,
-            created,
-            ..everything(0)
-        });
+        let found = client.read(Range { modified, created, ..everything(0) });
         assert_eq!(Vec::from_iter(found.into_iter().map(|it| it.key)), ["b"]);
     }
 }
@@ -91,11 +84,7 @@ fn the_revision_after_the_last_one_is_in_the_future() {
     for (revision, refusal) in [(last, None), (last + 1, Some(Refusal::FutureRevision))] {
         let read = Op::Range(everything(revision));
         let logged = all(vec![put("k", "v"), read.clone()]);
-        for request in [
-            Request::Op(read),
-            Request::Op(logged),
-            Request::Compact(revision),
-        ] {
+        for request in [Request::Op(read), Request::Op(logged), Request::Compact(revision)] {
             assert_eq!(client.clone().send(request).err(), refusal);
         }
     }
@@ -122,21 +111,12 @@ fn a_large_read_is_given_the_last_log_index_also_after_a_restore() {
     let mut client = Client::of(Client::new().replica.forked(1_800_000_000_000));
     client.run(put("k", vec![0; 300_000])).unwrap();
     let index = client.replica.at.index;
-    assert_eq!(
-        client.run(Op::Range(everything(0))).err(),
-        Some(Refusal::ReadLocally { index })
-    );
+    assert_eq!(client.run(Op::Range(everything(0))).err(), Some(Refusal::ReadLocally { index }));
 }
 
 #[test]
 fn a_key_is_a_duplicate_only_if_one_execution_could_change_it_twice() {
-    let either = |success, failure| {
-        Op::Txn(Txn {
-            compares: Vec::new(),
-            success,
-            failure,
-        })
-    };
+    let either = |success, failure| Op::Txn(Txn { compares: Vec::new(), success, failure });
     let own = || put("k", "v");
     for (ops, is_duplicate) in [
         (vec![own(), own()], true),
@@ -144,19 +124,12 @@ fn a_key_is_a_duplicate_only_if_one_execution_could_change_it_twice() {
         (vec![delete(Keys::one("k")), own()], true),
         (vec![own(), delete(between("a", "k\0"))], true),
         (vec![own(), delete(between("a", "k"))], false),
-        (
-            vec![own(), either(vec![], vec![delete(Keys::one("k"))])],
-            true,
-        ),
+        (vec![own(), either(vec![], vec![delete(Keys::one("k"))])], true),
         (vec![either(vec![own()], vec![own()])], false),
     ] {
         for txn in [all(ops.clone()), either(Vec::new(), ops)] {
             let refusal = Client::new().run(txn.clone()).err();
-            assert_eq!(
-                refusal,
-                is_duplicate.then_some(Refusal::DuplicateKey),
-                "{txn:?}"
-            );
+            assert_eq!(refusal, is_duplicate.then_some(Refusal::DuplicateKey), "{txn:?}");
         }
     }
 }
@@ -165,12 +138,7 @@ fn a_key_is_a_duplicate_only_if_one_execution_could_change_it_twice() {
 fn a_put_keeps_the_lease_only_on_request_and_only_of_an_existing_key() {
     for (lease, expected) in [(None, 7), (Some(0), 0)] {
         let mut client = Client::new();
-        let keep = Op::Put(Put {
-            key: "k".into(),
-            value: None,
-            lease,
-            with_previous: false,
-        });
+        let keep = Op::Put(Put { key: "k".into(), value: None, lease, with_previous: false });
         let both = all(vec![put("a", "v"), keep.clone()]);
         assert_eq!(client.run(both), Err(Refusal::KeyNotFound));
         client.grant(7).unwrap();
@@ -211,31 +179,15 @@ fn a_lease_from_before_a_restore_takes_no_new_key_but_can_be_revoked() {
 
 #[test]
 fn a_request_may_reach_each_limit_but_not_exceed_it() {
-    let limits = Limits {
-        max_key_bytes: 8,
-        max_value_bytes: 16,
-        ..Limits::default()
-    };
+    let limits = Limits { max_key_bytes: 8, max_value_bytes: 16, ..Limits::default() };
     let mut client = Client::of(Replica::new(limits));
     let grant = |ttl_s| Request::Grant { id: 0, ttl_s };
     for excess in [0, 1] {
         for (request, refusal) in [
-            (
-                Request::Op(put(&"k".repeat(8 + excess), "")),
-                Refusal::TooLarge,
-            ),
-            (
-                Request::Op(put("k", vec![0; 16 + excess])),
-                Refusal::TooLarge,
-            ),
-            (
-                Request::Renew(vec![1; MAX_OPS + excess]),
-                Refusal::TooManyOps,
-            ),
-            (
-                grant(9_000_000_000 + excess as i64),
-                Refusal::LeaseTtlTooLarge,
-            ),
+            (Request::Op(put(&"k".repeat(8 + excess), "")), Refusal::TooLarge),
+            (Request::Op(put("k", vec![0; 16 + excess])), Refusal::TooLarge),
+            (Request::Renew(vec![1; MAX_OPS + excess]), Refusal::TooManyOps),
+            (grant(9_000_000_000 + excess as i64), Refusal::LeaseTtlTooLarge),
         ] {
             assert_eq!(client.send(request).err(), (excess > 0).then_some(refusal));
         }

@@ -8,12 +8,7 @@ use crate::machine::StateMachine;
 use crate::users::Principal;
 
 const ALL_KEYS: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-random"];
-const VOLATILE: [&str; 4] = [
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-];
+const VOLATILE: [&str; 4] = ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"];
 
 /// Each sets the key `new` to a value of this length, and returns whether the quota allowed it.
 const WRITES: [fn(&mut Client, usize) -> bool; 4] = [
@@ -21,21 +16,15 @@ const WRITES: [fn(&mut Client, usize) -> bool; 4] = [
     |client, len| client.redis(&format!("SET new {}; EXISTS new", "v".repeat(len))) == "+OK :1",
     |client, len| client.run(put("new", vec![0; len])) != Err(Refusal::NoSpace),
     |client, len| {
-        let step = Step::Put {
-            key: "new".into(),
-            value: vec![0; len].into(),
-            life: Life::UntilDeleted,
-        };
+        let step =
+            Step::Put { key: "new".into(), value: vec![0; len].into(), life: Life::UntilDeleted };
         matches!(client.replica.take_steps(vec![step]), Reply::Transacted(_))
     },
 ];
 
 fn cache(policy: &str) -> Client {
     let mut client = Client::new();
-    assert_eq!(
-        client.redis(&format!("setmemory maxmemory-policy {policy}")),
-        "+OK"
-    );
+    assert_eq!(client.redis(&format!("setmemory maxmemory-policy {policy}")), "+OK");
     client
 }
 
@@ -54,11 +43,7 @@ fn a_write_may_fill_the_quota_and_one_more_byte_is_refused_or_evicts_one_key() {
             for (missing, expected) in [(0, (true, 0)), (1, beyond)] {
                 let (mut client, quota) = (client.clone(), unlimited.usage() - missing);
                 client.set_quota(quota);
-                assert_eq!(
-                    (write(&mut client, 100), evicted(&client)),
-                    expected,
-                    "at the quota"
-                );
+                assert_eq!((write(&mut client, 100), evicted(&client)), expected, "at the quota");
                 assert!(client.usage() <= quota);
             }
         }
@@ -88,11 +73,7 @@ fn no_policy_evicts_a_leased_key_and_volatile_ones_only_keys_with_a_ttl() {
         assert!(is_due(&client));
         client.replica.apply(&Command::Expire);
         assert!(!is_due(&client), "the leader would log steps without end");
-        let expected = if VOLATILE.contains(&policy) {
-            ":1 :2 :0"
-        } else {
-            ":1 :0 :0"
-        };
+        let expected = if VOLATILE.contains(&policy) { ":1 :2 :0" } else { ":1 :0 :0" };
         assert_eq!(
             client.redis("EXISTS leased; EXISTS plain hash; EXISTS ttl"),
             expected,
@@ -114,10 +95,7 @@ fn a_write_never_evicts_its_own_keys() {
             client.execute(job(3, &format!("{line}; SETRANGE large 2400 v")));
             assert!(evicted(&client) > 10);
             let found = client.execute(job(3, "EXISTS own large"));
-            assert_eq!(
-                found, ":2",
-                "a write has evicted its own key: {policy}, {line}"
-            );
+            assert_eq!(found, ":2", "a write has evicted its own key: {policy}, {line}");
         }
     }
 }
@@ -145,12 +123,8 @@ fn a_refused_write_restores_the_keys_that_it_evicted_in_every_database() {
 fn an_evicted_key_aborts_a_transaction_that_watches_it() {
     use crate::kv::redis::request::{Mode, Watched};
     let (mut client, mut guarded) = (cache("allkeys-lru"), job(0, "DEL other"));
-    let watched = Watched {
-        database: 0,
-        key: "k".into(),
-        revision: client.revision(),
-        left_ms: None,
-    };
+    let watched =
+        Watched { database: 0, key: "k".into(), revision: client.revision(), left_ms: None };
     guarded.mode = Mode::Transaction(vec![watched]);
     assert_eq!(client.execute(guarded.clone()), ":0");
     client.redis("SET k v");
@@ -166,10 +140,7 @@ fn a_policy_needs_a_maxmemory_of_at_least_the_minimum_in_either_order() {
         assert_eq!(cache("allkeys-lru").redis(&size) == "+OK", is_accepted);
         let mut client = Client::new();
         assert_eq!(client.redis(&size), "+OK");
-        assert_eq!(
-            client.redis("setmemory maxmemory-policy allkeys-lru") == "+OK",
-            is_accepted
-        );
+        assert_eq!(client.redis("setmemory maxmemory-policy allkeys-lru") == "+OK", is_accepted);
     }
 }
 
@@ -190,11 +161,7 @@ fn reads_change_the_state_only_through_a_sample_that_a_node_logs() {
     let usage = client.usage();
     client.replica.apply_encoded(&sample);
     client.restart();
-    assert_eq!(
-        client.usage(),
-        usage + 32,
-        "one key has a record of its uses"
-    );
+    assert_eq!(client.usage(), usage + 32, "one key has a record of its uses");
     client.redis("DEL kept");
     assert_eq!(client.usage(), 0);
 }

@@ -28,26 +28,17 @@ fn mass_session_expiry_is_cleaned_up_incrementally_and_invisibly() {
         let command = match turn % 5 {
             0 => Command::CloseSession { session: *session },
             1 => Command::OpenSession,
-            2 => Command::KeepAlive {
-                session: *session,
-                lowest_unanswered: 1,
-            },
+            2 => Command::KeepAlive { session: *session, lowest_unanswered: 1 },
             _ => numbered(*session, 1, 1, get()),
         };
         let reply = replica.apply(&command);
         assert_eq!(other.apply(&command), reply, "to {command:?}");
-        assert_eq!(
-            snapshots::written(&other.kv),
-            snapshots::written(&replica.kv)
-        );
+        assert_eq!(snapshots::written(&other.kv), snapshots::written(&replica.kv));
         if turn % 5 != 1 && *session != live {
             assert_eq!(reply, Reply::NoSession(*session));
         }
     }
-    assert!(
-        replica.gauge("sessions") <= 201,
-        "they are never cleared away"
-    );
+    assert!(replica.gauge("sessions") <= 201, "they are never cleared away");
 }
 
 #[test]
@@ -73,22 +64,14 @@ fn expired_sessions_are_evicted_before_live_ones() {
     // sessions are removed from memory.
     replica.at.time_ms += 1;
     let value = Bytes::from(vec![b'x'; 16_000]);
-    let put = Op::Put {
-        key: "large".into(),
-        value,
-    };
-    let large = Op::Get {
-        key: "large".into(),
-    };
+    let put = Op::Put { key: "large".into(), value };
+    let large = Op::Get { key: "large".into() };
     replica.apply(&numbered(live[0], 2, 2, put));
     replica.apply(&numbered(live[0], 3, 3, large));
     assert!(replica.gauge("reply_bytes") <= 20_000);
     let opened: Vec<u64> = (0..150).map(|_| replica.open()).collect();
     for session in live.iter().chain(&opened) {
-        let keep_alive = Command::KeepAlive {
-            session: *session,
-            lowest_unanswered: 1,
-        };
+        let keep_alive = Command::KeepAlive { session: *session, lowest_unanswered: 1 };
         assert_eq!(replica.apply(&keep_alive), Reply::Done);
     }
     assert_eq!(replica.gauge("sessions"), 200);

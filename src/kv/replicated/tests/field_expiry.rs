@@ -23,11 +23,7 @@ fn a_field_lives_through_its_deadline_and_no_longer() {
         client.replica.at.time_ms = time_ms;
         assert_eq!(client.query(job(0, "HEXISTS h kept")), ":1");
         for line in ["HEXISTS h f", "EXISTS only", "HLEN only"] {
-            assert_eq!(
-                client.query(job(0, line)),
-                queried,
-                "{line} at {time_ms} ms"
-            );
+            assert_eq!(client.query(job(0, line)), queried, "{line} at {time_ms} ms");
             assert_eq!(client.clone().redis(line), logged, "{line} at {time_ms} ms");
         }
     }
@@ -37,10 +33,7 @@ fn a_field_lives_through_its_deadline_and_no_longer() {
 fn the_leader_removes_expired_fields_and_frees_their_quota() {
     let (mut client, mut expected) = (hashes(), Client::new());
     client.restart();
-    assert_eq!(
-        client.replica.kv.due(),
-        Some((101, Command::Expire.to_bytes()))
-    );
+    assert_eq!(client.replica.kv.due(), Some((101, Command::Expire.to_bytes())));
     client.replica.at.time_ms = 101;
     client.replica.apply(&Command::Expire);
     expected.redis("HSET h kept 1");

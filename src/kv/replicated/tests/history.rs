@@ -36,12 +36,7 @@ impl Client {
         let events = self.replica.kv.events();
         let changes = events.changes(0).map(|it| {
             let (now, previous) = (it.now(), it.previous().map(|it| sum(it.value)));
-            format!(
-                "{:?} {} {:?} {previous:?}",
-                now.key,
-                now.modified,
-                sum(now.value)
-            )
+            format!("{:?} {} {:?} {previous:?}", now.key, now.modified, sum(now.value))
         });
         changes.collect()
     }
@@ -63,11 +58,7 @@ impl Client {
     }
 
     fn version_at(&mut self, key: &'static str, revision: Revision) -> Option<u64> {
-        let range = Range {
-            keys_only: true,
-            keys: Keys::one(key),
-            ..everything(revision)
-        };
+        let range = Range { keys_only: true, keys: Keys::one(key), ..everything(revision) };
         self.read(range).pop().map(|it| it.version)
     }
 }
@@ -128,10 +119,7 @@ fn small_edits_of_a_large_value_take_little_history() {
         }
     }
     client.redis("SET quiet second");
-    assert!(
-        client.snapshot_len() < 8 * MIB,
-        "the versions are written whole"
-    );
+    assert!(client.snapshot_len() < 8 * MIB, "the versions are written whole");
     client.restart();
     assert_eq!(client.version_at("quiet", revision), Some(1));
     assert_eq!(client.version_at("log", revision + 2), Some(2));
@@ -173,10 +161,7 @@ fn the_history_borrows_unused_quota_for_etcd_clients_only() {
             break;
         }
         let total = client.usage() + client.history("change_bytes");
-        assert!(
-            total <= quota + 18 * MIB,
-            "the history takes the store's memory"
-        );
+        assert!(total <= quota + 18 * MIB, "the history takes the store's memory");
     }
     client.restart();
 }
@@ -206,10 +191,7 @@ fn a_watch_resumes_before_the_history_unless_its_own_keys_have_changed() {
     let from = client.revision() + 1;
     client.redis("DEL deleted/a; MSET changed/a 2 both/a 2");
     for key in 0..3000 {
-        client.redis(&format!(
-            "SET busy/{key} {}; DEL busy/{key}",
-            "v".repeat(500)
-        ));
+        client.redis(&format!("SET busy/{key} {}; DEL busy/{key}", "v".repeat(500)));
     }
     client.redis("MSET later/a 2 both/a 3");
     client.restart();
@@ -247,10 +229,7 @@ fn a_restore_keeps_revisions_short_and_keys_in_order() {
     assert_eq!(created(&mut again), created(&mut leased_later));
     for _ in 0..2 {
         let orders = [Field::Created, Field::Modified].map(|sort| {
-            let found = client.read(Range {
-                sort,
-                ..everything(0)
-            });
+            let found = client.read(Range { sort, ..everything(0) });
             Bytes::from_iter(found.iter().map(|it| it.value[0]))
         });
         assert_eq!(orders, ["cab", "bca"]);
@@ -263,8 +242,5 @@ fn revisions_of_16_digits_never_go_back() {
     const NOW_MS: u64 = 1_800_000_000_000;
     let mut old = Client::of(Client::new().replica.forked(NOW_MS));
     old.replica.apply(&crate::kv::Command::Raise { level: 7 });
-    assert_eq!(
-        old.replica.forked(NOW_MS + 1).kv.revision(),
-        (NOW_MS + 1) * 1000
-    );
+    assert_eq!(old.replica.forked(NOW_MS + 1).kv.revision(), (NOW_MS + 1) * 1000);
 }

@@ -44,10 +44,7 @@ fn apply(client: &mut Client, write: Write) -> usize {
             let script = "return redis.call('COPY', 'page', 'copy', 'REPLACE')";
             let words = ["EVAL", script, "0"].map(Into::into).into();
             let request = client.numbers().command(&body(Job::single(0, words)));
-            let at = At {
-                index: client.replica.at.index + 1,
-                ..client.replica.at
-            };
+            let at = At { index: client.replica.at.index + 1, ..client.replica.at };
             let effects = client.replica.kv.evaluate(at, &request);
             assert_eq!(shown(&client.replica.apply_encoded(&effects)), ":1");
         }
@@ -74,9 +71,7 @@ fn apply(client: &mut Client, write: Write) -> usize {
             return len + 1000;
         }
         Write::Etcd(len) => {
-            client
-                .run(put(&format!("etcd/{len}"), vec![0; len]))
-                .unwrap();
+            client.run(put(&format!("etcd/{len}"), vec![0; len])).unwrap();
             return len + 1000;
         }
         Write::Renewal => {
@@ -125,9 +120,7 @@ fn run_mix(level: u32, seed: u64) -> Result<(), String> {
         assert_eq!(restored.replica.gauge("change_bytes"), bytes, "seed {seed}");
         // The history gives expired room back in steps.
         if bytes > allowed && bytes >= before {
-            return Err(format!(
-                "seed {seed}: {bytes} of {allowed} bytes after {write:?}"
-            ));
+            return Err(format!("seed {seed}: {bytes} of {allowed} bytes after {write:?}"));
         }
     }
     let snapshot = client.replica.encoded();
@@ -206,22 +199,10 @@ fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
     let mut client = cluster(ISOLATION);
     let session = client.replica.open();
     for seq in 1..=50 {
-        let put = Step::Put {
-            key: "k".into(),
-            value: vec![0; PAGE].into(),
-            life: Life::For(500),
-        };
-        let append = Step::Append {
-            key: "k".into(),
-            value: "v".into(),
-        };
-        let transaction = Transaction {
-            then: vec![put, append],
-            ..Transaction::default()
-        };
-        client
-            .replica
-            .apply(&numbered(session, seq, seq, Op::Transact(transaction)));
+        let put = Step::Put { key: "k".into(), value: vec![0; PAGE].into(), life: Life::For(500) };
+        let append = Step::Append { key: "k".into(), value: "v".into() };
+        let transaction = Transaction { then: vec![put, append], ..Transaction::default() };
+        client.replica.apply(&numbered(session, seq, seq, Op::Transact(transaction)));
         client.replica.at.time_ms += 1000;
         client.replica.apply(&Command::Expire);
     }

@@ -110,16 +110,10 @@ fn the_compaction_of_an_import_refuses_the_revisions_of_the_source() {
 fn an_imported_lease_keeps_its_id_and_holds_over_10_000_keys() {
     let (mut client, id) = (Client::newest(), 0x694d_7a1b_2c3d_4e5f);
     let (ttl_ms, left_ms) = (60_000, 5_000);
-    client.import(&[Step::Lease(Lease {
-        id,
-        ttl_ms,
-        left_ms,
-    })]);
+    client.import(&[Step::Lease(Lease { id, ttl_ms, left_ms })]);
     for batch in 0..3 {
         let leased = |number| {
-            let Step::Put(put) = step("", (900, 900), Life::Lease(id)) else {
-                unreachable!()
-            };
+            let Step::Put(put) = step("", (900, 900), Life::Lease(id)) else { unreachable!() };
             let key = format!("{batch}/{number}").into();
             Step::Put(Put { key, ..put })
         };
@@ -127,11 +121,7 @@ fn an_imported_lease_keeps_its_id_and_holds_over_10_000_keys() {
         assert_eq!(client.import(&steps), Reply::Done);
     }
     let (ttl_ms, left_ms) = (1, 0);
-    client.import(&[Step::NewLease(Lease {
-        id,
-        ttl_ms,
-        left_ms,
-    })]);
+    client.import(&[Step::NewLease(Lease { id, ttl_ms, left_ms })]);
     client.restart();
     client.replica.at.time_ms += 1000;
     assert_eq!(client.redis("exists 0/0"), ":1");
@@ -143,11 +133,7 @@ fn an_imported_lease_keeps_its_id_and_holds_over_10_000_keys() {
 #[test]
 fn an_imported_lease_is_for_the_users_who_may_write_its_keys() {
     let (mut client, id, ttl_ms) = (Client::newest(), 5, 60_000);
-    let lease = Step::Lease(Lease {
-        id,
-        ttl_ms,
-        left_ms: ttl_ms,
-    });
+    let lease = Step::Lease(Lease { id, ttl_ms, left_ms: ttl_ms });
     client.import(&[lease, step("a/1", (900, 900), Life::Lease(id))]);
     client.add_user(&[(Right::Admin, "")]);
     let [ann, bob] = ["a/", "b/"].map(|prefix| client.add_user(&[(Right::Write, prefix)]));
@@ -166,11 +152,7 @@ fn an_imported_lease_is_for_the_users_who_may_write_its_keys() {
 fn an_import_does_not_use_a_lease_that_was_granted_here() {
     let (mut client, id, ttl_ms) = (Client::newest(), 6, 60_000);
     client.grant(id).unwrap();
-    let lease = Lease {
-        id,
-        ttl_ms,
-        left_ms: ttl_ms,
-    };
+    let lease = Lease { id, ttl_ms, left_ms: ttl_ms };
     for first in [Step::Lease(lease), Step::NewLease(lease)] {
         let reply = client.import(&[first, step("b/6", (900, 900), Life::Lease(id))]);
         let is_taken = matches!(&reply, Reply::Refused(why) if why.contains("6 is taken"));
@@ -201,12 +183,8 @@ fn imported_changes_get_the_lowest_revisions_that_keep_their_order() {
             continue;
         }
         let mut client = client.clone();
-        let steps = Vec::from_iter(
-            ["a", "b", "c"]
-                .into_iter()
-                .zip(sources)
-                .map(|it| key(it.0, it.1)),
-        );
+        let steps =
+            Vec::from_iter(["a", "b", "c"].into_iter().zip(sources).map(|it| key(it.0, it.1)));
         assert_eq!(client.import(&steps), Reply::Done);
         let mut free = 101..;
         let mut expected = Vec::new();
@@ -246,11 +224,7 @@ fn an_imported_stamp_stays_within_the_stores_history() {
 
 #[test]
 fn an_imported_key_expires_exactly_when_its_time_is_up() {
-    let lease = |ttl_ms, left_ms| Lease {
-        id: 5,
-        ttl_ms,
-        left_ms,
-    };
+    let lease = |ttl_ms, left_ms| Lease { id: 5, ttl_ms, left_ms };
     for (life, update, lasts_ms) in [
         (Life::For(70), None, 70),
         (Life::Lease(5), None, 50),
@@ -268,11 +242,7 @@ fn an_imported_key_expires_exactly_when_its_time_is_up() {
             client.replica.apply(&Command::Expire);
             client.replica.read("a").is_some()
         });
-        assert_eq!(
-            exists,
-            [true, false],
-            "an imported key expires at the wrong time: {update:?}"
-        );
+        assert_eq!(exists, [true, false], "an imported key expires at the wrong time: {update:?}");
     }
 }
 
@@ -280,17 +250,8 @@ fn an_imported_key_expires_exactly_when_its_time_is_up() {
 fn an_import_beyond_a_limit_neither_deletes_nor_compacts() {
     let mut client = Client::newest();
     client.import(&[key("a", 100)]);
-    let lease = |id| {
-        Step::Lease(Lease {
-            id,
-            ttl_ms: 1,
-            left_ms: 1,
-        })
-    };
-    let deletion = |revision| Step::Delete {
-        key: "a".into(),
-        revision,
-    };
+    let lease = |id| Step::Lease(Lease { id, ttl_ms: 1, left_ms: 1 });
+    let deletion = |revision| Step::Delete { key: "a".into(), revision };
     for (rest, is_accepted) in [
         (vec![Step::Compact(200); import::MAX_STEPS - 2], true),
         (vec![Step::Compact(200); import::MAX_STEPS - 1], false),
@@ -330,10 +291,7 @@ fn a_large_read_after_an_import_waits_for_a_log_index_and_not_a_revision() {
     client.import(&[key("a", 900)]);
     client.run(put("large", vec![0; 300_000])).unwrap();
     let index = client.replica.at.index;
-    assert_eq!(
-        client.run(Op::Range(everything(0))),
-        Err(Refusal::ReadLocally { index })
-    );
+    assert_eq!(client.run(Op::Range(everything(0))), Err(Refusal::ReadLocally { index }));
 }
 
 #[test]
@@ -354,15 +312,7 @@ fn native_requests_need_the_right_to_every_key_of_an_imported_lease() {
     let mut client = Client::newest();
     let id = 1 << 60;
     let [first, second] = ["a", "b"].map(|name| step(name, (900, 900), Life::Lease(id)));
-    client.import(&[
-        Step::Lease(Lease {
-            id,
-            ttl_ms: 1000,
-            left_ms: 1000,
-        }),
-        first,
-        second,
-    ]);
+    client.import(&[Step::Lease(Lease { id, ttl_ms: 1000, left_ms: 1000 }), first, second]);
     client.add_user(&[(Right::Admin, "")]);
     let lease = id as u64;
     for (grants, expected) in [
@@ -371,23 +321,15 @@ fn native_requests_need_the_right_to_every_key_of_an_imported_lease() {
         (&[(Right::Write, "a"), (Right::Write, "b")], [true, true]),
     ] {
         let user = client.add_user(grants);
-        let list = Query::LeaseKeys {
-            lease,
-            start: Bytes::new(),
-        };
-        let listed = client
-            .replica
-            .kv
-            .query(0, &user.with_header(&list.to_bytes()));
+        let list = Query::LeaseKeys { lease, start: Bytes::new() };
+        let listed = client.replica.kv.query(0, &user.with_header(&list.to_bytes()));
         let revoke = crate::kv::Op::Transact(crate::kv::Transaction {
             then: vec![crate::kv::Step::Revoke { lease }],
             ..Default::default()
         });
         let numbers = client.numbers();
         let revoke = numbered(numbers.session, numbers.seq, numbers.seq, revoke);
-        let revoked = client
-            .replica
-            .apply_encoded(&user.with_header(&revoke.to_bytes()));
+        let revoked = client.replica.apply_encoded(&user.with_header(&revoke.to_bytes()));
         let allowed = [listed, revoked].map(|it| !matches!(it, Reply::Denied(_)));
         assert_eq!(allowed, expected, "{grants:?}");
     }

@@ -45,19 +45,12 @@ impl Replica {
 
     pub(super) fn take_steps(&mut self, then: Vec<Step>) -> Reply {
         let session = self.open();
-        let transaction = Transaction {
-            then,
-            ..Transaction::default()
-        };
+        let transaction = Transaction { then, ..Transaction::default() };
         self.apply(&numbered(session, 1, 1, Op::Transact(transaction)))
     }
 
     fn read_only(&self, conditions: Vec<Condition>, then: Vec<Step>) -> Transacted {
-        let query = Query::Transact(Transaction {
-            conditions,
-            then,
-            ..Transaction::default()
-        });
+        let query = Query::Transact(Transaction { conditions, then, ..Transaction::default() });
         match self.kv.query(self.at.time_ms, &query.to_bytes()) {
             Reply::Transacted(read) => read,
             other => panic!("{other:?}"),
@@ -66,16 +59,11 @@ impl Replica {
 
     fn matches(&self, test: Test) -> bool {
         let (key, is) = ("k".into(), Comparison::Equal);
-        self.read_only(vec![Condition { key, is, test }], vec![])
-            .held
+        self.read_only(vec![Condition { key, is, test }], vec![]).held
     }
 
     fn metadata(&self) -> Versioned {
-        match self
-            .read_only(vec![], vec![Step::Get { key: "k".into() }])
-            .outcomes
-            .pop()
-        {
+        match self.read_only(vec![], vec![Step::Get { key: "k".into() }]).outcomes.pop() {
             Some(Outcome::Found(Some(found))) => found,
             other => panic!("{other:?}"),
         }
@@ -125,10 +113,7 @@ fn no_revision_condition_from_before_a_fork_matches() {
     let mut old = Replica::at_level_3();
     old.take_steps(vec![put(Life::For(5000))]);
     let (before, new) = (old.metadata(), old.forked(NOW_MS));
-    for test in [
-        Test::Modified(before.modified),
-        Test::Created(before.created),
-    ] {
+    for test in [Test::Modified(before.modified), Test::Created(before.created)] {
         assert!(old.matches(test.clone()));
         assert!(!new.matches(test), "an old revision matches");
     }
@@ -136,10 +121,7 @@ fn no_revision_condition_from_before_a_fork_matches() {
     assert!(
         new.matches(Test::Modified(after.modified)) && new.matches(Test::Created(after.created))
     );
-    assert_eq!(
-        (after.value, after.version, after.expiry),
-        (before.value, 1, before.expiry)
-    );
+    assert_eq!((after.value, after.version, after.expiry), (before.value, 1, before.expiry));
 }
 
 #[test]
@@ -150,20 +132,10 @@ fn a_lock_from_before_a_fork_excludes_others_for_one_ttl_and_grants_nothing() {
     old.at.time_ms = 900;
     let mut new = old.forked(NOW_MS);
     assert_eq!(new.metadata().created, lease, "the queue loses its order");
-    assert!(
-        !new.matches(Test::Created(lease)),
-        "an old lock guards a write"
-    );
+    assert!(!new.matches(Test::Created(lease)), "an old lock guards a write");
     for step in [Step::Renew { lease }, put(Life::Lease(lease))] {
-        let refused = Reply::Failed {
-            step: 1,
-            failure: Failure::NoLease(lease),
-        };
-        assert_eq!(
-            new.take_steps(vec![step]),
-            refused,
-            "an old lease is usable"
-        );
+        let refused = Reply::Failed { step: 1, failure: Failure::NoLease(lease) };
+        assert_eq!(new.take_steps(vec![step]), refused, "an old lease is usable");
     }
     for life in [Life::AsBefore, Life::UntilDeleted] {
         let (mut running, mut restarted) = (old.forked(NOW_MS), old.forked(NOW_MS).reloaded());
@@ -174,11 +146,7 @@ fn a_lock_from_before_a_fork_excludes_others_for_one_ttl_and_grants_nothing() {
     for (time_ms, is_held) in [(1900, true), (1901, false)] {
         new.at.time_ms = time_ms;
         new.apply(&Command::Expire);
-        assert_eq!(
-            new.read("k").is_some(),
-            is_held,
-            "the lock does not last one TTL"
-        );
+        assert_eq!(new.read("k").is_some(), is_held, "the lock does not last one TTL");
     }
 }
 
@@ -193,10 +161,7 @@ fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
         let forgotten = Some(Reply::Forgotten(fork + 1));
         assert_eq!(answer(from, looked), forgotten, "an old watch goes on");
     }
-    assert!(matches!(
-        answer(fork + 1, Some(looked)),
-        Some(Reply::Changes(_))
-    ));
+    assert!(matches!(answer(fork + 1, Some(looked)), Some(Reply::Changes(_))));
     assert_eq!(answer(fork + 1, Some(new.at.index)), None);
     let mut names = Vec::new();
     assert!(events.since(looked, &mut |name| names.push(name.to_vec())));

@@ -41,11 +41,7 @@ use crate::kv::{Command, Op, Scan};
 
 #[test]
 fn the_store_identity_includes_every_limit_that_the_gate_uses() {
-    let limits = Limits {
-        max_value_bytes: 10,
-        session_ttl_ms: 7,
-        ..Limits::default()
-    };
+    let limits = Limits { max_value_bytes: 10, session_ttl_ms: 7, ..Limits::default() };
     let store = Kv::new(limits);
     let same = Kv::of_identity(&store.identity()).expect("it is the identity of a store");
     assert_eq!(same.limits, store.limits);
@@ -72,14 +68,8 @@ struct Replica {
 
 impl Replica {
     fn new(limits: Limits) -> Self {
-        let at = At {
-            index: 0,
-            time_ms: 0,
-        };
-        Self {
-            kv: Kv::new(limits),
-            at,
-        }
+        let at = At { index: 0, time_ms: 0 };
+        Self { kv: Kv::new(limits), at }
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
@@ -98,11 +88,7 @@ impl Replica {
 
     fn gauge(&self, name: &str) -> u64 {
         let gauges = self.kv.gauges();
-        gauges
-            .iter()
-            .find(|(gauge, _)| *gauge == name)
-            .expect("a gauge of this name")
-            .1
+        gauges.iter().find(|(gauge, _)| *gauge == name).expect("a gauge of this name").1
     }
 
     fn read(&self, key: &str) -> Option<Bytes> {
@@ -115,19 +101,11 @@ impl Replica {
 }
 
 fn numbered(session: u64, seq: u64, lowest_unanswered: u64, op: Op) -> Command {
-    Command::Execute {
-        session,
-        seq,
-        lowest_unanswered,
-        op,
-    }
+    Command::Execute { session, seq, lowest_unanswered, op }
 }
 
 fn append(value: &'static str) -> Op {
-    Op::Append {
-        key: "k".into(),
-        value: value.into(),
-    }
+    Op::Append { key: "k".into(), value: value.into() }
 }
 
 fn get() -> Op {
@@ -185,32 +163,20 @@ fn an_expired_closed_or_unknown_session_executes_nothing() {
     let mut replica = Replica::new(Limits::default());
     let ttl_ms = Limits::default().session_ttl_ms;
     let (expires, closed) = (replica.open(), replica.open());
-    assert_eq!(
-        replica.apply(&Command::CloseSession { session: closed }),
-        Reply::Done
-    );
+    assert_eq!(replica.apply(&Command::CloseSession { session: closed }), Reply::Done);
     replica.at.time_ms = ttl_ms;
-    assert_eq!(
-        replica.apply(&numbered(expires, 1, 1, append("a"))),
-        Reply::Appended(1)
-    );
+    assert_eq!(replica.apply(&numbered(expires, 1, 1, append("a"))), Reply::Appended(1));
     replica.at.time_ms += ttl_ms + 1;
     for session in [expires, closed, 0, 99] {
         let gone = Reply::NoSession(session);
         assert_eq!(replica.apply(&numbered(session, 1, 1, append("b"))), gone);
         assert_eq!(replica.apply(&numbered(session, 2, 1, append("c"))), gone);
-        let keep_alive = Command::KeepAlive {
-            session,
-            lowest_unanswered: 1,
-        };
+        let keep_alive = Command::KeepAlive { session, lowest_unanswered: 1 };
         assert_eq!(replica.apply(&keep_alive), gone);
         assert_eq!(replica.apply(&Command::CloseSession { session }), gone);
     }
     assert_eq!(replica.read("k"), Some("a".into()));
-    assert_eq!(
-        (replica.gauge("sessions"), replica.gauge("reply_bytes")),
-        (0, 0)
-    );
+    assert_eq!((replica.gauge("sessions"), replica.gauge("reply_bytes")), (0, 0));
 }
 
 #[test]
@@ -251,27 +217,18 @@ fn a_session_that_is_kept_alive_does_not_expire() {
     replica.apply(&numbered(session, 1, 1, append("a")));
     for _ in 0..5 {
         replica.at.time_ms += Limits::default().session_ttl_ms;
-        let keep_alive = Command::KeepAlive {
-            session,
-            lowest_unanswered: 2,
-        };
+        let keep_alive = Command::KeepAlive { session, lowest_unanswered: 2 };
         assert_eq!(replica.apply(&keep_alive), Reply::Done);
     }
     assert_eq!(replica.gauge("replies"), 0);
     let late = replica.apply(&numbered(session, 1, 1, append("a")));
     assert_eq!(late, Reply::AnswerDropped);
-    assert_eq!(
-        replica.apply(&numbered(session, 2, 2, append("b"))),
-        Reply::Appended(2)
-    );
+    assert_eq!(replica.apply(&numbered(session, 2, 2, append("b"))), Reply::Appended(2));
 }
 
 #[test]
 fn an_operation_beyond_the_window_is_not_remembered_and_may_be_tried_again() {
-    let mut replica = Replica::new(Limits {
-        max_in_flight: 2,
-        ..Limits::default()
-    });
+    let mut replica = Replica::new(Limits { max_in_flight: 2, ..Limits::default() });
     let session = replica.open();
     let third = numbered(session, 3, 1, append("c"));
     assert_eq!(replica.apply(&third), Reply::TooManyInFlight);
@@ -286,10 +243,7 @@ fn an_operation_beyond_the_window_is_not_remembered_and_may_be_tried_again() {
 
 #[test]
 fn the_session_limit_evicts_the_least_recently_used_session() {
-    let mut replica = Replica::new(Limits {
-        max_sessions: 2,
-        ..Limits::default()
-    });
+    let mut replica = Replica::new(Limits { max_sessions: 2, ..Limits::default() });
     let (first, second) = (replica.open(), replica.open());
     replica.apply(&numbered(first, 1, 1, append("a")));
     let third = replica.open();
@@ -310,10 +264,7 @@ fn the_reply_byte_limit_evicts_the_least_recently_used_sessions() {
         ..Limits::default()
     });
     let value = Bytes::from(vec![b'x'; 400]);
-    let put = Op::Put {
-        key: "k".into(),
-        value,
-    };
+    let put = Op::Put { key: "k".into(), value };
     let (first, second) = (replica.open(), replica.open());
     replica.apply(&numbered(first, 1, 1, put));
     replica.apply(&numbered(first, 2, 2, get()));
@@ -328,20 +279,14 @@ fn the_reply_byte_limit_evicts_the_least_recently_used_sessions() {
 
 #[test]
 fn a_refused_append_is_remembered_like_any_other_reply() {
-    let mut replica = Replica::new(Limits {
-        max_value_bytes: 3,
-        ..Limits::default()
-    });
+    let mut replica = Replica::new(Limits { max_value_bytes: 3, ..Limits::default() });
     let session = replica.open();
     replica.apply(&numbered(session, 1, 1, append("abc")));
     let over = numbered(session, 2, 1, append("d"));
     let refused = replica.apply(&over);
     assert!(matches!(&refused, Reply::Refused(reason) if reason.contains("4 bytes")));
     let delete = Op::Delete { key: "k".into() };
-    assert_eq!(
-        replica.apply(&numbered(session, 3, 1, delete)),
-        Reply::Deleted(true)
-    );
+    assert_eq!(replica.apply(&numbered(session, 3, 1, delete)), Reply::Deleted(true));
     assert_eq!(replica.apply(&over), refused);
     assert_eq!(replica.read("k"), None);
 }
@@ -351,20 +296,14 @@ fn the_digest_covers_sessions_replies_and_clocks() {
     let mut base = Replica::new(Limits::default());
     let session = base.open();
     let digest_after = |time_ms, commands: &[Command]| {
-        let mut replica = Replica {
-            kv: base.kv.clone(),
-            at: base.at,
-        };
+        let mut replica = Replica { kv: base.kv.clone(), at: base.at };
         replica.at.time_ms = time_ms;
         commands.iter().for_each(|command| {
             replica.apply(command);
         });
         replica.kv.digest()
     };
-    let keep_alive = |session| Command::KeepAlive {
-        session,
-        lowest_unanswered: 1,
-    };
+    let keep_alive = |session| Command::KeepAlive { session, lowest_unanswered: 1 };
     let delete = |key: &'static str| Op::Delete { key: key.into() };
     let digests = [
         digest_after(0, &[]),
@@ -404,16 +343,10 @@ fn an_invalid_query_is_answered_with_a_reason() {
     for (query, reason) in [
         (Bytes::from_static(b"\xff"), "not a query"),
         (Bytes::new(), "not a query"),
-        (
-            Query::Get { key: Bytes::new() }.to_bytes(),
-            "the key is empty",
-        ),
+        (Query::Get { key: Bytes::new() }.to_bytes(), "the key is empty"),
     ] {
         let reply = kv.query(0, &query);
-        assert!(
-            matches!(&reply, Reply::Refused(text) if text.contains(reason)),
-            "{reply:?}"
-        );
+        assert!(matches!(&reply, Reply::Refused(text) if text.contains(reason)), "{reply:?}");
     }
     let scan = Query::Scan(Scan::all()).to_bytes();
     assert_eq!(kv.query(0, &scan), Reply::Page(Default::default()));
@@ -430,10 +363,7 @@ fn a_reply_round_trips_through_its_encoding() {
 #[test]
 fn machines_with_different_limits_have_different_identities() {
     let identity = |limits| Kv::new(limits).identity();
-    let other = Limits {
-        max_sessions: 5,
-        ..Limits::default()
-    };
+    let other = Limits { max_sessions: 5, ..Limits::default() };
     assert_ne!(identity(Limits::default()), identity(other));
     assert!(identity(Limits::default()).contains("max_key_bytes=65536"));
 }
@@ -441,10 +371,7 @@ fn machines_with_different_limits_have_different_identities() {
 #[test]
 #[should_panic(expected = "the log holds a command at index 1 that its gate refuses")]
 fn a_command_in_the_log_that_does_not_decode_stops_the_machine() {
-    let at = At {
-        index: 1,
-        time_ms: 0,
-    };
+    let at = At { index: 1, time_ms: 0 };
     Kv::new(Limits::default()).apply(at, &Bytes::from_static(b"\xff"));
 }
 
@@ -453,7 +380,5 @@ fn a_command_in_the_log_that_does_not_decode_stops_the_machine() {
 fn a_command_that_is_applied_twice_stops_the_machine() {
     let mut replica = Replica::new(Limits::default());
     replica.open();
-    replica
-        .kv
-        .apply(replica.at, &Command::OpenSession.to_bytes());
+    replica.kv.apply(replica.at, &Command::OpenSession.to_bytes());
 }

@@ -42,9 +42,7 @@ fn weight<'a>(replies: impl Iterator<Item = &'a Reply>) -> u64 {
 
 impl Model {
     fn all_replies(&self) -> impl Iterator<Item = &Reply> {
-        self.sessions
-            .values()
-            .flat_map(|session| session.replies.values())
+        self.sessions.values().flat_map(|session| session.replies.values())
     }
 
     fn displace(&mut self) {
@@ -65,11 +63,8 @@ impl Model {
                 if self.sessions.len() == limits.max_sessions {
                     self.displace();
                 }
-                let session = ModelSession {
-                    lowest_unanswered: 1,
-                    replies: BTreeMap::new(),
-                    used: at,
-                };
+                let session =
+                    ModelSession { lowest_unanswered: 1, replies: BTreeMap::new(), used: at };
                 self.sessions.insert(at.index, session);
                 Reply::Opened(at.index)
             }
@@ -77,19 +72,15 @@ impl Model {
                 Some(_) => Reply::Done,
                 None => Reply::NoSession(*session),
             },
-            Command::KeepAlive {
-                session,
-                lowest_unanswered,
-            } => match self.use_session(at, *session, *lowest_unanswered) {
-                Some(_) => Reply::Done,
-                None => Reply::NoSession(*session),
-            },
-            Command::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                op,
-            } => self.execute(at, *session, (*seq, *lowest_unanswered), op),
+            Command::KeepAlive { session, lowest_unanswered } => {
+                match self.use_session(at, *session, *lowest_unanswered) {
+                    Some(_) => Reply::Done,
+                    None => Reply::NoSession(*session),
+                }
+            }
+            Command::Execute { session, seq, lowest_unanswered, op } => {
+                self.execute(at, *session, (*seq, *lowest_unanswered), op)
+            }
             Command::Raise { .. } | Command::Expire | Command::Begin { .. } => {
                 panic!("the model knows level 1 only")
             }
@@ -191,13 +182,8 @@ pub(super) fn a_step(op: impl Strategy<Value = Op>) -> impl Strategy<Value = Ste
         16 => execute,
     ];
     let wait_ms = prop_oneof![8 => Just(0), 4 => 0..30u64, 1 => 90..110u64];
-    (wait_ms, prop_oneof![6 => 0..2usize, 1 => 0..6usize], kind).prop_map(
-        |(wait_ms, back, kind)| Step {
-            wait_ms,
-            back,
-            kind,
-        },
-    )
+    (wait_ms, prop_oneof![6 => 0..2usize, 1 => 0..6usize], kind)
+        .prop_map(|(wait_ms, back, kind)| Step { wait_ms, back, kind })
 }
 
 impl Step {
@@ -206,10 +192,7 @@ impl Step {
         match self.kind.clone() {
             Kind::Open => Command::OpenSession,
             Kind::Close => Command::CloseSession { session },
-            Kind::KeepAlive(lowest_unanswered) => Command::KeepAlive {
-                session,
-                lowest_unanswered,
-            },
+            Kind::KeepAlive(lowest_unanswered) => Command::KeepAlive { session, lowest_unanswered },
             Kind::Execute(seq, lowest_unanswered, op) => {
                 numbered(session, seq, lowest_unanswered, op)
             }

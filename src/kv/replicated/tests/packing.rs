@@ -13,10 +13,7 @@ fn compare(writes: &[String], reads: &[&str]) -> [u64; 2] {
         }
         (replies, usage)
     });
-    let lines = writes
-        .iter()
-        .map(String::as_str)
-        .chain(reads.iter().copied());
+    let lines = writes.iter().map(String::as_str).chain(reads.iter().copied());
     for ((old, new), line) in old.0.iter().zip(&new.0).zip(lines) {
         assert!(!old.starts_with('-'), "{line}: {old}");
         assert_eq!(old, new, "{line}");
@@ -28,10 +25,7 @@ fn compare(writes: &[String], reads: &[&str]) -> [u64; 2] {
 fn sets_of_integers_take_less_room_and_combine_with_other_sets() {
     let add = |key: &str, step: usize| {
         let members = (10_000_000..).step_by(step).take(400);
-        format!(
-            "SADD {key}{}",
-            String::from_iter(members.map(|it| format!(" {it}")))
-        )
+        format!("SADD {key}{}", String::from_iter(members.map(|it| format!(" {it}"))))
     };
     let reads = [
         "SMEMBERS a",
@@ -62,11 +56,7 @@ fn stream_entries_share_their_field_names() {
     // More lists of names than a stream keeps, and single entries with other names between.
     let add = |id: usize| match id % 10 {
         0 => format!("XADD s {id} other{id} {}", "v".repeat(128)),
-        _ => format!(
-            "XADD s {id} {}{} {id} status ok",
-            "name".repeat(20),
-            id / 20
-        ),
+        _ => format!("XADD s {id} {}{} {id} status ok", "name".repeat(20), id / 20),
     };
     let reads = [
         "XRANGE s - +",

@@ -14,10 +14,7 @@ fn name(number: u64) -> String {
 
 /// Reads as a part of a write, which scans the history.
 fn logged(client: &Client, range: Range) -> Outcome {
-    match client
-        .clone()
-        .run(all(vec![Op::Range(range), put("z", "")]))
-    {
+    match client.clone().run(all(vec![Op::Range(range), put("z", "")])) {
         Ok(Outcome::Txn { mut outcomes, .. }) => outcomes.remove(0),
         other => panic!("{other:?}"),
     }
@@ -61,10 +58,7 @@ fn write(client: &mut Client, dice: &mut Dice) {
 fn random_range(dice: &mut Dice, now: u64) -> Range {
     let ends = [name(dice.below(110)), "\0".into()];
     Range {
-        keys: Keys {
-            key: name(dice.below(70)).into(),
-            end: dice.pick(&ends).into(),
-        },
+        keys: Keys { key: name(dice.below(70)).into(), end: dice.pick(&ends).into() },
         limit: dice.pick(&[0, 1, 7]),
         sort: dice.pick(&[Field::Key, Field::Key, Field::Modified]),
         is_descending: dice.chance(200),
@@ -115,10 +109,7 @@ fn a_page_skips_the_changes_of_other_keys_unless_it_is_logged() {
         let puts = (0..100).map(|it| put(&name(first + 40 * it), "v"));
         client.send(Request::Op(all(puts.collect()))).unwrap();
     }
-    let range = Range {
-        limit: 10,
-        ..everything(revision + 10)
-    };
+    let range = Range { limit: 10, ..everything(revision + 10) };
     let work = |read: &mut dyn FnMut() -> Outcome| {
         let before = budget::total_work();
         assert!(matches!(read(), Outcome::Range { count: 1000, .. }));
@@ -138,10 +129,7 @@ fn a_further_long_page_is_left_to_the_apply_thread_unread() {
     client.run(put("k", "v")).unwrap();
     let now = client.revision();
     for (revision, limit, is_left) in [(now, 500, true), (now, 10, false), (0, 500, false)] {
-        let range = Range {
-            limit,
-            ..everything(revision)
-        };
+        let range = Range { limit, ..everything(revision) };
         let query = request::query(&Request::Op(Op::Range(range.clone())).encode());
         let before = budget::total_work();
         let answer = client.replica.kv.query_within(0, &query, 16 << 10);

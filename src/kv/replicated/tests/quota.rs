@@ -44,11 +44,7 @@ fn the_automatic_quota_rises_only_with_cluster_version_7() {
         replica.apply_encoded(&Kv::limit_memory(Some(2 << 30)).unwrap());
         replica.kv.quota_bytes().unwrap() >> 20
     };
-    assert_eq!(
-        [4, 6, 7].map(quota_mib),
-        [592, 592, 1228],
-        "an old log replays differently"
-    );
+    assert_eq!([4, 6, 7].map(quota_mib), [592, 592, 1228], "an old log replays differently");
 }
 
 fn put(key: &str, len: usize, life: Life) -> Step {
@@ -72,27 +68,11 @@ fn above_the_quota_only_what_does_not_grow_the_store_is_executed() {
     for step in [
         put("c", 0, Life::UntilDeleted),
         put("b", 5001, Life::UntilDeleted),
-        Step::Append {
-            key: key(),
-            value: value(),
-        },
-        Step::Overwrite {
-            key: key(),
-            offset: 8_000_000,
-            value: value(),
-        },
-        Step::Copy {
-            from: key(),
-            to: "c".into(),
-        },
-        Step::Rename {
-            from: key(),
-            to: "longer".into(),
-        },
-        Step::Add {
-            key: "n".into(),
-            amount: 1,
-        },
+        Step::Append { key: key(), value: value() },
+        Step::Overwrite { key: key(), offset: 8_000_000, value: value() },
+        Step::Copy { from: key(), to: "c".into() },
+        Step::Rename { from: key(), to: "longer".into() },
+        Step::Add { key: "n".into(), amount: 1 },
         Step::Grant { ttl_ms: 1 },
     ] {
         assert!(replica.is_refused(vec![step.clone()]), "{step:?}");
@@ -100,15 +80,9 @@ fn above_the_quota_only_what_does_not_grow_the_store_is_executed() {
     }
     for steps in [
         vec![put("b", 5000, Life::UntilDeleted)],
-        vec![Step::Expire {
-            key: key(),
-            life: Life::For(10),
-        }],
+        vec![Step::Expire { key: key(), life: Life::For(10) }],
         vec![Step::Renew { lease }],
-        vec![
-            put("c", 10, Life::UntilDeleted),
-            Step::Delete { key: key() },
-        ],
+        vec![put("c", 10, Life::UntilDeleted), Step::Delete { key: key() }],
         vec![Step::Revoke { lease }],
         vec![put("d", 10, Life::UntilDeleted)],
     ] {
@@ -121,32 +95,14 @@ fn any_step() -> impl Strategy<Value = Step> {
     (0..9, key(), key(), 0..3000usize).prop_map(|(kind, key, to, len)| {
         let value = Bytes::from(vec![b'1'; len]);
         match kind {
-            0 => Step::Put {
-                key,
-                value,
-                life: Life::UntilDeleted,
-            },
-            1 => Step::Put {
-                key,
-                value,
-                life: Life::For(50),
-            },
+            0 => Step::Put { key, value, life: Life::UntilDeleted },
+            1 => Step::Put { key, value, life: Life::For(50) },
             2 => Step::Append { key, value },
-            3 => Step::Overwrite {
-                key,
-                offset: len as u64,
-                value: "x".into(),
-            },
+            3 => Step::Overwrite { key, offset: len as u64, value: "x".into() },
             4 => Step::Copy { from: key, to },
             5 => Step::Rename { from: key, to },
-            6 => Step::AddDecimal {
-                key,
-                amount: "1e300".into(),
-            },
-            7 => Step::Add {
-                key,
-                amount: i64::MAX,
-            },
+            6 => Step::AddDecimal { key, amount: "1e300".into() },
+            7 => Step::Add { key, amount: i64::MAX },
             _ => Step::Delete { key },
         }
     })
@@ -179,19 +135,13 @@ fn the_quota_follows_the_memory_limit_unless_it_is_set() {
     let mut replica = Replica::at_level(4);
     assert_eq!(replica.gauge("quota_bytes"), 0);
     let from_client = Maintenance::MemoryLimit { bytes: Some(1) }.to_bytes();
-    assert!(matches!(
-        replica.apply_encoded(&from_client),
-        Reply::Denied(_)
-    ));
+    assert!(matches!(replica.apply_encoded(&from_client), Reply::Denied(_)));
     replica.apply_encoded(&limit(384 << 20));
     assert_eq!(replica.gauge("quota_bytes"), 64 << 20);
     replica.apply_encoded(&limit((3072 + 272) << 20));
     assert_eq!(replica.gauge("quota_bytes"), 1 << 30);
-    for (quota, bytes) in [
-        (Quota::Bytes(7), 7),
-        (Quota::Unlimited, 0),
-        (Quota::Automatic, 1 << 30),
-    ] {
+    for (quota, bytes) in [(Quota::Bytes(7), 7), (Quota::Unlimited, 0), (Quota::Automatic, 1 << 30)]
+    {
         replica.set_quota(quota);
         assert_eq!(replica.reloaded().gauge("quota_bytes"), bytes);
     }
@@ -236,11 +186,7 @@ fn from_cluster_version_8_a_lease_does_not_wait_for_keys_that_expire_earlier() {
 
 #[test]
 fn from_cluster_version_8_a_lock_with_a_ttl_can_be_taken_during_a_mass_expiry() {
-    let swap = Op::Cas {
-        key: "lock".into(),
-        expected: None,
-        value: "11".into(),
-    };
+    let swap = Op::Cas { key: "lock".into(), expected: None, value: "11".into() };
     let transaction = Op::Transact(Transaction {
         conditions: vec![Condition::missing("lock")],
         then: vec![put("lock", 2, Life::For(100))],

@@ -58,10 +58,7 @@ fn user(database: u8) -> Client {
     let mut client = Client::new();
     for prefix in ["n/", "r/", "w/"] {
         let line = "SET _string 1; SADD _set 1; GEOADD _geo 1 1 a; PFADD _sketch a";
-        assert_eq!(
-            client.execute(job(database, &line.replace('_', prefix))),
-            "+OK :1 :1 :1"
-        );
+        assert_eq!(client.execute(job(database, &line.replace('_', prefix))), "+OK :1 :1 :1");
     }
     client.execute(job(5, "SET other 1"));
     client.add_user(&[(Right::Admin, "")]);
@@ -77,11 +74,7 @@ fn shortest_call(spec: &Spec) -> String {
         if depth == 0 {
             words.push(match word {
                 "key" | "key1" | "key2" | "source" | "destination" | "new-name" => {
-                    if spec.is(WRITE) {
-                        "w/missing"
-                    } else {
-                        "r/missing"
-                    }
+                    if spec.is(WRITE) { "w/missing" } else { "r/missing" }
                 }
                 "min" | "max" if spec.name.contains("lex") => "-",
                 _ if word.starts_with(char::is_uppercase) => word.split('|').next().unwrap(),
@@ -97,10 +90,7 @@ fn shortest_call(spec: &Spec) -> String {
 fn is_denied(client: &Client, job: Job) -> bool {
     let mut copy = client.clone();
     let is_denied = copy.execute(job.clone()).starts_with("-NOPERM");
-    assert!(
-        !is_denied || copy.contents() == client.contents(),
-        "{job:?}"
-    );
+    assert!(!is_denied || copy.contents() == client.contents(), "{job:?}");
     if job.calls().all(|call| call.flags().unwrap() & WRITE == 0) {
         assert_eq!(client.query(job).starts_with("-NOPERM"), is_denied);
     }
@@ -109,11 +99,7 @@ fn is_denied(client: &Client, job: Job) -> bool {
 
 #[test]
 fn every_command_needs_the_right_to_each_of_its_keys_in_every_database() {
-    let is_listed = |spec: &Spec| {
-        CALLS
-            .iter()
-            .any(|it| it.split(' ').next() == Some(spec.name))
-    };
+    let is_listed = |spec: &Spec| CALLS.iter().any(|it| it.split(' ').next() == Some(spec.name));
     let has_keys = |spec: &Spec| !matches!(spec.keys, table::Keys::Range(0, ..));
     let derived = table::specs().filter(|it| has_keys(it) && !it.is(SCRIPT) && !is_listed(it));
     let listed = CALLS.iter().map(|it| it.to_string());
@@ -141,17 +127,9 @@ fn every_command_needs_the_right_to_each_of_its_keys_in_every_database() {
 #[test]
 fn commands_about_all_keys_or_the_cluster_need_a_right_without_a_prefix() {
     let mut libraries = Libraries::default();
-    libraries
-        .add(Arc::new(Library::new(b"lib", b"code", Vec::new())))
-        .unwrap();
-    let restore = Job::single(
-        0,
-        vec![
-            "putlibraries".into(),
-            libraries.dump().into(),
-            "flush".into(),
-        ],
-    );
+    libraries.add(Arc::new(Library::new(b"lib", b"code", Vec::new()))).unwrap();
+    let restore =
+        Job::single(0, vec!["putlibraries".into(), libraries.dump().into(), "flush".into()]);
     let mut client = user(0).copy_as(Principal::Node);
     assert_eq!(client.execute(restore.clone()), "+OK");
     let table = [
@@ -184,11 +162,7 @@ fn commands_about_all_keys_or_the_cluster_need_a_right_without_a_prefix() {
         client.principal = client.add_user(&[(right, prefix)]);
         for (job, needed) in &jobs {
             let expected = right < *needed || !prefix.is_empty();
-            assert_eq!(
-                is_denied(&client, job.clone()),
-                expected,
-                "{right} {prefix:?}: {job:?}"
-            );
+            assert_eq!(is_denied(&client, job.clone()), expected, "{right} {prefix:?}: {job:?}");
         }
     }
 }
@@ -211,12 +185,8 @@ fn a_denied_command_undoes_its_transaction() {
 fn watching_a_key_without_the_right_to_read_it_aborts_the_transaction() {
     for (key, expected) in [("r/missing", "+OK"), ("n/missing", "*-1")] {
         let (mut client, mut job) = (user(0), job(0, "SET w/new 1"));
-        let watched = Watched {
-            database: 0,
-            key: key.into(),
-            revision: client.revision(),
-            left_ms: None,
-        };
+        let watched =
+            Watched { database: 0, key: key.into(), revision: client.revision(), left_ms: None };
         job.mode = Mode::Transaction(vec![watched]);
         assert_eq!(client.execute(job), expected);
     }
@@ -232,10 +202,7 @@ fn the_effects_of_a_script_need_the_rights_of_their_sender() {
     }
     put_value(&mut reply, &Value::OK);
     let steps = vec![Step::Effects(Effects::encode(&reply, &calls))];
-    client.execute(Job {
-        mode: Mode::Pipeline,
-        steps,
-    });
+    client.execute(Job { mode: Mode::Pipeline, steps });
     assert_eq!(client.redis("EXISTS r/string; EXISTS w/string"), ":1 :0");
 }
 
@@ -245,31 +212,14 @@ fn native_requests_need_their_rights_in_another_database() {
     let is_allowed = |name: &'static str, request| {
         !is_denied(&client, Job::single(3, vec![name.into(), request]))
     };
-    for (name, reads, writes) in [
-        ("n/string", false, false),
-        ("r/string", true, false),
-        ("w/string", true, true),
-    ] {
+    for (name, reads, writes) in
+        [("n/string", false, false), ("r/string", true, false), ("w/string", true, true)]
+    {
         let key = || Bytes::from(name);
-        assert_eq!(
-            is_allowed(native::QUERY, Query::Get { key: key() }.to_bytes()),
-            reads
-        );
-        assert!(!is_allowed(
-            native::QUERY,
-            Query::Scan(Scan::range(name, None)).to_bytes()
-        ));
-        for op in [
-            Op::Delete { key: key() },
-            Op::Put {
-                key: key(),
-                value: key(),
-            },
-        ] {
-            assert_eq!(
-                is_allowed(native::command_for(&op), codec::to_bytes(&op)),
-                writes
-            );
+        assert_eq!(is_allowed(native::QUERY, Query::Get { key: key() }.to_bytes()), reads);
+        assert!(!is_allowed(native::QUERY, Query::Scan(Scan::range(name, None)).to_bytes()));
+        for op in [Op::Delete { key: key() }, Op::Put { key: key(), value: key() }] {
+            assert_eq!(is_allowed(native::command_for(&op), codec::to_bytes(&op)), writes);
         }
     }
 }

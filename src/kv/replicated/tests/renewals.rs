@@ -9,18 +9,12 @@ use crate::users::{Change, Grant, Principal, Right};
 
 fn native(steps: Vec<Step>, client: &mut Client) -> bytes::Bytes {
     let numbers = client.numbers();
-    let op = Op::Transact(Transaction {
-        then: steps,
-        ..Transaction::default()
-    });
+    let op = Op::Transact(Transaction { then: steps, ..Transaction::default() });
     super::numbered(numbers.session, numbers.seq, 1, op).to_bytes()
 }
 
 fn etcd(request: &Request, client: &mut Client) -> bytes::Bytes {
-    let numbers = crate::kv::Numbers {
-        lowest_unanswered: 1,
-        ..client.numbers()
-    };
+    let numbers = crate::kv::Numbers { lowest_unanswered: 1, ..client.numbers() };
     crate::kv::etcd::request::command(numbers, &request.encode())
 }
 
@@ -58,10 +52,7 @@ fn a_script_has_its_evaluated_effect_after_later_renewals() {
     let script = "return {redis.call('INCR','counter'), redis.call('INCR','leased')}";
     let words = ["EVAL", script, "0"].map(Into::into).into();
     let request = client.numbers().command(&body(Job::single(0, words)));
-    let at = At {
-        index: client.replica.at.index + 1,
-        ..client.replica.at
-    };
+    let at = At { index: client.replica.at.index + 1, ..client.replica.at };
     let effects = client.replica.kv.evaluate(at, &request);
 
     client.replica.at.time_ms = 15_000;
@@ -75,11 +66,7 @@ fn a_script_has_its_evaluated_effect_after_later_renewals() {
     }
     assert_eq!(shown(&client.replica.apply_encoded(&effects)), "*2 :6 :6");
     let stored = ["counter", "leased"].map(|key| client.replica.read(key));
-    assert_eq!(
-        stored,
-        [Some("6".into()), Some("6".into())],
-        "the effects differ from the reply"
-    );
+    assert_eq!(stored, [Some("6".into()), Some("6".into())], "the effects differ from the reply");
     client.restart();
 }
 
@@ -140,10 +127,7 @@ fn a_renewal_is_answered_early_only_if_its_lease_will_exist() {
         check(&|_| Principal::Node.with_header(&fork), false);
     }
     client.replica.at.time_ms += 10_001;
-    let late = [
-        Command::Expire.to_bytes(),
-        etcd(&Request::Renew(vec![id]), client),
-    ];
+    let late = [Command::Expire.to_bytes(), etcd(&Request::Renew(vec![id]), client)];
     assert_eq!(early_and_real(client, &late).0, None, "a wrong early reply");
 }
 
@@ -178,44 +162,19 @@ fn only_a_loss_of_rights_delays_a_users_renewals() {
         Principal::Node.with_header(&command.to_bytes())
     };
     for name in ["root", "bob", "ann"] {
-        let grants = vec![Grant {
-            right: Right::Admin,
-            prefix: "".into(),
-        }];
+        let grants = vec![Grant { right: Right::Admin, prefix: "".into() }];
         let (name, password) = (name.into(), "hash".into());
-        let add = change(
-            client,
-            Change::Add {
-                name,
-                password,
-                grants,
-            },
-        );
+        let add = change(client, Change::Add { name, password, grants });
         client.replica.apply_encoded(&add);
     }
     client.principal = Principal::NodeFor(client.replica.at.index);
     let id = client.grant(0).unwrap();
     let (name, password) = (String::from("ann"), "other".into());
-    let grant = Grant {
-        right: Right::Read,
-        prefix: "".into(),
-    };
+    let grant = Grant { right: Right::Read, prefix: "".into() };
     for (made, is_early) in [
         (Change::Remove { name: "bob".into() }, true),
-        (
-            Change::Password {
-                name: name.clone(),
-                password,
-            },
-            true,
-        ),
-        (
-            Change::Grant {
-                name: name.clone(),
-                grant,
-            },
-            true,
-        ),
+        (Change::Password { name: name.clone(), password }, true),
+        (Change::Grant { name: name.clone(), grant }, true),
         (Change::Remove { name }, false),
     ] {
         let made = change(client, made);
@@ -232,25 +191,15 @@ fn a_refused_change_of_a_user_or_a_lease_delays_no_renewal() {
         let (numbers, op) = (client.numbers(), Op::ChangeUsers(change));
         sender.with_header(&super::numbered(numbers.session, numbers.seq, 1, op).to_bytes())
     };
-    let grant = |right| Grant {
-        right,
-        prefix: "".into(),
-    };
+    let grant = |right| Grant { right, prefix: "".into() };
     let without_owner = client.grant(0).unwrap();
     // Bob may write the first key, but not the second.
     for key in ["bob", "k"] {
         client.run(leased(key, "v", without_owner)).unwrap();
     }
-    let own_key = Grant {
-        right: Right::Write,
-        prefix: "bob".into(),
-    };
+    let own_key = Grant { right: Right::Write, prefix: "bob".into() };
     let [ann, bob] = [("ann", grant(Right::Admin)), ("bob", own_key)].map(|(name, grant)| {
-        let add = Change::Add {
-            name: name.into(),
-            password: "hash".into(),
-            grants: vec![grant],
-        };
+        let add = Change::Add { name: name.into(), password: "hash".into(), grants: vec![grant] };
         let add = change(client, Principal::Node, add);
         client.replica.apply_encoded(&add);
         Principal::NodeFor(client.replica.at.index)
@@ -287,19 +236,10 @@ fn an_ended_lease_holds_up_no_etcd_stream_unless_it_may_have_been_granted() {
     let (live, ended) = (client.grant(0).unwrap(), client.grant(0).unwrap());
     client.send(Request::Revoke(ended)).unwrap();
     let next = client.replica.at.index as i64 + 1;
-    for (granted, renewed, is_early) in [
-        (0, ended, true),
-        (777, ended, true),
-        (ended, ended, false),
-        (0, next, false),
-    ] {
-        let grant = etcd(
-            &Request::Grant {
-                id: granted,
-                ttl_s: 5,
-            },
-            client,
-        );
+    for (granted, renewed, is_early) in
+        [(0, ended, true), (777, ended, true), (ended, ended, false), (0, next, false)]
+    {
+        let grant = etcd(&Request::Grant { id: granted, ttl_s: 5 }, client);
         let renewal = etcd(&Request::Renew(vec![renewed, live]), client);
         let (early, real) = early_and_real(client, &[grant, renewal]);
         assert_eq!(early, is_early.then_some(real), "a wrong early reply");

@@ -49,14 +49,8 @@ const EXEMPT: &[Write] = &[
     Write::EtcdLease,
 ];
 
-const POLICIES: [&str; 6] = [
-    "noeviction",
-    "noeviction",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "volatile-lfu",
-    "volatile-ttl",
-];
+const POLICIES: [&str; 6] =
+    ["noeviction", "noeviction", "allkeys-lru", "allkeys-lfu", "volatile-lfu", "volatile-ttl"];
 
 #[derive(Clone, Copy, Debug)]
 enum Write {
@@ -98,15 +92,9 @@ impl Action {
             Write::EtcdLease => {
                 return format!("{:?}", client.run(leased(&key, value, self.lease)));
             }
-            Write::NativePut => Op::Put {
-                key: key.into(),
-                value: value.into(),
-            },
+            Write::NativePut => Op::Put { key: key.into(), value: value.into() },
             Write::NativeTtl => Op::Transact(Transaction {
-                then: vec![Step::Expire {
-                    key: key.into(),
-                    life: Life::For(50_000),
-                }],
+                then: vec![Step::Expire { key: key.into(), life: Life::For(50_000) }],
                 ..Transaction::default()
             }),
         };
@@ -132,20 +120,13 @@ impl Client {
         let mut command = self.numbers().command(&body(job));
         if Kv::needs_evaluation(&command) {
             let index = self.replica.at.index + 1;
-            command = self.replica.kv.evaluate(
-                At {
-                    index,
-                    ..self.replica.at
-                },
-                &command,
-            );
+            command = self.replica.kv.evaluate(At { index, ..self.replica.at }, &command);
         }
         shown(&self.replica.apply_encoded(&command))
     }
 
     fn report_memory(&mut self, bytes: u64) -> Reply {
-        self.replica
-            .apply_encoded(&Kv::limit_memory(Some(bytes)).unwrap())
+        self.replica.apply_encoded(&Kv::limit_memory(Some(bytes)).unwrap())
     }
 
     /// The automatic quota of a small node is a sixth of its memory.
@@ -158,9 +139,7 @@ impl Client {
     }
 
     fn limit_in(&self, share: Share) -> u64 {
-        let limit = self
-            .keyspace()
-            .quota_of(share, self.replica.kv.quota_bytes());
+        let limit = self.keyspace().quota_of(share, self.replica.kv.quota_bytes());
         limit.unwrap_or(u64::MAX)
     }
 
@@ -182,19 +161,14 @@ impl Client {
     /// the eviction threshold, and the share's `usage` is above the part that a cache always keeps.
     fn may_shrink(&self, share: Share, usage: u64, total: u64) -> bool {
         let automatic = self.replica.gauge("automatic_quota_bytes");
-        self.replica
-            .kv
-            .eviction_threshold()
-            .is_some_and(|it| total > it)
+        self.replica.kv.eviction_threshold().is_some_and(|it| total > it)
             && usage > self.limit_in(share).min(automatic) / 2
             && (share == Share::Shared || usage > automatic / 8)
     }
 
     fn evicted_in(&self, share: Share) -> u64 {
         let keyspace = self.keyspace();
-        let databases = USED
-            .into_iter()
-            .filter(|it| keyspace.share_of(*it) == share);
+        let databases = USED.into_iter().filter(|it| keyspace.share_of(*it) == share);
         databases.map(|it| keyspace.eviction_of(it).evicted).sum()
     }
 
@@ -234,13 +208,7 @@ impl Run {
         }
         let mut restored = client.clone();
         restored.restart();
-        let mut run = Self {
-            dice,
-            client,
-            restored,
-            may_be_lowered: false,
-            shrunk: 0,
-        };
+        let mut run = Self { dice, client, restored, may_be_lowered: false, shrunk: 0 };
         for _ in 0..8 {
             run.write_keys()?;
             run.move_threshold()?;
@@ -257,22 +225,14 @@ impl Run {
 
     fn on_both<T: PartialEq + std::fmt::Debug>(&mut self, act: impl Fn(&mut Client) -> T) -> T {
         let result = act(&mut self.client);
-        assert_eq!(
-            result,
-            act(&mut self.restored),
-            "a restored replica differs"
-        );
+        assert_eq!(result, act(&mut self.restored), "a restored replica differs");
         assert_eq!(self.client.usage(), self.restored.usage());
         result
     }
 
     /// Logs the leader's samples of reads, and its steps of eviction.
     fn lead(&mut self) {
-        let samples = self
-            .client
-            .keyspace()
-            .evictions()
-            .filter_map(|it| it.sample.as_ref());
+        let samples = self.client.keyspace().evictions().filter_map(|it| it.sample.as_ref());
         for (_, command) in Vec::from_iter(samples.filter_map(|it| it.due(0))) {
             self.on_both(|it| it.replica.apply_encoded(&command));
         }
@@ -316,24 +276,16 @@ impl Run {
         let policy = self.dice.pick(&POLICIES);
         let bytes = self.dice.pick(&[64, 64, 100, 200, 256, 400]) * KIB;
         let size = Quota::Bytes(bytes);
-        let quota = self
-            .dice
-            .pick(&[size, size, Quota::Automatic, Quota::Unlimited]);
+        let quota = self.dice.pick(&[size, size, Quota::Automatic, Quota::Unlimited]);
         let maxmemory = self.dice.pick(&[0, bytes]);
         let kind = self.dice.below(8);
         self.may_be_lowered |= kind == 0;
         self.on_both(|it| match kind {
             0 => _ = it.report_quota(bytes),
             1 => _ = it.maintain(Maintenance::Quota(quota)),
-            2 => {
-                _ = it.maintain(Maintenance::HistorySize {
-                    bytes: Some(32 * bytes),
-                })
-            }
+            2 => _ = it.maintain(Maintenance::HistorySize { bytes: Some(32 * bytes) }),
             3 => {
-                _ = it.redis(&format!(
-                    "setmemory maxmemory {maxmemory} maxmemory-policy {policy}"
-                ))
+                _ = it.redis(&format!("setmemory maxmemory {maxmemory} maxmemory-policy {policy}"))
             }
             4 => _ = it.configure(database, quota, None),
             5 | 6 => _ = it.configure(database, quota, Some(policy)),
@@ -364,24 +316,12 @@ impl Run {
         let writes = [
             dice.pick(&[Write::Redis("SET s# $"), Write::NativePut, other]),
             dice.pick(EXEMPT),
-            if dice.chance(50) {
-                Write::Library
-            } else {
-                Write::Redis(dice.pick(COMMANDS))
-            },
+            if dice.chance(50) { Write::Library } else { Write::Redis(dice.pick(COMMANDS)) },
         ];
         for write in writes {
             for key in 0..12 {
-                let action = Action {
-                    write,
-                    database,
-                    key,
-                    name_len,
-                    value_len,
-                    lease,
-                };
-                self.write(action)
-                    .map_err(|why| format!("{action:?}: {why}"))?;
+                let action = Action { write, database, key, name_len, value_len, lease };
+                self.write(action).map_err(|why| format!("{action:?}: {why}"))?;
             }
         }
         Ok(())
@@ -424,9 +364,7 @@ impl Run {
             let can_evict = is_cache && limit >= 64 * KIB && wanted < old + limit / 2;
             may_be_refused |= wanted > limit && wanted != old && !can_evict;
         }
-        let is_refused = ["OOM", OVER_QUOTA, "NoSpace"]
-            .iter()
-            .any(|it| reply.contains(*it));
+        let is_refused = ["OOM", OVER_QUOTA, "NoSpace"].iter().any(|it| reply.contains(*it));
         if is_refused && !may_be_refused {
             return Err(format!("a write that fits gets {reply:.200}"));
         }
@@ -461,23 +399,12 @@ fn ttls_end_at_an_eighth_above_the_quota_and_deletions_still_work() {
         let lease = full.grant(0).unwrap();
         let run = |client: &mut Client, write| {
             for key in 0..20 {
-                Action {
-                    write,
-                    database,
-                    key,
-                    name_len: 4000,
-                    value_len: 1,
-                    lease,
-                }
-                .run(client);
+                Action { write, database, key, name_len: 4000, value_len: 1, lease }.run(client);
             }
             client.usage_of(database)
         };
         run(&mut full, Write::NativePut);
-        for write in EXEMPT
-            .iter()
-            .filter(|it| database == 0 || !matches!(it, Write::EtcdLease))
-        {
+        for write in EXEMPT.iter().filter(|it| database == 0 || !matches!(it, Write::EtcdLease)) {
             let mut client = full.clone();
             let usage = run(&mut client, *write);
             assert!((68 * KIB..=72 * KIB).contains(&usage), "{write:?}: {usage}");
@@ -489,10 +416,7 @@ fn ttls_end_at_an_eighth_above_the_quota_and_deletions_still_work() {
 #[test]
 fn recorded_uses_end_at_an_eighth_above_the_quota() {
     let mut full = Client::newest();
-    full.redis(&format!(
-        "MSET{}",
-        String::from_iter((0..1200).map(|it| format!(" {it} 1")))
-    ));
+    full.redis(&format!("MSET{}", String::from_iter((0..1200).map(|it| format!(" {it} 1")))));
     full.configure(0, Quota::Bytes(64 * KIB), Some("volatile-lfu"));
     for command in ["GET", "INCR"] {
         let mut client = full.clone();
@@ -502,10 +426,7 @@ fn recorded_uses_end_at_an_eighth_above_the_quota() {
         while let Some((_, reads)) = sample.due(0) {
             client.replica.apply_encoded(&reads);
         }
-        assert!(
-            (71 * KIB..=72 * KIB).contains(&client.usage_of(0)),
-            "{command}"
-        );
+        assert!((71 * KIB..=72 * KIB).contains(&client.usage_of(0)), "{command}");
     }
 }
 
@@ -532,10 +453,7 @@ fn a_falling_quota_lowers_caches_first_and_a_rising_one_restores_them() {
     client.report_quota(1024 * KIB);
     assert_eq!([1, 2, 3].map(|it| client.fill(it, 50)), [50, 0, 50]);
     assert_eq!(client.replica.gauge("db3_quota_bytes"), 16 * KIB);
-    assert_eq!(
-        client.replica.gauge("db3_configured_quota_bytes"),
-        4000 * KIB
-    );
+    assert_eq!(client.replica.gauge("db3_configured_quota_bytes"), 4000 * KIB);
     assert_eq!(client.configure(3, Quota::Bytes(MIB), None), Reply::Done);
 }
 
@@ -563,17 +481,11 @@ fn no_setting_lowers_the_clusters_quota_below_the_reservations() {
         client.configure(1, Quota::Bytes(reserved), None);
         let refusals = [32, 100].map(|size| {
             let bytes = Some(size * MIB);
-            matches!(
-                client.maintain(Maintenance::HistorySize { bytes }),
-                Reply::Refused(_)
-            )
+            matches!(client.maintain(Maintenance::HistorySize { bytes }), Reply::Refused(_))
         });
         assert_eq!(refusals, [false, is_refused]);
         client.redis("setmemory maxmemory 2000000000");
-        assert_eq!(
-            client.configure(2, Quota::Bytes(reserved), None),
-            Reply::Done
-        );
+        assert_eq!(client.configure(2, Quota::Bytes(reserved), None), Reply::Done);
         assert_eq!(client.redis("setmemory maxmemory 0") != "+OK", is_refused);
     }
 }

@@ -31,9 +31,7 @@ fn write(client: &mut Client, dice: &mut Dice, log: &mut Vec<Written>) {
         }
         3 => {
             let keys = ["b", "c"];
-            client
-                .run(all(keys.map(|key| put(key, value.clone())).into()))
-                .unwrap();
+            client.run(all(keys.map(|key| put(key, value.clone())).into())).unwrap();
             log.extend(keys.map(|key| (next, Bytes::from(key), Some(value.clone()))));
         }
         4 => {
@@ -93,10 +91,7 @@ fn check_watches(client: &Client, log: &[Written], from: Revision) {
         );
         assert!(is_dropped || !has_ended, "ended for no reason: {watch:?}");
 
-        let keys = Keys {
-            key: start.into(),
-            end: end.into(),
-        };
+        let keys = Keys { key: start.into(), end: end.into() };
         let lacks = client.is_canceled(&keys, from);
         assert_eq!(lacks, is_dropped, "etcd's view of {watch:?}");
     }
@@ -108,10 +103,7 @@ fn check_watches(client: &Client, log: &[Written], from: Revision) {
     }
     if let Some(keys) = events.dropped_keys(from) {
         let dropped = later.iter().filter(|it| it.0 <= forgotten);
-        assert!(
-            keys.filter(|key| *key != b"other")
-                .eq(dropped.map(|it| &it.1[..]))
-        );
+        assert!(keys.filter(|key| *key != b"other").eq(dropped.map(|it| &it.1[..])));
     }
 }
 
@@ -119,10 +111,8 @@ fn check_watches(client: &Client, log: &[Written], from: Revision) {
 fn a_watch_from_any_position_gets_every_change_or_learns_of_the_loss() {
     for seed in 0..10 {
         let mut dice = Dice::new(seed);
-        let mut client = Client::of(Replica::new(Limits {
-            history_bytes: 64 << 10,
-            ..Limits::default()
-        }));
+        let mut client =
+            Client::of(Replica::new(Limits { history_bytes: 64 << 10, ..Limits::default() }));
         client.replica.apply(&Command::Raise { level: 7 });
         let first = client.revision() + 1;
         let mut log = Vec::new();
@@ -139,10 +129,7 @@ fn a_watch_from_any_position_gets_every_change_or_learns_of_the_loss() {
 
 #[test]
 fn no_watch_resumes_across_a_deletion_that_was_dropped_before_the_upgrade_or_a_restore() {
-    let mut client = Client::of(Replica::new(Limits {
-        history_bytes: 1000,
-        ..Limits::default()
-    }));
+    let mut client = Client::of(Replica::new(Limits { history_bytes: 1000, ..Limits::default() }));
     client.run(put("k", "v")).unwrap();
     client.run(delete(Keys::one("k"))).unwrap();
     let deleted = client.revision();

@@ -156,14 +156,8 @@ proptest! {
 fn way_to(way: usize, number: usize, len: usize, cut: usize) -> [Op; 3] {
     let key = || Bytes::from(format!("key {number:03}"));
     let part = |len| Bytes::from(vec![number as u8; len]);
-    let put = |len| Op::Put {
-        key: key(),
-        value: part(len),
-    };
-    let append = |len| Op::Append {
-        key: key(),
-        value: part(len),
-    };
+    let put = |len| Op::Put { key: key(), value: part(len) };
+    let append = |len| Op::Append { key: key(), value: part(len) };
     let (first, second) = (cut % (len + 1), cut / 2 % (len + 1));
     match way {
         0 => [put(cut), Op::Delete { key: key() }, put(len)],
@@ -246,11 +240,7 @@ fn each_invalid_snapshot_field_is_refused_with_its_reason() {
     // that the refusal must give.
     for (place, byte, reason) in [
         (0, b'x', "does not begin with"),
-        (
-            8,
-            11,
-            "format version 11; this program reads versions 1 to 10",
-        ),
+        (8, 11, "format version 11; this program reads versions 1 to 10"),
         (35, 1, "key 2 of 72057594037927937: the key is empty"),
         (36, 0, "key 1 of 1: the key is empty"),
         (38, 2, "key 1 of 1: the key has 131073 bytes"),
@@ -332,11 +322,7 @@ fn stored_replies_beyond_the_byte_limit_are_refused() {
         let session = replica.open();
         replica.apply(&numbered(session, 1, 1, append("a")));
     }
-    let limits = Limits {
-        max_reply_bytes: 127,
-        max_session_reply_bytes: 127,
-        ..Limits::default()
-    };
+    let limits = Limits { max_reply_bytes: 127, max_session_reply_bytes: 127, ..Limits::default() };
     let reason = refusal(limits, &written(&replica.kv));
     assert!(reason.contains("128 bytes of replies"), "{reason}");
 }
@@ -376,11 +362,7 @@ fn a_large_value_is_written_in_pieces_and_a_full_disk_is_reported() {
         replica.apply(&numbered(session, seq, seq, Op::Append { key, value }));
     }
     let write = |room| {
-        let mut outlet = Outlet {
-            room,
-            longest: 0,
-            failed: false,
-        };
+        let mut outlet = Outlet { room, longest: 0, failed: false };
         let result = Kv::write_snapshot(&replica.kv.snapshot(), &mut outlet);
         (result.map_err(|error| error.kind()), outlet.longest)
     };
@@ -401,10 +383,7 @@ fn a_read_error_is_passed_on_unchanged() {
     }
     let (_, bytes) = small_state();
     let mut input = bytes[..50].chain(Broken);
-    let error = Kv::new(Limits::default())
-        .restore(&mut input)
-        .err()
-        .unwrap();
+    let error = Kv::new(Limits::default()).restore(&mut input).err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
 }
 
@@ -424,11 +403,9 @@ fn all_replicas_refuse_a_retry_after_its_session_has_ended() {
     };
     let gone = Reply::NoSession(session);
     // The session still lives after its whole TTL; one more millisecond ends it; and it stays gone.
-    for (passed_ms, expected) in [
-        (ttl_ms, Reply::Appended(1)),
-        (ttl_ms + 1, gone.clone()),
-        (0, gone),
-    ] {
+    for (passed_ms, expected) in
+        [(ttl_ms, Reply::Appended(1)), (ttl_ms + 1, gone.clone()), (0, gone)]
+    {
         copies.push(copy(&original));
         let time_ms = original.at.time_ms + passed_ms;
         for replica in copies.iter_mut().chain([&mut original]) {

@@ -47,10 +47,7 @@ struct Handled {
 
 impl Leader {
     fn new(client: Client) -> Self {
-        Self {
-            state: Speculative::new(&client.replica.kv),
-            client,
-        }
+        Self { state: Speculative::new(&client.replica.kv), client }
     }
 
     fn log(&mut self, command: &Bytes) -> Reply {
@@ -61,17 +58,11 @@ impl Leader {
 
     fn next(&self) -> At {
         let at = self.client.replica.at;
-        At {
-            index: at.index + 1,
-            ..at
-        }
+        At { index: at.index + 1, ..at }
     }
 
     fn evaluate(&mut self, command: &Bytes, keeps_backup: bool) -> Handled {
-        let options = Options {
-            keeps_backup,
-            may_bypass_log: &mut |_| true,
-        };
+        let options = Options { keeps_backup, may_bypass_log: &mut |_| true };
         let at = self.next();
         let result = self.state.evaluate(at, command, options);
         let mut reply = Reply::Done;
@@ -272,10 +263,7 @@ fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
     let mut leader = Leader::new(client);
     let source = "local time = redis.call('TIME')
         return redis.call('RPUSH', 'times', time[1] .. string.format('%06d', time[2]))";
-    let call = || Call {
-        database: 0,
-        words: ["eval", source, "0"].map(Bytes::from).to_vec(),
-    };
+    let call = || Call { database: 0, words: ["eval", source, "0"].map(Bytes::from).to_vec() };
     // A script that writes advances `TIME` by a microsecond, so the transaction's 1,100 scripts
     // move `TIME` over a millisecond past the timestamp of their log entry. The pipeline is the
     // next entry. If its scripts started from that entry's timestamp, they would repeat times.

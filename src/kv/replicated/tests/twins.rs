@@ -35,9 +35,7 @@ const KEY_LENGTHS: [usize; 5] = [1, 40, MAX_PACKED, MAX_PACKED + 1, 200];
 fn random_write(dice: &mut Dice) -> String {
     let name = "n".repeat(dice.pick(&KEY_LENGTHS) - 1);
     let ttl_ms = 1000 * (1 + dice.below(4));
-    dice.pick(&WRITES)
-        .replace('#', &name)
-        .replace('@', &ttl_ms.to_string())
+    dice.pick(&WRITES).replace('#', &name).replace('@', &ttl_ms.to_string())
 }
 
 /// Not a clone of another, because a defragmentation skips shared values.
@@ -63,11 +61,7 @@ fn indexes(client: &Client) -> Vec<String> {
     Vec::from_iter(stores.map(|store| {
         let deadlines = &store.details().unwrap().deadlines;
         let leases = deadlines.leases_from(0).map(|(_, it)| it.keys.len());
-        let counts = [
-            deadlines.keys(),
-            deadlines.leased_keys(),
-            leases.sum::<usize>(),
-        ];
+        let counts = [deadlines.keys(), deadlines.leased_keys(), leases.sum::<usize>()];
         let times = [deadlines.first(), deadlines.mean_end()];
         let hash = deadlines.due_hash(u64::MAX);
         format!("{} {counts:?} {times:?} {hash:?}", store.usage())
@@ -100,10 +94,7 @@ fn a_defragmentation_between_writes_changes_no_key_and_no_deadline() {
         let mut passes = 0;
         while passes < 2 {
             let database = dice.pick(&[0, 1]);
-            assert_eq!(
-                client.execute(job(database, &line)),
-                twin.execute(job(database, &line))
-            );
+            assert_eq!(client.execute(job(database, &line)), twin.execute(job(database, &line)));
             for _ in 0..dice.below(24) {
                 passes += u32::from(!client.replica.kv.defragment());
             }

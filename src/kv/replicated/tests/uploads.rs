@@ -23,11 +23,7 @@ fn lost() -> Reply {
 }
 
 fn name(id: u64, len: usize) -> Name {
-    Name {
-        id,
-        len,
-        checksum: 0,
-    }
+    Name { id, len, checksum: 0 }
 }
 
 #[test]
@@ -102,10 +98,7 @@ fn an_upload_cannot_hide_that_it_grows_the_store() {
     let mut client = Client::new();
     let (set, delete) = (body(job(0, "SET k v")), body(job(0, "DEL k")));
     let part = |body: &[u8]| Name::of(1, body).parts(body).next().unwrap();
-    assert_eq!(
-        [&set, &delete].map(|it| Traits(part(it)[0]).are(GROW)),
-        [true, false]
-    );
+    assert_eq!([&set, &delete].map(|it| Traits(part(it)[0]).are(GROW)), [true, false]);
     client.submit(&part(&set));
     client.restart();
     let disguised = client.clone().submit(&Name::of(1, &set).execution(&delete));
@@ -123,10 +116,7 @@ fn a_part_must_have_exactly_its_length() {
         assert!(Upload::open(&entry[..entry.len() - 1]).is_none());
         assert!(Upload::open(&[&entry[..], b"x"].concat()).is_none());
     }
-    assert_eq!(
-        [PART, PART + 1].map(|len| name(1, len).part_len(1)),
-        [None, Some(1)]
-    );
+    assert_eq!([PART, PART + 1].map(|len| name(1, len).part_len(1)), [None, Some(1)]);
 }
 
 #[test]

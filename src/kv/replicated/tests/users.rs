@@ -23,28 +23,17 @@ impl Guarded {
     fn new() -> Self {
         let mut replica = Replica::new(Limits::default());
         replica.apply(&Command::Raise { level: 2 });
-        let begin = Command::Begin {
-            name: "admin".into(),
-            password: "hash".into(),
-        };
+        let begin = Command::Begin { name: "admin".into(), password: "hash".into() };
         assert_eq!(replica.apply(&begin), Reply::Done);
         let admin = replica.at.index;
-        let mut guarded = Self {
-            replica,
-            admin,
-            ann: 0,
-            seq: 0,
-        };
+        let mut guarded = Self { replica, admin, ann: 0, seq: 0 };
         let session = guarded.open(Principal::User(admin));
         let add = Op::ChangeUsers(Change::Add {
             name: "ann".into(),
             password: String::new(),
             grants: vec![grant(Right::Write, "a/")],
         });
-        assert_eq!(
-            guarded.execute(Principal::User(admin), session, add),
-            Reply::Done
-        );
+        assert_eq!(guarded.execute(Principal::User(admin), session, add), Reply::Done);
         guarded.ann = guarded.replica.at.index;
         guarded
     }
@@ -81,25 +70,15 @@ impl Guarded {
 }
 
 fn put(key: &'static str) -> Op {
-    Op::Put {
-        key: key.into(),
-        value: "v".into(),
-    }
+    Op::Put { key: key.into(), value: "v".into() }
 }
 
 fn transaction(steps: impl IntoIterator<Item = Step>) -> Op {
-    Op::Transact(Transaction {
-        then: steps.into_iter().collect(),
-        ..Transaction::default()
-    })
+    Op::Transact(Transaction { then: steps.into_iter().collect(), ..Transaction::default() })
 }
 
 fn step(key: &'static str, life: Life) -> Step {
-    Step::Put {
-        key: key.into(),
-        value: "v".into(),
-        life,
-    }
+    Step::Put { key: key.into(), value: "v".into(), life }
 }
 
 fn is_denied(reply: &Reply) -> bool {
@@ -111,16 +90,10 @@ fn anonymous_clients_are_denied_once_a_user_exists() {
     let mut guarded = Guarded::new();
     let session = guarded.open(Principal::Nobody);
     let denied = Reply::Denied(LOG_IN.into());
-    assert_eq!(
-        guarded.execute(Principal::Nobody, session, put("k")),
-        denied
-    );
+    assert_eq!(guarded.execute(Principal::Nobody, session, put("k")), denied);
     let size = guarded.query(Principal::Nobody, &Query::Size);
     assert_eq!(size, denied);
-    assert_eq!(
-        guarded.query(Principal::Nobody, &Query::Get { key: "k".into() }),
-        denied
-    );
+    assert_eq!(guarded.query(Principal::Nobody, &Query::Get { key: "k".into() }), denied);
 }
 
 #[test]
@@ -128,24 +101,14 @@ fn each_operation_and_query_requires_its_right() {
     let mut guarded = Guarded::new();
     let ann = guarded.ann;
     assert_eq!(guarded.by(ann, put("a/1")), Reply::Done);
-    let cas = |key: &'static str| Op::Cas {
-        key: key.into(),
-        expected: None,
-        value: "v".into(),
-    };
-    let range = |end: &'static str| Step::DeleteRange {
-        start: "a/".into(),
-        end: Some(end.into()),
-    };
+    let cas = |key: &'static str| Op::Cas { key: key.into(), expected: None, value: "v".into() };
+    let range = |end: &'static str| Step::DeleteRange { start: "a/".into(), end: Some(end.into()) };
     let beyond = [
         put("b"),
         cas("b"),
         Op::Get { key: "b".into() },
         Op::Delete { key: "b".into() },
-        transaction([
-            step("a/2", Life::UntilDeleted),
-            step("b", Life::UntilDeleted),
-        ]),
+        transaction([step("a/2", Life::UntilDeleted), step("b", Life::UntilDeleted)]),
         transaction([range("b")]),
         transaction([copy("b", "a/1")]),
         transaction([copy("a/1", "b")]),
@@ -161,11 +124,7 @@ fn each_operation_and_query_requires_its_right() {
         let reply = guarded.by(ann, op);
         assert!(is_denied(&reply), "{shown}: {reply:?}");
     }
-    assert_eq!(
-        guarded.replica.kv.keyspace.first.len(),
-        1,
-        "nothing of it was done"
-    );
+    assert_eq!(guarded.replica.kv.keyspace.first.len(), 1, "nothing of it was done");
     let swept = guarded.by(ann, transaction([range("a0")]));
     assert!(matches!(swept, Reply::Transacted(_)), "{swept:?}");
 
@@ -175,11 +134,7 @@ fn each_operation_and_query_requires_its_right() {
         Query::Scan(Scan::range(start.to_string(), end))
     };
     assert!(!is_denied(&guarded.query(by, &scan("a/", Some("a0")))));
-    for query in [
-        scan("", None),
-        scan("a/", None),
-        Query::Get { key: "b".into() },
-    ] {
+    for query in [scan("", None), scan("a/", None), Query::Get { key: "b".into() }] {
         assert!(is_denied(&guarded.query(by, &query)), "{query:?}");
     }
 }
@@ -190,45 +145,24 @@ fn a_user_cannot_use_the_session_of_another_user() {
     let mut guarded = Guarded::new();
     let (admin, ann) = (Principal::User(guarded.admin), Principal::User(guarded.ann));
     let session = guarded.open(admin);
-    let read = numbered(
-        session,
-        1,
-        1,
-        Op::Get {
-            key: "secret".into(),
-        },
-    );
+    let read = numbered(session, 1, 1, Op::Get { key: "secret".into() });
     assert_eq!(guarded.apply(admin, &read), Reply::Value(None));
     let gone = Reply::NoSession(session);
     assert_eq!(guarded.apply(ann, &read), gone);
-    for command in [
-        Command::CloseSession { session },
-        Command::KeepAlive {
-            session,
-            lowest_unanswered: 9,
-        },
-    ] {
+    for command in
+        [Command::CloseSession { session }, Command::KeepAlive { session, lowest_unanswered: 9 }]
+    {
         assert_eq!(guarded.apply(ann, &command), gone);
-        assert_eq!(
-            guarded.apply(Principal::NodeFor(guarded.ann), &command),
-            gone
-        );
+        assert_eq!(guarded.apply(Principal::NodeFor(guarded.ann), &command), gone);
     }
-    assert_eq!(
-        guarded.apply(admin, &read),
-        Reply::Value(None),
-        "still there"
-    );
+    assert_eq!(guarded.apply(admin, &read), Reply::Value(None), "still there");
 }
 
 #[test]
 fn a_node_session_executes_each_request_with_the_rights_of_its_user() {
     let mut guarded = Guarded::new();
     let session = guarded.open(Principal::Nobody);
-    let (admin, ann) = (
-        Principal::NodeFor(guarded.admin),
-        Principal::NodeFor(guarded.ann),
-    );
+    let (admin, ann) = (Principal::NodeFor(guarded.admin), Principal::NodeFor(guarded.ann));
     assert_eq!(guarded.execute(admin, session, put("b")), Reply::Done);
     assert!(is_denied(&guarded.execute(ann, session, put("b"))));
     assert_eq!(guarded.execute(ann, session, put("a/1")), Reply::Done);
@@ -245,10 +179,8 @@ fn a_revoked_right_takes_effect_with_the_next_command() {
     let question = (ann, watch);
     let told = guarded.replica.kv.events().answer(&question, None);
     assert!(matches!(told, Some(Reply::Changes(_))), "{told:?}");
-    let revoke = Op::ChangeUsers(Change::Revoke {
-        name: "ann".into(),
-        grant: grant(Right::Write, "a/"),
-    });
+    let revoke =
+        Op::ChangeUsers(Change::Revoke { name: "ann".into(), grant: grant(Right::Write, "a/") });
     assert_eq!(guarded.by(guarded.admin, revoke), Reply::Done);
     assert!(is_denied(&guarded.execute(ann, session, put("a/1"))));
     let told = guarded.replica.kv.events().answer(&question, None);
@@ -271,16 +203,10 @@ fn a_user_cannot_use_the_lease_of_another_user() {
         Step::Renew { lease },
         Step::Revoke { lease },
         step("a/1", Life::Lease(lease)),
-        Step::Expire {
-            key: "a/1".into(),
-            life: Life::Lease(lease),
-        },
+        Step::Expire { key: "a/1".into(), life: Life::Lease(lease) },
         copy("a/leased", "a/1"),
     ];
-    let keys = Query::LeaseKeys {
-        lease,
-        start: Bytes::new(),
-    };
+    let keys = Query::LeaseKeys { lease, start: Bytes::new() };
     let denied = Reply::Denied(format!("lease {lease} belongs to another user"));
     let written = super::snapshots::written(&guarded.replica.kv);
     for is_restored in [false, true] {
@@ -304,14 +230,8 @@ fn a_user_change_with_an_overlong_name_does_not_enter_the_log() {
     let kv = Guarded::new().replica.kv;
     let long = "x".repeat(10 << 20);
     let remove = Op::ChangeUsers(Change::Remove { name: long.clone() });
-    let begin = Command::Begin {
-        name: long.clone(),
-        password: "hash".into(),
-    };
-    let hash = Command::Begin {
-        name: "admin".into(),
-        password: long,
-    };
+    let begin = Command::Begin { name: long.clone(), password: "hash".into() };
+    let hash = Command::Begin { name: "admin".into(), password: long };
     for command in [numbered(1, 1, 1, remove), begin, hash] {
         let refusal = kv.gate()(&command.to_bytes()).unwrap_err();
         assert!(refusal.len() < 1000, "{} bytes", refusal.len());

@@ -31,34 +31,22 @@ impl Fixture {
         let series = Series::new(&schedule.directory, "c", 1, 7);
         let mut archiver = Archiver::new(schedule, cluster.node(1), Arc::default());
         let mut open = archiver.open(series).unwrap();
-        let entry = |index| Entry {
-            id: EntryId { term: 1, index },
-            time_ms: 0,
-            payload: Payload::Empty,
-        };
+        let entry =
+            |index| Entry { id: EntryId { term: 1, index }, time_ms: 0, payload: Payload::Empty };
         for file in files {
-            open.writer
-                .append(&Vec::from_iter(file.clone().map(entry)), 0)
-                .unwrap();
+            open.writer.append(&Vec::from_iter(file.clone().map(entry)), 0).unwrap();
         }
         archiver.reached = open.writer.last();
         for index in backups {
             write(&open.series, *index, *index);
         }
-        Self {
-            archiver,
-            open,
-            _directory: directory,
-            cluster,
-        }
+        Self { archiver, open, _directory: directory, cluster }
     }
 
     /// Lets the archiver read the directory and apply its bounds.
     fn settle(&mut self) -> ArchiveStatus {
         self.archiver.survey(&mut self.open).unwrap();
-        self.archiver
-            .make_room(&mut self.open, &Link::default())
-            .unwrap();
+        self.archiver.make_room(&mut self.open, &Link::default()).unwrap();
         self.archiver.status(&self.open)
     }
 
@@ -134,10 +122,7 @@ fn the_node_does_not_wait_for_an_archiver_that_hangs() {
     let now = Instant::now();
     for (reported_at, waits) in [(now + 1000 * LASTING, true), (now - 2 * LASTING, false)] {
         let status = BackupStatus {
-            archive: Some(ArchiveStatus {
-                reported_at,
-                ..ArchiveStatus::empty(now)
-            }),
+            archive: Some(ArchiveStatus { reported_at, ..ArchiveStatus::empty(now) }),
             ..BackupStatus::default()
         };
         assert_eq!(status.responsive_archive().is_some(), waits);
@@ -165,11 +150,8 @@ fn an_archive_of_another_history_is_neither_continued_nor_promised() {
     fixture.cluster.clerk().put("k", "v").unwrap();
     let last = fixture.archiver.node.durable_commit().unwrap();
     for index in [last.index, last.index + 1000] {
-        let entry = Entry {
-            id: EntryId { index, ..last },
-            time_ms: 1 << 40,
-            payload: Payload::Empty,
-        };
+        let entry =
+            Entry { id: EntryId { index, ..last }, time_ms: 1 << 40, payload: Payload::Empty };
         fixture.open.writer.append(&[entry], 0).unwrap();
         fixture.open = fixture.archiver.open(fixture.open.series.clone()).unwrap();
         let progress = fixture.archiver.catch_up(&mut fixture.open, true);
@@ -193,14 +175,7 @@ fn an_unreadable_backup_among_good_and_corrupt_ones_keeps_its_log() {
     let usual = capabilities(None).unwrap();
     let mut reduced = usual;
     reduced.effective = CapabilitySet::empty();
-    for order in [
-        [0, 1, 2],
-        [0, 2, 1],
-        [1, 0, 2],
-        [1, 2, 0],
-        [2, 0, 1],
-        [2, 1, 0],
-    ] {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let [unreadable, good, corrupt] = order.map(|place: usize| &files[place].1);
         fs::write(unreadable, &older).unwrap();
         fs::write(good, &newer).unwrap();
@@ -211,11 +186,7 @@ fn an_unreadable_backup_among_good_and_corrupt_ones_keeps_its_log() {
         fixture.settle();
         set_capabilities(None, usual).unwrap();
         assert_eq!(fixture.archiver.catalog.rejected.len(), 2);
-        assert_eq!(
-            fixture.runs(),
-            [1..=9],
-            "{order:?}: an unreadable backup lost its log"
-        );
+        assert_eq!(fixture.runs(), [1..=9], "{order:?}: an unreadable backup lost its log");
         fs::set_permissions(unreadable, fs::Permissions::from_mode(0o600)).unwrap();
     }
     // The corrupt file alone keeps no log.

@@ -6,11 +6,7 @@ use crate::storage::{Identity, write_backup};
 
 /// Writes a backup up to the entry `index`. Entries are a second of cluster time apart.
 pub fn write(series: &Series, index: Index, unix_seconds: u64) -> PathBuf {
-    let identity = Identity {
-        cluster: "c".into(),
-        node: 1,
-        machine: "m".into(),
-    };
+    let identity = Identity { cluster: "c".into(), node: 1, machine: "m".into() };
     let meta = SnapshotMeta {
         last: EntryId { term: 1, index },
         time_ms: index * 1000,
@@ -32,32 +28,19 @@ fn obsolete(series: &Series, new: Index, keep: usize, waited_seconds: u64) -> Ve
         waited: Duration::from_secs(waited_seconds),
     };
     let new = catalog.backups.iter().find(|it| it.index == new).unwrap();
-    catalog
-        .obsolete(new, retention)
-        .iter()
-        .map(|it| it.index)
-        .collect()
+    catalog.obsolete(new, retention).iter().map(|it| it.index).collect()
 }
 
 #[test]
 fn retention_goes_by_log_position_whatever_the_clock_showed() {
-    for times in [
-        [110, 120, 130],
-        [110, 1, 130],
-        [110, 9999, 130],
-        [9999, 120, 1],
-    ] {
+    for times in [[110, 120, 130], [110, 1, 130], [110, 9999, 130], [9999, 120, 1]] {
         let directory = tempfile::tempdir().unwrap();
         let series = Series::new(directory.path(), "c", 1, 7);
         for (index, time) in [10, 20, 30].into_iter().zip(times) {
             write(&series, index, time);
         }
         for (keep, expected) in [(3, &[][..]), (2, &[10]), (1, &[10, 20])] {
-            assert_eq!(
-                obsolete(&series, 30, keep, 10),
-                expected,
-                "a newer backup was deleted"
-            );
+            assert_eq!(obsolete(&series, 30, keep, 10), expected, "a newer backup was deleted");
         }
     }
 }
@@ -105,12 +88,9 @@ fn a_truncated_backup_and_a_link_do_not_count() {
 
 #[test]
 fn a_series_deletes_no_file_of_another_cluster_node_or_lineage() {
-    for (cluster, node, lineage, is_own) in [
-        ("c", 1, 7, true),
-        ("d", 1, 7, false),
-        ("c", 11, 7, false),
-        ("c", 1, 8, false),
-    ] {
+    for (cluster, node, lineage, is_own) in
+        [("c", 1, 7, true), ("d", 1, 7, false), ("c", 11, 7, false), ("c", 1, 8, false)]
+    {
         let directory = tempfile::tempdir().unwrap();
         let series = Series::new(directory.path(), "c", 1, 7);
         let other = write(&Series::new(directory.path(), cluster, node, lineage), 1, 1);

@@ -39,12 +39,7 @@ fn space_goes_to_the_node_then_to_backups_then_to_the_latest_state() {
             pending: 1,
             has_gap: false,
         });
-        let found = (
-            it.delete,
-            it.delete_if_lasting,
-            it.may_append,
-            it.wants_backup,
-        );
+        let found = (it.delete, it.delete_if_lasting, it.may_append, it.wants_backup);
         assert_eq!(found, expected, "{name}");
     }
 }

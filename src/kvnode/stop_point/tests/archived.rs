@@ -60,23 +60,15 @@ impl Backups {
         let directory = tempfile::tempdir().unwrap();
         let files = [3, 9].map(|index| {
             let state = state_at(index);
-            let identity = Identity {
-                cluster: "c".into(),
-                node: 1,
-                machine: state.identity(),
-            };
+            let identity = Identity { cluster: "c".into(), node: 1, machine: state.identity() };
             let meta = SnapshotMeta {
                 last: EntryId { term: TERM, index },
                 time_ms: 10 * index,
                 configuration: LoggedConfiguration::founding(Configuration::of_voters([1])),
             };
-            let file = directory
-                .path()
-                .join(format!("c-{index}-node1-0000000000007.backup"));
-            write_backup(&file, &identity, meta, |out| {
-                Kv::write_snapshot(&state.snapshot(), out)
-            })
-            .unwrap();
+            let file = directory.path().join(format!("c-{index}-node1-0000000000007.backup"));
+            write_backup(&file, &identity, meta, |out| Kv::write_snapshot(&state.snapshot(), out))
+                .unwrap();
             file
         });
         Self { directory, files }
@@ -91,10 +83,7 @@ impl Backups {
 }
 
 fn open(path: &Path) -> Option<Archived> {
-    Lineages::open(path)
-        .unwrap()
-        .choose(&StopPoint::default())
-        .ok()
+    Lineages::open(path).unwrap().choose(&StopPoint::default()).ok()
 }
 
 /// Checks the restored state, and returns its last entry. `None` if the restore is refused.
@@ -103,19 +92,10 @@ fn restore(
     before_index: Option<Index>,
     before_time: Option<UnixMs>,
 ) -> Option<Index> {
-    let replayed = from
-        .replay(&StopPoint {
-            before_index,
-            before_time,
-        })
-        .ok()?;
+    let replayed = from.replay(&StopPoint { before_index, before_time }).ok()?;
     let last = replayed.meta.last.index;
     assert_eq!(replayed.meta.time_ms, 10 * last);
-    assert_eq!(
-        replayed.state.digest(),
-        state_at(last).digest(),
-        "a restore has invented a state"
-    );
+    assert_eq!(replayed.state.digest(), state_at(last).digest(), "a restore has invented a state");
     Some(last)
 }
 
@@ -132,11 +112,7 @@ fn a_restore_reaches_exactly_the_points_that_follow_a_backup_without_a_gap() {
         assert_eq!(restore(&archived, None, None), expected(12));
         for index in 1..=14 {
             let last = restore(&archived, Some(index), None);
-            assert_eq!(
-                last,
-                expected(index - 1),
-                "before {index}, without {missing}"
-            );
+            assert_eq!(last, expected(index - 1), "before {index}, without {missing}");
         }
     }
 }
@@ -151,11 +127,7 @@ fn a_restore_to_a_time_needs_the_entries_on_both_sides_of_it() {
         let expected = [4, 5, 6, 10, 11, 12].contains(&index).then_some(index - 1);
         for early_ms in [0, 9] {
             let time = UnixMs(START_MS + 10 * index - early_ms);
-            assert_eq!(
-                restore(&archived, None, Some(time)),
-                expected,
-                "before {index}"
-            );
+            assert_eq!(restore(&archived, None, Some(time)), expected, "before {index}");
         }
     }
 }
@@ -175,17 +147,11 @@ fn a_restore_does_not_skip_a_damaged_entry() {
 #[test]
 fn a_restore_does_not_continue_a_backup_with_another_history() {
     let backups = Backups::new();
-    for (term, first, expected) in [
-        (TERM + 1, 10, Some(12)),
-        (TERM + 1, 9, None),
-        (TERM - 1, 10, None),
-    ] {
+    for (term, first, expected) in
+        [(TERM + 1, 10, Some(12)), (TERM + 1, 9, None), (TERM - 1, 10, None)]
+    {
         let archived = backups.with(log_of(term, &[first..=12]));
-        assert_eq!(
-            restore(&archived, None, None),
-            expected,
-            "term {term} from {first}"
-        );
+        assert_eq!(restore(&archived, None, None), expected, "term {term} from {first}");
     }
 }
 
@@ -200,14 +166,8 @@ fn a_restore_falls_back_to_the_older_backup() {
 #[test]
 fn a_restore_needs_a_stop_point_if_an_archive_cannot_be_listed() {
     let backups = Backups::new();
-    fs::write(
-        backups
-            .directory
-            .path()
-            .join("c-node2-0000000000007.archive"),
-        "no directory",
-    )
-    .unwrap();
+    fs::write(backups.directory.path().join("c-node2-0000000000007.archive"), "no directory")
+        .unwrap();
     let archived = open(backups.directory.path()).unwrap();
     assert_eq!(restore(&archived, None, None), None);
     assert_eq!(restore(&archived, Some(10), None), Some(9));
@@ -217,11 +177,7 @@ fn a_restore_needs_a_stop_point_if_an_archive_cannot_be_listed() {
 fn a_restore_does_not_choose_between_two_lineages() {
     let backups = Backups::new();
     let directory = backups.directory.path();
-    fs::rename(
-        &backups.files[1],
-        directory.join("c-9-node1-0000000000008.backup"),
-    )
-    .unwrap();
+    fs::rename(&backups.files[1], directory.join("c-9-node1-0000000000008.backup")).unwrap();
     assert!(open(directory).is_none());
     for (lineage, last) in [(7, 3), (8, 9)] {
         let named = directory.join(format!("c-node1-{lineage:013}.archive"));

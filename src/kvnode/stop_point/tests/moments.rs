@@ -36,14 +36,7 @@ struct History {
 
 impl History {
     fn new(number: u64, address: &'static str, start_ms: u64) -> Self {
-        Self {
-            number,
-            address,
-            start_ms,
-            wrong: 0..0,
-            error_ms: 0,
-            is_restored: false,
-        }
+        Self { number, address, start_ms, wrong: 0..0, error_ms: 0, is_restored: false }
     }
 
     /// A true time just before this entry.
@@ -68,30 +61,15 @@ impl History {
                 2 if self.is_restored => state.fork(1, self.start_ms).unwrap(),
                 _ => Kv::set_unix_clock(self.start_ms as i64 + error_ms, true).unwrap(),
             };
-            let id = EntryId {
-                term: self.number,
-                index,
-            };
+            let id = EntryId { term: self.number, index };
             let time_ms = index * PACE_MS;
             state.apply(At { index, time_ms }, &command);
-            entries.push(Entry {
-                id,
-                time_ms,
-                payload: Payload::Command(command),
-            });
+            entries.push(Entry { id, time_ms, payload: Payload::Command(command) });
             if index == BASE || index == LAST / 2 {
                 let members = Configuration::founding([(1, self.address.to_string())]);
                 let configuration = LoggedConfiguration::founding(members);
-                let meta = SnapshotMeta {
-                    last: id,
-                    time_ms,
-                    configuration,
-                };
-                let identity = Identity {
-                    cluster: "c".into(),
-                    node: 1,
-                    machine: state.identity(),
-                };
+                let meta = SnapshotMeta { last: id, time_ms, configuration };
+                let identity = Identity { cluster: "c".into(), node: 1, machine: state.identity() };
                 let file = directory.join(format!("c-{index}-{suffix}.backup"));
                 write_backup(&file, &identity, meta, |out| {
                     Kv::write_snapshot(&state.snapshot(), out)
@@ -106,10 +84,7 @@ impl History {
 
 /// The lineage and the first entry that a restore leaves out; `None` if it is refused.
 fn found(path: &Path, time: u64) -> Option<(u64, Index)> {
-    let stop = StopPoint {
-        before_index: None,
-        before_time: Some(UnixMs(time)),
-    };
+    let stop = StopPoint { before_index: None, before_time: Some(UnixMs(time)) };
     let archived = Lineages::open(path).unwrap().choose(&stop).ok()?;
     let last = archived.replay(&stop).ok()?.meta.last;
     Some((last.term, last.index + 1))
@@ -159,20 +134,12 @@ fn a_time_selects_the_only_lineage_that_can_be_meant() {
             for index in (BASE + 1..=LAST).step_by(4) {
                 let time = history.before(index);
                 let own = Some((history.number, index));
-                assert_eq!(
-                    found(&directory.path().join(&name), time),
-                    own,
-                    "seed {seed}"
-                );
+                assert_eq!(found(&directory.path().join(&name), time), own, "seed {seed}");
                 let may_run = |it: &&History| {
                     it.has(time) || it.address != history.address && it.before(LAST) < time
                 };
                 let expected = own.filter(|_| all.iter().filter(may_run).count() == 1);
-                assert_eq!(
-                    found(directory.path(), time),
-                    expected,
-                    "seed {seed}, entry {index}"
-                );
+                assert_eq!(found(directory.path(), time), expected, "seed {seed}, entry {index}");
             }
         }
     }
@@ -181,10 +148,7 @@ fn a_time_selects_the_only_lineage_that_can_be_meant() {
 #[test]
 fn an_old_drill_does_not_replace_the_expired_files_of_its_source() {
     for is_drill_earlier in [true, false] {
-        let earlier = History {
-            is_restored: is_drill_earlier,
-            ..History::new(1, "a:1", START_MS)
-        };
+        let earlier = History { is_restored: is_drill_earlier, ..History::new(1, "a:1", START_MS) };
         let later = History {
             is_restored: !is_drill_earlier,
             ..History::new(2, "b:1", earlier.before(2 * LAST))
@@ -196,9 +160,6 @@ fn an_old_drill_does_not_replace_the_expired_files_of_its_source() {
         let named = directory.path().join("c-node1-0000000000001.archive");
         let own = Some((1, LAST));
         assert_eq!(found(&named, time), own);
-        assert_eq!(
-            found(directory.path(), time),
-            own.filter(|_| !is_drill_earlier)
-        );
+        assert_eq!(found(directory.path(), time), own.filter(|_| !is_drill_earlier));
     }
 }

@@ -37,10 +37,7 @@ fn led(configuration: Configuration, term: u64, heard: &[NodeId]) -> Box<Members
         commit: 5,
         last_index: 5,
         members: others.map(report).collect(),
-        configuration: LoggedConfiguration {
-            index: 2,
-            configuration,
-        },
+        configuration: LoggedConfiguration { index: 2, configuration },
         committed: 2,
         blocker: None,
     })
@@ -57,11 +54,7 @@ fn asking() -> RejoinCheck {
 
 /// What node `id` reports while it follows the leader of this report.
 fn following(id: NodeId, leader: &MembersReport) -> Box<MembersReport> {
-    Box::new(MembersReport {
-        id,
-        members: Vec::new(),
-        ..leader.clone()
-    })
+    Box::new(MembersReport { id, members: Vec::new(), ..leader.clone() })
 }
 
 fn decided_from(reports: &[Box<MembersReport>]) -> Verdict {
@@ -178,10 +171,7 @@ fn peers_are_queried_at_the_addresses_from_the_directory_and_the_settings() {
     let mut config = Config::new(3, members, "in memory");
     config.join = vec!["join:1".to_string()];
     config.reach = [(1, "proxy:1".to_string())].into();
-    let known = LoggedConfiguration {
-        index: 2,
-        configuration: voters(3),
-    };
+    let known = LoggedConfiguration { index: 2, configuration: voters(3) };
     let all: Vec<String> = others_of(&config, Some(&known)).into_iter().collect();
     assert_eq!(all, ["host:2", "join:1", "proxy:1", "told:2"]);
 }

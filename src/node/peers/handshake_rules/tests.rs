@@ -22,10 +22,7 @@ fn logged(index: Index, members: &[(NodeId, FolderId)]) -> LoggedConfiguration {
         role: MemberRole::Voter,
     };
     let configuration = Configuration::of(7, members.iter().map(member).collect(), Vec::new());
-    LoggedConfiguration {
-        index,
-        configuration,
-    }
+    LoggedConfiguration { index, configuration }
 }
 
 fn view<'a>(newest: &'a LoggedConfiguration, committed: &'a LoggedConfiguration) -> View<'a> {
@@ -62,11 +59,7 @@ fn peer() -> PeerHello {
 }
 
 fn hello(caller: Caller) -> Hello {
-    Hello {
-        version: VERSION,
-        cluster: "test".into(),
-        caller,
-    }
+    Hello { version: VERSION, cluster: "test".into(), caller }
 }
 
 fn judged(peer: PeerHello, view: &View<'_>) -> HelloVerdict {
@@ -75,10 +68,7 @@ fn judged(peer: PeerHello, view: &View<'_>) -> HelloVerdict {
 
 /// What a peer is told if the register says this of it, and knows the directory 20 of its id.
 fn told(peer: PeerHello, view: &View<'_>, registry: WitnessStatus) -> Standing {
-    let HelloVerdict::Peer {
-        welcome, address, ..
-    } = judged(peer, view)
-    else {
+    let HelloVerdict::Peer { welcome, address, .. } = judged(peer, view) else {
         panic!("it is not let in");
     };
     match let_in(registry, welcome, Some(20).zip(address)) {
@@ -105,23 +95,11 @@ fn a_caller_that_expects_another_cluster_node_directory_or_machine_is_refused() 
         peer
     };
     let cases = [
-        (
-            changed(&|peer| peer.to = 3),
-            &runs,
-            "this is node 1, not node 3",
-        ),
+        (changed(&|peer| peer.to = 3), &runs, "this is node 1, not node 3"),
         (changed(&|peer| peer.from = 1), &runs, "an id of its own"),
         (changed(&|peer| peer.from = 0), &runs, "an id of its own"),
-        (
-            changed(&|peer| peer.machine.push('2')),
-            &runs,
-            "same limits",
-        ),
-        (
-            changed(&|peer| peer.to_folder = Some(11)),
-            &runs,
-            "lost its directory",
-        ),
+        (changed(&|peer| peer.machine.push('2')), &runs, "same limits"),
+        (changed(&|peer| peer.to_folder = Some(11)), &runs, "lost its directory"),
         (changed(&|peer| peer.lineage = 8), &runs, "another cluster"),
         (changed(&|peer| peer.founding = 9), &founds, "the same list"),
     ];
@@ -153,15 +131,8 @@ fn a_recovered_cluster_refuses_a_founder_of_the_original_one() {
     let lineage = Configuration::lineage_founded(9);
     founded.configuration = Configuration::of(lineage, members, Vec::new());
     for (logged, admitted) in [(&founded, true), (&rejoin, false)] {
-        let standing = told(
-            founder(admitted),
-            &view(logged, logged),
-            WitnessStatus::NoWitness,
-        );
-        assert!(
-            matches!(standing, Standing::Stranger { .. }),
-            "{standing:?}"
-        );
+        let standing = told(founder(admitted), &view(logged, logged), WitnessStatus::NoWitness);
+        assert!(matches!(standing, Standing::Stranger { .. }), "{standing:?}");
     }
 }
 
@@ -170,21 +141,13 @@ fn a_recovered_cluster_refuses_a_founder_of_the_original_one() {
 fn a_node_that_does_not_know_the_configuration_yet_is_accepted() {
     let log = logged(5, &[(1, 10), (2, 20)]);
     let founds = founding();
-    let joins = PeerHello {
-        founding: 0,
-        ..peer()
-    };
+    let joins = PeerHello { founding: 0, ..peer() };
     let is_in = |peer, view: &View<'_>| matches!(judged(peer, view), HelloVerdict::Peer { .. });
     assert!(is_in(joins.clone(), &view(&log, &log)));
     assert!(is_in(joins, &view(&founds, &founds)));
     assert!(is_in(peer(), &view(&log, &log)));
-    let leads = PeerHello {
-        lineage: 7,
-        configuration: 5,
-        founding: 0,
-        to_folder: Some(10),
-        ..peer()
-    };
+    let leads =
+        PeerHello { lineage: 7, configuration: 5, founding: 0, to_folder: Some(10), ..peer() };
     assert!(is_in(leads.clone(), &view(&log, &log)));
     assert!(is_in(leads, &view(&founds, &founds)));
 }
@@ -196,19 +159,10 @@ fn only_a_founder_with_the_same_founder_list_is_recorded() {
         HelloVerdict::Peer { greeted, .. } => greeted,
         other => panic!("{other:?}"),
     };
-    let greeted = |logged_here, same_founders| HelloFacts {
-        logged_here,
-        same_founders,
-    };
+    let greeted = |logged_here, same_founders| HelloFacts { logged_here, same_founders };
     assert_eq!(asked(peer(), &view(&founds, &founds)), greeted(false, true));
-    let joins = PeerHello {
-        founding: 0,
-        ..peer()
-    };
-    assert_eq!(
-        asked(joins.clone(), &view(&founds, &founds)),
-        greeted(false, false)
-    );
+    let joins = PeerHello { founding: 0, ..peer() };
+    assert_eq!(asked(joins.clone(), &view(&founds, &founds)), greeted(false, false));
     // Neither founds: that both say so does not make them founders of the same cluster.
     assert_eq!(asked(joins, &view(&log, &log)), greeted(true, false));
     // An entry that is not committed is enough to be no witness any more.
@@ -220,17 +174,10 @@ fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
     let log = logged(5, &[(1, 10), (2, 20), (3, 0)]);
     let view = view(&log, &log);
     let stands = |id, folder| {
-        let caller = PeerHello {
-            from: id,
-            folder,
-            ..peer()
-        };
+        let caller = PeerHello { from: id, folder, ..peer() };
         told(caller, &view, WitnessStatus::NoWitness)
     };
-    let stranger = |known| Standing::Stranger {
-        configuration: 5,
-        known,
-    };
+    let stranger = |known| Standing::Stranger { configuration: 5, known };
     assert_eq!(stands(2, 20), Standing::Member);
     assert_eq!(stands(2, 21), stranger(Some((Some(20), "host2:1".into()))));
     let empty = Some((None, "host3:1".into()));
@@ -240,27 +187,20 @@ fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
 
 #[test]
 fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
-    let (old, new) = (
-        logged(5, &[(1, 10), (2, 20)]),
-        logged(9, &[(1, 10), (2, 21)]),
-    );
+    let (old, new) = (logged(5, &[(1, 10), (2, 20)]), logged(9, &[(1, 10), (2, 21)]));
     let pending = view(&new, &old);
     let with = |folder| PeerHello { folder, ..peer() };
     let no_witness = WitnessStatus::NoWitness;
     assert_eq!(told(with(20), &pending, no_witness), Standing::Member);
     assert_eq!(told(with(21), &pending, no_witness), Standing::Member);
     let after = view(&new, &new);
-    let stranger = Standing::Stranger {
-        configuration: 9,
-        known: Some((Some(21), "host2:1".into())),
-    };
+    let stranger =
+        Standing::Stranger { configuration: 9, known: Some((Some(21), "host2:1".into())) };
     assert_eq!(told(with(20), &after, no_witness), stranger);
     let founds = founding();
     let settling = view(&old, &founds);
-    let stranger = Standing::Stranger {
-        configuration: 0,
-        known: Some((Some(20), "host2:1".into())),
-    };
+    let stranger =
+        Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
     assert_eq!(told(with(22), &settling, no_witness), stranger);
 }
 
@@ -268,16 +208,11 @@ fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
 fn during_bootstrap_the_peer_registry_decides_a_callers_standing() {
     let founds = founding();
     let view = view(&founds, &founds);
-    let stranger = Standing::Stranger {
-        configuration: 0,
-        known: Some((Some(20), "host2:1".into())),
-    };
+    let stranger =
+        Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
     assert_eq!(told(peer(), &view, WitnessStatus::Known), Standing::Witness);
     assert_eq!(told(peer(), &view, WitnessStatus::OtherFolder), stranger);
-    assert_eq!(
-        told(peer(), &view, WitnessStatus::NoWitness),
-        Standing::Member
-    );
+    assert_eq!(told(peer(), &view, WitnessStatus::NoWitness), Standing::Member);
     let HelloVerdict::Peer { welcome, .. } = judged(peer(), &view) else {
         panic!("it is not let in");
     };
@@ -291,19 +226,13 @@ fn a_probe_gets_the_node_identity_and_a_client_needs_no_cluster_name() {
     match judge(&hello(Caller::Probe { to: 1 }), &view) {
         HelloVerdict::Answered(Welcome::Peer(welcome)) => {
             assert_eq!((welcome.id, welcome.folder, welcome.lineage), (1, 10, 7));
-            assert_eq!(
-                (welcome.machine.as_str(), welcome.is_blank),
-                (MACHINE, false)
-            );
+            assert_eq!((welcome.machine.as_str(), welcome.is_blank), (MACHINE, false));
         }
         other => panic!("{other:?}"),
     }
     let mut client = hello(Caller::Client);
     client.cluster = String::new();
-    let accepted = HelloVerdict::Answered(Welcome::Accepted {
-        cluster: "test".into(),
-        id: 1,
-    });
+    let accepted = HelloVerdict::Answered(Welcome::Accepted { cluster: "test".into(), id: 1 });
     assert_eq!(judge(&client, &view), accepted);
     let mut probe = hello(Caller::Probe { to: 1 });
     probe.cluster = String::new();
@@ -326,13 +255,7 @@ fn learned_with(
     (newest, committed): (&LoggedConfiguration, &LoggedConfiguration),
     (seated, is_admitted): (Index, bool),
 ) -> WelcomeVerdict {
-    let own = OwnMembership {
-        me: who(2, 20),
-        newest,
-        committed,
-        seated,
-        is_admitted,
-    };
+    let own = OwnMembership { me: who(2, 20), newest, committed, seated, is_admitted };
     let welcome = PeerWelcome {
         cluster: "test".into(),
         id: 1,
@@ -422,10 +345,7 @@ fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_membe
     }
     // The leader fills the seat of an admitted one.
     let empty = logged(5, &[(1, 10), (2, 0)]);
-    let told = Standing::Stranger {
-        configuration: 5,
-        known: Some((None, "host2:1".into())),
-    };
+    let told = Standing::Stranger { configuration: 5, known: Some((None, "host2:1".into())) };
     assert_eq!(learned(told, &empty, true), WelcomeVerdict::Nothing);
 }
 
@@ -440,12 +360,7 @@ fn a_joining_node_ignores_what_a_founder_says_about_its_directory() {
         is_admitted: false,
     };
     let founds = founding();
-    let caller = PeerHello {
-        from: 4,
-        folder: 40,
-        founding: 0,
-        ..peer()
-    };
+    let caller = PeerHello { from: 4, folder: 40, founding: 0, ..peer() };
     let HelloVerdict::Peer { welcome, .. } = judged(caller, &view(&founds, &founds)) else {
         panic!("it is not let in");
     };

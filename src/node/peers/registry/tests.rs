@@ -4,18 +4,11 @@ use super::*;
 use crate::storage::{Identity, Options, SimDisk, Storage};
 
 /// A hello between two nodes that found the same cluster.
-const FOUNDING: HelloFacts = HelloFacts {
-    logged_here: false,
-    same_founders: true,
-};
+const FOUNDING: HelloFacts = HelloFacts { logged_here: false, same_founders: true };
 
 /// What node 1 finds in its directory.
 fn peers(disk: &SimDisk) -> Peers {
-    let identity = Identity {
-        cluster: "test".into(),
-        node: 1,
-        machine: "a test's".into(),
-    };
+    let identity = Identity { cluster: "test".into(), node: 1, machine: "a test's".into() };
     let opened = Storage::open(Arc::new(disk.clone()), &identity, Options::default());
     let (storage, _) = opened.expect("this disk does not fail");
     storage.peers().expect("this disk does not fail")
@@ -55,21 +48,11 @@ fn a_node_not_founding_with_the_caller_is_no_witness_even_of_a_known_directory()
     let registry = node.registry.clone();
     registry.meet(2, 20, FOUNDING);
     assert_eq!(writes(&mut node), [Written::Folder]);
-    let logged = HelloFacts {
-        logged_here: true,
-        ..FOUNDING
-    };
-    let other_list = HelloFacts {
-        same_founders: false,
-        ..FOUNDING
-    };
-    for (peer, greeted) in [
-        (2, logged),
-        (3, logged),
-        (2, other_list),
-        (3, other_list),
-        (4, FOUNDING),
-    ] {
+    let logged = HelloFacts { logged_here: true, ..FOUNDING };
+    let other_list = HelloFacts { same_founders: false, ..FOUNDING };
+    for (peer, greeted) in
+        [(2, logged), (3, logged), (2, other_list), (3, other_list), (4, FOUNDING)]
+    {
         let found = registry.meet(peer, 20, greeted);
         assert_eq!(found, WitnessStatus::NoWitness, "{peer}: {greeted:?}");
     }

@@ -63,18 +63,10 @@ impl StateMachine for Echo {
     }
 }
 
-const APPLY: ApplyBudget = ApplyBudget {
-    log_bytes: 0,
-    reply_bytes: 1000,
-    large_from: 100,
-    takes: ApplyScope::All,
-};
+const APPLY: ApplyBudget =
+    ApplyBudget { log_bytes: 0, reply_bytes: 1000, large_from: 100, takes: ApplyScope::All };
 
-const IN_PASSING: ApplyBudget = ApplyBudget {
-    reply_bytes: 250,
-    takes: ApplyScope::Short,
-    ..APPLY
-};
+const IN_PASSING: ApplyBudget = ApplyBudget { reply_bytes: 250, takes: ApplyScope::Short, ..APPLY };
 
 const DEADLINE: u64 = 10;
 
@@ -93,9 +85,7 @@ fn reads(weights: &[usize]) -> Reads<usize> {
 fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut ready = reads.take_ready(7, budget);
-    ready.answer(&Echo, 0, &budget, Duration::default, |(place, _), _| {
-        answered.push(place)
-    });
+    ready.answer(&Echo, 0, &budget, Duration::default, |(place, _), _| answered.push(place));
     reads.give_back(ready);
     answered
 }

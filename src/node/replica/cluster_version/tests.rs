@@ -41,10 +41,7 @@ struct Leader(Replica<&'static str>);
 impl Leader {
     /// A leader whose first entry is not committed yet.
     fn new(newest: u32) -> Self {
-        let config = Config {
-            keeps_matched: true,
-            ..Config::new(1, members(), 1)
-        };
+        let config = Config { keeps_matched: true, ..Config::new(1, members(), 1) };
         let raft = Raft::new(config, HardState::default(), Vec::new());
         let mut leader = Self(Replica::new(raft, 10, None).with_levels(levels(newest)));
         while leader.0.raft().role() == RoleName::Follower {
@@ -89,10 +86,7 @@ impl Leader {
         for id in OTHERS {
             self.says(id, 1, Message::Accepted { matched });
         }
-        let work = self
-            .0
-            .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
-            .work;
+        let work = self.0.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
         for (entry, _) in work.entries {
             if let Payload::Command(command) = &entry.payload
                 && command.ends_with(b"!")
@@ -157,10 +151,7 @@ fn a_silent_member_is_assumed_to_run_an_older_release() {
     assert_eq!(leader.raises(), []);
     assert_eq!(leader.submit(2), Some(End::NotYet { level: 2 }));
     let lacking = leader.0.lacking(2);
-    assert_eq!(
-        (&lacking.older[..], &lacking.silent[..]),
-        (&[][..], &[3][..])
-    );
+    assert_eq!((&lacking.older[..], &lacking.silent[..]), (&[][..], &[3][..]));
     leader.hears(&[(3, 2)]);
     leader.0.tick();
     assert_eq!(leader.raises().len(), 1);
@@ -189,10 +180,7 @@ fn an_early_request_is_told_which_nodes_are_awaited_or_is_retried() {
     assert_eq!(leader.submit(2), Some(End::NotYet { level: 2 }));
     let sentence = leader.0.lacking(2).sentence().expect("two are older");
     assert!(sentence.starts_with("not before all nodes run a version that"));
-    assert!(
-        sentence.ends_with(": nodes 2, 3 run an older one"),
-        "{sentence}"
-    );
+    assert!(sentence.ends_with(": nodes 2, 3 run an older one"), "{sentence}");
 }
 
 #[test]
@@ -201,11 +189,7 @@ fn a_node_that_cannot_execute_the_log_may_not_join() {
     assert_eq!(leader.0.check_new_member(2), Ok(()));
     assert_eq!(leader.0.check_new_member(1), Err(TooOld::NotKnownYet));
     leader.commit();
-    assert_eq!(
-        leader.0.check_new_member(1),
-        Ok(()),
-        "no command is above it"
-    );
+    assert_eq!(leader.0.check_new_member(1), Ok(()), "no command is above it");
     leader.hears(&[(2, 2), (3, 2), (4, 2)]);
     leader.0.tick();
     let refused = Err(TooOld::Older { needed: 2 });

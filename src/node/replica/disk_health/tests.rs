@@ -37,20 +37,14 @@ impl Cluster {
     /// Node 1 leads after a restart, with 20 entries that are only on its disk. The others have
     /// the first `lengths` of them. No read of that disk returns.
     fn restarted(lengths: &[Index]) -> Self {
-        let entry = |index| Entry {
-            id: EntryId { term: 1, index },
-            time_ms: 0,
-            payload: Payload::Empty,
-        };
+        let entry =
+            |index| Entry { id: EntryId { term: 1, index }, time_ms: 0, payload: Payload::Empty };
         let mut cluster = Self::without_leader(lengths.len() as u64 + 1, |id, config| {
             let entries = match id {
                 1 => vec![entry(1), entry(20)],
                 _ => (1..=lengths[id as usize - 2]).map(entry).collect(),
             };
-            let hard_state = HardState {
-                term: 1,
-                vote: None,
-            };
+            let hard_state = HardState { term: 1, vote: None };
             Raft::restore_abridged(config, hard_state, None, entries)
         });
         for _ in 0..cluster.stall_ticks() {
@@ -171,10 +165,7 @@ fn a_leader_with_a_hung_disk_transfers_leadership_once_followers_are_ahead() {
     let ms = cluster.stall_ticks() * cluster.replicas[0].raft().tick_ms();
     let why = DiskProblem::Hangs { ms };
     let hands_over = DiskNotice::HandsOver { to: next, why };
-    assert_eq!(
-        cluster.notices,
-        [(first, DiskNotice::Hangs { ms }), (first, hands_over)]
-    );
+    assert_eq!(cluster.notices, [(first, DiskNotice::Hangs { ms }), (first, hands_over)]);
     let said = cluster.notices[1].1.to_string();
     assert!(said.contains("has not returned for"), "{said}");
     assert!(cluster.put(next));
@@ -266,10 +257,7 @@ fn a_long_wait_for_a_working_disk_adds_few_entries_and_idleness_adds_none() {
         let before = cluster.replica(1).raft().last();
         cluster.wait_stalls(40);
         let after = cluster.replica(1).raft().last();
-        assert_eq!(
-            (after.term, after.index),
-            (before.term, before.index + added)
-        );
+        assert_eq!((after.term, after.index), (before.term, before.index + added));
     }
 }
 
@@ -321,11 +309,7 @@ fn with_all_disks_full_each_voter_is_tried_once_per_minute() {
     for _ in 0..2 * ticks - 10 {
         cluster.tick();
     }
-    assert_eq!(
-        cluster.leader(),
-        Some(leader),
-        "nobody without space campaigns"
-    );
+    assert_eq!(cluster.leader(), Some(leader), "nobody without space campaigns");
     let hands_over =
         |(_, notice): &&(NodeId, DiskNotice)| matches!(notice, DiskNotice::HandsOver { .. });
     let tried: Vec<_> = cluster.notices.iter().filter(hands_over).collect();
@@ -360,10 +344,7 @@ fn commands_wait_while_the_leaders_disk_is_behind_and_a_large_write_is_no_stall(
 
     // One and a half times as long as a small write may take.
     (0..150).for_each(|_| cluster.tick());
-    assert_eq!(
-        (cluster.leader(), &cluster.notices[..]),
-        (Some(leader), &[][..])
-    );
+    assert_eq!((cluster.leader(), &cluster.notices[..]), (Some(leader), &[][..]));
     cluster.hung.clear();
     cluster.settle();
     assert_eq!(logged(&mut cluster), 6);

@@ -129,11 +129,7 @@ fn a_long_round_admits_renewals_and_then_logs_only_its_first_result() {
         submit(&mut replica, ADMIN, "write");
         pass(&mut replica, took);
         replica.finish_round(&round, vec![write("first"), write("second")]);
-        assert_eq!(
-            logged_since(&replica, &round),
-            expected,
-            "the order in the log"
-        );
+        assert_eq!(logged_since(&replica, &round), expected, "the order in the log");
     }
 }
 
@@ -160,11 +156,7 @@ fn a_renewal_does_not_hide_another_change_of_the_log_from_a_round() {
     replica.submit("embedded".into(), 50, "embedded");
     submit(&mut replica, ADMIN, "renewal");
     finish(&mut replica, &round, SECOND);
-    assert_eq!(
-        logged_since(&replica, &round),
-        ["embedded", "renewal"],
-        "stale effects are logged"
-    );
+    assert_eq!(logged_since(&replica, &round), ["embedded", "renewal"], "stale effects are logged");
 }
 
 #[test]
@@ -182,14 +174,7 @@ fn a_round_is_as_evaluated_only_if_all_its_results_directly_follow_its_start() {
 }
 
 fn hear(replica: &mut Leader, term: Term, message: Message) {
-    replica.step(Envelope {
-        from: 2,
-        from_folder: 2,
-        to: 1,
-        to_folder: Some(1),
-        term,
-        message,
-    });
+    replica.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message });
     while let Some(write) = replica.output(ReadyFilter::WRITE).write {
         replica.durable(write.id);
     }
@@ -207,21 +192,14 @@ fn reading_leader() -> (Leader, [Message; 2]) {
     }
     let next_term = 1;
     let granted = true;
-    hear(
-        &mut replica,
-        0,
-        Message::PreVoteReply { next_term, granted },
-    );
+    hear(&mut replica, 0, Message::PreVoteReply { next_term, granted });
     hear(&mut replica, 1, Message::VoteReply { granted });
     let matched = replica.raft().last().index;
     hear(&mut replica, 1, Message::Accepted { matched });
     let matched = replica.enter("write".into()).unwrap().index;
     submit(&mut replica, GUEST, "script");
     let round = begin(&mut replica).unwrap();
-    let verdict = Verdict::Read {
-        reply: Prepared::new(Box::new(()), None),
-        after: None,
-    };
+    let verdict = Verdict::Read { reply: Prepared::new(Box::new(()), None), after: None };
     assert!(replica.finish_round(&round, vec![verdict]));
     assert_eq!(replica.raft().last().index, matched);
     let _heartbeats = replica.output(ReadyFilter::MESSAGES);

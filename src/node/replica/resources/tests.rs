@@ -107,12 +107,7 @@ impl Leader {
 }
 
 fn numbered(seq: u64, op: Op) -> Bytes {
-    let command = Command::Execute {
-        session: 9,
-        seq,
-        lowest_unanswered: 1,
-        op,
-    };
+    let command = Command::Execute { session: 9, seq, lowest_unanswered: 1, op };
     command.to_bytes()
 }
 
@@ -252,9 +247,7 @@ impl Leader {
         self.replica.note_resident(4 * GIB);
         self.replica.want_snapshot();
         let (term, index) = (1, self.replica.raft().applied_index());
-        self.replica
-            .begin_snapshot(EntryId { term, index }, 0)
-            .unwrap();
+        self.replica.begin_snapshot(EntryId { term, index }, 0).unwrap();
     }
 
     fn grows_to(&mut self, percent: u64) {
@@ -284,11 +277,9 @@ fn writes_wait_while_a_snapshot_retains_too_much_memory() {
 
 #[test]
 fn a_leader_tests_its_disk_with_a_write_while_clients_wait_for_a_snapshot() {
-    for (space, percent, added) in [
-        (Space::Enough, 70, 0),
-        (Space::Enough, 93, 1),
-        (Space::Compacting, 70, 1),
-    ] {
+    for (space, percent, added) in
+        [(Space::Enough, 70, 0), (Space::Enough, 93, 1), (Space::Compacting, 70, 1)]
+    {
         let mut leader = Leader::new();
         leader.begin_snapshot();
         leader.replica.note_space(space);
@@ -305,10 +296,9 @@ fn a_leader_tests_its_disk_with_a_write_while_clients_wait_for_a_snapshot() {
 #[test]
 fn writes_keep_pace_with_a_snapshot_by_their_memory_however_long_the_log_is() {
     let mut leader = Leader::new();
-    leader.replica.note_resources(Some(Resources {
-        snapshot_bytes: GIB,
-        ..leader.kv.resources().unwrap()
-    }));
+    leader
+        .replica
+        .note_resources(Some(Resources { snapshot_bytes: GIB, ..leader.kv.resources().unwrap() }));
     leader.begin_snapshot();
     let mut grows_after = |per_mille: u64, written: u64, ms: u64| {
         leader.replica.snapshot_policy.applied(2 * GIB as usize);
@@ -346,24 +336,9 @@ fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
     node.begin_snapshot();
     let takes_entry = |node: &mut Leader| {
         let prev = node.replica.raft().last();
-        let id = EntryId {
-            term: 2,
-            index: prev.index + 1,
-        };
-        let entries = vec![crate::raft::Entry {
-            id,
-            time_ms: 1000,
-            payload: Payload::Empty,
-        }];
-        node.hears(
-            2,
-            2,
-            Message::Append {
-                prev,
-                entries,
-                commit: 0,
-            },
-        );
+        let id = EntryId { term: 2, index: prev.index + 1 };
+        let entries = vec![crate::raft::Entry { id, time_ms: 1000, payload: Payload::Empty }];
+        node.hears(2, 2, Message::Append { prev, entries, commit: 0 });
         node.replica.raft().last() == id
     };
     assert!(takes_entry(&mut node));
@@ -389,11 +364,7 @@ impl Leader {
         self.hears(2, 1, Message::HeartbeatReply { round: id, level });
         let messages = self.replica.output(ReadyFilter::MESSAGES).messages;
         messages.iter().find_map(|it| match it.message {
-            Message::Heartbeat {
-                round,
-                matched_by_all,
-                ..
-            } if round == id => Some(matched_by_all),
+            Message::Heartbeat { round, matched_by_all, .. } if round == id => Some(matched_by_all),
             _ => None,
         })
     }
@@ -406,11 +377,7 @@ fn a_leader_gives_no_read_index_before_its_first_commit() {
     while let Some(write) = leader.replica.output(ReadyFilter::WRITE).write {
         leader.replica.durable(write.id);
     }
-    assert_eq!(
-        leader.read_index(),
-        None,
-        "it may miss writes of the last term"
-    );
+    assert_eq!(leader.read_index(), None, "it may miss writes of the last term");
     leader.commit();
     assert_eq!(leader.read_index(), Some(leader.replica.raft().commit()));
 }
@@ -437,10 +404,7 @@ fn a_leader_gives_no_read_index_before_its_fork_and_its_clock_or_after_it_has_st
 #[test]
 fn near_the_memory_limit_growth_waits_for_a_defragmentation_and_is_then_refused() {
     let mut leader = Leader::new();
-    let state = leader.kv.resources().map(|it| Resources {
-        snapshot_bytes: 4 * GIB,
-        ..it
-    });
+    let state = leader.kv.resources().map(|it| Resources { snapshot_bytes: 4 * GIB, ..it });
     let after = |leader: &mut Leader, percent: u64, ms: u64| {
         leader.replica.note_resources(state);
         for _ in 0..=ms / leader.replica.raft().tick_ms() {

@@ -46,11 +46,7 @@ fn other_commands_wait_for_one_of_a_users_slow_commands() {
     }
     submit(&mut replica, 2, "another's slow");
     let first = apply(&mut replica, 10);
-    assert_eq!(
-        first,
-        ["1 slow", "quick", "another's slow"],
-        "a burst enters the log"
-    );
+    assert_eq!(first, ["1 slow", "quick", "another's slow"], "a burst enters the log");
     assert_eq!(apply(&mut replica, 10), ["2 slow"]);
 }
 

@@ -13,10 +13,9 @@ impl Follower {
         let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
         let raft = Raft::new(config, HardState::default(), Vec::new());
         let mut follower = Self(Replica::new(raft, 2, None));
-        follower.0.note_resources(Some(Resources {
-            allows_follower_reads,
-            ..Resources::default()
-        }));
+        follower
+            .0
+            .note_resources(Some(Resources { allows_follower_reads, ..Resources::default() }));
         follower.0.step(append(EntryId::ZERO));
         follower.answered();
         follower
@@ -27,12 +26,7 @@ impl Follower {
         let _earlier = self.0.output(ReadyFilter::MESSAGES);
         self.0.query_anywhere(Bytes::new(), 1000, "read");
         match &self.0.output(ReadyFilter::MESSAGES).messages[..] {
-            [
-                Envelope {
-                    message: Message::HeartbeatReply { round, .. },
-                    ..
-                },
-            ] => *round,
+            [Envelope { message: Message::HeartbeatReply { round, .. }, .. }] => *round,
             other => panic!("{other:?}"),
         }
     }
@@ -43,17 +37,9 @@ impl Follower {
     }
 
     fn hear(&mut self, term: Term, round: u64, read_index: Index) {
-        let message = Message::Heartbeat {
-            commit: 1,
-            matched_by_all: read_index,
-            round,
-            time_ms: 9000,
-        };
-        self.0.step(Envelope {
-            term,
-            message,
-            ..append(FIRST)
-        });
+        let message =
+            Message::Heartbeat { commit: 1, matched_by_all: read_index, round, time_ms: 9000 };
+        self.0.step(Envelope { term, message, ..append(FIRST) });
     }
 
     /// Applies what is committed, and returns the number of reads that are answered then.
@@ -76,10 +62,7 @@ fn a_follower_answers_once_it_has_applied_the_read_index_and_with_the_leaders_ti
     follower.hear(1, round, 2);
     assert_eq!(follower.answered(), 0, "a stale read");
     follower.0.step(append(FIRST));
-    assert_eq!(
-        (follower.answered(), follower.0.raft.read_time_ms()),
-        (1, 9000)
-    );
+    assert_eq!((follower.answered(), follower.0.raft.read_time_ms()), (1, 9000));
 }
 
 #[test]
@@ -94,11 +77,7 @@ fn a_read_index_commits_only_an_entry_of_the_leaders_term() {
         follower.answered();
         let round = follower.read();
         follower.hear(term, round, 2);
-        assert_eq!(
-            follower.0.raft.commit(),
-            commit,
-            "a former leader's entry is committed"
-        );
+        assert_eq!(follower.0.raft.commit(), commit, "a former leader's entry is committed");
     }
 }
 
@@ -131,15 +110,9 @@ fn a_follower_that_lags_for_over_50_ms_refuses_reads_until_it_has_caught_up() {
 fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
     assert!(Follower::new(false).refuses_a_read());
     let mut full = Follower::new(true);
-    assert_eq!(
-        [(); 3].map(|()| full.refuses_a_read()),
-        [false, false, true]
-    );
+    assert_eq!([(); 3].map(|()| full.refuses_a_read()), [false, false, true]);
     let mut stopped = Follower::new(true);
     stopped.0.abandon();
     stopped.0.query_anywhere(Bytes::new(), 1000, "read");
-    assert_eq!(
-        stopped.ended(),
-        [("read", End::Unknown(Doubt::ShuttingDown))]
-    );
+    assert_eq!(stopped.ended(), [("read", End::Unknown(Doubt::ShuttingDown))]);
 }

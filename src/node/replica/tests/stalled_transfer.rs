@@ -27,9 +27,7 @@ impl Leader {
         let applied = leader.apply_a_command();
         assert!(leader.0.want_snapshot());
         let meta = leader.0.begin_snapshot(applied, 0).unwrap();
-        leader
-            .0
-            .snapshot_taken(StoredSnapshot { meta, bytes: 1000 });
+        leader.0.snapshot_taken(StoredSnapshot { meta, bytes: 1000 });
         leader.apply_a_command();
         leader
     }
@@ -58,10 +56,7 @@ impl Leader {
     }
 
     fn set_size(&mut self, snapshot_bytes: u64) {
-        self.0.note_resources(Some(Resources {
-            snapshot_bytes,
-            ..Resources::default()
-        }));
+        self.0.note_resources(Some(Resources { snapshot_bytes, ..Resources::default() }));
     }
 
     /// Whether a snapshot is due after this many ticks.

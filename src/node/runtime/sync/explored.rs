@@ -140,12 +140,7 @@ pub struct Disconnected;
 /// A channel with room for `capacity` values.
 pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let channel = Arc::new(Channel {
-        state: Mutex::new(State {
-            queue: VecDeque::new(),
-            capacity,
-            sender: true,
-            receiver: true,
-        }),
+        state: Mutex::new(State { queue: VecDeque::new(), capacity, sender: true, receiver: true }),
         changed: Condvar::new(),
     });
     (Sender(channel.clone()), Receiver(channel))

@@ -3,10 +3,7 @@ use super::*;
 type Waiting = WatchRegistry<&'static str, u32>;
 
 fn range(start: &'static str, end: Option<&'static str>) -> Names {
-    Names::Range {
-        start: start.into(),
-        end: end.map(Bytes::from),
-    }
+    Names::Range { start: start.into(), end: end.map(Bytes::from) }
 }
 
 /// Waiters 1 to 5 and their questions, each until as many seconds as its number.
@@ -38,10 +35,7 @@ fn a_change_of_a_key_affects_watches_on_it_and_on_ranges_that_contain_it() {
     let waiting = waiting();
     assert_eq!(about(&waiting, &["key"]), ["from k", "key"]);
     assert_eq!(about(&waiting, &["k"]), ["from k"]);
-    assert_eq!(
-        about(&waiting, &["j", "other"]),
-        ["a to k", "from k", "other"]
-    );
+    assert_eq!(about(&waiting, &["j", "other"]), ["a to k", "from k", "other"]);
     assert_eq!(about(&waiting, &["A", "KEY"]), [""; 0]);
 }
 
@@ -64,11 +58,7 @@ fn a_watch_ends_at_its_timeout_or_when_its_client_disconnects() {
     let mut over = Vec::new();
     let mut end = |waiting: &mut Waiting, seconds, gone| {
         let now = Duration::from_secs(seconds);
-        waiting.end(
-            now,
-            |waiter| *waiter == gone,
-            |_, waiters| over.extend(waiters),
-        );
+        waiting.end(now, |waiter| *waiter == gone, |_, waiters| over.extend(waiters));
         std::mem::take(&mut over)
     };
     assert_eq!(end(&mut waiting, 0, 2), [0; 0]);

@@ -48,11 +48,7 @@ fn a_voter_change_creates_a_joint_configuration_with_the_previous_voters() {
 
 #[test]
 fn a_replaced_member_joins_with_its_new_directory_and_loses_its_old_one() {
-    let change = Change::Replace {
-        id: 2,
-        folder: 77,
-        address: "there:1".into(),
-    };
+    let change = Change::Replace { id: 2, folder: 77, address: "there:1".into() };
     let next = change.applied_to(&three()).expect("it may");
     let new = next.contact(2).expect("it is a member").clone();
     assert_eq!((new.folder, new.role), (Some(77), MemberRole::Joining));
@@ -68,14 +64,10 @@ fn settling_fills_empty_seats_only_and_changes_no_quorum() {
         folders: folders.iter().copied().collect(),
         lineage: 9,
     };
-    let first = record_founders(&[(1, 10), (2, 20)])
-        .applied_to(&founding)
-        .expect("it may");
+    let first = record_founders(&[(1, 10), (2, 20)]).applied_to(&founding).expect("it may");
     assert_eq!((first.lineage(), first.is_joint()), (9, false));
     assert_eq!(first.contact(3).map(|m| m.folder), Some(None));
-    let then = record_founders(&[(2, 21), (3, 30)])
-        .applied_to(&first)
-        .expect("it may");
+    let then = record_founders(&[(2, 21), (3, 30)]).applied_to(&first).expect("it may");
     let folders: Vec<_> = then.members().iter().map(|m| m.folder).collect();
     assert_eq!(folders, [Some(10), Some(20), Some(30)]);
     assert!(!then.is_joint());
@@ -90,40 +82,20 @@ fn an_invalid_change_is_refused_with_its_reason() {
         address: address.into(),
     };
     let known = Change::Add(member(2, MemberRole::Learner));
-    assert!(matches!(
-        refused(&known, &now),
-        ChangeError::AlreadyMember { id: 2, .. }
-    ));
-    assert_eq!(
-        refused(&Change::Promote(7), &now),
-        ChangeError::NotMember(7)
-    );
+    assert!(matches!(refused(&known, &now), ChangeError::AlreadyMember { id: 2, .. }));
+    assert_eq!(refused(&Change::Promote(7), &now), ChangeError::NotMember(7));
     let one = of(&[(1, MemberRole::Voter), (2, MemberRole::Learner)]);
     assert_eq!(refused(&Change::Remove(1), &one), ChangeError::LastVoter(1));
     assert_eq!(refused(&Change::Demote(1), &one), ChangeError::LastVoter(1));
     let taken = refused(&there(1, "host-3:7000"), &now);
-    assert!(
-        matches!(taken, ChangeError::AddressTaken { by: 3, .. }),
-        "{taken}"
-    );
-    let other = Change::Move {
-        id: 1,
-        folder: 5,
-        address: "x:1".into(),
-    };
-    assert!(matches!(
-        refused(&other, &now),
-        ChangeError::OtherFolder { id: 1, .. }
-    ));
+    assert!(matches!(taken, ChangeError::AddressTaken { by: 3, .. }), "{taken}");
+    let other = Change::Move { id: 1, folder: 5, address: "x:1".into() };
+    assert!(matches!(refused(&other, &now), ChangeError::OtherFolder { id: 1, .. }));
     // If a founder's directory is not in the log, no directory can be known to differ from it.
     let founding = Configuration::founding([(1, "host-1:1".to_string())]);
-    let moved = other
-        .applied_to(&founding)
-        .map(|next| next.members()[0].address.clone());
+    let moved = other.applied_to(&founding).map(|next| next.members()[0].address.clone());
     assert_eq!(moved.as_deref(), Ok("x:1"));
-    let full: Vec<_> = (1..=MAX_VOTERS as u64)
-        .map(|id| (id, MemberRole::Voter))
-        .collect();
+    let full: Vec<_> = (1..=MAX_VOTERS as u64).map(|id| (id, MemberRole::Voter)).collect();
     let more = Change::Add(member(10, MemberRole::Joining));
     assert_eq!(refused(&more, &of(&full)), ChangeError::TooManyVoters);
     let learner = Change::Add(member(10, MemberRole::Learner));
@@ -147,11 +119,7 @@ fn a_redundant_change_changes_nothing() {
 }
 
 fn role() -> impl Strategy<Value = MemberRole> {
-    prop::sample::select(vec![
-        MemberRole::Voter,
-        MemberRole::Learner,
-        MemberRole::Joining,
-    ])
+    prop::sample::select(vec![MemberRole::Voter, MemberRole::Learner, MemberRole::Joining])
 }
 
 fn configuration() -> impl Strategy<Value = Configuration> {
@@ -188,10 +156,8 @@ fn a_change() -> impl Strategy<Value = Change> {
 
 /// All sets of voters of which one is a quorum, by trying out every set.
 fn quorums(configuration: &Configuration) -> Vec<BTreeSet<MemberId>> {
-    let both = [
-        configuration.voters().collect::<Vec<_>>(),
-        configuration.outgoing().iter().collect(),
-    ];
+    let both =
+        [configuration.voters().collect::<Vec<_>>(), configuration.outgoing().iter().collect()];
     let named = |member: &Member| MemberId {
         id: member.id,
         folder: member.folder.expect("no empty seats here"),

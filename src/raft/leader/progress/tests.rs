@@ -22,10 +22,7 @@ fn a_stale_rejection_is_ignored() {
     progress.sent(8, 100);
     assert!(!progress.rejected(5, 3), "matched up to 5 already");
     assert!(!progress.rejected(9, 3), "never sent");
-    assert!(
-        !Progress::new(None, 5).rejected(Index::MAX, 3),
-        "never asked"
-    );
+    assert!(!Progress::new(None, 5).rejected(Index::MAX, 3), "never asked");
     assert_eq!((progress.matched(), progress.next()), (5, 9));
     assert!(progress.rejected(7, 3));
     assert_eq!((progress.matched(), progress.next()), (5, 6));

@@ -75,15 +75,9 @@ fn a_vote_is_not_given_again_to_the_same_node_with_another_directory() {
     give(&mut raft, 2, 2, vote(id(1, 1)));
     sync(&mut raft);
     assert_eq!(said(&mut raft), [(2, Message::VoteReply { granted: true })]);
-    let other = Envelope {
-        from_folder: 1002,
-        ..envelope(2, 1, 2, vote(id(1, 1)))
-    };
+    let other = Envelope { from_folder: 1002, ..envelope(2, 1, 2, vote(id(1, 1))) };
     raft.step(other);
-    assert_eq!(
-        said(&mut raft),
-        [(2, Message::VoteReply { granted: false })]
-    );
+    assert_eq!(said(&mut raft), [(2, Message::VoteReply { granted: false })]);
     assert_eq!(raft.hard_state().vote, Some(MemberId::plain(2)));
 }
 
@@ -96,22 +90,14 @@ fn a_vote_is_kept_when_the_node_follows_the_leader_of_that_term() {
     sync(&mut raft);
     drop(said(&mut raft));
     give(&mut raft, 3, 2, vote(id(9, 2)));
-    assert_eq!(
-        said(&mut raft),
-        [(3, Message::VoteReply { granted: false })]
-    );
+    assert_eq!(said(&mut raft), [(3, Message::VoteReply { granted: false })]);
 }
 
 #[test]
 fn a_configuration_that_is_not_durable_elects_no_leader() {
     let mut raft = node(1, 1, vec![empty(1, 1)]);
     let joint = members([1, 4, 5], [1, 2, 3], []);
-    give(
-        &mut raft,
-        2,
-        1,
-        append(id(1, 1), vec![change(2, 1, &joint)], 1),
-    );
+    give(&mut raft, 2, 1, append(id(1, 1), vec![change(2, 1, &joint)], 1));
     give(&mut raft, 2, 1, Message::TimeoutNow);
     assert_eq!(raft.role(), RoleName::Candidate);
     assert_eq!(said(&mut raft), [], "votes are asked for with it");
@@ -135,12 +121,7 @@ fn a_new_directory_that_replays_old_configurations_stays_quiet() {
     assert_eq!(raft.role(), RoleName::Follower);
     // The one that seats it.
     let seated = with_folder(&three(), 3, Some(1003));
-    give_to(
-        &mut raft,
-        Some(1003),
-        1,
-        append(id(2, 1), vec![change(3, 1, &seated)], 2),
-    );
+    give_to(&mut raft, Some(1003), 1, append(id(2, 1), vec![change(3, 1, &seated)], 2));
     assert!(campaigns(&mut raft));
 }
 

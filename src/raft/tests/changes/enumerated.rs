@@ -21,14 +21,8 @@ enum Story {
     Replace,
 }
 
-const STORIES: [Story; 6] = [
-    Story::Add,
-    Story::Promote,
-    Story::Remove,
-    Story::RemoveLeader,
-    Story::Demote,
-    Story::Replace,
-];
+const STORIES: [Story; 6] =
+    [Story::Add, Story::Promote, Story::Remove, Story::RemoveLeader, Story::Demote, Story::Replace];
 
 /// A crash of one node before a step.
 #[derive(Clone, Copy, Debug)]
@@ -66,14 +60,8 @@ fn prepare(story: Story, size: u64, order: Order) -> (World, NodeId, Change) {
         assert!(!world.until(30, |_| false));
     }
     let (folder, address) = (world.folder(id), format!("node-{id}"));
-    let add = |role| {
-        Change::Add(Member {
-            id,
-            folder: Some(folder),
-            address: address.clone(),
-            role,
-        })
-    };
+    let add =
+        |role| Change::Add(Member { id, folder: Some(folder), address: address.clone(), role });
     if story == Story::Promote {
         world.want(add(MemberRole::Learner));
         let learns = |world: &World| {
@@ -87,11 +75,7 @@ fn prepare(story: Story, size: u64, order: Order) -> (World, NodeId, Change) {
         Story::Promote => Change::Promote(id),
         Story::Remove | Story::RemoveLeader => Change::Remove(id),
         Story::Demote => Change::Demote(id),
-        Story::Replace => Change::Replace {
-            id,
-            folder,
-            address,
-        },
+        Story::Replace => Change::Replace { id, folder, address },
     };
     (world, id, change)
 }
@@ -156,12 +140,7 @@ fn crashes(steps: &[Step], nodes: &[NodeId]) -> Vec<Crash> {
     for (at, step) in steps.iter().enumerate() {
         for node in nodes {
             for is_long in [false, true] {
-                let crash = |written| Crash {
-                    step: at as u64,
-                    node: *node,
-                    written,
-                    is_long,
-                };
+                let crash = |written| Crash { step: at as u64, node: *node, written, is_long };
                 all.push(crash(false));
                 if *step == Step::Write(*node) {
                     all.push(crash(true));
@@ -193,10 +172,7 @@ fn crash_everywhere(size: u64, orders: &[Order]) {
         }
     }
     // Both happen, so that the crashes do come in the midst of changes.
-    assert!(
-        made > 100 && taken_back > 10,
-        "{made} made, {taken_back} taken back"
-    );
+    assert!(made > 100 && taken_back > 10, "{made} made, {taken_back} taken back");
 }
 
 #[test]

@@ -21,15 +21,9 @@ fn the_first_leader_logs_the_directory_ids_of_all_founders() {
         let mut cluster = Cluster::founded(size, |_| {});
         let leader = cluster.elect();
         let all: Vec<_> = (1..=size).map(|id| Some(FolderId::from(id))).collect();
-        cluster.until("the folders are in the log", |cluster| {
-            folders(cluster) == all
-        });
+        cluster.until("the folders are in the log", |cluster| folders(cluster) == all);
         let raft = cluster.node(leader);
-        assert_eq!(
-            raft.committed_configuration().index,
-            2,
-            "one entry of {size}"
-        );
+        assert_eq!(raft.committed_configuration().index, 2, "one entry of {size}");
         let configuration = raft.committed_configuration().configuration.clone();
         assert_ne!(configuration.lineage(), 0);
         // From here on members change as in any other cluster, and the lineage stays.
@@ -166,15 +160,11 @@ fn uncommitted_directory_ids_may_be_logged_differently_by_the_next_leader() {
         }
         leader.is_some() && !folders(cluster).is_empty()
     });
-    let expected: Vec<_> = (1..=3)
-        .map(|id| (id != first).then_some(FolderId::from(id)))
-        .collect();
+    let expected: Vec<_> = (1..=3).map(|id| (id != first).then_some(FolderId::from(id))).collect();
     assert_eq!(folders(&cluster), expected);
     cluster.heal();
     let all = [Some(1), Some(2), Some(3)];
-    cluster.until("the former leader is entered", |cluster| {
-        folders(cluster) == all
-    });
+    cluster.until("the former leader is entered", |cluster| folders(cluster) == all);
 }
 
 #[test]

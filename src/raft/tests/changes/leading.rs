@@ -184,9 +184,7 @@ fn a_minority_cannot_remove_a_member() {
     (0..200).for_each(|_| cluster.tick());
     cluster.heal();
     cluster.until_voters(&[1, 2, 3, 4, 5]);
-    cluster.until("it is taken back", |cluster| {
-        cluster.node(leader).configuration().index == 0
-    });
+    cluster.until("it is taken back", |cluster| cluster.node(leader).configuration().index == 0);
 }
 
 #[test]
@@ -237,10 +235,7 @@ fn a_directory_that_is_lost_is_replaced_and_the_new_one_votes() {
     cluster.wipe(lost);
     let change = replacement(&cluster, lost);
     let refused = cluster.node(leader).change(&change, false);
-    assert!(
-        matches!(refused, Err(ChangeError::StillAlive { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(ChangeError::StillAlive { .. })), "{refused:?}");
     (0..60).for_each(|_| cluster.tick());
     assert!(cluster.executed(lost).is_empty(), "nobody speaks to it");
     cluster.change(&change);
@@ -285,11 +280,7 @@ fn a_snapshot_holds_the_members_as_of_its_last_entry() {
     // Not one that is not committed.
     cluster.isolate(leader);
     let learner = Change::Demote(4);
-    let index = cluster
-        .node(leader)
-        .change(&learner, true)
-        .expect("it leads")
-        .index;
+    let index = cluster.node(leader).change(&learner, true).expect("it leads").index;
     assert_eq!(cluster.node(leader).configuration().index, index);
     let applied = cluster.node(leader).applied_index();
     let as_of = cluster.node(leader).configuration_at(applied);

@@ -31,10 +31,7 @@ fn a_removed_leader_transfers_leadership_and_does_not_campaign_again() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
     let refused = cluster.node(first).change(&Change::Remove(first), false);
-    assert!(
-        matches!(refused, Err(ChangeError::HandingOver { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(ChangeError::HandingOver { .. })), "{refused:?}");
     let last = cluster.node(first).last();
     cluster.change(&Change::Remove(first));
     cluster.until_voters(&others(first));
@@ -97,9 +94,8 @@ fn a_leader_without_a_successor_makes_the_change_and_leaves() {
         }
     });
     assert_eq!(cluster.leader(), Some(2));
-    cluster.until("the old leader has left", |cluster| {
-        cluster.node(1).role() == RoleName::Follower
-    });
+    cluster
+        .until("the old leader has left", |cluster| cluster.node(1).role() == RoleName::Follower);
 }
 
 /// The leader is in C_new no more, and C_new is committed by the others alone.
@@ -126,18 +122,8 @@ fn a_leader_outside_c_new_leads_uncounted_until_it_is_committed() {
     for _ in 0..60 {
         raft.tick();
         let round = 0;
-        give(
-            &mut raft,
-            2,
-            term,
-            Message::HeartbeatReply { round, level: 1 },
-        );
-        give(
-            &mut raft,
-            3,
-            term,
-            Message::HeartbeatReply { round, level: 1 },
-        );
+        give(&mut raft, 2, term, Message::HeartbeatReply { round, level: 1 });
+        give(&mut raft, 3, term, Message::HeartbeatReply { round, level: 1 });
     }
     assert_eq!(raft.role(), RoleName::Follower);
     assert!(!campaigns(&mut raft));
@@ -149,18 +135,14 @@ fn campaigns_of_removed_nodes_do_not_disrupt_the_cluster() {
     let leader = cluster.elect();
     let away: Vec<NodeId> = (1..=5).filter(|id| *id != leader).take(2).collect();
     away.iter().for_each(|id| cluster.isolate(*id));
-    away.iter()
-        .for_each(|id| _ = cluster.change(&Change::Remove(*id)));
+    away.iter().for_each(|id| _ = cluster.change(&Change::Remove(*id)));
     let left: Vec<NodeId> = (1..=5).filter(|id| !away.contains(id)).collect();
     cluster.until_voters(&left);
     (0..200).for_each(|_| cluster.tick());
     let term = cluster.node(leader).term();
     cluster.heal();
     (0..500).for_each(|_| cluster.tick());
-    assert_eq!(
-        (cluster.leader(), cluster.node(leader).term()),
-        (Some(leader), term)
-    );
+    assert_eq!((cluster.leader(), cluster.node(leader).term()), (Some(leader), term));
     cluster.propose(leader, "goes on");
     cluster.settle();
     assert_eq!(cluster.executed(left[0]), ["goes on"]);
@@ -174,15 +156,8 @@ fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
     let lost = others(leader)[0];
     cluster.crash(lost);
     (0..60).for_each(|_| cluster.tick());
-    let other = MemberId {
-        id: lost,
-        folder: 1234,
-    };
-    let change = Change::Replace {
-        id: lost,
-        folder: other.folder,
-        address: "elsewhere".into(),
-    };
+    let other = MemberId { id: lost, folder: 1234 };
+    let change = Change::Replace { id: lost, folder: other.folder, address: "elsewhere".into() };
     cluster.change(&change);
     cluster.until("the old folder is out", |cluster| {
         let committed = cluster.node(leader).committed_configuration();
@@ -198,11 +173,8 @@ fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
 /// Node 3, which founds its cluster with this directory.
 fn founder(folder: FolderId, admitted: bool) -> Raft {
     let founders = (1..=3).map(|id| (id, format!("node-{id}")));
-    let config = Config {
-        folder,
-        admitted,
-        ..Config::new(3, Configuration::founding(founders), 3)
-    };
+    let config =
+        Config { folder, admitted, ..Config::new(3, Configuration::founding(founders), 3) };
     let mut raft = Raft::new(config, HardState::default(), Vec::new());
     sync(&mut raft);
     raft

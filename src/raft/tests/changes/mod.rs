@@ -23,11 +23,7 @@ fn id(index: Index, term: Term) -> EntryId {
 }
 
 fn entry(index: Index, term: Term, payload: Payload) -> Entry {
-    Entry {
-        id: id(index, term),
-        time_ms: 0,
-        payload,
-    }
+    Entry { id: id(index, term), time_ms: 0, payload }
 }
 
 fn empty(index: Index, term: Term) -> Entry {
@@ -51,11 +47,8 @@ fn node(me: NodeId, term: Term, log: Vec<Entry>) -> Raft {
 
 /// A node with this directory that is to join, and knows no members.
 fn joiner(me: NodeId, folder: FolderId) -> Raft {
-    let config = Config {
-        folder,
-        admitted: false,
-        ..Config::new(me, Configuration::default(), me)
-    };
+    let config =
+        Config { folder, admitted: false, ..Config::new(me, Configuration::default(), me) };
     Raft::new(config, HardState::default(), Vec::new())
 }
 
@@ -71,18 +64,11 @@ fn give_to(raft: &mut Raft, to_folder: Option<FolderId>, term: Term, message: Me
 }
 
 fn append(prev: EntryId, entries: Vec<Entry>, commit: Index) -> Message {
-    Message::Append {
-        prev,
-        entries,
-        commit,
-    }
+    Message::Append { prev, entries, commit }
 }
 
 fn vote(last: EntryId) -> Message {
-    Message::Vote {
-        last,
-        transfer: false,
-    }
+    Message::Vote { last, transfer: false }
 }
 
 fn accepted(matched: Index) -> Message {
@@ -119,12 +105,7 @@ fn ask_for_votes(raft: &mut Raft, with: &[NodeId]) {
     let (term, next_term) = (raft.term(), raft.term() + 1);
     for from in with {
         let granted = true;
-        give(
-            raft,
-            *from,
-            term,
-            Message::PreVoteReply { next_term, granted },
-        );
+        give(raft, *from, term, Message::PreVoteReply { next_term, granted });
     }
     assert_eq!(raft.role(), RoleName::Candidate);
     sync(raft);
@@ -148,20 +129,13 @@ fn newcomer(cluster: &Cluster, id: NodeId, role: MemberRole) -> Change {
 
 /// Asks the others to accept the node's current directory.
 fn replacement(cluster: &Cluster, id: NodeId) -> Change {
-    Change::Replace {
-        id,
-        folder: cluster.folder(id),
-        address: format!("new-{id}"),
-    }
+    Change::Replace { id, folder: cluster.folder(id), address: format!("new-{id}") }
 }
 
 /// A configuration of which the member with this id has another directory.
 fn with_folder(of: &Configuration, id: NodeId, folder: Option<FolderId>) -> Configuration {
     let change = |member: &Member| match member.id == id {
-        true => Member {
-            folder,
-            ..member.clone()
-        },
+        true => Member { folder, ..member.clone() },
         false => member.clone(),
     };
     let members = of.members().iter().map(change).collect();

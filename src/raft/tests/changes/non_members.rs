@@ -4,12 +4,7 @@ use super::*;
 use crate::raft::{Capacity, ConfigurationEvent};
 
 fn heartbeat() -> Message {
-    Message::Heartbeat {
-        commit: 0,
-        matched_by_all: 0,
-        round: 0,
-        time_ms: 0,
-    }
+    Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 }
 }
 
 #[test]
@@ -31,12 +26,7 @@ fn a_wiped_node_ignores_a_lagging_candidate_that_knows_only_its_id() {
     sync(&mut raft);
     assert_eq!(said(&mut raft), []);
     assert_eq!(raft.hard_state().vote, None);
-    give_to(
-        &mut raft,
-        None,
-        2,
-        append(EntryId::ZERO, vec![empty(1, 1)], 0),
-    );
+    give_to(&mut raft, None, 2, append(EntryId::ZERO, vec![empty(1, 1)], 0));
     sync(&mut raft);
     assert_eq!((raft.last().index, said(&mut raft)), (1, vec![]));
 }
@@ -44,12 +34,7 @@ fn a_wiped_node_ignores_a_lagging_candidate_that_knows_only_its_id() {
 #[test]
 fn a_new_member_answers_before_it_has_received_its_configuration() {
     let mut raft = joiner(3, 1003);
-    give_to(
-        &mut raft,
-        Some(1003),
-        2,
-        append(EntryId::ZERO, vec![empty(1, 1)], 0),
-    );
+    give_to(&mut raft, Some(1003), 2, append(EntryId::ZERO, vec![empty(1, 1)], 0));
     sync(&mut raft);
     assert_eq!(said(&mut raft), [(2, accepted(1))]);
 }
@@ -64,10 +49,7 @@ fn a_non_members_term_deposes_no_leader() {
         give(&mut raft, 9, term + 7, message);
     }
     // A member, but with a directory that the configuration does not have.
-    raft.step(Envelope {
-        from_folder: 1002,
-        ..envelope(2, 1, term + 7, Message::Outdated)
-    });
+    raft.step(Envelope { from_folder: 1002, ..envelope(2, 1, term + 7, Message::Outdated) });
     assert_eq!((raft.role(), raft.term()), (RoleName::Leader, term));
     give(&mut raft, 2, term + 7, Message::Outdated);
     assert_eq!((raft.role(), raft.term()), (RoleName::Follower, term + 7));
@@ -100,16 +82,8 @@ fn while_directories_are_unknown_the_first_one_that_answers_counts() {
     yes(&mut raft, 2);
     sync(&mut raft);
     let (term, last) = (raft.term(), raft.last().index);
-    give(
-        &mut raft,
-        3,
-        term,
-        Message::HeartbeatReply { round: 0, level: 1 },
-    );
-    raft.step(Envelope {
-        from_folder: 1003,
-        ..envelope(3, 1, term, accepted(last))
-    });
+    give(&mut raft, 3, term, Message::HeartbeatReply { round: 0, level: 1 });
+    raft.step(Envelope { from_folder: 1003, ..envelope(3, 1, term, accepted(last)) });
     assert_eq!(raft.commit(), 0, "a second folder of node 3 counts");
     give(&mut raft, 3, term, accepted(last));
     assert_eq!(raft.commit(), last);
@@ -120,11 +94,7 @@ fn while_directories_are_unknown_the_first_one_that_answers_counts() {
 #[test]
 fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("node-{id}:1"))));
-    let config = Config {
-        folder: 1003,
-        admitted: false,
-        ..Config::new(3, founding, 3)
-    };
+    let config = Config { folder: 1003, admitted: false, ..Config::new(3, founding, 3) };
     let mut raft = Raft::new(config, HardState::default(), Vec::new());
     let with = |folder, role| {
         let mut members = three().members().to_vec();

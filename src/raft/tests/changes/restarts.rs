@@ -7,10 +7,7 @@ fn snapshot(last: EntryId, index: Index, configuration: Configuration) -> Stored
     let meta = SnapshotMeta {
         last,
         time_ms: 0,
-        configuration: LoggedConfiguration {
-            index,
-            configuration,
-        },
+        configuration: LoggedConfiguration { index, configuration },
     };
     StoredSnapshot { meta, bytes: 10 }
 }
@@ -27,11 +24,7 @@ fn an_uncommitted_joint_configuration_applies_again_after_a_restart() {
     ask_for_votes(&mut raft, &[2, 4]);
     yes(&mut raft, 2);
     yes(&mut raft, 3);
-    assert_eq!(
-        raft.role(),
-        RoleName::Candidate,
-        "the old half alone elects"
-    );
+    assert_eq!(raft.role(), RoleName::Candidate, "the old half alone elects");
     yes(&mut raft, 5);
     assert_eq!(raft.role(), RoleName::Leader);
 }
@@ -79,22 +72,11 @@ fn a_joint_configuration_is_installed_from_a_snapshot() {
 fn a_configuration_can_revert_to_one_that_was_compacted() {
     let more = members([1, 2, 3, 4], [], []);
     let other = members([1, 2, 3, 4], [], [5]);
-    let config = Config {
-        trailing_bytes: 0,
-        ..Config::new(1, three(), 1)
-    };
+    let config = Config { trailing_bytes: 0, ..Config::new(1, three(), 1) };
     let log = vec![empty(1, 1), change(2, 1, &more), empty(3, 1)];
-    let hard_state = HardState {
-        term: 1,
-        vote: None,
-    };
+    let hard_state = HardState { term: 1, vote: None };
     let mut raft = Raft::new(config, hard_state, log);
-    give(
-        &mut raft,
-        2,
-        1,
-        append(id(3, 1), vec![change(4, 1, &other)], 3),
-    );
+    give(&mut raft, 2, 1, append(id(3, 1), vec![change(4, 1, &other)], 3));
     sync(&mut raft);
     let executed = super::super::harness::take_entries(&mut raft, usize::MAX);
     assert_eq!(executed.len(), 3);
@@ -112,24 +94,11 @@ fn a_configuration_can_revert_to_one_that_was_compacted() {
 fn an_invalid_configuration_from_a_leader_is_rejected() {
     let nobody = members([], [], [1]);
     let mut raft = node(1, 1, vec![empty(1, 1)]);
-    give(
-        &mut raft,
-        2,
-        1,
-        append(id(1, 1), vec![change(2, 1, &nobody)], 0),
-    );
+    give(&mut raft, 2, 1, append(id(1, 1), vec![change(2, 1, &nobody)], 0));
     assert_eq!((raft.last().index, said(&mut raft)), (1, vec![]));
     let StoredSnapshot { meta, bytes } = snapshot(id(9, 1), 10, three());
-    let part = Message::Snapshot {
-        meta,
-        bytes,
-        offset: 0,
-        data: "a part".into(),
-    };
+    let part = Message::Snapshot { meta, bytes, offset: 0, data: "a part".into() };
     give(&mut raft, 2, 1, part);
     let stored = raft.output(super::super::harness::PARTS).to_store;
-    assert!(
-        stored.is_empty(),
-        "a configuration from behind the snapshot"
-    );
+    assert!(stored.is_empty(), "a configuration from behind the snapshot");
 }

@@ -216,8 +216,7 @@ impl World {
 
     /// What the node has sent, or was sent, is lost.
     pub fn lose_messages(&mut self, id: NodeId) {
-        self.network
-            .retain(|message| message.from != id && message.to != id);
+        self.network.retain(|message| message.from != id && message.to != id);
     }
 
     pub fn restart(&mut self, id: NodeId) {
@@ -276,10 +275,8 @@ impl World {
             // There is nothing to judge.
             return self.carry(id);
         }
-        let member = |(id, node): (&NodeId, &Node)| MemberId {
-            id: *id,
-            folder: node.config.folder,
-        };
+        let member =
+            |(id, node): (&NodeId, &Node)| MemberId { id: *id, folder: node.config.folder };
         let present = self.nodes.iter().map(|all| (member(all), &all.1.disk));
         let lost = self.lost.iter().map(|(member, disk)| (*member, disk));
         let disks = present.chain(lost).collect();

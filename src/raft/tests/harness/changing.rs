@@ -48,8 +48,7 @@ impl Cluster {
             seed: id,
             ..any.config.clone()
         };
-        self.nodes
-            .insert(id, Node::new(config, any.library.clone()));
+        self.nodes.insert(id, Node::new(config, any.library.clone()));
     }
 
     /// The node's current directory id.
@@ -92,10 +91,7 @@ impl Cluster {
         let raft = &self.nodes[&leader].raft;
         let logged = raft.configuration();
         let configuration = &logged.configuration;
-        let joins = configuration
-            .members()
-            .iter()
-            .any(|m| m.role == MemberRole::Joining);
+        let joins = configuration.members().iter().any(|m| m.role == MemberRole::Joining);
         let done = logged.index <= raft.commit() && !configuration.is_joint() && !joins;
         done.then(|| configuration.voters().map(|voter| voter.id).collect())
     }

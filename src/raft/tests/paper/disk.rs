@@ -10,10 +10,7 @@ fn a_vote_is_sent_once_it_is_durable() {
     let write = take_write(&mut raft).expect("the vote");
     assert_eq!(said(&mut raft), []);
     raft.durable(write.id);
-    assert_eq!(
-        said(&mut raft),
-        [(2, 2, Message::VoteReply { granted: true })]
-    );
+    assert_eq!(said(&mut raft), [(2, 2, Message::VoteReply { granted: true })]);
 }
 
 #[test]
@@ -66,12 +63,7 @@ fn a_superseded_write_does_not_count_even_if_the_same_entry_returns() {
     for (leader, term, entry_term) in [(2, 1, 1), (3, 2, 2), (2, 3, 1)] {
         give(&mut raft, leader, term, append(id(0, 0), vec![], 0));
         taken.extend(take_write(&mut raft));
-        give(
-            &mut raft,
-            leader,
-            term,
-            append(id(0, 0), entries(1, &[entry_term]), 0),
-        );
+        give(&mut raft, leader, term, append(id(0, 0), entries(1, &[entry_term]), 0));
         taken.extend(take_write(&mut raft));
     }
     let (again, earlier) = taken.split_last().expect("five writes");
@@ -79,9 +71,7 @@ fn a_superseded_write_does_not_count_even_if_the_same_entry_returns() {
     for write in earlier {
         raft.durable(write.id);
         let said = said(&mut raft);
-        let acknowledged = said
-            .iter()
-            .any(|(_, term, m)| (*term, m) == (3, &accepted(1)));
+        let acknowledged = said.iter().any(|(_, term, m)| (*term, m) == (3, &accepted(1)));
         assert!(!acknowledged, "1@1 is not on disk after write {}", write.id);
     }
     raft.durable(again.id);
@@ -163,12 +153,7 @@ fn an_election_waits_for_the_candidates_own_disk_however_slow() {
         time_out(&mut raft);
         for voter in 2..=size {
             let (next_term, granted) = (5, true);
-            give(
-                &mut raft,
-                voter,
-                4,
-                Message::PreVoteReply { next_term, granted },
-            );
+            give(&mut raft, voter, 4, Message::PreVoteReply { next_term, granted });
         }
         let write = take_write(&mut raft).expect("its own vote");
         (0..500).for_each(|_| raft.tick());
@@ -189,19 +174,11 @@ fn duplicate_requests_during_a_slow_sync_are_answered_once() {
             &mut raft,
             2,
             2,
-            Message::Heartbeat {
-                commit: 0,
-                matched_by_all: 0,
-                round,
-                time_ms: 0,
-            },
+            Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 },
         );
     }
     sync(&mut raft);
-    let heartbeat = Message::HeartbeatReply {
-        round: 1000,
-        level: 1,
-    };
+    let heartbeat = Message::HeartbeatReply { round: 1000, level: 1 };
     assert_eq!(said(&mut raft), [(2, 2, accepted(1)), (2, 2, heartbeat)]);
 }
 
@@ -209,10 +186,7 @@ fn duplicate_requests_during_a_slow_sync_are_answered_once() {
 #[should_panic(expected = "the log would get a hole")]
 fn a_node_does_not_start_with_an_invalid_log() {
     let found = vec![entry(1, 1), entry(1, 1), entry(3, 1)];
-    let hard_state = HardState {
-        term: 1,
-        vote: None,
-    };
+    let hard_state = HardState { term: 1, vote: None };
     let config = Config::new(1, Configuration::of_voters([1]), 7);
     Raft::new(config, hard_state, found);
 }

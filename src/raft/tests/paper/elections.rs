@@ -7,14 +7,8 @@ fn an_election_timeout_starts_a_pre_vote_without_raising_the_term() {
     let mut raft = follower(3, 4, &[1, 4]);
     time_out(&mut raft);
     assert_eq!((raft.role(), raft.term()), (RoleName::PreCandidate, 4));
-    let question = Message::PreVote {
-        next_term: 5,
-        last: id(2, 4),
-    };
-    assert_eq!(
-        said(&mut raft),
-        [(2, 4, question.clone()), (3, 4, question)]
-    );
+    let question = Message::PreVote { next_term: 5, last: id(2, 4) };
+    assert_eq!(said(&mut raft), [(2, 4, question.clone()), (3, 4, question)]);
     assert!(!raft.output(Capacity::NOTHING).left.write);
 }
 
@@ -29,22 +23,11 @@ fn a_pre_vote_is_granted_to_an_up_to_date_log_and_changes_no_state() {
         (4, id(2, 4), false),
     ];
     for (next_term, last, granted) in cases {
-        give(
-            &mut raft,
-            2,
-            next_term - 1,
-            Message::PreVote { next_term, last },
-        );
+        give(&mut raft, 2, next_term - 1, Message::PreVote { next_term, last });
         let reply = Message::PreVoteReply { next_term, granted };
         assert_eq!(said(&mut raft), [(2, 4, reply)], "for {last}");
     }
-    assert_eq!(
-        raft.hard_state(),
-        HardState {
-            term: 4,
-            vote: None
-        }
-    );
+    assert_eq!(raft.hard_state(), HardState { term: 4, vote: None });
 }
 
 #[test]
@@ -52,44 +35,25 @@ fn a_quorum_of_pre_votes_starts_an_election_in_the_next_term() {
     let mut raft = follower(5, 4, &[4]);
     time_out(&mut raft);
     said(&mut raft);
-    let granted = Message::PreVoteReply {
-        next_term: 5,
-        granted: true,
-    };
+    let granted = Message::PreVoteReply { next_term: 5, granted: true };
     for _ in 0..3 {
         give(&mut raft, 2, 4, granted.clone());
     }
     assert_eq!(raft.role(), RoleName::PreCandidate, "one voter counts once");
     give(&mut raft, 3, 4, granted);
     assert_eq!((raft.role(), raft.term()), (RoleName::Candidate, 5));
-    assert_eq!(
-        said(&mut raft),
-        [],
-        "its own term and vote are not on disk yet"
-    );
+    assert_eq!(said(&mut raft), [], "its own term and vote are not on disk yet");
     sync(&mut raft);
     let asked: Vec<_> = said(&mut raft);
     assert_eq!(asked.len(), 4);
-    assert!(
-        asked
-            .iter()
-            .all(|(_, term, m)| (*term, m) == (5, &vote(id(1, 4))))
-    );
+    assert!(asked.iter().all(|(_, term, m)| (*term, m) == (5, &vote(id(1, 4)))));
 }
 
 #[test]
 fn an_answer_to_an_older_pre_vote_does_not_count() {
     let mut raft = follower(3, 4, &[]);
     time_out(&mut raft);
-    give(
-        &mut raft,
-        2,
-        3,
-        Message::PreVoteReply {
-            next_term: 4,
-            granted: true,
-        },
-    );
+    give(&mut raft, 2, 3, Message::PreVoteReply { next_term: 4, granted: true });
     assert_eq!(raft.role(), RoleName::PreCandidate);
 }
 
@@ -106,11 +70,7 @@ fn a_vote_requires_an_up_to_date_log_compared_by_term_then_index() {
         let mut raft = follower(3, 5, &[1, 4]);
         give(&mut raft, 2, 6, vote(last));
         sync(&mut raft);
-        assert_eq!(
-            said(&mut raft),
-            [(2, 6, Message::VoteReply { granted })],
-            "for {last}"
-        );
+        assert_eq!(said(&mut raft), [(2, 6, Message::VoteReply { granted })], "for {last}");
     }
 }
 
@@ -127,17 +87,11 @@ fn a_node_votes_once_per_term_and_repeats_its_answer() {
 
 #[test]
 fn a_durable_vote_survives_a_restart() {
-    let hard_state = HardState {
-        term: 6,
-        vote: Some(MemberId::plain(2)),
-    };
+    let hard_state = HardState { term: 6, vote: Some(MemberId::plain(2)) };
     let config = Config::new(1, Configuration::of_voters(1..=3), 7);
     let mut raft = Raft::new(config, hard_state, vec![]);
     give(&mut raft, 3, 6, vote(id(9, 5)));
-    assert_eq!(
-        said(&mut raft),
-        [(3, 6, Message::VoteReply { granted: false })]
-    );
+    assert_eq!(said(&mut raft), [(3, 6, Message::VoteReply { granted: false })]);
 }
 
 #[test]
@@ -169,12 +123,7 @@ fn a_candidate_without_answers_starts_another_pre_vote() {
 
 #[test]
 fn a_candidate_that_hears_the_leader_of_its_own_term_follows_it() {
-    let heartbeat = Message::Heartbeat {
-        commit: 0,
-        matched_by_all: 0,
-        round: 0,
-        time_ms: 0,
-    };
+    let heartbeat = Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 };
     for message in [heartbeat, append(id(0, 0), entries(1, &[5]), 0)] {
         let mut raft = candidate(3, 5, &[]);
         give(&mut raft, 2, 5, message);
@@ -192,12 +141,7 @@ fn election_timeouts_are_randomized_within_their_bounds() {
             &mut raft,
             2,
             1,
-            Message::Heartbeat {
-                commit: 0,
-                matched_by_all: 0,
-                round: 0,
-                time_ms: 0,
-            },
+            Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
         );
         let ticks = (1..).find(|_| {
             raft.tick();
@@ -207,10 +151,7 @@ fn election_timeouts_are_randomized_within_their_bounds() {
     }
     assert!(seen.len() > 5, "{seen:?}");
     // A heartbeat turns the pre-candidate into a follower with a fresh timeout.
-    assert!(
-        seen.iter().all(|ticks| (25..50).contains(ticks)),
-        "{seen:?}"
-    );
+    assert!(seen.iter().all(|ticks| (25..50).contains(ticks)), "{seen:?}");
 }
 
 #[test]

@@ -19,15 +19,9 @@ fn established(terms: &[Term], matched: Index) -> Raft {
 fn a_new_leader_appends_an_empty_entry_and_probes_all_followers() {
     let mut raft = leader(3, 2, &[1]);
     assert_eq!(raft.last(), id(2, 2));
-    assert_eq!(
-        raft.entry(2).map(|entry| &entry.payload),
-        Some(&Payload::Empty)
-    );
+    assert_eq!(raft.entry(2).map(|entry| &entry.payload), Some(&Payload::Empty));
     let question = append(id(1, 1), vec![], 0);
-    assert_eq!(
-        said(&mut raft),
-        [(2, 2, question.clone()), (3, 2, question)]
-    );
+    assert_eq!(said(&mut raft), [(2, 2, question.clone()), (3, 2, question)]);
 }
 
 #[test]
@@ -129,10 +123,7 @@ fn a_rejection_backs_up_to_the_leaders_last_entry_of_the_conflicting_term() {
     let mut raft = leader(3, 6, &[1, 3, 3, 5, 5]);
     said(&mut raft);
     // The terms of the follower's entries are 1, 3, 3, 3, 3.
-    let conflict = Conflict {
-        term: Some(3),
-        first_index: 2,
-    };
+    let conflict = Conflict { term: Some(3), first_index: 2 };
     give(&mut raft, 2, 6, Message::Rejected { prev: 5, conflict });
     assert_eq!(said(&mut raft), [(2, 6, append(id(3, 3), vec![], 0))]);
 }
@@ -142,10 +133,7 @@ fn a_rejection_skips_the_conflicting_term_if_the_leader_lacks_it() {
     let mut raft = leader(3, 6, &[1, 3, 3, 3, 5]);
     said(&mut raft);
     // The terms of the follower's entries are 1, 3, 4, 4, 4: from index 3 on they cannot match.
-    let conflict = Conflict {
-        term: Some(4),
-        first_index: 3,
-    };
+    let conflict = Conflict { term: Some(4), first_index: 3 };
     give(&mut raft, 2, 6, Message::Rejected { prev: 5, conflict });
     assert_eq!(said(&mut raft), [(2, 6, append(id(2, 3), vec![], 0))]);
 }
@@ -153,10 +141,7 @@ fn a_rejection_skips_the_conflicting_term_if_the_leader_lacks_it() {
 #[test]
 fn stale_rejections_are_ignored() {
     let mut raft = established(&[1, 1], 2);
-    let conflict = Conflict {
-        term: None,
-        first_index: 1,
-    };
+    let conflict = Conflict { term: None, first_index: 1 };
     for prev in [0, 1, 2, 9, u64::MAX] {
         give(&mut raft, 2, 2, Message::Rejected { prev, conflict });
     }
@@ -174,18 +159,12 @@ fn a_lost_append_is_detected_and_resent() {
     let asked =
         |(_, _, m): &(_, _, Message)| matches!(m, Message::Append { prev, .. } if prev.index == 3);
     assert_eq!(said(&mut raft).iter().filter(|m| asked(m)).count(), 2);
-    let conflict = Conflict {
-        term: None,
-        first_index: 3,
-    };
+    let conflict = Conflict { term: None, first_index: 3 };
     give(&mut raft, 2, 2, Message::Rejected { prev: 3, conflict });
     said(&mut raft);
     give(&mut raft, 2, 2, accepted(2));
     let command = raft.entry(3).cloned().expect("proposed");
-    assert_eq!(
-        said(&mut raft),
-        [(2, 2, append(id(2, 2), vec![command], 2))]
-    );
+    assert_eq!(said(&mut raft), [(2, 2, append(id(2, 2), vec![command], 2))]);
 }
 
 #[test]
@@ -207,30 +186,11 @@ fn proposals_are_refused_by_followers_and_beyond_the_uncommitted_limit() {
 fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
     let mut raft = established(&[], 1);
     assert_eq!(raft.read(7), Ok(()));
-    let round = Message::Heartbeat {
-        commit: 1,
-        matched_by_all: 1,
-        round: 1,
-        time_ms: 0,
-    };
+    let round = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 1, time_ms: 0 };
     assert_eq!(said(&mut raft), [(2, 2, round.clone()), (3, 2, round)]);
-    give(
-        &mut raft,
-        2,
-        2,
-        Message::HeartbeatReply { round: 0, level: 1 },
-    );
-    assert_eq!(
-        raft.output(Capacity::NOTHING).reads,
-        DecidedReads::default(),
-        "an older round"
-    );
-    give(
-        &mut raft,
-        2,
-        2,
-        Message::HeartbeatReply { round: 1, level: 1 },
-    );
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, level: 1 });
+    assert_eq!(raft.output(Capacity::NOTHING).reads, DecidedReads::default(), "an older round");
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
@@ -238,12 +198,7 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
 fn a_reply_to_an_unknown_read_round_confirms_nothing() {
     let mut raft = established(&[], 1);
     assert_eq!(raft.read(7), Ok(()));
-    give(
-        &mut raft,
-        2,
-        2,
-        Message::HeartbeatReply { round: 1, level: 1 },
-    );
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
     assert_eq!(raft.output(Capacity::MESSAGES).reads.ready, []);
 }
 
@@ -254,12 +209,7 @@ fn reads_wait_until_an_entry_of_the_leaders_own_term_is_committed() {
     assert_eq!(said(&mut raft), []);
     give(&mut raft, 2, 2, accepted(3));
     said(&mut raft);
-    give(
-        &mut raft,
-        2,
-        2,
-        Message::HeartbeatReply { round: 1, level: 1 },
-    );
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 3)]);
 }
 
@@ -280,19 +230,9 @@ fn a_round_whose_heartbeats_were_lost_is_confirmed_by_the_next_heartbeat() {
     assert_eq!(raft.read(7), Ok(()));
     said(&mut raft);
     (0..5).for_each(|_| raft.tick());
-    let again = Message::Heartbeat {
-        commit: 1,
-        matched_by_all: 1,
-        round: 1,
-        time_ms: 0,
-    };
+    let again = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 1, time_ms: 0 };
     assert!(said(&mut raft).contains(&(3, 2, again)));
-    give(
-        &mut raft,
-        3,
-        2,
-        Message::HeartbeatReply { round: 1, level: 1 },
-    );
+    give(&mut raft, 3, 2, Message::HeartbeatReply { round: 1, level: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
@@ -313,12 +253,7 @@ fn a_transfer_to_a_dead_node_is_abandoned_after_an_election_timeout() {
     let mut raft = established(&[], 0);
     assert_eq!(raft.transfer(Some(3)), Some(3));
     for _ in 0..25 {
-        give(
-            &mut raft,
-            2,
-            2,
-            Message::HeartbeatReply { round: 0, level: 1 },
-        );
+        give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, level: 1 });
         raft.tick();
     }
     assert_eq!(raft.role(), RoleName::Leader);
@@ -332,11 +267,7 @@ fn leadership_is_transferred_only_to_another_voter() {
         assert_eq!(raft.transfer(Some(to)), None);
     }
     assert_eq!(follower(3, 1, &[]).transfer(None), None);
-    assert_eq!(
-        raft.transfer(None),
-        Some(3),
-        "both are as far, the last is taken"
-    );
+    assert_eq!(raft.transfer(None), Some(3), "both are as far, the last is taken");
 }
 
 #[test]
@@ -346,52 +277,25 @@ fn a_transfer_target_campaigns_at_once_and_bypasses_the_lease() {
         &mut raft,
         2,
         5,
-        Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
     );
     said(&mut raft);
     give(&mut raft, 2, 5, Message::TimeoutNow);
     sync(&mut raft);
-    let question = Message::Vote {
-        last: id(1, 5),
-        transfer: true,
-    };
-    assert_eq!(
-        said(&mut raft),
-        [(2, 6, question.clone()), (3, 6, question)]
-    );
+    let question = Message::Vote { last: id(1, 5), transfer: true };
+    assert_eq!(said(&mut raft), [(2, 6, question.clone()), (3, 6, question)]);
 
     let mut other = follower(3, 5, &[5]);
     give(
         &mut other,
         2,
         5,
-        Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
     );
     said(&mut other);
-    give(
-        &mut other,
-        3,
-        6,
-        Message::Vote {
-            last: id(1, 5),
-            transfer: true,
-        },
-    );
+    give(&mut other, 3, 6, Message::Vote { last: id(1, 5), transfer: true });
     sync(&mut other);
-    assert_eq!(
-        said(&mut other),
-        [(3, 6, Message::VoteReply { granted: true })]
-    );
+    assert_eq!(said(&mut other), [(3, 6, Message::VoteReply { granted: true })]);
 }
 
 /// After the leader's last entry of the conflicting term or a lower one, its terms are higher than
@@ -401,10 +305,7 @@ fn a_rejection_skips_all_terms_that_the_follower_cannot_have() {
     let mut raft = leader(3, 9, &[1, 5, 6, 7, 8]);
     said(&mut raft);
     // The terms of the follower's entries are 1, 1, 1, 2, 2.
-    let conflict = Conflict {
-        term: Some(2),
-        first_index: 4,
-    };
+    let conflict = Conflict { term: Some(2), first_index: 4 };
     give(&mut raft, 2, 9, Message::Rejected { prev: 5, conflict });
     assert_eq!(said(&mut raft), [(2, 9, append(id(1, 1), vec![], 0))]);
 }

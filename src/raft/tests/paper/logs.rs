@@ -6,10 +6,7 @@ use super::*;
 fn answer(raft: &mut Raft, message: Message) -> Vec<Message> {
     give(raft, 2, 9, message);
     sync(raft);
-    said(raft)
-        .into_iter()
-        .map(|(_, _, message)| message)
-        .collect()
+    said(raft).into_iter().map(|(_, _, message)| message).collect()
 }
 
 fn rejected(prev: Index, term: Option<Term>, first_index: Index) -> Message {
@@ -20,19 +17,13 @@ fn rejected(prev: Index, term: Option<Term>, first_index: Index) -> Message {
 #[test]
 fn an_append_beyond_the_end_of_the_log_is_rejected_with_the_log_end() {
     let mut raft = follower(3, 9, &[1, 1]);
-    assert_eq!(
-        answer(&mut raft, append(id(5, 4), vec![], 0)),
-        [rejected(5, None, 3)]
-    );
+    assert_eq!(answer(&mut raft, append(id(5, 4), vec![], 0)), [rejected(5, None, 3)]);
 }
 
 #[test]
 fn a_conflicting_append_is_rejected_with_the_term_and_its_first_index() {
     let mut raft = follower(3, 9, &[1, 2, 3, 3, 3]);
-    assert_eq!(
-        answer(&mut raft, append(id(5, 4), vec![], 0)),
-        [rejected(5, Some(3), 3)]
-    );
+    assert_eq!(answer(&mut raft, append(id(5, 4), vec![], 0)), [rejected(5, Some(3), 3)]);
     assert_eq!(terms_of(&raft), [1, 2, 3, 3, 3], "a refusal drops nothing");
 }
 
@@ -81,17 +72,9 @@ fn a_heartbeat_carries_the_commit_index_and_is_answered_without_the_disk() {
         &mut raft,
         2,
         9,
-        Message::Heartbeat {
-            commit: 2,
-            matched_by_all: 0,
-            round: 4,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 2, matched_by_all: 0, round: 4, time_ms: 0 },
     );
-    assert_eq!(
-        said(&mut raft),
-        [(2, 9, Message::HeartbeatReply { round: 4, level: 1 })]
-    );
+    assert_eq!(said(&mut raft), [(2, 9, Message::HeartbeatReply { round: 4, level: 1 })]);
     assert_eq!(raft.commit(), 2);
 }
 
@@ -141,10 +124,7 @@ fn entries_with_a_time_earlier_than_the_log_are_ignored() {
 
 #[test]
 fn a_leader_that_contradicts_what_is_committed_is_proof_of_a_fault() {
-    for message in [
-        append(id(2, 7), vec![], 0),
-        append(id(1, 1), entries(2, &[7]), 0),
-    ] {
+    for message in [append(id(2, 7), vec![], 0), append(id(1, 1), entries(2, &[7]), 0)] {
         let mut raft = follower(3, 9, &[1, 1, 1]);
         answer(&mut raft, append(id(3, 1), vec![], 3));
         give(&mut raft, 2, 9, message);
@@ -161,12 +141,7 @@ fn a_heartbeat_beyond_the_log_is_proof_that_acknowledged_entries_were_lost() {
         &mut raft,
         2,
         9,
-        Message::Heartbeat {
-            commit: 2,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 2, matched_by_all: 0, round: 0, time_ms: 0 },
     );
     let (acknowledged, last) = (2, 1);
     let fault = crate::raft::Fault::AcknowledgedEntriesLost { acknowledged, last };
@@ -180,11 +155,7 @@ fn two_leaders_of_one_term_are_proof_of_a_fault() {
     give(&mut raft, 3, 9, append(id(0, 0), entries(1, &[9]), 1));
     assert!(matches!(
         raft.fault(),
-        Some(crate::raft::Fault::TwoLeaders {
-            known: 2,
-            other: 3,
-            ..
-        })
+        Some(crate::raft::Fault::TwoLeaders { known: 2, other: 3, .. })
     ));
     assert_eq!(raft.last(), id(0, 0));
 }
@@ -194,15 +165,9 @@ fn two_leaders_of_one_term_are_proof_of_a_fault() {
 #[test]
 fn a_rejection_skips_all_terms_that_the_leader_cannot_have() {
     let mut raft = follower(3, 9, &[1, 2, 2, 4, 5, 6, 7, 8]);
-    assert_eq!(
-        answer(&mut raft, append(id(8, 3), vec![], 0)),
-        [rejected(8, None, 4)]
-    );
+    assert_eq!(answer(&mut raft, append(id(8, 3), vec![], 0)), [rejected(8, None, 4)]);
     let mut raft = follower(3, 9, &[4, 5, 6]);
-    assert_eq!(
-        answer(&mut raft, append(id(3, 3), vec![], 0)),
-        [rejected(3, None, 1)]
-    );
+    assert_eq!(answer(&mut raft, append(id(3, 3), vec![], 0)), [rejected(3, None, 1)]);
 }
 
 #[test]

@@ -30,10 +30,7 @@ fn entry(index: Index, term: Term) -> Entry {
 /// Consecutive entries with these terms; the first one has the index `first`.
 fn entries(first: Index, terms: &[Term]) -> Vec<Entry> {
     let indexes = first..;
-    indexes
-        .zip(terms)
-        .map(|(i, term)| entry(i, *term))
-        .collect()
+    indexes.zip(terms).map(|(i, term)| entry(i, *term)).collect()
 }
 
 /// Node 1 of `size`, come up in `term` without a vote and with a log of these terms.
@@ -51,12 +48,7 @@ fn candidate(size: u64, term: Term, terms: &[Term]) -> Raft {
     for voter in 2..=size {
         let granted = true;
         let next_term = term;
-        give(
-            &mut raft,
-            voter,
-            term - 1,
-            Message::PreVoteReply { next_term, granted },
-        );
+        give(&mut raft, voter, term - 1, Message::PreVoteReply { next_term, granted });
     }
     sync(&mut raft);
     said(&mut raft);
@@ -111,11 +103,7 @@ fn sync(raft: &mut Raft) -> Vec<Write> {
 }
 
 fn append(prev: EntryId, entries: Vec<Entry>, commit: Index) -> Message {
-    Message::Append {
-        prev,
-        entries,
-        commit,
-    }
+    Message::Append { prev, entries, commit }
 }
 
 fn accepted(matched: Index) -> Message {
@@ -123,15 +111,10 @@ fn accepted(matched: Index) -> Message {
 }
 
 fn vote(last: EntryId) -> Message {
-    Message::Vote {
-        last,
-        transfer: false,
-    }
+    Message::Vote { last, transfer: false }
 }
 
 fn terms_of(raft: &Raft) -> Vec<Term> {
     let indexes = 1..=raft.last().index;
-    indexes
-        .map(|i| raft.entry(i).expect("no hole").id.term)
-        .collect()
+    indexes.map(|i| raft.entry(i).expect("no hole").id.term).collect()
 }

@@ -9,12 +9,7 @@ fn hearing_a_leader(term: Term) -> Raft {
         &mut raft,
         2,
         term,
-        Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
     );
     sync(&mut raft);
     said(&mut raft);
@@ -29,10 +24,7 @@ fn a_node_that_recently_heard_a_leader_neither_votes_nor_adopts_the_term() {
     assert_eq!((raft.term(), said(&mut raft)), (5, vec![]));
     let (next_term, last) = (6, id(9, 5));
     give(&mut raft, 3, 5, Message::PreVote { next_term, last });
-    let refusal = Message::PreVoteReply {
-        next_term,
-        granted: false,
-    };
+    let refusal = Message::PreVoteReply { next_term, granted: false };
     assert_eq!(said(&mut raft), [(3, 5, refusal)]);
     raft.tick();
     give(&mut raft, 3, 6, vote(id(9, 5)));
@@ -44,10 +36,7 @@ fn a_leader_is_not_deposed_by_a_candidate() {
     let mut raft = leader(3, 5, &[]);
     said(&mut raft);
     give(&mut raft, 3, 8, vote(id(9, 5)));
-    assert_eq!(
-        (raft.role(), raft.term(), said(&mut raft)),
-        (RoleName::Leader, 5, vec![])
-    );
+    assert_eq!((raft.role(), raft.term(), said(&mut raft)), (RoleName::Leader, 5, vec![]));
 }
 
 #[test]
@@ -57,12 +46,7 @@ fn a_node_with_a_higher_term_makes_the_leader_step_down() {
         &mut stuck,
         2,
         5,
-        Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 0,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
     );
     assert_eq!(said(&mut stuck), [(2, 8, Message::Outdated)]);
 
@@ -75,15 +59,7 @@ fn a_node_with_a_higher_term_makes_the_leader_step_down() {
 fn a_pre_candidate_adopts_the_higher_term_of_a_refusal() {
     let mut raft = follower(3, 4, &[]);
     time_out(&mut raft);
-    give(
-        &mut raft,
-        2,
-        7,
-        Message::PreVoteReply {
-            next_term: 5,
-            granted: false,
-        },
-    );
+    give(&mut raft, 2, 7, Message::PreVoteReply { next_term: 5, granted: false });
     assert_eq!((raft.role(), raft.term()), (RoleName::Follower, 7));
 }
 
@@ -93,10 +69,7 @@ fn a_repeated_heartbeat_reply_confirms_no_read_and_goes_only_to_a_leader_that_is
     raft.note_stall(false);
     assert_eq!(said(&mut raft), []);
     raft.note_stall(true);
-    assert!(matches!(
-        said(&mut raft)[..],
-        [(2, 5, Message::HeartbeatReply { round: 0, .. })]
-    ));
+    assert!(matches!(said(&mut raft)[..], [(2, 5, Message::HeartbeatReply { round: 0, .. })]));
     raft.absent(2);
     raft.note_stall(true);
     assert_eq!(said(&mut raft), []);
@@ -122,20 +95,11 @@ fn a_leader_without_a_quorum_of_answers_steps_down_within_two_election_timeouts(
         let heard = size / 2 - 1;
         for _ in 0..50 {
             for follower in 2..2 + heard {
-                give(
-                    &mut raft,
-                    follower,
-                    5,
-                    Message::HeartbeatReply { round: 0, level: 1 },
-                );
+                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, level: 1 });
             }
             raft.tick();
         }
-        assert_eq!(
-            (raft.role(), raft.term()),
-            (RoleName::Follower, 5),
-            "{size} nodes"
-        );
+        assert_eq!((raft.role(), raft.term()), (RoleName::Follower, 5), "{size} nodes");
     }
 }
 
@@ -145,12 +109,7 @@ fn a_leader_with_a_bare_quorum_of_answers_stays() {
         let mut raft = leader_of(size);
         for _ in 0..200 {
             for follower in 2..2 + size / 2 {
-                give(
-                    &mut raft,
-                    follower,
-                    5,
-                    Message::HeartbeatReply { round: 0, level: 1 },
-                );
+                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, level: 1 });
             }
             raft.tick();
         }
@@ -172,15 +131,7 @@ fn leader_of(size: u64) -> Raft {
 fn requests_from_peers_do_not_count_for_the_leaders_quorum_check() {
     let mut raft = leader(3, 5, &[]);
     for _ in 0..50 {
-        give(
-            &mut raft,
-            2,
-            5,
-            Message::PreVote {
-                next_term: 6,
-                last: id(9, 5),
-            },
-        );
+        give(&mut raft, 2, 5, Message::PreVote { next_term: 6, last: id(9, 5) });
         raft.tick();
     }
     assert_eq!(raft.role(), RoleName::Follower);

@@ -14,14 +14,8 @@ fn meta(last: EntryId) -> SnapshotMeta {
 /// Node 1 of three, in term 9, whose log begins after entry 3 of term 5.
 fn restored() -> Raft {
     let config = Config::new(1, Configuration::of_voters(1..=3), 7);
-    let hard_state = HardState {
-        term: 9,
-        vote: None,
-    };
-    let snapshot = StoredSnapshot {
-        meta: meta(id(3, 5)),
-        bytes: 100,
-    };
+    let hard_state = HardState { term: 9, vote: None };
+    let snapshot = StoredSnapshot { meta: meta(id(3, 5)), bytes: 100 };
     Raft::restore(config, hard_state, Some(snapshot), Vec::new())
 }
 
@@ -52,10 +46,7 @@ fn a_snapshot_with_an_impossible_last_entry_is_ignored() {
             data: vec![0; 100].into(),
         };
         give(&mut raft, 2, 9, part);
-        assert_eq!(
-            (raft.output(Capacity::NOTHING).left.parts, said(&mut raft)),
-            (false, vec![])
-        );
+        assert_eq!((raft.output(Capacity::NOTHING).left.parts, said(&mut raft)), (false, vec![]));
     }
 }
 

@@ -4,20 +4,10 @@ use super::*;
 
 #[test]
 fn a_higher_term_makes_any_role_a_follower_without_a_vote() {
-    for mut raft in [
-        follower(3, 1, &[1]),
-        candidate(3, 2, &[1]),
-        leader(3, 2, &[1]),
-    ] {
+    for mut raft in [follower(3, 1, &[1]), candidate(3, 2, &[1]), leader(3, 2, &[1])] {
         give(&mut raft, 2, 9, Message::Outdated);
         assert_eq!((raft.role(), raft.leader()), (RoleName::Follower, None));
-        assert_eq!(
-            raft.hard_state(),
-            HardState {
-                term: 9,
-                vote: None
-            }
-        );
+        assert_eq!(raft.hard_state(), HardState { term: 9, vote: None });
     }
 }
 
@@ -33,12 +23,7 @@ fn requests_of_a_stale_term_get_the_current_term() {
         &mut raft,
         2,
         4,
-        Message::Heartbeat {
-            commit: 0,
-            matched_by_all: 0,
-            round: 1,
-            time_ms: 0,
-        },
+        Message::Heartbeat { commit: 0, matched_by_all: 0, round: 1, time_ms: 0 },
     );
     assert_eq!(said(&mut raft), [(2, 5, Message::Outdated)]);
 }
@@ -67,14 +52,7 @@ fn a_message_for_another_node_or_a_response_from_a_non_member_is_ignored() {
     let mut raft = follower(3, 5, &[]);
     give(&mut raft, 9, 7, Message::Outdated);
     let (message, term) = (vote(id(9, 6)), 7);
-    raft.step(Envelope {
-        from: 2,
-        from_folder: 2,
-        to: 3,
-        to_folder: Some(3),
-        term,
-        message,
-    });
+    raft.step(Envelope { from: 2, from_folder: 2, to: 3, to_folder: Some(3), term, message });
     assert_eq!((raft.term(), said(&mut raft)), (5, vec![]));
 }
 
@@ -84,11 +62,5 @@ fn a_term_and_the_vote_in_it_are_one_record() {
     give(&mut raft, 2, 4, vote(id(1, 1)));
     let writes = sync(&mut raft);
     let hard_states: Vec<_> = writes.iter().map(|write| write.hard_state).collect();
-    assert_eq!(
-        hard_states,
-        [Some(HardState {
-            term: 4,
-            vote: Some(MemberId::plain(2))
-        })]
-    );
+    assert_eq!(hard_states, [Some(HardState { term: 4, vote: Some(MemberId::plain(2)) })]);
 }

@@ -52,15 +52,11 @@ fn decide(configuration: &Configuration, these: &BTreeSet<MemberId>) -> bool {
         let id = member.id;
         these.contains(&MemberId { id, folder })
     };
-    [configuration.members(), configuration.outgoing()]
-        .into_iter()
-        .all(|half| {
-            let voters = half
-                .iter()
-                .filter(|member| member.role == MemberRole::Voter);
-            let voters: Vec<&Member> = voters.collect();
-            half.is_empty() || 2 * voters.iter().filter(is_one).count() > voters.len()
-        })
+    [configuration.members(), configuration.outgoing()].into_iter().all(|half| {
+        let voters = half.iter().filter(|member| member.role == MemberRole::Voter);
+        let voters: Vec<&Member> = voters.collect();
+        half.is_empty() || 2 * voters.iter().filter(is_one).count() > voters.len()
+    })
 }
 
 impl Checker {
@@ -88,18 +84,8 @@ impl Checker {
     /// A message leaves: the term, vote or entries that it speaks of must be on disk by now (paper
     /// figure 2, "updated on stable storage before responding").
     pub fn leaves(&mut self, envelope: &Envelope, raft: &Raft, disk: &Disk) {
-        let Envelope {
-            from,
-            from_folder,
-            to,
-            to_folder,
-            term,
-            ..
-        } = *envelope;
-        let me = MemberId {
-            id: from,
-            folder: from_folder,
-        };
+        let Envelope { from, from_folder, to, to_folder, term, .. } = *envelope;
+        let me = MemberId { id: from, folder: from_folder };
         let on_disk = disk.hard_state;
         assert!(on_disk.term >= term, "a term left before it was durable");
         let vote = match envelope.message {
@@ -176,15 +162,8 @@ impl Checker {
         let indexes = (1..=raft.last().index).rev();
         let entries = indexes.filter_map(|index| raft.entry(index));
         let is_one = |entry: &&Entry| matches!(entry.payload, Payload::Configuration(_));
-        let last = entries
-            .clone()
-            .find(is_one)
-            .map_or(0, |entry| entry.id.index);
-        assert_eq!(
-            raft.configuration().index,
-            last,
-            "another configuration is in force"
-        );
+        let last = entries.clone().find(is_one).map_or(0, |entry| entry.id.index);
+        assert_eq!(raft.configuration().index, last, "another configuration is in force");
     }
 
     /// A leader has made an entry. Since the entry before it no more cluster time has passed than
@@ -211,20 +190,11 @@ impl Checker {
         let Payload::Configuration(configuration) = &entry.payload else {
             return;
         };
-        let before = (1..entry.id.index)
-            .rev()
-            .filter_map(|index| raft.entry(index));
+        let before = (1..entry.id.index).rev().filter_map(|index| raft.entry(index));
         let is_one = |entry: &&Entry| matches!(entry.payload, Payload::Configuration(_));
-        let before = before
-            .clone()
-            .find(is_one)
-            .map_or(0, |entry| entry.id.index);
+        let before = before.clone().find(is_one).map_or(0, |entry| entry.id.index);
         let committed = self.canonical.len() as Index;
-        assert!(
-            before <= committed,
-            "two changes at once: {before} and {}",
-            entry.id
-        );
+        assert!(before <= committed, "two changes at once: {before} and {}", entry.id);
         for voter in configuration.voters() {
             let folder = voter.folder.expect("no empty seats here");
             let id = voter.id;
@@ -251,10 +221,7 @@ impl Checker {
     /// entry on its disk: so no two disjoint majorities decide.
     fn elected(&self, raft: &Raft, me: MemberId, disks: &BTreeMap<MemberId, &Disk>) {
         let term = raft.term();
-        let in_term = self
-            .votes
-            .iter()
-            .filter(|((of, _), to)| *of == term && **to == me);
+        let in_term = self.votes.iter().filter(|((of, _), to)| *of == term && **to == me);
         let mut voters: BTreeSet<MemberId> = in_term.map(|((_, from), _)| *from).collect();
         let own = disks.get(&me).map(|disk| disk.hard_state);
         if own.is_some_and(|own| own.term == term && own.vote == Some(me)) {
@@ -290,18 +257,10 @@ impl Checker {
             return;
         }
         let holds = |(_, disk): &(&MemberId, &&Disk)| disk.entry(index) == Some(entry);
-        let holders = disks
-            .iter()
-            .filter(holds)
-            .map(|(member, _)| *member)
-            .collect();
+        let holders = disks.iter().filter(holds).map(|(member, _)| *member).collect();
         let after = &raft.configuration().configuration;
         let majority = decide(after, &holders) || !before.is_empty() && decide(before, &holders);
-        assert!(
-            majority,
-            "{} of {after} is committed on {holders:?} only",
-            entry.id
-        );
+        assert!(majority, "{} of {after} is committed on {holders:?} only", entry.id);
         if let Payload::Configuration(configuration) = &entry.payload {
             self.stand(configuration);
         }
@@ -324,10 +283,7 @@ impl Checker {
     pub fn reads_decided(&mut self, reads: DecidedReads) {
         for (id, index) in reads.ready {
             let (_, floor) = self.reads.remove(&id).expect("asked, and decided once");
-            assert!(
-                index >= floor,
-                "a read is stale: {id} sees {index}, not {floor}"
-            );
+            assert!(index >= floor, "a read is stale: {id} sees {index}, not {floor}");
             self.reads_ready += 1;
         }
         for id in reads.failed {

@@ -16,10 +16,7 @@ impl World {
         let victim = self.victim();
         // Crashes are more likely while a write is in flight, when they do most harm.
         let idle = self.peers[&victim].disk.is_idle();
-        if self
-            .dice
-            .chance(if idle { plan.crash } else { 5 * plan.crash })
-        {
+        if self.dice.chance(if idle { plan.crash } else { 5 * plan.crash }) {
             self.crash(victim);
         }
         let other = self.dice.below(plan.nodes) + 1;

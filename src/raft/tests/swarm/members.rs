@@ -11,12 +11,7 @@ impl World {
         let address = format!("node-{id}-{}", self.dice.below(3));
         let add = |role| {
             let (folder, address) = (Some(folder), address.clone());
-            Change::Add(Member {
-                id,
-                folder,
-                address,
-                role,
-            })
+            Change::Add(Member { id, folder, address, role })
         };
         match self.dice.below(8) {
             0 | 1 => add(MemberRole::Joining),
@@ -24,16 +19,8 @@ impl World {
             3 => Change::Promote(id),
             4 => Change::Demote(id),
             5 => Change::Remove(id),
-            6 => Change::Replace {
-                id,
-                folder,
-                address,
-            },
-            _ => Change::Move {
-                id,
-                folder,
-                address,
-            },
+            6 => Change::Replace { id, folder, address },
+            _ => Change::Move { id, folder, address },
         }
     }
 
@@ -53,9 +40,7 @@ impl World {
         let force = self.plan.wipe == 0 && self.dice.chance(100);
         let mut is_new = false;
         self.input(id, |raft| {
-            is_new = raft
-                .change(change, force)
-                .is_ok_and(|changed| changed.is_new);
+            is_new = raft.change(change, force).is_ok_and(|changed| changed.is_new);
         });
         self.changes += u64::from(is_new);
     }
@@ -100,11 +85,7 @@ impl World {
         let mut known = vec![founding];
         for peer in self.peers.values() {
             let committed = self.checker.canonical.len() as u64;
-            let logged = peer
-                .disk
-                .log
-                .iter()
-                .filter(|entry| entry.id.index > committed);
+            let logged = peer.disk.log.iter().filter(|entry| entry.id.index > committed);
             known.extend(logged.filter_map(|entry| match &entry.payload {
                 Payload::Configuration(configuration) => Some((**configuration).clone()),
                 _ => None,
@@ -141,11 +122,7 @@ impl World {
         if let Some(lost) = lost {
             let (id, folder) = (lost.id, self.peers[&lost.id].config.folder);
             let address = format!("new-{id}");
-            let change = Change::Replace {
-                id,
-                folder,
-                address,
-            };
+            let change = Change::Replace { id, folder, address };
             self.change(leader, &change);
             return None;
         }

@@ -50,11 +50,7 @@ fn run_with_changes(seed: u64) -> Totals {
     };
     get_back_to_work(&mut world, &members);
     end_of_reads(&mut world);
-    Totals {
-        changes: world.changes,
-        wipes: world.wipes,
-        ..totals(&world)
-    }
+    Totals { changes: world.changes, wipes: world.wipes, ..totals(&world) }
 }
 
 fn totals(world: &World) -> Totals {

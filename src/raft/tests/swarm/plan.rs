@@ -7,11 +7,7 @@ use crate::raft::{Config, Configuration, NodeId};
 impl Dice {
     /// A random rate up to `most`; zero in half of the runs.
     fn rate(&mut self, most: u64) -> u64 {
-        if self.chance(500) {
-            0
-        } else {
-            self.below(most) + 1
-        }
+        if self.chance(500) { 0 } else { self.below(most) + 1 }
     }
 }
 

@@ -47,10 +47,7 @@ pub struct World {
 
 impl Peer {
     pub fn member(&self) -> MemberId {
-        MemberId {
-            id: self.config.id,
-            folder: self.config.folder,
-        }
+        MemberId { id: self.config.id, folder: self.config.folder }
     }
 }
 
@@ -147,9 +144,7 @@ impl World {
         self.next_command += 1;
         let command = self.next_command.to_string().into_bytes();
         let mut index = None;
-        self.input(id, |raft| {
-            index = raft.propose(command.into()).ok().map(|id| id.index)
-        });
+        self.input(id, |raft| index = raft.propose(command.into()).ok().map(|id| id.index));
         self.maybe_carry(id);
         index
     }
@@ -160,9 +155,8 @@ impl World {
             let due = |(at, envelope): &(u64, Envelope)| {
                 *at <= now && self.peers[&envelope.to].paused_until <= now
             };
-            let ready: Vec<usize> = (0..self.network.len())
-                .filter(|at| due(&self.network[*at]))
-                .collect();
+            let ready: Vec<usize> =
+                (0..self.network.len()).filter(|at| due(&self.network[*at])).collect();
             if ready.is_empty() {
                 return;
             }
@@ -291,10 +285,8 @@ impl World {
         let lines = nodes.map(|raft| {
             let (id, role, term) = (raft.id(), raft.role(), raft.term());
             let (last, commit) = (raft.last(), raft.commit());
-            let (members, since) = (
-                &raft.configuration().configuration,
-                raft.configuration().index,
-            );
+            let (members, since) =
+                (&raft.configuration().configuration, raft.configuration().index);
             format!(
                 "node {id}: {role} in term {term}, last {last}, commit {commit}, since {since} \
                  the members {members}\n"

@@ -118,9 +118,7 @@ impl Cluster {
         for node in &mut self.nodes {
             let server = &node.acceptor.server;
             let listeners = &mut node.listeners;
-            has_work |= server
-                .notifier
-                .run_jobs(listeners, replies, Duration::default);
+            has_work |= server.notifier.run_jobs(listeners, replies, Duration::default);
             has_work |= listeners.reader.has_undelivered();
             listeners.deliver(&server.router.context, replies);
             listeners.blocked.advance(listeners.now, replies);
@@ -129,11 +127,7 @@ impl Cluster {
         }
         replies.flush();
         let last = self.store.last_index();
-        let due: Vec<Reader> = self
-            .readers
-            .lock()
-            .extract_if(.., |it| it.0 <= last)
-            .collect();
+        let due: Vec<Reader> = self.readers.lock().extract_if(.., |it| it.0 <= last).collect();
         has_work |= !due.is_empty();
         due.into_iter().for_each(|(_, call)| call());
         has_work
@@ -192,10 +186,7 @@ fn the_node_of_a_push_does_not_decide_which_waiter_gets_the_element() {
             cluster.run(producer, write);
             waiters.map(|mut it| received(&mut it).contains("job"))
         });
-        assert!(
-            first == second && first[0] != first[1],
-            "{wait}: {first:?}, {second:?}"
-        );
+        assert!(first == second && first[0] != first[1], "{wait}: {first:?}, {second:?}");
     }
 }
 
@@ -226,14 +217,8 @@ fn a_push_that_has_not_committed_delays_no_timeout_and_keeps_its_element() {
             let _producer = cluster.start(0, &form.replace("WRITE", write));
             let node = &mut cluster.nodes[0];
             node.acceptor.server.router.flush();
-            node.listeners
-                .blocked
-                .advance(Duration::from_secs(1), &mut Replies::new());
-            assert_eq!(
-                received(&mut waiter),
-                "*-1\r\n",
-                "no timeout of {wait} behind {form}"
-            );
+            node.listeners.blocked.advance(Duration::from_secs(1), &mut Replies::new());
+            assert_eq!(received(&mut waiter), "*-1\r\n", "no timeout of {wait} behind {form}");
             while cluster.step() {}
             let reply = received(&mut cluster.run(0, wait));
             assert!(reply.contains("job"), "{wait} after {form}: {reply}");
@@ -243,10 +228,8 @@ fn a_push_that_has_not_committed_delays_no_timeout_and_keeps_its_element() {
 
 #[test]
 fn a_waiter_that_leaves_during_an_outage_takes_nothing() {
-    for [first, delayed] in [
-        ["BLPOP jobs 0", "RPUSH jobs job"],
-        ["RPUSH jobs job", "BLPOP jobs 0"],
-    ] {
+    for [first, delayed] in [["BLPOP jobs 0", "RPUSH jobs job"], ["RPUSH jobs job", "BLPOP jobs 0"]]
+    {
         let mut cluster = Cluster::new(1);
         let _clients = [cluster.run(0, first), cluster.start(0, delayed)];
         let server = cluster.nodes[0].acceptor.server.clone();

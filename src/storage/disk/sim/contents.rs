@@ -26,11 +26,7 @@ type FlippedBits = BTreeSet<(usize, u8)>;
 impl Contents {
     /// A file that holds this, durably.
     pub(crate) fn durable(bytes: &[u8]) -> Self {
-        Self {
-            written: bytes.to_vec(),
-            durable: bytes.to_vec(),
-            ..Self::default()
-        }
+        Self { written: bytes.to_vec(), durable: bytes.to_vec(), ..Self::default() }
     }
 
     /// Flips one bit, durably. The file must reach beyond the offset.

@@ -96,20 +96,12 @@ impl SimDisk {
 
     /// The same directory on a disk in this state.
     fn with(&self, state: DiskState) -> Self {
-        Self {
-            folder: self.folder.clone(),
-            at: self.at,
-            state: Arc::new(Mutex::new(state)),
-        }
+        Self { folder: self.folder.clone(), at: self.at, state: Arc::new(Mutex::new(state)) }
     }
 
     /// The directory of this number, called `name`, on the same disk.
     pub(super) fn folder_at(&self, at: usize, name: &str) -> Self {
-        Self {
-            folder: Arc::new(self.folder.join(name)),
-            at,
-            state: self.state.clone(),
-        }
+        Self { folder: Arc::new(self.folder.join(name)), at, state: self.state.clone() }
     }
 
     pub(super) fn state(&self) -> &Mutex<DiskState> {
@@ -412,9 +404,7 @@ impl DiskFile for SimFile {
         let mut state = self.state.lock();
         state.read(Some(self.id))?;
         let start = offset as usize;
-        let bytes = state.files[self.id]
-            .written
-            .get(start..start + buffer.len());
+        let bytes = state.files[self.id].written.get(start..start + buffer.len());
         buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }

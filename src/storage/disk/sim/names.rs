@@ -42,11 +42,7 @@ impl Names {
                 apply(&mut names, renaming);
             }
         }
-        Self {
-            durable: names.clone(),
-            now: names,
-            pending: Vec::new(),
-        }
+        Self { durable: names.clone(), now: names, pending: Vec::new() }
     }
 
     pub(crate) fn id(&self, name: &str) -> io::Result<usize> {

@@ -68,16 +68,8 @@ impl Place {
 
 impl State {
     fn start(size: usize) -> Self {
-        let other = Other {
-            place: Place::Lags,
-            book: Book::Nothing,
-            has_welcomed: false,
-        };
-        Self {
-            is_founded: false,
-            subject: Place::Lags,
-            others: vec![other; size - 1],
-        }
+        let other = Other { place: Place::Lags, book: Book::Nothing, has_welcomed: false };
+        Self { is_founded: false, subject: Place::Lags, others: vec![other; size - 1] }
     }
 
     fn size(&self) -> usize {
@@ -94,9 +86,7 @@ impl State {
     }
 
     fn place(&self, at: usize) -> Place {
-        self.others
-            .get(at)
-            .map_or(self.subject, |other| other.place)
+        self.others.get(at).map_or(self.subject, |other| other.place)
     }
 
     fn places(&self) -> impl Iterator<Item = Place> {

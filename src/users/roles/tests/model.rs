@@ -85,26 +85,16 @@ impl Model {
             "a user of etcd reaches another database"
         );
         for key in PREFIXES {
-            let allows = |right: &Right| {
-                users
-                    .allow(principal, *right, Range::one(key.as_bytes()))
-                    .is_ok()
-            };
+            let allows =
+                |right: &Right| users.allow(principal, *right, Range::one(key.as_bytes())).is_ok();
             let right = [Right::Write, Right::Read].into_iter().find(allows);
-            assert_eq!(
-                right,
-                self.right_on(name, key),
-                "the right of {name} on {key}"
-            );
+            assert_eq!(right, self.right_on(name, key), "the right of {name} on {key}");
         }
         let listing = users.list_roles(principal);
         assert_eq!(listing.is_complete, is_admin);
         let visible = self.users.iter().filter(|it| is_admin || it.0 == name);
         assert!(visible.eq(&listing.users), "{name} sees {listing:?}");
-        let visible = self
-            .roles
-            .iter()
-            .filter(|it| is_admin || self.users[name].contains(it.0));
+        let visible = self.roles.iter().filter(|it| is_admin || self.users[name].contains(it.0));
         assert!(visible.eq(&listing.roles), "{name} sees {listing:?}");
     }
 }
@@ -126,10 +116,7 @@ fn random_change(dice: &mut Dice) -> RoleChange {
         15..18 => AddRole { role },
         18 => RemoveRole { role },
         19 | 20 => Revoke { role, prefix },
-        _ => RoleChange::Grant {
-            role,
-            grant: crate::users::Grant { right, prefix },
-        },
+        _ => RoleChange::Grant { role, grant: crate::users::Grant { right, prefix } },
     }
 }
 
@@ -147,11 +134,7 @@ fn users_have_exactly_the_rights_of_their_roles_after_any_changes() {
             let principal = user.map_or(Principal::Nobody, |it| Principal::NodeFor(it.id));
             let result = table.try_change(principal, change.clone());
             let expected = model.change(sender, change.clone());
-            assert_eq!(
-                result.ok(),
-                expected,
-                "seed {seed}: {sender} sends {change:?}"
-            );
+            assert_eq!(result.ok(), expected, "seed {seed}: {sender} sends {change:?}");
             assert_eq!(table.users.is_empty(), !model.is_enabled);
             for user in table.users.iter() {
                 model.compare(&table.users, user);

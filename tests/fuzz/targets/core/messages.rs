@@ -33,29 +33,16 @@ impl Node {
             248.. => 12,
         };
         match kind {
-            0 => Message::PreVote {
-                next_term: input.near(term + 1),
-                last: self.id(input),
-            },
-            1 => Message::PreVoteReply {
-                next_term: input.near(term + 1),
-                granted: input.flag(),
-            },
-            2 => Message::Vote {
-                last: self.id(input),
-                transfer: input.flag(),
-            },
-            3 => Message::VoteReply {
-                granted: input.flag(),
-            },
+            0 => Message::PreVote { next_term: input.near(term + 1), last: self.id(input) },
+            1 => Message::PreVoteReply { next_term: input.near(term + 1), granted: input.flag() },
+            2 => Message::Vote { last: self.id(input), transfer: input.flag() },
+            3 => Message::VoteReply { granted: input.flag() },
             4 => Message::Append {
                 prev: self.id(input),
                 entries: self.entries(input),
                 commit: input.near(self.raft.commit()),
             },
-            5 => Message::Accepted {
-                matched: input.near(self.raft.commit()),
-            },
+            5 => Message::Accepted { matched: input.near(self.raft.commit()) },
             6 => Message::Rejected {
                 prev: input.near(self.raft.last().index),
                 conflict: Conflict {
@@ -64,17 +51,11 @@ impl Node {
                 },
             },
             7 => self.heartbeat(input),
-            8 => Message::HeartbeatReply {
-                round: input.near(0),
-                level: 1,
-            },
+            8 => Message::HeartbeatReply { round: input.near(0), level: 1 },
             9 => Message::TimeoutNow,
             10 => Message::Outdated,
             11 => self.snapshot_part(input),
-            _ => Message::SnapshotReply {
-                last: self.id(input),
-                received: input.near(0),
-            },
+            _ => Message::SnapshotReply { last: self.id(input), received: input.near(0) },
         }
     }
 
@@ -82,12 +63,7 @@ impl Node {
         let commit = input.near(self.raft.commit());
         let matched_by_all = input.near(self.raft.commit());
         let round = input.near(0);
-        Message::Heartbeat {
-            commit,
-            matched_by_all,
-            round,
-            time_ms: round,
-        }
+        Message::Heartbeat { commit, matched_by_all, round, time_ms: round }
     }
 
     /// An entry of the log, or next to one, or none at all.
@@ -96,10 +72,7 @@ impl Node {
         let known = self.raft.entry(index).map(|entry| entry.id);
         match known {
             Some(id) if input.byte() < 192 => id,
-            _ => EntryId {
-                term: input.near(0),
-                index,
-            },
+            _ => EntryId { term: input.near(0), index },
         }
     }
 
@@ -110,10 +83,7 @@ impl Node {
         let entries = (0..count).map(|_| {
             id.index = id.index.wrapping_add(1);
             if input.byte() > 224 {
-                id = EntryId {
-                    term: input.near(id.term),
-                    index: input.near(id.index),
-                };
+                id = EntryId { term: input.near(id.term), index: input.near(id.index) };
                 time_ms = input.near(time_ms);
             }
             Entry {
@@ -135,11 +105,7 @@ impl Node {
             configuration.configuration = Configuration::of_voters(2..=4);
             configuration.index = 1;
         }
-        let meta = SnapshotMeta {
-            last: self.id(input),
-            time_ms: input.near(0),
-            configuration,
-        };
+        let meta = SnapshotMeta { last: self.id(input), time_ms: input.near(0), configuration };
         Message::Snapshot {
             meta,
             bytes: input.near(1),

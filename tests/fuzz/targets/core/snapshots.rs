@@ -50,10 +50,7 @@ impl Node {
 
     /// Takes what is to be done with the files of snapshots.
     fn take_errands(&mut self) {
-        let mut output = self.output(Capacity {
-            parts: true,
-            ..Capacity::NOTHING
-        });
+        let mut output = self.output(Capacity { parts: true, ..Capacity::NOTHING });
         self.to_store.append(&mut output.to_store);
         self.to_send.extend(output.to_send);
     }
@@ -91,10 +88,7 @@ impl Node {
             let end = part.offset.checked_add(part.data.len() as u64);
             assert!(!part.data.is_empty(), "a part without data");
             assert!(end <= Some(part.bytes), "a part beyond the end");
-            assert!(
-                last.term <= self.hard_state.term,
-                "of a term that is not durable"
-            );
+            assert!(last.term <= self.hard_state.term, "of a term that is not durable");
             match self.store(part) {
                 Ok(mut snapshot) => {
                     let known = self.raft.entry(last.index).filter(|entry| entry.id == last);
@@ -111,19 +105,13 @@ impl Node {
     /// The whole snapshot, or how much of it there is.
     fn store(&mut self, part: SnapshotChunk) -> Result<StoredSnapshot, u64> {
         let begun = self.incoming.take().filter(|begun| begun.meta == part.meta);
-        let mut incoming = begun.unwrap_or(Incoming {
-            meta: part.meta,
-            received: 0,
-        });
+        let mut incoming = begun.unwrap_or(Incoming { meta: part.meta, received: 0 });
         let end = part.offset + part.data.len() as u64;
         if part.offset <= incoming.received {
             incoming.received = incoming.received.max(end);
         }
         if incoming.received >= part.bytes {
-            return Ok(StoredSnapshot {
-                meta: incoming.meta,
-                bytes: part.bytes,
-            });
+            return Ok(StoredSnapshot { meta: incoming.meta, bytes: part.bytes });
         }
         let received = incoming.received;
         self.incoming = Some(incoming);

@@ -60,10 +60,7 @@ impl<'a> Script<'a> {
                 // It has no answer, and is sent with the next one.
                 [] => continue,
                 [later, ms] if later == "later" => Act::Pass(ms.parse().unwrap_or(1).min(1 << 40)),
-                _ => Act::Say(Said {
-                    bytes: &data[start..end],
-                    words,
-                }),
+                _ => Act::Say(Said { bytes: &data[start..end], words }),
             });
             start = end;
         }

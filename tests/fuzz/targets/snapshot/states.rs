@@ -11,10 +11,7 @@ pub fn fill(machine: &mut Kv, keys: u64, value_bytes: usize) {
     let mut index = 0;
     let mut run = |command: Command| {
         index += 1;
-        let at = At {
-            index,
-            time_ms: 10 + index / 2,
-        };
+        let at = At { index, time_ms: 10 + index / 2 };
         machine.apply(at, &encoded(&command).into());
     };
     run(Command::OpenSession);
@@ -22,9 +19,7 @@ pub fn fill(machine: &mut Kv, keys: u64, value_bytes: usize) {
     let mut random = 1u64;
     for number in 0..keys {
         let noise = std::iter::repeat_with(|| {
-            random = random
-                .wrapping_mul(6364136223846793005)
-                .wrapping_add(1442695040888963407);
+            random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             (random >> 56) as u8
         });
         let value: Bytes = match number % 2 {
@@ -37,11 +32,7 @@ pub fn fill(machine: &mut Kv, keys: u64, value_bytes: usize) {
             seq: 1 + number / 2,
             lowest_unanswered: (number / 2).max(1),
             op: match number {
-                0..3 => Op::Cas {
-                    key,
-                    expected: Some("x".into()),
-                    value,
-                },
+                0..3 => Op::Cas { key, expected: Some("x".into()), value },
                 _ => Op::Put { key, value },
             },
         });
@@ -50,44 +41,24 @@ pub fn fill(machine: &mut Kv, keys: u64, value_bytes: usize) {
 
 /// Raises the level, and adds what only that has: versions, times, a lease, and a history.
 pub fn detail(machine: &mut Kv) {
-    let put = |key: &'static str, life| Step::Put {
-        key: key.into(),
-        value: "1".into(),
-        life,
-    };
+    let put = |key: &'static str, life| Step::Put { key: key.into(), value: "1".into(), life };
     let steps = [
         Step::Grant { ttl_ms: 9000 },
         put("leased", Life::Granted),
         put("short", Life::For(900)),
-        Step::Delete {
-            key: "key-7".into(),
-        },
+        Step::Delete { key: "key-7".into() },
     ];
     let transact = Command::Execute {
         session: 1,
         seq: 1000,
         lowest_unanswered: 1000,
-        op: Op::Transact(Transaction {
-            then: steps.into(),
-            ..Transaction::default()
-        }),
+        op: Op::Transact(Transaction { then: steps.into(), ..Transaction::default() }),
     };
     for command in [Command::Raise { level: 2 }, transact] {
         let last = machine.last();
-        let at = At {
-            index: last.index + 1,
-            ..last
-        };
+        let at = At { index: last.index + 1, ..last };
         machine.apply(at, &encoded(&command).into());
     }
-    let has = |name: &str| {
-        machine
-            .gauges()
-            .iter()
-            .any(|(it, count)| *it == name && *count > 0)
-    };
-    assert!(
-        has("leases") && has("changes"),
-        "the transaction is executed"
-    );
+    let has = |name: &str| machine.gauges().iter().any(|(it, count)| *it == name && *count > 0);
+    assert!(has("leases") && has("changes"), "the transaction is executed");
 }

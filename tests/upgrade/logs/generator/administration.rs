@@ -44,19 +44,11 @@ impl Generator {
             0 => self.etcd(&Request::Compact(self.revision())),
             1 => self.administer(Kind::ChangeRoles, &self.role_change()),
             2 => {
-                let restore = Maintenance::Restore {
-                    database: 1,
-                    keys: 2,
-                    revision: 3,
-                };
+                let restore = Maintenance::Restore { database: 1, keys: 2, revision: 3 };
                 self.submit(&restore.to_bytes());
             }
             // The grants, the roles, and the first revision.
-            _ => self.query(
-                &self
-                    .pick(&[vec![PREFIX], vec![PREFIX, 1], vec![PREFIX, 2]])
-                    .into(),
-            ),
+            _ => self.query(&self.pick(&[vec![PREFIX], vec![PREFIX, 1], vec![PREFIX, 2]]).into()),
         }
         let session = self.client.session;
         self.submit(&Command::CloseSession { session }.to_bytes());
@@ -64,10 +56,7 @@ impl Generator {
     }
 
     pub fn database_grants(&mut self) {
-        let begin = Command::Begin {
-            name: "root".into(),
-            password: "a hash".into(),
-        };
+        let begin = Command::Begin { name: "root".into(), password: "a hash".into() };
         self.apply(Principal::Node.with_header(&begin.to_bytes()));
         let root = self.log_in(Principal::User(self.store.revision()));
         for byte in [1_u8, 2, 1] {
@@ -97,12 +86,7 @@ impl Generator {
         self.set_quota(200_000);
         for policy in 0..8 {
             self.set_database_quota(1, Some(smallest), Some(policy));
-            let quotas = [
-                smallest,
-                Quota::Automatic,
-                Quota::Unlimited,
-                Quota::Bytes(1 << 20),
-            ];
+            let quotas = [smallest, Quota::Automatic, Quota::Unlimited, Quota::Bytes(1 << 20)];
             self.set_database_quota(0, Some(quotas[policy as usize % 4]), None);
             let shared = self.pick(&["noeviction", "allkeys-lru"]);
             self.run(&format!("SETMEMORY maxmemory-policy {shared}"));
@@ -170,10 +154,8 @@ impl Generator {
             11 => to_bytes(&(Role::Remove as u8, role)),
             12 => to_bytes(&(Role::Revoke as u8, role, prefix)),
             _ => {
-                let grant = Grant {
-                    right: self.pick(&[Right::Read, Right::Write]),
-                    prefix: prefix.into(),
-                };
+                let grant =
+                    Grant { right: self.pick(&[Right::Read, Right::Write]), prefix: prefix.into() };
                 to_bytes(&(Role::Grant as u8, role, grant))
             }
         }
@@ -210,22 +192,10 @@ impl Generator {
             5 => to_bytes(&(Import::Compact as u8, revision)),
             _ => {
                 let created = self.one_in(2).then(|| self.revision());
-                let put = (
-                    self.key(),
-                    self.value(),
-                    revision,
-                    created,
-                    1 + self.below(3),
-                );
+                let put = (self.key(), self.value(), revision, created, 1 + self.below(3));
                 // Until it is deleted, with a lease, or with a TTL.
-                let lives = [
-                    to_bytes(&0_u8),
-                    to_bytes(&(1_u8, id)),
-                    to_bytes(&(2_u8, 300_u64)),
-                ];
-                [to_bytes(&(Import::Put as u8, put)), self.pick(&lives)]
-                    .concat()
-                    .into()
+                let lives = [to_bytes(&0_u8), to_bytes(&(1_u8, id)), to_bytes(&(2_u8, 300_u64))];
+                [to_bytes(&(Import::Put as u8, put)), self.pick(&lives)].concat().into()
             }
         }
     }

@@ -98,14 +98,9 @@ impl Generator {
     /// The edge reveals the elements or the memory that a call is charged, which no digest does.
     pub fn real_limit(&mut self) {
         self.maintain(Maintenance::Quota(Quota::Unlimited));
-        self.maintain(Maintenance::MemoryLimit {
-            bytes: Some(512 << 20),
-        });
+        self.maintain(Maintenance::MemoryLimit { bytes: Some(512 << 20) });
         let is_v5 = self.store.level() == 5;
-        self.run(&format!(
-            "SETRANGE pad {} x",
-            if is_v5 { PAD_V5 } else { PAD_V6 }
-        ));
+        self.run(&format!("SETRANGE pad {} x", if is_v5 { PAD_V5 } else { PAD_V6 }));
         for (group, template) in self.one_of_each() {
             // These would remove the padding.
             if template.starts_with("FLUSH") || template.starts_with("SWAPDB") {
@@ -136,11 +131,7 @@ impl Generator {
         for round in 0..80 {
             let request = Request::Op(self.etcd_op(2));
             self.at_work_limit(|it| it.etcd_command(&request));
-            let put = |_| Step::Put {
-                key: self.key(),
-                value: self.value(),
-                life: Life::AsBefore,
-            };
+            let put = |_| Step::Put { key: self.key(), value: self.value(), life: Life::AsBefore };
             // A short transaction is held to the budget only if it has a costly step.
             let op = if round % 20 == 0 {
                 native::steps((0..300).map(put).collect())

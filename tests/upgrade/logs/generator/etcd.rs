@@ -14,21 +14,14 @@ impl Generator {
             0 => Keys::one(""),
             1..5 => Keys::prefix(""),
             5..15 => Keys::prefix("a/"),
-            15..25 => Keys {
-                key: self.key(),
-                end: self.key(),
-            },
+            15..25 => Keys { key: self.key(), end: self.key() },
             _ => Keys::one(self.key()),
         }
     }
 
     fn range(&self) -> Range {
         let revision = |odds| {
-            if self.one_in(odds) {
-                self.revision()
-            } else {
-                0
-            }
+            if self.one_in(odds) { self.revision() } else { 0 }
         };
         Range {
             keys: self.keys(),
@@ -51,11 +44,7 @@ impl Generator {
             3 => Test::Lease(self.lease() as i64),
             _ => Test::Value(self.value()),
         };
-        Compare {
-            keys: self.keys(),
-            is: self.comparison(),
-            test,
-        }
+        Compare { keys: self.keys(), is: self.comparison(), test }
     }
 
     pub fn etcd_op(&self, depth: u32) -> Op {
@@ -66,10 +55,7 @@ impl Generator {
                 failure: self.up_to(2, || self.etcd_op(depth - 1)),
             }),
             0 | 3 | 4 => Op::Range(self.range()),
-            5 => Op::Delete {
-                keys: self.keys(),
-                with_previous: self.one_in(2),
-            },
+            5 => Op::Delete { keys: self.keys(), with_previous: self.one_in(2) },
             _ => Op::Put(Put {
                 key: self.key(),
                 value: (!self.one_in(10)).then(|| self.value()),
@@ -103,25 +89,12 @@ impl Generator {
         let request = match self.below(30) {
             0 => Request::Compact(self.revision()),
             1..4 => Request::Grant {
-                id: self.pick(&[
-                    0,
-                    0,
-                    0,
-                    id,
-                    7,
-                    -7,
-                    i64::MAX,
-                    i64::MIN,
-                    self.revision() as i64,
-                ]),
+                id: self.pick(&[0, 0, 0, id, 7, -7, i64::MAX, i64::MIN, self.revision() as i64]),
                 ttl_s: self.pick(&[0, 2, 3, 5, 10, i64::MAX]),
             },
             4 => Request::Revoke(id),
             5 => Request::Renew(self.up_to(3, || self.lease() as i64)),
-            6 => Request::TimeToLive {
-                id,
-                with_keys: self.one_in(2),
-            },
+            6 => Request::TimeToLive { id, with_keys: self.one_in(2) },
             7 => self.pick(&[Request::Leases, Request::Revision]),
             _ => Request::Op(self.etcd_op(2)),
         };
@@ -139,8 +112,5 @@ pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Op {
 }
 
 pub fn txn(success: Vec<Op>) -> Request {
-    Request::Op(Op::Txn(Txn {
-        success,
-        ..Txn::default()
-    }))
+    Request::Op(Op::Txn(Txn { success, ..Txn::default() }))
 }

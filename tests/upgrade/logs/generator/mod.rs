@@ -47,17 +47,10 @@ impl Generator {
         let seed = crc32c::crc32c_append(version, name.as_bytes());
         let mut generator = Self {
             store: empty_store(&identity),
-            log: Log {
-                name: name.into(),
-                identity,
-                steps: Vec::new(),
-            },
+            log: Log { name: name.into(), identity, steps: Vec::new() },
             random: ChaCha8Rng::seed_from_u64(seed.into()).into(),
             time_ms: 0,
-            client: Client {
-                principal: Principal::Nobody,
-                session: 0,
-            },
+            client: Client { principal: Principal::Nobody, session: 0 },
             leases: vec![1],
         };
         if version > 1 {
@@ -100,21 +93,12 @@ impl Generator {
     }
 
     fn used_bytes(&self) -> u64 {
-        let last = self
-            .log
-            .steps
-            .iter()
-            .rev()
-            .find_map(|it| it.effects.as_ref());
+        let last = self.log.steps.iter().rev().find_map(|it| it.effects.as_ref());
         last.unwrap().used_bytes
     }
 
     fn entry(&self, command: Bytes) -> Entry {
-        Entry {
-            index: self.next_index(),
-            time_ms: self.time_ms,
-            command,
-        }
+        Entry { index: self.next_index(), time_ms: self.time_ms, command }
     }
 
     fn apply(&mut self, command: Bytes) -> Reply {
@@ -157,10 +141,7 @@ impl Generator {
 
     fn query(&mut self, query: &Bytes) {
         let query = self.client.principal.with_header(query);
-        self.record(Input::Query {
-            time_ms: self.time_ms,
-            query,
-        });
+        self.record(Input::Query { time_ms: self.time_ms, query });
     }
 
     fn raise(&mut self, version: u32) {

@@ -18,22 +18,15 @@ impl Generator {
         if self.one_in(3) {
             return format!("a/{}", self.below(12)).into();
         }
-        self.pick(&[
-            "a",
-            "b",
-            "c",
-            "string",
-            "a/a name that is too long to be stored inline",
-        ])
-        .into()
+        self.pick(&["a", "b", "c", "string", "a/a name that is too long to be stored inline"])
+            .into()
     }
 
     pub fn value(&self) -> Bytes {
         if self.one_in(8) {
             return vec![0xfe; self.pick(&[30, 127, 128, 300])].into();
         }
-        self.pick(&["", "1", "1", "-7", "2.5", "x", "9223372036854775807"])
-            .into()
+        self.pick(&["", "1", "1", "-7", "2.5", "x", "9223372036854775807"]).into()
     }
 
     pub fn comparison(&self) -> Comparison {
@@ -104,11 +97,7 @@ impl Generator {
             3 => Test::Created(self.revision()),
             _ => Test::TimeLeft(self.below(5000)),
         };
-        Condition {
-            key: self.key(),
-            is: self.comparison(),
-            test,
-        }
+        Condition { key: self.key(), is: self.comparison(), test }
     }
 
     fn transaction(&self, step: fn(&Self) -> Step) -> Transaction {
@@ -128,20 +117,10 @@ impl Generator {
             1 | 2 => Op::Put { key, value },
             3 => Op::Append { key, value },
             4 => Op::Delete { key },
-            5 => Op::Cas {
-                key,
-                expected: self.one_in(2).then(|| self.value()),
-                value,
-            },
+            5 => Op::Cas { key, expected: self.one_in(2).then(|| self.value()), value },
             6 => steps(vec![
-                Step::Grant {
-                    ttl_ms: self.pick(&[300, 5000]),
-                },
-                Step::Put {
-                    key,
-                    value,
-                    life: Life::Granted,
-                },
+                Step::Grant { ttl_ms: self.pick(&[300, 5000]) },
+                Step::Put { key, value, life: Life::Granted },
             ]),
             _ => Op::Transact(self.transaction(Self::step)),
         }
@@ -156,14 +135,8 @@ impl Generator {
                 keys_only: self.one_in(3),
                 ..Scan::range(self.key(), self.end())
             }),
-            2 => Query::Leases {
-                from: self.pick(&[0, self.lease()]),
-                limit: self.below(3) as u32,
-            },
-            3 => Query::LeaseKeys {
-                lease: self.lease(),
-                start: self.pick(&["", "b"]).into(),
-            },
+            2 => Query::Leases { from: self.pick(&[0, self.lease()]), limit: self.below(3) as u32 },
+            3 => Query::LeaseKeys { lease: self.lease(), start: self.pick(&["", "b"]).into() },
             4 => self.pick(&[Query::Size, Query::Users]),
             _ => Query::Transact(self.transaction(Self::reading_step)),
         };
@@ -172,13 +145,8 @@ impl Generator {
 
     pub fn native_command(&self, op: Op) -> Bytes {
         let seq = self.next_index();
-        Command::Execute {
-            session: self.client.session,
-            seq,
-            lowest_unanswered: seq,
-            op,
-        }
-        .to_bytes()
+        Command::Execute { session: self.client.session, seq, lowest_unanswered: seq, op }
+            .to_bytes()
     }
 
     pub fn execute(&mut self, op: Op) {
@@ -199,10 +167,7 @@ impl Generator {
             _ => {
                 let reply = self.submit_with_retries(&self.native_command(self.op()));
                 if let Some(Reply::Transacted(done)) = reply
-                    && done
-                        .outcomes
-                        .iter()
-                        .any(|it| matches!(it, raftkv::kv::Outcome::Granted(_)))
+                    && done.outcomes.iter().any(|it| matches!(it, raftkv::kv::Outcome::Granted(_)))
                 {
                     self.leases.push(done.revision);
                 }
@@ -245,11 +210,7 @@ impl Generator {
             }
         };
         match self.below(8) {
-            0 | 1 => Change::Add {
-                name,
-                password,
-                grants: vec![grant],
-            },
+            0 | 1 => Change::Add { name, password, grants: vec![grant] },
             2 => Change::Password { name, password },
             3 => Change::Remove { name },
             4 | 5 => Change::Revoke { name, grant },
@@ -259,8 +220,5 @@ impl Generator {
 }
 
 pub fn steps(then: Vec<Step>) -> Op {
-    Op::Transact(Transaction {
-        then,
-        ..Transaction::default()
-    })
+    Op::Transact(Transaction { then, ..Transaction::default() })
 }

@@ -34,25 +34,17 @@ pub struct Group {
 
 pub static TEMPLATES: LazyLock<Templates> = LazyLock::new(|| {
     let mut all = Templates::default();
-    let files = [
-        include_str!("../../../redis/collections.txt"),
-        include_str!("commands.txt"),
-    ];
+    let files = [include_str!("../../../redis/collections.txt"), include_str!("commands.txt")];
     let lines = files.into_iter().flat_map(str::lines);
     for line in lines.filter(|it| !it.is_empty() && !it.starts_with('#')) {
         if let Some((name, words)) = line.split_once(": ") {
             all.choices.insert(name, words.split(' ').collect());
         } else if line.starts_with('[') {
-            all.groups.push(Group {
-                name: line.trim_matches(['[', ']']),
-                ..Group::default()
-            });
+            all.groups.push(Group { name: line.trim_matches(['[', ']']), ..Group::default() });
         } else {
             let group = all.groups.last_mut().unwrap();
             group.fill.extend(line.strip_prefix('+'));
-            group
-                .commands
-                .push(line.trim_start_matches(['+', '~', '!']));
+            group.commands.push(line.trim_start_matches(['+', '~', '!']));
         }
     }
     all
@@ -75,11 +67,7 @@ pub struct Job {
 
 impl Job {
     pub fn new(mode: Mode, database: u8, calls: Vec<Words>) -> Self {
-        Self {
-            mode,
-            database,
-            calls,
-        }
+        Self { mode, database, calls }
     }
 
     pub fn single(words: Words) -> Self {
@@ -121,16 +109,9 @@ impl Generator {
         let word = |word: &str| {
             let name = word.strip_prefix('<').and_then(|it| it.strip_suffix('>'));
             let word = name.map_or(word, |name| self.pick(&TEMPLATES.choices[name]));
-            let escapes = [
-                ("''", ""),
-                ("\\s", " "),
-                ("\\n", "\n"),
-                ("\\0", "\0"),
-                ("\\1", "\x01"),
-            ];
-            let unescaped = escapes
-                .iter()
-                .fold(word.to_string(), |word, it| word.replace(it.0, it.1));
+            let escapes = [("''", ""), ("\\s", " "), ("\\n", "\n"), ("\\0", "\0"), ("\\1", "\x01")];
+            let unescaped =
+                escapes.iter().fold(word.to_string(), |word, it| word.replace(it.0, it.1));
             Bytes::from(unescaped)
         };
         template.split(' ').map(word).collect()
@@ -148,19 +129,14 @@ impl Generator {
                 let command = self.redis_command(&self.body(&[Job::single(words.clone())], 0));
                 let reply = RedisRequest::reply(&self.try_out(self.store.clone(), &command));
                 reply.is_some_and(|it| {
-                    ![&b"-"[..], b":0", b"*0", b"$-1", b"*-1"]
-                        .iter()
-                        .any(|no| it.starts_with(no))
+                    ![&b"-"[..], b":0", b"*0", b"$-1", b"*-1"].iter().any(|no| it.starts_with(no))
                 })
             }
         };
         let mut tried = BTreeSet::new();
-        let mut choices = (0..300)
-            .map(|_| self.words(template))
-            .filter(|it| tried.insert(it.clone()));
-        choices
-            .find(is_valid)
-            .unwrap_or_else(|| self.words(template))
+        let mut choices =
+            (0..300).map(|_| self.words(template)).filter(|it| tried.insert(it.clone()));
+        choices.find(is_valid).unwrap_or_else(|| self.words(template))
     }
 
     /// Leaves out the calls that the store does not know.
@@ -208,11 +184,7 @@ impl Generator {
     /// Sends the jobs as one request. Returns the reply if it went through the log, which reads
     /// also do when they are batched with writes.
     pub fn redis(&mut self, jobs: &[Job]) -> Option<Reply> {
-        if !jobs
-            .iter()
-            .flat_map(|job| &job.calls)
-            .any(|it| self.knows(it))
-        {
+        if !jobs.iter().flat_map(|job| &job.calls).any(|it| self.knows(it)) {
             return None;
         }
         let body = self.body(jobs, self.below(1 << 14));
@@ -247,31 +219,15 @@ impl Generator {
     }
 
     pub fn fill(&mut self, group: &Group, database: u8) {
-        let lines = ["DEL a b c missing", "SET string text"]
-            .iter()
-            .chain(&group.fill);
+        let lines = ["DEL a b c missing", "SET string text"].iter().chain(&group.fill);
         let calls = lines.map(|line| self.words(line)).collect();
-        self.redis(&[Job {
-            database,
-            ..Job::transaction(calls)
-        }]);
+        self.redis(&[Job { database, ..Job::transaction(calls) }]);
     }
 
     /// Fills the keys so that the template has an effect, and chooses its words.
     pub fn prepare(&mut self, group: &Group, template: &str) -> Words {
-        let fill = group
-            .fill
-            .iter()
-            .copied()
-            .take_while(|line| *line != template)
-            .collect();
-        self.fill(
-            &Group {
-                fill,
-                ..Group::default()
-            },
-            0,
-        );
+        let fill = group.fill.iter().copied().take_while(|line| *line != template).collect();
+        self.fill(&Group { fill, ..Group::default() }, 0);
         self.valid_words(template)
     }
 
@@ -302,11 +258,7 @@ impl Generator {
         let body = self.body(&[job], 0);
         let start = |traits: u8, kind: u8| {
             let mut out = vec![traits | WRITE | SINCE_V6, 0, 0, kind];
-            for number in [
-                self.next_index(),
-                body.len() as u64,
-                crc32c::crc32c(&body).into(),
-            ] {
+            for number in [self.next_index(), body.len() as u64, crc32c::crc32c(&body).into()] {
                 put_number(&mut out, number);
             }
             out

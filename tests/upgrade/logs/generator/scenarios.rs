@@ -14,10 +14,7 @@ use super::redis::{Job, Mode, TEMPLATES, script};
 use super::{EPOCH_MS, Generator, Input, Log};
 
 pub fn logs(version: u32) -> Vec<Log> {
-    let short_history = Limits {
-        history_bytes: 2048,
-        ..Limits::default()
-    };
+    let short_history = Limits { history_bytes: 2048, ..Limits::default() };
     let tight = Limits {
         max_key_bytes: 64,
         max_value_bytes: 320,
@@ -36,9 +33,7 @@ pub fn logs(version: u32) -> Vec<Log> {
         generator.finish()
     };
     let mut logs = vec![
-        log("native", &short_history, |it| {
-            it.repeat(900, Generator::native_request)
-        }),
+        log("native", &short_history, |it| it.repeat(900, Generator::native_request)),
         log("redis", &short_history, Generator::redis_commands),
         log("limits", &tight, Generator::sessions_and_limits),
         log("users", &short_history, Generator::users),
@@ -50,9 +45,7 @@ pub fn logs(version: u32) -> Vec<Log> {
     ];
     if version >= 6 {
         logs.extend([
-            log("etcd", &short_history, |it| {
-                it.repeat(1000, Generator::etcd_request)
-            }),
+            log("etcd", &short_history, |it| it.repeat(1000, Generator::etcd_request)),
             log("work-limit", &short_history, Generator::work_limit),
             log("eviction", &short_history, Generator::eviction),
             log("uploads", &short_history, Generator::uploads),
@@ -60,16 +53,8 @@ pub fn logs(version: u32) -> Vec<Log> {
     }
     if version >= 7 {
         logs.extend([
-            log(
-                "database-grants",
-                &short_history,
-                Generator::database_grants,
-            ),
-            log(
-                "database-quotas",
-                &short_history,
-                Generator::database_quotas,
-            ),
+            log("database-grants", &short_history, Generator::database_grants),
+            log("database-quotas", &short_history, Generator::database_quotas),
             log("roles", &short_history, Generator::roles),
             log("imports", &short_history, Generator::imports),
             log("encodings", &short_history, Generator::encodings),
@@ -77,11 +62,7 @@ pub fn logs(version: u32) -> Vec<Log> {
     }
     if version >= 8 {
         logs.extend([
-            log(
-                "eviction-threshold",
-                &short_history,
-                Generator::eviction_threshold,
-            ),
+            log("eviction-threshold", &short_history, Generator::eviction_threshold),
             log("user-names", &short_history, Generator::user_names),
         ]);
     }
@@ -112,9 +93,7 @@ fn upgrade(version: u32) -> Log {
         Maintenance::Checkpoint,
         Maintenance::ReleaseHistory,
         Maintenance::HistorySize { bytes: Some(1) },
-        Maintenance::HistorySize {
-            bytes: Some(1 << 20),
-        },
+        Maintenance::HistorySize { bytes: Some(1 << 20) },
         Maintenance::ShortFork { unix_ms: EPOCH_MS },
         Maintenance::Fork { unix_ms: EPOCH_MS },
         clock(0, false),
@@ -156,10 +135,7 @@ impl Generator {
     }
 
     fn redis_commands(&mut self) {
-        self.maintain(Maintenance::Clock {
-            offset_ms: EPOCH_MS as i64,
-            may_go_back: false,
-        });
+        self.maintain(Maintenance::Clock { offset_ms: EPOCH_MS as i64, may_go_back: false });
         for group in &TEMPLATES.groups {
             for template in &group.commands {
                 let call = self.prepare(group, template);
@@ -174,14 +150,7 @@ impl Generator {
             }
             self.run("FLUSHALL");
         }
-        self.fill(
-            TEMPLATES
-                .groups
-                .iter()
-                .find(|it| it.name == "scripts")
-                .unwrap(),
-            0,
-        );
+        self.fill(TEMPLATES.groups.iter().find(|it| it.name == "scripts").unwrap(), 0);
         if let Some(reply) = self.run("DUMPLIBRARIES") {
             let bulk = Bytes::from(RedisRequest::reply(&reply).unwrap());
             let start = bulk.iter().position(|byte| *byte == b'\n').unwrap() + 1;
@@ -207,10 +176,7 @@ impl Generator {
                     sessions.push(self.log_in(Principal::Nobody).session);
                     continue;
                 }
-                2 => Command::KeepAlive {
-                    session,
-                    lowest_unanswered,
-                },
+                2 => Command::KeepAlive { session, lowest_unanswered },
                 3 if self.one_in(2) => Command::CloseSession { session },
                 _ => Command::Execute {
                     session,
@@ -242,10 +208,7 @@ impl Generator {
     fn users(&mut self) {
         self.repeat(20, Self::any_request);
         let anonymous = self.client;
-        let begin = Command::Begin {
-            name: "root".into(),
-            password: "a hash".into(),
-        };
+        let begin = Command::Begin { name: "root".into(), password: "a hash".into() };
         self.apply(Principal::Node.with_header(&begin.to_bytes()));
         let root = self.log_in(Principal::User(self.store.revision()));
         let mut clients = vec![anonymous, root];
@@ -280,10 +243,7 @@ impl Generator {
         let set = self.words(&format!("SET {key} {value}"));
         let key = Bytes::from(key.to_string());
         match way {
-            0 => self.execute(Op::Put {
-                key,
-                value: value.into(),
-            }),
+            0 => self.execute(Op::Put { key, value: value.into() }),
             1 => self.etcd(&Request::Op(put(key, value))),
             2 => drop(self.call(set)),
             3 => drop(self.call(script(&[set]))),
@@ -300,11 +260,7 @@ impl Generator {
             }
         }
         for _ in 0..40 {
-            self.set_quota(
-                (self.used_bytes() + self.below(900))
-                    .saturating_sub(300)
-                    .max(1),
-            );
+            self.set_quota((self.used_bytes() + self.below(900)).saturating_sub(300).max(1));
             self.repeat(12, Self::any_request);
         }
         self.maintain(Maintenance::Quota(Quota::Automatic));
@@ -358,18 +314,12 @@ impl Generator {
     }
 
     fn eviction_threshold(&mut self) {
-        self.maintain(Maintenance::MemoryLimit {
-            bytes: Some(1 << 30),
-        });
+        self.maintain(Maintenance::MemoryLimit { bytes: Some(1 << 30) });
         self.set_quota(12_000);
         self.run("SETMEMORY maxmemory-policy allkeys-lru");
         for round in 0..16 {
-            self.repeat(20, |it| {
-                it.write(it.below(5), &format!("k{}", it.below(200)), 200)
-            });
-            self.maintain(Maintenance::EvictionThreshold {
-                lower: (2..7).contains(&round),
-            });
+            self.repeat(20, |it| it.write(it.below(5), &format!("k{}", it.below(200)), 200));
+            self.maintain(Maintenance::EvictionThreshold { lower: (2..7).contains(&round) });
             self.record(Input::Snapshot);
             self.repeat(3, Self::apply_due);
         }
@@ -377,10 +327,7 @@ impl Generator {
 
     /// Names that earlier cluster versions refuse.
     fn user_names(&mut self) {
-        let begin = Command::Begin {
-            name: "system:root".into(),
-            password: "a hash".into(),
-        };
+        let begin = Command::Begin { name: "system:root".into(), password: "a hash".into() };
         self.apply(Principal::Node.with_header(&begin.to_bytes()));
         self.log_in(Principal::User(self.store.revision()));
         for name in ["system:master", "zoë", &"n".repeat(65)] {
@@ -395,10 +342,7 @@ impl Generator {
 
     /// Scripts that read the time in one entry, of which every second one writes.
     fn script_times(&mut self) {
-        self.maintain(Maintenance::Clock {
-            offset_ms: EPOCH_MS as i64,
-            may_go_back: false,
-        });
+        self.maintain(Maintenance::Clock { offset_ms: EPOCH_MS as i64, may_go_back: false });
         let calls = ["TIME", "INCR a"].map(|line| self.words(line));
         for count in [2, 9, 40] {
             let scripts = (0..count).map(|number| script(&calls[..=number % 2]));
@@ -449,9 +393,8 @@ impl Generator {
             commands.retain(|it| !it.starts_with("LCS"));
             for templates in commands.chunks(3) {
                 self.pass_time();
-                let calls = templates
-                    .iter()
-                    .map(|it| self.valid_words(&it.replacen("<key>", "a", 1)));
+                let calls =
+                    templates.iter().map(|it| self.valid_words(&it.replacen("<key>", "a", 1)));
                 self.redis(&[Job::new(Mode::Pipeline, 0, calls.collect())]);
                 let calls = ["DEL c missing", "COPY original a REPLACE"].map(|it| self.words(it));
                 self.redis(&[Job::transaction(calls.into())]);
@@ -518,12 +461,7 @@ impl Generator {
         self.record(Input::Snapshot);
         self.apply_due();
         self.query(&Query::Scan(Scan::all().with_limit(3)).to_bytes());
-        self.query(
-            &RedisRequest::new(0, &["GET", "3299"])
-                .unwrap()
-                .query()
-                .unwrap(),
-        );
+        self.query(&RedisRequest::new(0, &["GET", "3299"]).unwrap().query().unwrap());
         let lines = [
             "GET 3299",
             "INCR 3298",
@@ -533,15 +471,8 @@ impl Generator {
             "KEYS 329*",
             "DBSIZE",
         ];
-        self.redis(&[Job::new(
-            Mode::Pipeline,
-            0,
-            lines.map(|it| self.words(it)).into(),
-        )]);
-        self.execute(Op::Append {
-            key: "3294".into(),
-            value: "x".into(),
-        });
+        self.redis(&[Job::new(Mode::Pipeline, 0, lines.map(|it| self.words(it)).into())]);
+        self.execute(Op::Append { key: "3294".into(), value: "x".into() });
         self.etcd(&Request::Op(put("3293", "x")));
         self.apply_due();
     }

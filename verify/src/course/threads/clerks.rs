@@ -98,9 +98,7 @@ impl Clerks {
     }
 
     pub fn set_long_delays(&self, long_delays: bool) {
-        self.faults
-            .long_delays
-            .store(long_delays, Ordering::Relaxed);
+        self.faults.long_delays.store(long_delays, Ordering::Relaxed);
     }
 
     /// Lets a client reach these servers and no others.
@@ -171,11 +169,7 @@ impl Client {
             faults,
             random: Mutex::new(Random::new(seed)),
         };
-        let options = Options {
-            deadline: DEADLINE,
-            seed,
-            ..Options::default()
-        };
+        let options = Options { deadline: DEADLINE, seed, ..Options::default() };
         let clerk = Clerk::over(Arc::new(transport), cluster.ids().map(address), options);
         let clerk = Arc::new(clerk.expect("the addresses are valid"));
         let (sender, receiver) = bounded::<(usize, Action)>(1);
@@ -192,13 +186,7 @@ impl Client {
                 let _ = ended.send(Ended { place, called, end });
             }
         });
-        Self {
-            clerk,
-            reachable,
-            sender: Some(sender),
-            thread: Some(thread),
-            last: None,
-        }
+        Self { clerk, reachable, sender: Some(sender), thread: Some(thread), last: None }
     }
 }
 
@@ -278,8 +266,7 @@ impl Service for Threads {
     }
 
     fn connect_client(&mut self, client: usize, servers: &[usize]) {
-        self.clerks
-            .connect(client, servers.iter().copied().map(id_of));
+        self.clerks.connect(client, servers.iter().copied().map(id_of));
     }
 
     fn set_long_delays(&mut self, long_delays: bool) {

@@ -92,11 +92,8 @@ impl Threads {
         let executions = Executions::default();
         let replicas = executions.clone();
         let adjust = |config: &mut Config| config.snapshot_log_bytes = log_bytes;
-        let cluster = Cluster::start_with(
-            servers as u64,
-            move || replicas.machine(clients > 0),
-            adjust,
-        );
+        let cluster =
+            Cluster::start_with(servers as u64, move || replicas.machine(clients > 0), adjust);
         let traffic = Arc::new(Mutex::new(Traffic::default()));
         let count = traffic.clone();
         // The first election takes at least 250 ms, so the filter is in place before it.
@@ -299,9 +296,7 @@ impl Arena for Threads {
         };
         let all: Vec<_> = thread::scope(|scope| {
             let start = |command: &Bytes| node.start(command.clone(), COMMAND_TIMEOUT).ok();
-            let threads = commands
-                .iter()
-                .map(|command| scope.spawn(move || start(command)));
+            let threads = commands.iter().map(|command| scope.spawn(move || start(command)));
             let threads: Vec<_> = threads.collect();
             threads
                 .into_iter()
@@ -400,10 +395,7 @@ impl Arena for Threads {
     /// Recreates the cluster with the settings for snapshots.
     fn snapshot(&mut self, every: Every) {
         let is_fresh = self.submissions.is_empty() && self.clerks.history().is_empty();
-        assert!(
-            is_fresh,
-            "snapshots must be enabled before the first command"
-        );
+        assert!(is_fresh, "snapshots must be enabled before the first command");
         let unreliable = self.link.loss_permille > 0;
         *self = Self::with_log_bytes(self.servers(), self.clients(), Some(LOG_BYTES));
         self.every = Some(every);
@@ -411,8 +403,7 @@ impl Arena for Threads {
     }
 
     fn snapshot_index(&self, server: usize) -> Index {
-        self.status(server)
-            .map_or(0, |status| status.snapshot_index)
+        self.status(server).map_or(0, |status| status.snapshot_index)
     }
 
     fn installs(&self) -> u64 {

@@ -13,10 +13,7 @@ impl World {
     pub(crate) fn check_node(&mut self, n: usize) -> Result<(), Failure> {
         let running = self.nodes[n].running.as_ref().expect("the node is running");
         let checked = running.checked;
-        let directories = Directories {
-            nodes: &self.nodes,
-            lost: &self.lost,
-        };
+        let directories = Directories { nodes: &self.nodes, lost: &self.lost };
         let shared = running.shared.clone();
         shared.with_raft(|raft| {
             self.checks.node(&NodeView {
@@ -42,11 +39,7 @@ impl World {
             std::mem::replace(&mut running.seen, (role, term, leader));
         let has_new_role = role != old_role || term != old_term;
         if has_new_role || leader != old_leader {
-            trace!(
-                self,
-                "node {}: {role} in term {term}, leader {leader:?}",
-                n + 1
-            );
+            trace!(self, "node {}: {role} in term {term}, leader {leader:?}", n + 1);
         }
         if role == RoleName::Leader {
             if has_new_role {
@@ -69,11 +62,7 @@ impl World {
             None => Ok(()),
             Some(NodeError::Storage(error)) => self.stops_for(n, &error),
             Some(NodeError::Restore { index, reason }) if self.may_fail_to_install(n, index) => {
-                trace!(
-                    self,
-                    "node {} cannot install snapshot {index}: {reason}",
-                    n + 1
-                );
+                trace!(self, "node {} cannot install snapshot {index}: {reason}", n + 1);
                 self.stats.disk_failures += 1;
                 self.go_down(n);
                 Ok(())
@@ -81,10 +70,7 @@ impl World {
             Some(error @ NodeError::Replaced { .. }) => {
                 // A replaced data directory never returns in these runs.
                 let detail = format!("node {}: {error}", n + 1);
-                Err(Failure::new(
-                    "no current directory is reported as replaced",
-                    detail,
-                ))
+                Err(Failure::new("no current directory is reported as replaced", detail))
             }
             Some(NodeError::Fault(fault)) => {
                 let detail = format!("node {}: {fault}", n + 1);

@@ -123,10 +123,7 @@ impl Checks {
                 let held = held.map_or("nothing".to_string(), |held| held.to_string());
                 return Err(Failure::new(
                     "a leader has every committed entry",
-                    format!(
-                        "node {} leads term {term} and has {held} instead of {id}",
-                        n + 1
-                    ),
+                    format!("node {} leads term {term} and has {held} instead of {id}", n + 1),
                 ));
             }
         }
@@ -169,11 +166,7 @@ impl Checks {
                 }
                 self.states.push(state);
                 self.members.committed(entry, raft.term());
-                self.canonical.push(Committed {
-                    entry: entry.clone(),
-                    at: now,
-                    term: raft.term(),
-                });
+                self.canonical.push(Committed { entry: entry.clone(), at: now, term: raft.term() });
                 Ok(())
             }
         }
@@ -216,10 +209,7 @@ impl Checks {
         }
         let node = n + 1;
         let detail = format!("node {node} answers entry {index} with {early:?}, not {applied:?}");
-        Err(Failure::new(
-            "an early reply equals the applied one",
-            detail,
-        ))
+        Err(Failure::new("an early reply equals the applied one", detail))
     }
 
     /// Compares the state after an entry with the one that the committed log implies.
@@ -284,8 +274,6 @@ impl Checks {
 
     /// The id of the last entry that is known to be committed.
     pub fn last(&self) -> EntryId {
-        self.canonical
-            .last()
-            .map_or(EntryId::ZERO, |known| known.entry.id)
+        self.canonical.last().map_or(EntryId::ZERO, |known| known.entry.id)
     }
 }

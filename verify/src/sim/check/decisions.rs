@@ -83,15 +83,9 @@ impl Checks {
         let earlier = self.canonical.partition_point(|known| known.term < term);
         let last = earlier.checked_sub(1).map(|at| self.canonical[at].entry.id);
         let newest = raft.configuration();
-        let elected = Elected {
-            who,
-            term,
-            newest,
-            last,
-        };
+        let elected = Elected { who, term, newest, last };
         let directories = view.directories;
-        self.members
-            .elected(&elected, |voter, id| directories.holds(voter, id))
+        self.members.elected(&elected, |voter, id| directories.holds(voter, id))
     }
 
     /// Checks the entries after `known`, which this node was the first to see committed.
@@ -110,14 +104,8 @@ impl Checks {
                 Some(own) => (own, own),
                 None => (&view.before.configuration, &after.configuration),
             };
-            let commit = Commit {
-                who: view.raft.member(),
-                entry,
-                before,
-                after,
-            };
-            self.members
-                .commits(&commit, &view.directories.holders(entry))?;
+            let commit = Commit { who: view.raft.member(), entry, before, after };
+            self.members.commits(&commit, &view.directories.holders(entry))?;
         }
         Ok(())
     }
@@ -148,8 +136,7 @@ impl Checks {
     pub(super) fn check_active_configuration(&self, view: &NodeView<'_>) -> Result<(), Failure> {
         let (raft, commit) = (view.raft, view.raft.commit());
         let behind = view.configuration_between(commit, raft.last().index + 1);
-        self.members
-            .in_force(view.n, raft.configuration(), commit, behind)
+        self.members.in_force(view.n, raft.configuration(), commit, behind)
     }
 }
 

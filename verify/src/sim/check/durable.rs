@@ -204,19 +204,11 @@ impl Durable {
             return Damage::Unclear;
         }
         if self.base.index > newest.index {
-            return if self.perhaps_longer {
-                Damage::Unclear
-            } else {
-                Damage::Fatal
-            };
+            return if self.perhaps_longer { Damage::Unclear } else { Damage::Fatal };
         }
         // The snapshot's entries must also be in the log.
         let lacks_nothing = self.id_at(last.index) == Some(last);
-        if self.cut <= newest.index && lacks_nothing {
-            Damage::Harmless
-        } else {
-            Damage::Unclear
-        }
+        if self.cut <= newest.index && lacks_nothing { Damage::Harmless } else { Damage::Unclear }
     }
 
     /// The expected result of starting with the snapshots `found`, some of which may be corrupt.
@@ -353,10 +345,7 @@ impl Durable {
             || !(known || last == EntryId::ZERO)
         {
             let detail = format!("expected snapshot {newest}, recovered {last}");
-            return Err(Failure::new(
-                "a node starts from its newest snapshot",
-                detail,
-            ));
+            return Err(Failure::new("a node starts from its newest snapshot", detail));
         }
         if known {
             self.hold(last);
@@ -385,11 +374,7 @@ mod tests {
         Write {
             id: index,
             hard_state: None,
-            entries: vec![Entry {
-                id: id(index),
-                time_ms: 0,
-                payload: Payload::Empty,
-            }],
+            entries: vec![Entry { id: id(index), time_ms: 0, payload: Payload::Empty }],
             restart: None,
         }
     }
@@ -439,10 +424,7 @@ mod tests {
         let mut durable = node_whose_snapshot_overtook_its_log();
         durable.begin_placing(id(9));
         durable.placed(id(9));
-        durable.apply(Write {
-            restart: Some(id(9)),
-            ..write(10)
-        });
+        durable.apply(Write { restart: Some(id(9)), ..write(10) });
         assert_eq!(durable.if_damaged(id(9), &[id(2)]), Damage::Fatal);
     }
 

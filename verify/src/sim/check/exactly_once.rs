@@ -56,8 +56,5 @@ fn value_of(machine: &Kv, key: &Bytes) -> Bytes {
 
 /// Counts the occurrences of `part`. No appended value is a substring of another.
 fn count(value: &[u8], part: &[u8]) -> usize {
-    value
-        .windows(part.len())
-        .filter(|window| *window == part)
-        .count()
+    value.windows(part.len()).filter(|window| *window == part).count()
 }

@@ -51,20 +51,16 @@ const BASE: u128 = 0x0123_4567_89ab_cdef;
 
 fn extend(state: State, bytes: &[u8]) -> State {
     let (len, hash) = state.unwrap_or((0, 0));
-    let hash = bytes.iter().fold(u128::from(hash), |hash, byte| {
-        reduce(hash * BASE + u128::from(*byte) + 1)
-    });
+    let hash = bytes
+        .iter()
+        .fold(u128::from(hash), |hash, byte| reduce(hash * BASE + u128::from(*byte) + 1));
     Some((len + bytes.len() as u64, hash as u64))
 }
 
 /// A number below 2^121 modulo [`PRIME`]. A division here would dominate the check's run time.
 fn reduce(number: u128) -> u128 {
     let folded = (number & PRIME) + (number >> 61);
-    if folded >= PRIME {
-        folded - PRIME
-    } else {
-        folded
-    }
+    if folded >= PRIME { folded - PRIME } else { folded }
 }
 
 fn hashed(value: Option<&Bytes>) -> State {
@@ -102,11 +98,7 @@ impl Effect {
                     Some(Ok(())) => matches,
                     Some(Err(seen)) => !matches && *seen == state,
                 };
-                let after = if matches {
-                    extend(MISSING, value)
-                } else {
-                    state
-                };
+                let after = if matches { extend(MISSING, value) } else { state };
                 fits.then_some(after)
             }
         }
@@ -213,20 +205,13 @@ fn effects(
             };
             (key, Effect::Delete(was_there))
         }
-        Op::Cas {
-            key,
-            expected,
-            value,
-        } => {
+        Op::Cas { key, expected, value } => {
             let swapped = match reply {
                 Some(Reply::Swapped(Ok(()))) => Some(Ok(())),
                 Some(Reply::Swapped(Err(seen))) => Some(Err(hashed(seen.as_ref()))),
                 _ => None,
             };
-            (
-                key,
-                Effect::Cas(hashed(expected.as_ref()), value.clone(), swapped),
-            )
+            (key, Effect::Cas(hashed(expected.as_ref()), value.clone(), swapped))
         }
         Op::Transact(_) | Op::ChangeUsers(_) => return Vec::new(),
     };
@@ -380,12 +365,7 @@ fn waits_for_another(
 
 fn not_linear(operation: &Operation, operations: &[Operation], open: &[Option<usize>]) -> String {
     let line = |operation: &Operation| {
-        let Record {
-            client,
-            action,
-            end,
-            ..
-        } = operation.record;
+        let Record { client, action, end, .. } = operation.record;
         let (called, returned) = (operation.called, operation.returned);
         format!("\n  client {client}, {called} to {returned} us: {action:?} -> {end:?}")
     };

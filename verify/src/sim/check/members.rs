@@ -110,10 +110,7 @@ fn fail<T>(check: &'static str, detail: String) -> Result<T, Failure> {
 impl Members {
     /// Records the vote in an outgoing message, if it grants one.
     pub fn record_message(&mut self, envelope: &Envelope) {
-        let from = MemberId {
-            id: envelope.from,
-            folder: envelope.from_folder,
-        };
+        let from = MemberId { id: envelope.from, folder: envelope.from_folder };
         if let Message::VoteReply { granted: true } = &envelope.message
             && let Some(folder) = envelope.to_folder
         {
@@ -296,10 +293,8 @@ impl Members {
             });
             let may_enter = was_empty && self.admitted.contains(&who);
             if !self.standing.contains(&who) && !may_enter {
-                let detail = format!(
-                    "{who} becomes a voter at {} without having been a learner",
-                    made.id
-                );
+                let detail =
+                    format!("{who} becomes a voter at {} without having been a learner", made.id);
                 return fail(FIRST_COMMITTED, detail);
             }
         }

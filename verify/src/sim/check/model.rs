@@ -70,10 +70,7 @@ impl<'a> ModelChecker<'a> {
         Self {
             model: Model::default(),
             version: 1,
-            last: At {
-                index: 0,
-                time_ms: 0,
-            },
+            last: At { index: 0, time_ms: 0 },
             quota: LoggedQuota::new(limits),
             executed: BTreeMap::new(),
             reads,
@@ -117,9 +114,9 @@ impl<'a> ModelChecker<'a> {
                 self.model.set_cluster_version(self.version);
             }
             Command::Expire => self.model.expire(at),
-            Command::Execute {
-                session, seq, op, ..
-            } if super::replay::was_executed(reply) || quota::is_refusal(reply) => {
+            Command::Execute { session, seq, op, .. }
+                if super::replay::was_executed(reply) || quota::is_refusal(reply) =>
+            {
                 let executed = self.executed.entry((session, seq));
                 let right = executed.or_insert_with(|| match quota {
                     Some(quota) => self.model.execute_within(quota, at, &op),
@@ -234,15 +231,10 @@ fn is_of_accounts(asked: &Transaction) -> bool {
 /// long ago.
 pub fn state(model: &Model, machine: &Kv, now_ms: u64) -> Result<(), Failure> {
     let wrong = |detail| Err(Failure::new("the store matches the model", detail));
-    let at = At {
-        index: 0,
-        time_ms: 0,
-    };
+    let at = At { index: 0, time_ms: 0 };
     for key in model.keys() {
-        let get = Transaction {
-            then: vec![Step::Get { key: key.clone() }],
-            ..Transaction::default()
-        };
+        let get =
+            Transaction { then: vec![Step::Get { key: key.clone() }], ..Transaction::default() };
         let (query, right) = match model.raised() {
             0 => {
                 let get = raftkv::kv::Op::Get { key: key.clone() };
@@ -252,27 +244,16 @@ pub fn state(model: &Model, machine: &Kv, now_ms: u64) -> Result<(), Failure> {
             _ => (Query::Transact(get.clone()), model.read(at, &get)),
         };
         let found = match machine.query(0, &query.to_bytes()) {
-            Reply::Transacted(found) => Reply::Transacted(Transacted {
-                revision: 0,
-                ..found
-            }),
+            Reply::Transacted(found) => Reply::Transacted(Transacted { revision: 0, ..found }),
             found => found,
         };
         if found != right {
-            return wrong(format!(
-                "the final value of {key:?} is {found:?}, expected {right:?}"
-            ));
+            return wrong(format!("the final value of {key:?} is {found:?}, expected {right:?}"));
         }
     }
-    let keys = machine
-        .gauges()
-        .iter()
-        .find(|(name, _)| *name == "keys")
-        .map(|(_, keys)| *keys);
+    let keys = machine.gauges().iter().find(|(name, _)| *name == "keys").map(|(_, keys)| *keys);
     if keys != Some(model.keys().count() as u64) {
-        return wrong(format!(
-            "the final store has {keys:?} keys, unlike the model"
-        ));
+        return wrong(format!("the final store has {keys:?} keys, unlike the model"));
     }
     match model.first_end_ms() {
         Some(end_ms) if end_ms + MAX_LATE_MS < now_ms => Err(Failure::new(

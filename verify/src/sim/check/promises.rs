@@ -24,10 +24,8 @@ impl Promises {
         match &envelope.message {
             Message::VoteReply { granted: true } => {
                 // The vote is for the candidate's specific data directory.
-                let candidate = envelope.to_folder.map(|folder| MemberId {
-                    id: envelope.to,
-                    folder,
-                });
+                let candidate =
+                    envelope.to_folder.map(|folder| MemberId { id: envelope.to, folder });
                 self.vote = candidate.map(|candidate| (envelope.term, candidate));
             }
             Message::Accepted { matched } if *matched > self.acknowledged.index => {
@@ -35,10 +33,7 @@ impl Promises {
                 let entry = raft.term_at(index).map(|term| EntryId { term, index });
                 // An entry that is covered by a snapshot is committed.
                 let id = entry.or_else(|| checks.id(*matched));
-                self.acknowledged = id.unwrap_or(EntryId {
-                    term: envelope.term,
-                    index: *matched,
-                });
+                self.acknowledged = id.unwrap_or(EntryId { term: envelope.term, index: *matched });
             }
             _ => {}
         }
@@ -64,10 +59,7 @@ impl Promises {
             Some(at) => (found.entries.get(at as usize)).map_or(EntryId::ZERO, |e| e.id),
         };
         let broken = if term < self.term {
-            format!(
-                "sent a message in term {} but restarted in term {term}",
-                self.term
-            )
+            format!("sent a message in term {} but restarted in term {term}", self.term)
         } else if let Some((voted_in, to)) = self.vote
             && voted_in == term
             && vote != Some(to)
@@ -80,9 +72,6 @@ impl Promises {
             return Ok(());
         };
         let detail = format!("node {} {broken}", n + 1);
-        Err(Failure::new(
-            "terms, votes and entries survive a restart",
-            detail,
-        ))
+        Err(Failure::new("terms, votes and entries survive a restart", detail))
     }
 }

@@ -18,11 +18,7 @@ pub struct LoggedQuota {
 
 impl LoggedQuota {
     pub fn new(limits: &Limits) -> Self {
-        Self {
-            limits: limits.clone(),
-            setting: Quota::Automatic,
-            memory: None,
-        }
+        Self { limits: limits.clone(), setting: Quota::Automatic, memory: None }
     }
 
     /// Applies a command to the settings. Returns whether it is a [`Maintenance`] command.

@@ -79,10 +79,7 @@ pub(super) fn is_script_without_write(action: &Action, reply: &Reply) -> bool {
 fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Result<(), Failure> {
     let wrong = |event: &Event, deadline: i64| {
         let detail = format!("the lock ends at {deadline} ms of cluster time: {event:?}");
-        Err(Failure::new(
-            "a script sees a key until its TTL ends in the log",
-            detail,
-        ))
+        Err(Failure::new("a script sees a key until its TTL ends in the log", detail))
     };
     // The deadline of the lock at each count.
     let mut deadlines = vec![0];
@@ -100,10 +97,7 @@ fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Re
         known.last().map_or(0, |it| it.entry.time_ms as i64)
     };
     for event in events {
-        if let Outcome::Saw {
-            count, is_locked, ..
-        } = event.outcome
-        {
+        if let Outcome::Saw { count, is_locked, .. } = event.outcome {
             let is_right = if is_locked {
                 time_before(event.called_us) < deadlines[count]
             } else {

@@ -45,10 +45,7 @@ impl Replay {
         true_at(&machine, 0);
         for (index, committed) in (1..).zip(&checks.canonical) {
             if let Payload::Command(command) = &committed.entry.payload {
-                let at = At {
-                    index: committed.entry.id.index,
-                    time_ms: committed.entry.time_ms,
-                };
+                let at = At { index: committed.entry.id.index, time_ms: committed.entry.time_ms };
                 let reply = machine.apply(at, command);
                 checker.execute(at, command, &reply, usage_outside_database_0(&machine))?;
                 let is_executed = was_executed(&reply) && !is_withdrawn(command, &reply);
@@ -99,10 +96,7 @@ impl Replay {
             }
             let execution = self.execution(record);
             // Such a script needs no entry, and another copy of it may have read something else.
-            if record
-                .reply()
-                .is_some_and(|it| is_script_without_write(op, it))
-            {
+            if record.reply().is_some_and(|it| is_script_without_write(op, it)) {
                 if let Some(write) = execution.filter(|it| !is_script_without_write(op, &it.reply))
                 {
                     return Err(Failure::new(

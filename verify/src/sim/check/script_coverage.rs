@@ -40,11 +40,7 @@ impl World {
     pub(crate) fn note_round(&mut self, node: usize) {
         let last = self.running(node).shared.with_raft(Raft::last);
         let incarnation = self.nodes[node].incarnation;
-        self.checks.rounds.push(Round {
-            node,
-            incarnation,
-            last,
-        });
+        self.checks.rounds.push(Round { node, incarnation, last });
     }
 
     pub(crate) fn script_coverage(&self) -> ScriptCoverage {
@@ -62,14 +58,10 @@ impl World {
                 lost.insert(process);
             }
         }
-        let logged = self
-            .checks
-            .canonical
-            .iter()
-            .filter_map(|it| match &it.entry.payload {
-                Payload::Command(command) => number_of(command),
-                _ => None,
-            });
+        let logged = self.checks.canonical.iter().filter_map(|it| match &it.entry.payload {
+            Payload::Command(command) => number_of(command),
+            _ => None,
+        });
         let logged: BTreeSet<_> = logged.collect();
         for record in &self.history {
             let (Action::Redis(op @ Op::Count { variant, .. }), Some(reply)) =
@@ -78,9 +70,7 @@ impl World {
                 continue;
             };
             match outcome(op, reply) {
-                Outcome::Saw {
-                    count, is_locked, ..
-                } => {
+                Outcome::Saw { count, is_locked, .. } => {
                     let is_logged = record.number.is_some_and(|it| logged.contains(&it));
                     let has_condition = matches!(variant, Variant::IfEven | Variant::IfExpired);
                     coverage.unlogged += u64::from(!is_logged);

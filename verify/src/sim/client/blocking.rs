@@ -80,11 +80,7 @@ impl World {
         let blocked = self.clients[c].blocked.as_mut().expect("it was created");
         if blocked.commands.len() < self.plan.max_blocked {
             self.last_id += 1;
-            let wait = Wait {
-                database: DATABASE,
-                keys: vec![QUEUE.into()],
-                demand: Demand::List,
-            };
+            let wait = Wait { database: DATABASE, keys: vec![QUEUE.into()], demand: Demand::List };
             (blocked.waiters).block(self.last_id, wait, deadline, Some(unseen));
             blocked.commands.insert(self.last_id, op);
             blocked.newest = blocked.newest.max(unseen);
@@ -93,8 +89,7 @@ impl World {
 
     fn schedule_feed(&mut self, c: usize) {
         let at = self.now + 1 + self.random.exponential(FEED_PAUSE);
-        self.queue
-            .add(at, Event::Feed(c, self.clients[c].incarnation));
+        self.queue.add(at, Event::Feed(c, self.clients[c].incarnation));
     }
 
     /// One round of the `feed` thread.
@@ -154,11 +149,9 @@ fn result_of(op: &Op, end: &End) -> Outcome<()> {
     };
     match (outcome(op, reply), RedisRequest::revision(reply)) {
         (redis::Outcome::Popped(None), Some(revision)) => Outcome::Empty(revision),
-        (redis::Outcome::Popped(Some(_)), Some(revision)) => Outcome::Served {
-            revision,
-            key: QUEUE.into(),
-            reply: (),
-        },
+        (redis::Outcome::Popped(Some(_)), Some(revision)) => {
+            Outcome::Served { revision, key: QUEUE.into(), reply: () }
+        }
         _ => Outcome::Failed(()),
     }
 }

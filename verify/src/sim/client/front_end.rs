@@ -27,11 +27,7 @@ pub(super) struct FrontEnd {
 
 impl FrontEnd {
     pub fn at(host: usize) -> Self {
-        Self {
-            host,
-            policy: ForwardingPolicy::default(),
-            sent: BTreeMap::new(),
-        }
+        Self { host, policy: ForwardingPolicy::default(), sent: BTreeMap::new() }
     }
 }
 
@@ -83,12 +79,7 @@ impl World {
         let is_lost = |(id, sent): &(&u64, &Time)| {
             **sent + OVERDUE <= self.now && former.contains(&client.attempts[*id].0.server)
         };
-        let lost: Vec<u64> = front_end
-            .sent
-            .iter()
-            .filter(is_lost)
-            .map(|it| *it.0)
-            .collect();
+        let lost: Vec<u64> = front_end.sent.iter().filter(is_lost).map(|it| *it.0).collect();
         for attempt in lost {
             let why = "another node leads".into();
             self.handle_answer(c, attempt, Err(CallError::Lost(why)));

@@ -244,10 +244,7 @@ impl World {
             self.history[*record].number = number_of(command);
         }
         self.stats.attempts += 1;
-        let from = Waiter {
-            client: c,
-            attempt: id,
-        };
+        let from = Waiter { client: c, attempt: id };
         let (timeout, ask) = (attempt.timeout, attempt.ask.clone());
         self.clients[c].attempts.insert(id, (attempt, node));
         self.note_attempt(c, id);
@@ -283,12 +280,7 @@ impl World {
                 let timeout = timeout.as_micros() as u64;
                 let attempt = self.clients[from.client].attempts.get(&from.attempt);
                 let known = attempt.map_or(0, |(attempt, _)| attempt.known);
-                let packet = Packet::Request {
-                    from,
-                    timeout,
-                    ask,
-                    known,
-                };
+                let packet = Packet::Request { from, timeout, ask, known };
                 self.queue.add(at, Event::Packet(server, packet));
             }
             None => self.lost(from, server),
@@ -302,10 +294,7 @@ impl World {
         while self.random.chance(self.plan.repeat) {
             let server = self.random.below(self.nodes.len() as u64) as usize;
             let delay = self.random.exponential(500_000);
-            let nobody = Waiter {
-                client: c,
-                attempt: 0,
-            };
+            let nobody = Waiter { client: c, attempt: 0 };
             self.request(nobody, server, delay, Duration::from_secs(1), ask.clone());
             self.stats.repeats += 1;
         }
@@ -321,11 +310,7 @@ impl World {
         let Some((attempt, node)) = self.clients[c].attempts.remove(&attempt) else {
             return;
         };
-        trace!(
-            self,
-            "client {c} receives from node {}: {result:?}",
-            node + 1
-        );
+        trace!(self, "client {c} receives from node {}: {result:?}", node + 1);
         let now = self.time();
         let members = self.newer_members(c, node);
         let has_leader = self.leader_of_host(c).is_some();
@@ -340,9 +325,7 @@ impl World {
         } else {
             dispatcher.heard(now, of, result);
         }
-        let in_doubt = dispatcher
-            .look_up(attempt.errand)
-            .is_some_and(|(_, doubt)| doubt);
+        let in_doubt = dispatcher.look_up(attempt.errand).is_some_and(|(_, doubt)| doubt);
         let ended = self.drive_dispatcher(c);
         let executed = record.is_some_and(|record| ended.contains(&(record, true)));
         let is_numbered = matches!(&attempt.ask, Ask::Submit(bytes) if number_of(bytes).is_some());

@@ -38,11 +38,7 @@ impl Seen {
     }
 
     fn note_outcomes(&mut self, transaction: &Transaction, transacted: &Transacted) {
-        let steps = if transacted.held {
-            &transaction.then
-        } else {
-            &transaction.otherwise
-        };
+        let steps = if transacted.held { &transaction.then } else { &transaction.otherwise };
         for (step, outcome) in steps.iter().zip(&transacted.outcomes) {
             match (step, outcome) {
                 (Step::Get { key }, Outcome::Found(found)) => {

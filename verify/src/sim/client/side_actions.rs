@@ -30,10 +30,7 @@ impl World {
 
     /// Asks a node for a snapshot.
     pub(in crate::sim) fn ask_for_snapshot(&mut self, server: usize) {
-        let nobody = Waiter {
-            client: 0,
-            attempt: 0,
-        };
+        let nobody = Waiter { client: 0, attempt: 0 };
         self.request(nobody, server, 0, Duration::from_secs(1), Ask::Snapshot);
     }
 
@@ -43,10 +40,7 @@ impl World {
         let near = Quota::Bytes(self.random.between(used * 3 / 4, used * 5 / 4));
         let quotas = [near, near, Quota::Automatic, Quota::Unlimited];
         let ask = Ask::Submit(Maintenance::Quota(*self.random.pick(&quotas)).to_bytes());
-        let nobody = Waiter {
-            client: 0,
-            attempt: 0,
-        };
+        let nobody = Waiter { client: 0, attempt: 0 };
         self.request(nobody, server, 0, Duration::from_secs(1), ask);
     }
 
@@ -55,10 +49,7 @@ impl World {
         let server = self.random.below(self.nodes.len() as u64) as usize;
         let to = self.random.between(1, self.nodes.len() as u64);
         let to = Some(to).filter(|_| self.random.chance(0.5));
-        let nobody = Waiter {
-            client: 0,
-            attempt: 0,
-        };
+        let nobody = Waiter { client: 0, attempt: 0 };
         self.request(nobody, server, 0, Duration::from_secs(1), Ask::Transfer(to));
     }
 }

@@ -147,21 +147,14 @@ impl World {
             Ok(Answer::Reply(bytes)) => Reply::decode(&bytes).ok(),
             _ => None,
         };
-        trace!(
-            self,
-            "watcher {w} receives from node {}: {reply:?}",
-            self.watchers[w].node + 1
-        );
+        trace!(self, "watcher {w} receives from node {}: {reply:?}", self.watchers[w].node + 1);
         let watcher = &mut self.watchers[w];
         match reply {
             Some(Reply::Changes(told)) => {
                 let last = told.changes.last().map_or(0, |change| change.revision);
                 if last > committed {
                     let detail = format!("received revision {last} at commit index {committed}");
-                    return Err(Failure::new(
-                        "a watch delivers only committed changes",
-                        detail,
-                    ));
+                    return Err(Failure::new("a watch delivers only committed changes", detail));
                 }
                 if watcher.told.is_empty() {
                     watcher.begin(watcher.watch.from.revision);

@@ -31,10 +31,7 @@ impl World {
         let mut checker = Checker {
             checks: &self.checks,
             clients: &mut self.etcd,
-            model: Model {
-                states: vec![State::default()],
-                since: self.checks.raised_to(LEVEL),
-            },
+            model: Model { states: vec![State::default()], since: self.checks.raised_to(LEVEL) },
             keeps_all: self.plan.limits.history_bytes == Limits::default().history_bytes,
         };
         checker.writes(&self.history, &replay)?;
@@ -162,20 +159,13 @@ impl Checker<'_> {
     /// keeps the latest change.
     fn may_be_dropped(&self, from: Revision, now: Revision) -> bool {
         let states = self.model.states.iter().take(now as usize + 1);
-        let changes = states
-            .skip(from as usize)
-            .filter(|it| !it.events.is_empty());
+        let changes = states.skip(from as usize).filter(|it| !it.events.is_empty());
         !self.keeps_all && changes.count() > 1
     }
 
     fn claim(&mut self, claim: Claim) -> Result<(), Failure> {
         match claim {
-            Claim::Complete {
-                keys,
-                from,
-                through,
-                mut events,
-            } => {
+            Claim::Complete { keys, from, through, mut events } => {
                 let states = (from..=through).map(|it| &self.model.states[it as usize]);
                 let right = states.flat_map(|state| &state.events);
                 let right = right.filter(|it| keys.contains(&it.now.key));
@@ -194,12 +184,7 @@ impl Checker<'_> {
                 }
                 self.clients.count("watch event", events.len());
             }
-            Claim::Compacted {
-                keys,
-                from,
-                first,
-                now,
-            } => {
+            Claim::Compacted { keys, from, first, now } => {
                 let is_needed = first <= self.model.floor(now)
                     || self.may_be_dropped(first.saturating_sub(1), now);
                 if first <= from || !is_needed {
@@ -225,10 +210,7 @@ impl Checker<'_> {
         if machine.level() < LEVEL {
             return Ok(());
         }
-        let request = Request::Op(Op::Range(Range {
-            keys: Keys::prefix(""),
-            ..Range::default()
-        }));
+        let request = Request::Op(Op::Range(Range { keys: Keys::prefix(""), ..Range::default() }));
         let last = self.checks.revision();
         let query = etcd::query(&request).expect("it only reads");
         let told = etcd::decode(&machine.query(0, &query)).map(|it| it.map(|it| it.outcome));

@@ -99,10 +99,7 @@ impl World {
         let (key, revision) = (*random.pick(&KEYS[1..]), clients.draw_revision(random));
         Action::Etcd(match random.below(100) {
             0..28 => Request::Op(put(random, key)),
-            28..34 => Request::Op(Op::Delete {
-                keys: draw_keys(random),
-                with_previous: true,
-            }),
+            28..34 => Request::Op(Op::Delete { keys: draw_keys(random), with_previous: true }),
             34..46 => Request::Op(Op::Txn(Txn {
                 compares: vec![Compare {
                     keys: Keys::one(key),
@@ -115,16 +112,10 @@ impl World {
             46..52 => Request::Op(range(random, 0)),
             52..82 => Request::Op(range(random, revision)),
             82..84 => Request::Compact(revision),
-            84..92 => Request::Grant {
-                id: lease,
-                ttl_s: random.between(2, 3).cast_signed(),
-            },
+            84..92 => Request::Grant { id: lease, ttl_s: random.between(2, 3).cast_signed() },
             92..94 => Request::Revoke(lease),
             94..96 => Request::Renew(vec![lease]),
-            _ => Request::TimeToLive {
-                id: lease,
-                with_keys: true,
-            },
+            _ => Request::TimeToLive { id: lease, with_keys: true },
         })
     }
 }

@@ -64,18 +64,13 @@ impl Model {
 impl State {
     /// The state at the next revision, before its changes.
     pub fn next(&self) -> Self {
-        Self {
-            events: Vec::new(),
-            ..self.clone()
-        }
+        Self { events: Vec::new(), ..self.clone() }
     }
 
     /// After a refusal, the caller must discard this state.
     pub fn write(&mut self, at: At, request: &Request) -> Result<Outcome, Refusal> {
-        let lease = |ttl_s: i64| Lease {
-            ttl_s,
-            ends_ms: at.time_ms + 1000 * ttl_s.cast_unsigned(),
-        };
+        let lease =
+            |ttl_s: i64| Lease { ttl_s, ends_ms: at.time_ms + 1000 * ttl_s.cast_unsigned() };
         match *request {
             Request::Op(ref op) => self.execute(at.index, op),
             Request::Compact(revision) if revision >= at.index => Err(Refusal::FutureRevision),
@@ -106,8 +101,7 @@ impl State {
     pub fn expire(&mut self, at: At) -> usize {
         let leases = self.leases.clone().into_iter();
         let over = leases.filter(|(_, lease)| lease.ends_ms < at.time_ms);
-        over.flat_map(|(id, _)| self.end_lease(at.index, id))
-            .count()
+        over.flat_map(|(id, _)| self.end_lease(at.index, id)).count()
     }
 
     fn execute(&mut self, revision: Revision, op: &Op) -> Result<Outcome, Refusal> {
@@ -122,16 +116,9 @@ impl State {
             }
             Op::Txn(txn) => {
                 let succeeded = txn.compares.iter().all(|it| self.holds(it));
-                let ops = if succeeded {
-                    &txn.success
-                } else {
-                    &txn.failure
-                };
+                let ops = if succeeded { &txn.success } else { &txn.failure };
                 let outcomes = ops.iter().map(|op| self.execute(revision, op));
-                Outcome::Txn {
-                    succeeded,
-                    outcomes: outcomes.collect::<Result<_, _>>()?,
-                }
+                Outcome::Txn { succeeded, outcomes: outcomes.collect::<Result<_, _>>()? }
             }
         })
     }
@@ -174,22 +161,14 @@ impl State {
             lease,
         };
         let previous = self.keys.insert(put.key.clone(), now.clone());
-        self.events.push(WatchEvent {
-            is_put: true,
-            now,
-            previous: previous.clone(),
-        });
+        self.events.push(WatchEvent { is_put: true, now, previous: previous.clone() });
         Ok(previous)
     }
 
     fn delete(&mut self, revision: Revision, key: &Bytes) {
         self.events.push(WatchEvent {
             is_put: false,
-            now: KeyValue {
-                key: key.clone(),
-                modified: revision,
-                ..KeyValue::default()
-            },
+            now: KeyValue { key: key.clone(), modified: revision, ..KeyValue::default() },
             previous: self.keys.remove(key),
         });
     }

@@ -38,19 +38,9 @@ struct Watch {
 #[derive(Debug)]
 pub(super) enum Claim {
     /// These are all changes of the keys in the revisions `from..=through`.
-    Complete {
-        keys: Keys,
-        from: Revision,
-        through: Revision,
-        events: Vec<WatchEvent>,
-    },
+    Complete { keys: Keys, from: Revision, through: Revision, events: Vec<WatchEvent> },
     /// The watch cannot continue at `from`, only at `first`. The log was committed up to `now`.
-    Compacted {
-        keys: Keys,
-        from: Revision,
-        first: Revision,
-        now: Revision,
-    },
+    Compacted { keys: Keys, from: Revision, first: Revision, now: Revision },
 }
 
 impl World {
@@ -87,11 +77,7 @@ impl World {
             stream.request_progress();
         }
         for response in stream.turn(Duration::from_micros(self.now), &events, committed) {
-            trace!(
-                self,
-                "watcher {w} receives from node {}: {response:?}",
-                n + 1
-            );
+            trace!(self, "watcher {w} receives from node {}: {response:?}", n + 1);
             self.etcd.receive(w, &response, committed)?;
         }
         Ok(())
@@ -128,19 +114,13 @@ impl Clients {
                 None => (draw_keys(random), self.draw_revision(random)),
             };
             stream.create(place as i64 + 1, &keys, next);
-            watches.push(Watch {
-                keys,
-                next,
-                requested_at: Some(committed),
-            });
+            watches.push(Watch { keys, next, requested_at: Some(committed) });
         }
         (self.watchers[w].stream, self.watchers[w].watches) = (stream, watches);
     }
 
     fn receive(&mut self, w: usize, told: &WatchResponse, now: Revision) -> Result<(), Failure> {
-        let Watcher {
-            stream, watches, ..
-        } = &mut self.watchers[w];
+        let Watcher { stream, watches, .. } = &mut self.watchers[w];
         for (id, watch) in (1..).zip(watches) {
             let is_for_all = told.watch_id == -1 && !told.created && watch.requested_at.is_none();
             if told.watch_id != id && !is_for_all {
@@ -161,12 +141,7 @@ impl Clients {
             }
             if let Some(first) = told.canceled {
                 let keys = watch.keys.clone();
-                self.claims.push(Claim::Compacted {
-                    keys,
-                    from,
-                    first,
-                    now,
-                });
+                self.claims.push(Claim::Compacted { keys, from, first, now });
                 (watch.next, watch.requested_at) = (first, Some(now));
                 stream.create(id, &watch.keys, first);
                 continue;

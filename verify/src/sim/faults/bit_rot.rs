@@ -57,11 +57,7 @@ impl SentParts {
 
     /// Records that a new file has replaced this snapshot's.
     pub fn placed(&mut self, last: EntryId) {
-        for snapshots in [
-            &mut self.begun,
-            &mut self.corrupted_in_transfer,
-            &mut self.bad,
-        ] {
+        for snapshots in [&mut self.begun, &mut self.corrupted_in_transfer, &mut self.bad] {
             snapshots.remove(&last);
         }
     }
@@ -90,10 +86,7 @@ impl World {
     /// Flips a bit on the disk of a running node.
     pub(crate) fn corrupt_running_node(&mut self, n: usize, fault: Fault) {
         // Prefer the leader: it reads its snapshot for followers, which rarely read theirs.
-        let n = self
-            .find_leader()
-            .filter(|_| self.random.chance(0.5))
-            .unwrap_or(n);
+        let n = self.find_leader().filter(|_| self.random.chance(0.5)).unwrap_or(n);
         let can_be_lost = self.plan.has_handshakes && self.may_lose_directory(n);
         if self.nodes[n].running.is_none() || !can_be_lost {
             return;
@@ -147,9 +140,7 @@ impl World {
             return None;
         }
         let names = self.names(n);
-        names
-            .into_iter()
-            .rfind(|name| name.starts_with("incoming-"))
+        names.into_iter().rfind(|name| name.starts_with("incoming-"))
     }
 
     /// Steps a node's scrubber.
@@ -298,10 +289,7 @@ impl World {
     /// Handles a node that stopped on a storage error. A report of corruption must be true.
     pub(crate) fn stops_for(&mut self, n: usize, error: &StorageError) -> Result<(), Failure> {
         if matches!(error, StorageError::Damaged { .. }) && !self.nodes[n].at_risk {
-            let detail = format!(
-                "node {} reports corruption of an intact disk: {error}",
-                n + 1
-            );
+            let detail = format!("node {} reports corruption of an intact disk: {error}", n + 1);
             return Err(Failure::new("no false report of corruption", detail));
         }
         self.disk_failed(n, error);
@@ -310,13 +298,7 @@ impl World {
 
     /// Checks an outgoing message: a snapshot transfer must not begin from a corrupt file.
     pub(crate) fn check_part(&mut self, n: usize, envelope: &Envelope) -> Result<(), Failure> {
-        let Message::Snapshot {
-            meta,
-            bytes,
-            offset,
-            data,
-        } = &envelope.message
-        else {
+        let Message::Snapshot { meta, bytes, offset, data } = &envelope.message else {
             return Ok(());
         };
         let (last, len) = (meta.last, data.len() as u64);

@@ -127,10 +127,7 @@ impl World {
             return false;
         };
         let node = &self.nodes[n];
-        let running = node
-            .running
-            .as_ref()
-            .filter(|_| node.incarnation == incarnation);
+        let running = node.running.as_ref().filter(|_| node.incarnation == incarnation);
         self.leads(n) && running.is_some_and(|running| running.configuration.index == 0)
     }
 

@@ -129,9 +129,7 @@ impl World {
     fn lacks_witnesses(&self) -> bool {
         let founders = &self.nodes[..self.plan.nodes];
         let able = founders.iter().filter(|it| it.damaged || !it.self_repaired);
-        let has_late = founders
-            .iter()
-            .any(|it| it.has_original_directory && !it.admitted);
+        let has_late = founders.iter().any(|it| it.has_original_directory && !it.admitted);
         let is_founding = self.checks.members.newest().is_none();
         // The late founder is among them, and cannot be its own witness.
         is_founding && has_late && able.count() <= welcomes_needed(founders.len())
@@ -167,9 +165,7 @@ impl World {
         let counts = |voter: &Member| {
             let n = voter.id as usize - 1;
             let node = &self.nodes[n];
-            let its = voter
-                .folder
-                .is_none_or(|folder| node.folder == Some(folder));
+            let its = voter.folder.is_none_or(|folder| node.folder == Some(folder));
             its && these.contains(&n) && self.is_intact(n)
         };
         let possible = self.possible_configurations();

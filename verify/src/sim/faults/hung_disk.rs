@@ -84,9 +84,7 @@ impl World {
         if !self.random.chance(0.4) {
             return;
         }
-        let leader = self
-            .find_leader()
-            .filter(|leader| live_nodes.contains(leader));
+        let leader = self.find_leader().filter(|leader| live_nodes.contains(leader));
         let n = match leader {
             Some(leader) if self.random.chance(0.7) => leader,
             _ => *self.random.pick(live_nodes),
@@ -124,10 +122,7 @@ impl World {
         while let Some(n) = self.hanging.filter(|n| self.must_hand_over(*n)) {
             if self.now > latest {
                 let detail = format!("node {} is still the leader: {}", n + 1, self.state());
-                return Err(Failure::new(
-                    "a leader with a hung disk transfers leadership",
-                    detail,
-                ));
+                return Err(Failure::new("a leader with a hung disk transfers leadership", detail));
             }
             self.next()?;
         }

@@ -31,9 +31,7 @@ impl World {
         for n in 0..self.nodes.len() {
             if n > last {
                 // A spare node, not a founder.
-                let role = *self
-                    .random
-                    .pick(&[MemberRole::Joining, MemberRole::Learner]);
+                let role = *self.random.pick(&[MemberRole::Joining, MemberRole::Learner]);
                 self.nodes[n].joins = Some(role).filter(|_| self.random.chance(0.3));
                 let at = self.random.exponential(1_000_000);
                 self.queue.add(at, Event::Start(n));
@@ -68,15 +66,8 @@ impl World {
             lagging.iter().for_each(|other| part(*other, leader));
             lagging.iter().for_each(|other| part(*other, new));
             others.iter().for_each(|other| part(*other, new));
-            trace!(
-                self,
-                "late starter joins; leader (0-based) {leader} also reaches {others:?}"
-            );
-            self.late_starter = Some(LateStarter {
-                leader,
-                beside: others,
-                lagging,
-            });
+            trace!(self, "late starter joins; leader (0-based) {leader} also reaches {others:?}");
+            self.late_starter = Some(LateStarter { leader, beside: others, lagging });
         }
         self.start(new)
     }
@@ -92,9 +83,7 @@ impl World {
         if !may_have_helped || !self.random.chance(0.5) {
             return;
         }
-        let Some(late_starter) = self
-            .late_starter
-            .take_if(|late_starter| late_starter.leader == n)
+        let Some(late_starter) = self.late_starter.take_if(|late_starter| late_starter.leader == n)
         else {
             return;
         };
@@ -109,8 +98,7 @@ impl World {
             }
         }
         let incarnation = self.nodes[n].incarnation;
-        self.queue
-            .add(self.now + 1, Event::FailLeader(n, incarnation));
+        self.queue.add(self.now + 1, Event::FailLeader(n, incarnation));
         let incarnation = self.nodes[new].incarnation;
         self.queue.add(self.now + 1, Event::Wipe(new, incarnation));
     }

@@ -42,11 +42,7 @@ impl World {
         self.stats.faults += 1;
         let n = self.random_node();
         let until = self.now + 1 + self.random.exponential(2 * self.plan.mean_outage);
-        trace!(
-            self,
-            "fault {fault:?} (node {}, unless it picks its own target)",
-            n + 1
-        );
+        trace!(self, "fault {fault:?} (node {}, unless it picks its own target)", n + 1);
         match fault {
             Fault::CutLink => {
                 let (from, to) = self.random_link();
@@ -163,8 +159,7 @@ impl World {
             self.network.cut(n, other, self.now + CUT_OFF);
         }
         let incarnation = self.nodes[n].incarnation;
-        self.queue
-            .add(self.now + 1, Event::FailLeader(n, incarnation));
+        self.queue.add(self.now + 1, Event::FailLeader(n, incarnation));
     }
 
     pub(super) fn fail_leader(&mut self, n: usize) {
@@ -244,11 +239,7 @@ impl World {
     pub(super) fn disk_recovers(&mut self, n: usize) {
         self.nodes[n].has_bad_disk = false;
         self.disk_returns(n);
-        self.nodes[n].slowness = if self.slow_node == Some(n) {
-            LASTING_SLOW
-        } else {
-            1
-        };
+        self.nodes[n].slowness = if self.slow_node == Some(n) { LASTING_SLOW } else { 1 };
         self.nodes[n].disk.set_capacity(None);
         self.nodes[n].disk.fail_reads(Unreadable::Nothing);
         let latest = self.now + self.disk_time(n);
@@ -368,15 +359,9 @@ impl World {
     }
 
     pub(super) fn flip(&mut self, n: usize, file: &str, range: Range<usize>) {
-        let offset = self
-            .random
-            .between(range.start as u64, range.end as u64 - 1) as usize;
+        let offset = self.random.between(range.start as u64, range.end as u64 - 1) as usize;
         let bit = self.random.below(8) as u8;
-        trace!(
-            self,
-            "node {}: bit {bit} of byte {offset} of {file} flips",
-            n + 1
-        );
+        trace!(self, "node {}: bit {bit} of byte {offset} of {file} flips", n + 1);
         self.nodes[n].disk.flip_bit(file, offset, bit);
         self.stats.rotted += 1;
     }

@@ -59,18 +59,12 @@ impl World {
         let damaged = match found {
             Ok(Some(damaged)) => damaged,
             Ok(None) => {
-                let detail = format!(
-                    "node {}: {error}; but a second inspection found no damage",
-                    n + 1
-                );
+                let detail =
+                    format!("node {}: {error}; but a second inspection found no damage", n + 1);
                 return Err(Failure::new("corruption is detected", detail));
             }
             Err(error) => {
-                trace!(
-                    self,
-                    "node {} cannot inspect its data directory: {error}",
-                    n + 1
-                );
+                trace!(self, "node {} cannot inspect its data directory: {error}", n + 1);
                 self.restart_later(n);
                 return Ok(());
             }
@@ -96,11 +90,7 @@ impl World {
         let Some(mut repair) = self.nodes[n].repair.take() else {
             return;
         };
-        let others = repair
-            .asking
-            .addresses()
-            .iter()
-            .filter_map(|at| place_of(at));
+        let others = repair.asking.addresses().iter().filter_map(|at| place_of(at));
         let others: Vec<usize> = others.collect();
         if others.is_empty() {
             return;
@@ -113,8 +103,7 @@ impl World {
         for to in others {
             self.send_membership(n, to, MembershipPacket::AskReport(n, round));
         }
-        self.queue
-            .add(self.now + ROUND, Event::RejoinRoundEnds(n, round));
+        self.queue.add(self.now + ROUND, Event::RejoinRoundEnds(n, round));
     }
 
     /// Records a peer's report; `None` if it refused the connection.
@@ -131,8 +120,7 @@ impl World {
         repair.reports.extend(report);
         repair.waits_for = repair.waits_for.saturating_sub(1);
         if repair.waits_for == 0 {
-            self.queue
-                .add(self.now + PAUSE, Event::RejoinRoundEnds(n, round));
+            self.queue.add(self.now + PAUSE, Event::RejoinRoundEnds(n, round));
         }
     }
 
@@ -257,15 +245,10 @@ impl World {
         let hidden = unread.iter().copied().find(|last| on_disk.contains(last));
         let snapshot = found.snapshot.as_ref().map(|info| info.meta.last);
         let snapshot = snapshot.or(hidden);
-        let forgotten = HardState {
-            term: snapshot.map_or(0, |last| last.term),
-            vote: None,
-        };
+        let forgotten = HardState { term: snapshot.map_or(0, |last| last.term), vote: None };
         let keeps_nothing = found.hard_state == forgotten && found.entries.is_empty();
         // An injected read error proves nothing here.
-        let asks = storage
-            .address_book()
-            .map_or(true, |book| book.begins_anew());
+        let asks = storage.address_book().map_or(true, |book| book.begins_anew());
         if !keeps_nothing || !asks {
             let detail = format!(
                 "node {} restarted after self-repair with {:?}, snapshot {} and {} entries",

@@ -102,11 +102,7 @@ impl Handshakes {
         machine: &str,
         outbox: &Arc<Outbox>,
     ) -> Self {
-        let Stored {
-            peers,
-            book,
-            origin,
-        } = stored;
+        let Stored { peers, book, origin } = stored;
         let woken = outbox.clone();
         let wake = Box::new(move || woken.wake_registry_writer());
         let registry = PeerRegistry::new(&peers, founders.iter().copied(), wake);
@@ -213,13 +209,7 @@ impl Handshakes {
         welcome: &PeerWelcome,
     ) -> Option<Exclusion> {
         self.connections.insert(from, incarnation);
-        self.is_unsure |= matches!(
-            welcome.standing,
-            Standing::Stranger {
-                configuration: 0,
-                ..
-            }
-        );
+        self.is_unsure |= matches!(welcome.standing, Standing::Stranger { configuration: 0, .. });
         let learned = shared.with_raft(|raft| self.judge.learn(welcome, raft));
         self.judge.conclude(learned, welcome, &address(from));
         self.exclusions.remove(&from);
@@ -299,15 +289,7 @@ impl World {
             if let Some(handshakes) = self.handshakes(n) {
                 let hello = Arc::new(handshakes.hello(n, to, to_folder));
                 let from = n;
-                self.send_handshake(
-                    n,
-                    to,
-                    Packet::Hello(HelloPacket {
-                        from,
-                        incarnation,
-                        hello,
-                    }),
-                );
+                self.send_handshake(n, to, Packet::Hello(HelloPacket { from, incarnation, hello }));
             }
         }
     }
@@ -319,10 +301,7 @@ impl World {
             let told = caller.exclusions.get(&by)?;
             let peer = self.nodes[by].running.as_ref()?;
             let judge = &peer.handshakes.as_ref()?.judge;
-            Some((
-                told,
-                peer.shared.judge_hello(judge, &caller.hello(n, by, None)),
-            ))
+            Some((told, peer.shared.judge_hello(judge, &caller.hello(n, by, None))))
         };
         match recheck() {
             Some((told, HelloVerdict::Peer { welcome, .. })) => {
@@ -384,12 +363,7 @@ impl World {
         let by = (welcomed.from, welcomed.incarnation);
         let exclusion = handshakes.welcomed(&shared, &running.outbox, by, &welcomed.welcome);
         let standing = &welcomed.welcome.standing;
-        trace!(
-            self,
-            "node {} is accepted by node {} as {standing:?}",
-            n + 1,
-            welcomed.from + 1
-        );
+        trace!(self, "node {} is accepted by node {} as {standing:?}", n + 1, welcomed.from + 1);
         if let Some(exclusion) = exclusion {
             trace!(self, "node {}: {exclusion:?}", n + 1);
         }
@@ -397,10 +371,7 @@ impl World {
 
     /// Steps a node's registry writer, which persists its next pending record.
     pub(crate) fn write_registry(&mut self, n: usize) -> Result<(), NodeError> {
-        if self
-            .handshakes(n)
-            .is_some_and(|g| g.registry_writer.is_busy())
-        {
+        if self.handshakes(n).is_some_and(|g| g.registry_writer.is_busy()) {
             self.arm_disk_failure(n);
         }
         let running = self.running(n);

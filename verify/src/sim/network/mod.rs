@@ -146,9 +146,7 @@ impl Network {
     pub fn lossy(&self) -> Vec<(Place, Place)> {
         let links = self.links.iter().enumerate();
         let lossy = links.filter(|(_, link)| link.quality.loss > 0.0);
-        lossy
-            .map(|(at, _)| (at / self.places, at % self.places))
-            .collect()
+        lossy.map(|(at, _)| (at / self.places, at % self.places)).collect()
     }
 
     /// Draws whether a packet is corrupted in transit.
@@ -192,10 +190,7 @@ impl Network {
             return Vec::new();
         }
         if let Some(rules) = &mut self.rules {
-            return rules
-                .arrival((from, to, kind), now, random)
-                .into_iter()
-                .collect();
+            return rules.arrival((from, to, kind), now, random).into_iter().collect();
         }
         let link = self.link(from, to);
         if random.chance(link.quality.loss) {

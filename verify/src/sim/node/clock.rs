@@ -37,11 +37,7 @@ thread_local! {
 
 /// Begins a step at `now`. The seed determines how the clock advances within the step.
 pub(crate) fn begin_step(now: Time, seed: u64) {
-    NOW.set(StepClock {
-        ns: now * 1000,
-        random: seed | 1,
-        has_stalled: false,
-    });
+    NOW.set(StepClock { ns: now * 1000, random: seed | 1, has_stalled: false });
 }
 
 /// The monotonic clock that a node reads within a step.

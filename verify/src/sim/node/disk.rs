@@ -133,10 +133,7 @@ impl World {
                 self.restart_later(n);
                 Ok(())
             }
-            Err(error) => Err(Failure::new(
-                "a node starts",
-                format!("node {}: {error}", n + 1),
-            )),
+            Err(error) => Err(Failure::new("a node starts", format!("node {}: {error}", n + 1))),
         }
     }
 
@@ -175,9 +172,7 @@ impl World {
         unread: &BTreeSet<String>,
     ) -> Result<(), Failure> {
         let unread: Vec<EntryId> = unread.iter().filter_map(|name| snapshot_of(name)).collect();
-        let has_another = self.nodes[n]
-            .folder
-            .is_some_and(|it| it != storage.own_folder());
+        let has_another = self.nodes[n].folder.is_some_and(|it| it != storage.own_folder());
         if has_another {
             self.check_self_repair(n, &storage, &recovered, &unread)?;
         }
@@ -241,11 +236,7 @@ impl World {
                 (Err(error), _) | (_, Err(error)) => return self.start_failed(n, &error),
             };
             let founders: Vec<NodeId> = config.members.keys().copied().collect();
-            let stored = Stored {
-                peers,
-                book,
-                origin: storage.origin(),
-            };
+            let stored = Stored { peers, book, origin: storage.origin() };
             let loaded = Handshakes::new(n, stored, &founders, &machine.identity(), &outbox);
             core.admitted = loaded.is_admitted();
             handshakes = Some(loaded);
@@ -262,10 +253,7 @@ impl World {
             let bytes = [usize::MAX, 0, 2 << 10][self.stats.starts as usize % 3];
             steps::abridge(&machine, &mut recovered.entries, bytes);
         }
-        assert!(
-            steps::treats_as_store(&machine),
-            "the simulator runs other branches than kvnode"
-        );
+        assert!(steps::treats_as_store(&machine), "the simulator runs other branches than kvnode");
         let opened = (storage, recovered);
         let parts = steps::assemble(config, core, machine, opened, environment, now);
         let parts = match parts {
@@ -393,10 +381,7 @@ impl World {
             return Ok(());
         }
         let detail = format!("node {} accepted another write after: {error}", n + 1);
-        Err(Failure::new(
-            "nothing is written after a failed fsync",
-            detail,
-        ))
+        Err(Failure::new("nothing is written after a failed fsync", detail))
     }
 
     /// Handles a node that stopped on a disk error.
@@ -479,11 +464,8 @@ impl World {
     /// Schedules a restart: after a random outage in the fault phase, and at once afterwards, so
     /// that the outage does not use up the time allowed for convergence.
     pub(crate) fn restart_later(&mut self, n: usize) {
-        let outage = if self.in_fault_phase {
-            self.random.exponential(self.plan.mean_outage)
-        } else {
-            0
-        };
+        let outage =
+            if self.in_fault_phase { self.random.exponential(self.plan.mean_outage) } else { 0 };
         self.queue.add(self.now + 1000 + outage, Event::Start(n));
     }
 }

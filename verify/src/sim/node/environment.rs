@@ -66,10 +66,7 @@ impl Outbox {
             transport: self.clone(),
             wake: Box::new(move |task| outbox.woken.lock().push(task)),
             on_stop: Box::new(|| {}),
-            clock: Clock {
-                now: clock::now,
-                rest: clock::rest,
-            },
+            clock: Clock { now: clock::now, rest: clock::rest },
             shares,
         }
     }
@@ -93,9 +90,7 @@ impl Outbox {
 
     /// Starts advertising the digest of the founders' ids.
     pub fn announce(&self, founding: u64) -> Arc<Advertised> {
-        let announced = self
-            .announced
-            .get_or_init(|| Arc::new(Advertised::new(founding)));
+        let announced = self.announced.get_or_init(|| Arc::new(Advertised::new(founding)));
         announced.clone()
     }
 
@@ -197,20 +192,12 @@ impl Hooks for StateRecorder {
 
     fn restored(&self, _header: &[u8], kv: &Kv) -> Self {
         self.states.lock().push(State::Restored(kv.clone()));
-        Self {
-            states: self.states.clone(),
-            early_replies: self.early_replies.clone(),
-            ..*self
-        }
+        Self { states: self.states.clone(), early_replies: self.early_replies.clone(), ..*self }
     }
 
     /// The copy applies uncommitted entries, so its states are kept apart and never compared.
     fn for_copy(&self) -> Option<Self> {
-        Some(Self {
-            states: Arc::default(),
-            early_replies: Arc::default(),
-            ..*self
-        })
+        Some(Self { states: Arc::default(), early_replies: Arc::default(), ..*self })
     }
 
     fn early_replies(&self, kv: &Kv) -> Option<EarlyReplies<Reply>> {

@@ -345,9 +345,7 @@ impl World {
         let has_bad_disk = self.nodes[n].has_bad_disk;
         let running = self.running(n);
         running.had_bad_disk |= has_bad_disk;
-        let next = running
-            .ticker
-            .step(&running.shared, running.node_clock.at(now));
+        let next = running.ticker.step(&running.shared, running.node_clock.at(now));
         let wait = running.node_clock.until(now, next);
         if let Some(peer) = absent {
             running.intake.absent(peer);
@@ -403,12 +401,7 @@ impl World {
                 }
                 Packet::Welcome(welcome) => welcomes.push(welcome),
                 Packet::Members(packet) => membership_packets.push(packet),
-                Packet::Request {
-                    from,
-                    timeout,
-                    ask,
-                    known,
-                } => {
+                Packet::Request { from, timeout, ask, known } => {
                     let timeout = Duration::from_micros(timeout);
                     let waiter = running.outbox.reply_handle(from);
                     match ask {
@@ -518,11 +511,7 @@ impl World {
             self.send_answer(n, waiter, Ok(answer));
         }
         for answer in outbox.take_admin_answers() {
-            trace!(
-                self,
-                "node {} answers a membership request: {answer:?}",
-                n + 1
-            );
+            trace!(self, "node {} answers a membership request: {answer:?}", n + 1);
         }
         for task in outbox.take_woken() {
             let running = self.running(n);

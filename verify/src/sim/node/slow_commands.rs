@@ -47,11 +47,7 @@ impl World {
             return 0;
         }
         self.running(n).runs_slow_command = true;
-        let longest = if self.in_fault_phase {
-            LONGEST
-        } else {
-            LONGEST_AFTER_FAULTS
-        };
+        let longest = if self.in_fault_phase { LONGEST } else { LONGEST_AFTER_FAULTS };
         let took = self.random.below(longest);
         trace!(self, "node {} applies a command for {took} us", n + 1);
         took

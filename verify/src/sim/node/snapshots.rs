@@ -83,10 +83,8 @@ impl World {
     ) -> Result<(), Failure> {
         trace!(self, "node {} installs snapshot {last}", n + 1);
         if last.index <= before.index {
-            let detail = format!(
-                "node {} had applied {before} and installed snapshot {last}",
-                n + 1
-            );
+            let detail =
+                format!("node {} had applied {before} and installed snapshot {last}", n + 1);
             return Err(Failure::new("a snapshot install moves forward", detail));
         }
         self.stats.installs += 1;

@@ -22,10 +22,7 @@ pub fn check(events: &[Event]) -> Result<(), Failure> {
     let mut by_key: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
     for event in events {
         if matches!(event.outcome, Outcome::Wrong(_)) {
-            return fail(
-                "a Redis reply is valid for its command",
-                format!("{event:?}"),
-            );
+            return fail("a Redis reply is valid for its command", format!("{event:?}"));
         }
         by_key.entry(event.op.key()).or_default().push(event);
     }
@@ -117,10 +114,7 @@ fn lock(events: &[&Event]) -> Result<(), Failure> {
     by_return.sort_by_key(|event| event.returned_us);
     let mut expired: BTreeMap<usize, &Event> = BTreeMap::new();
     for event in by_return {
-        let Outcome::Saw {
-            count, is_locked, ..
-        } = event.outcome
-        else {
+        let Outcome::Saw { count, is_locked, .. } = event.outcome else {
             continue;
         };
         if !is_locked {
@@ -139,10 +133,7 @@ fn queue(events: &[&Event], queued: &[String], taken: &[String]) -> Result<(), F
     let mut pushes = pushes(events);
     let mut claim = |element: &str| match pushes.remove(element) {
         Some(push) => Ok(push),
-        None => fail(
-            POPS,
-            format!("{element} is in two places, or was not pushed"),
-        ),
+        None => fail(POPS, format!("{element} is in two places, or was not pushed")),
     };
     let mut moved = BTreeMap::new();
     for element in taken {

@@ -64,14 +64,8 @@ pub enum Variant {
 
 impl Variant {
     /// Every variant.
-    pub const ALL: [Self; 6] = [
-        Self::Always,
-        Self::ThenFail,
-        Self::IfEven,
-        Self::IfExpired,
-        Self::Never,
-        Self::ReadOnly,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Always, Self::ThenFail, Self::IfEven, Self::IfExpired, Self::Never, Self::ReadOnly];
 }
 
 /// An operation of the workload.
@@ -163,16 +157,8 @@ impl Op {
         let own = |words: &[&str]| words.iter().map(|word| word.to_string()).collect();
         match self {
             Self::Push { key, element } => own(&["RPUSH", key, element]),
-            Self::Count {
-                key,
-                element,
-                variant,
-            } => own(&[
-                if *variant == Variant::ReadOnly {
-                    "EVAL_RO"
-                } else {
-                    "EVAL"
-                },
+            Self::Count { key, element, variant } => own(&[
+                if *variant == Variant::ReadOnly { "EVAL_RO" } else { "EVAL" },
                 SCRIPT,
                 "4",
                 key,
@@ -188,14 +174,9 @@ impl Op {
             Self::Pop => own(&["BLPOP", QUEUE, WAIT_SECONDS]),
             Self::Move => own(&["BLMOVE", QUEUE, TAKEN, "LEFT", "RIGHT", WAIT_SECONDS]),
             Self::Append { key, element } => own(&["APPEND", key, element]),
-            Self::CountInString { key, element } => own(&[
-                "EVAL",
-                STRING_SCRIPT,
-                "2",
-                key,
-                &format!("{key}:count"),
-                element,
-            ]),
+            Self::CountInString { key, element } => {
+                own(&["EVAL", STRING_SCRIPT, "2", key, &format!("{key}:count"), element])
+            }
             Self::Get(key) => own(&["GET", key]),
         }
     }
@@ -297,7 +278,5 @@ fn counted_before_error(text: &str) -> Option<Outcome> {
 /// The last reads that [`check`] needs, except those of [`QUEUE`] and [`TAKEN`].
 pub fn last_reads(events: &[Event]) -> std::collections::BTreeSet<Op> {
     let reads = events.iter().map(|event| event.op.read());
-    reads
-        .filter(|op| ![QUEUE, TAKEN].contains(&op.key()))
-        .collect()
+    reads.filter(|op| ![QUEUE, TAKEN].contains(&op.key())).collect()
 }

@@ -90,12 +90,7 @@ pub(in crate::sim) struct CrashCounter {
 pub fn trials(nodes: usize, seed: u64) -> Result<Vec<Trial>, Failure> {
     let mut trials = Vec::new();
     for changed in [Changed::Replaced, Changed::Added, Changed::Removed] {
-        let trial = Trial {
-            nodes,
-            changed,
-            seed,
-            crash: None,
-        };
+        let trial = Trial { nodes, changed, seed, crash: None };
         trials.extend(trial.at_each_moment()?);
     }
     Ok(trials)
@@ -150,18 +145,11 @@ impl Trial {
         let ended = |record: &Record| record.end.as_ref().map_or(Time::MAX, |(at, _)| *at);
         let first = world.history.iter().map(ended).min();
         let later = world.history.iter().filter(|it| Some(it.called) >= first);
-        Ok(later
-            .map(|it| ended(it) - it.called)
-            .max()
-            .unwrap_or(Time::MAX))
+        Ok(later.map(|it| ended(it) - it.called).max().unwrap_or(Time::MAX))
     }
 
     fn world(self, trace: Trace) -> World {
-        let options = Options {
-            seed: self.seed,
-            trace,
-            ..Options::default()
-        };
+        let options = Options { seed: self.seed, trace, ..Options::default() };
         let mut world = World::of(options, self.plan(), Random::new(self.seed));
         // The trial's crash is the only fault.
         world.in_fault_phase = false;
@@ -181,10 +169,7 @@ impl Trial {
             max_operations: u64::MAX,
             deadline: 4_000_000,
             attempt_timeout: 300_000,
-            snapshots: Snapshots {
-                log_bytes: Some(0),
-                ..calm.snapshots
-            },
+            snapshots: Snapshots { log_bytes: Some(0), ..calm.snapshots },
             ..calm
         }
     }
@@ -194,11 +179,7 @@ impl CrashCounter {
     /// Starts counting.
     fn begin(nodes: &[Node], crash: Option<(usize, Moment)>) -> Self {
         let disks = nodes.iter().map(|node| node.machine.operations());
-        Self {
-            disks: disks.collect(),
-            messages: vec![0; nodes.len()],
-            crash,
-        }
+        Self { disks: disks.collect(), messages: vec![0; nodes.len()], crash }
     }
 
     /// Each node's number of disk operations and sent messages so far.
@@ -278,11 +259,8 @@ impl World {
         let (latest, mut next) = (self.now + TIME_LIMIT, self.now);
         while !holds(self) {
             if self.now > latest {
-                let detail = format!(
-                    "{request:?} after {} s: {}",
-                    TIME_LIMIT / SECOND,
-                    self.state()
-                );
+                let detail =
+                    format!("{request:?} after {} s: {}", TIME_LIMIT / SECOND, self.state());
                 return Err(Failure::new("a membership change completes", detail));
             }
             if self.now >= next {

@@ -134,9 +134,7 @@ impl World {
     }
 
     pub(crate) fn has_progressed(&self) -> bool {
-        self.clients
-            .iter()
-            .all(|client| client.done >= REQUIRED_REPLIES)
+        self.clients.iter().all(|client| client.done >= REQUIRED_REPLIES)
     }
 
     /// Whether a node has applied every committed entry, and its log holds no others.
@@ -184,11 +182,7 @@ impl World {
     /// Describes every node and client, for the message of a liveness failure.
     pub(crate) fn state(&self) -> String {
         let nodes = self.nodes.iter().enumerate().map(|(n, node)| {
-            let in_core = if self.must_progress.contains(&n) {
-                "required"
-            } else {
-                "optional"
-            };
+            let in_core = if self.must_progress.contains(&n) { "required" } else { "optional" };
             match &node.running {
                 None => format!("{} ({in_core}) is down", address(n)),
                 Some(running) => running.shared.with_raft(|raft| {

@@ -309,11 +309,7 @@ impl Plan {
             fault_phase: 0,
             max_operations: 0,
             think: 0,
-            network: Quality {
-                min_delay: 0,
-                mean_delay: 0,
-                ..Quality::good()
-            },
+            network: Quality { min_delay: 0, mean_delay: 0, ..Quality::good() },
             sync: 5 * MS,
             segment_bytes: 8 << 10,
             capacity: Capacity::default(),
@@ -329,10 +325,7 @@ impl Plan {
             compare_every: 4,
             election_ms: 250,
             // The course limits the size of the state, and no client watches.
-            limits: Limits {
-                history_bytes: 1,
-                ..Limits::default()
-            },
+            limits: Limits { history_bytes: 1, ..Limits::default() },
             max_append_bytes: 1 << 20,
             max_inflight_messages: 256,
             max_uncommitted_bytes: 64 << 20,

@@ -12,10 +12,7 @@ pub(crate) struct Queue<E> {
 
 impl<E> Queue<E> {
     pub fn new() -> Self {
-        Self {
-            events: BTreeMap::new(),
-            added: 0,
-        }
+        Self { events: BTreeMap::new(), added: 0 }
     }
 
     pub fn add(&mut self, at: Time, event: E) {
@@ -26,10 +23,8 @@ impl<E> Queue<E> {
     /// Reschedules matching events that are due after `latest` to `latest`.
     pub fn bring_forward(&mut self, latest: Time, is_of_kind: impl Fn(&E) -> bool) {
         let late = self.events.range((latest, u64::MAX)..);
-        let late: Vec<(Time, u64)> = late
-            .filter(|(_, e)| is_of_kind(e))
-            .map(|(at, _)| *at)
-            .collect();
+        let late: Vec<(Time, u64)> =
+            late.filter(|(_, e)| is_of_kind(e)).map(|(at, _)| *at).collect();
         for at in late {
             if let Some(event) = self.events.remove(&at) {
                 self.add(latest, event);

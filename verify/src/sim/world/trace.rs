@@ -26,10 +26,7 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     pub fn new(mode: Trace) -> Self {
-        Self {
-            mode,
-            hash: 0xcbf2_9ce4_8422_2325,
-        }
+        Self { mode, hash: 0xcbf2_9ce4_8422_2325 }
     }
 
     pub fn is_on(&self) -> bool {

@@ -63,15 +63,7 @@ impl<'a> Clients<'a> {
         let revision = clerk.revision();
         let from =
             1 + revision.map_err(|error| format!("the first transaction failed: {error}"))?;
-        Ok(Self {
-            servers,
-            account,
-            seed,
-            history,
-            notes,
-            from,
-            last: AtomicU64::new(0),
-        })
+        Ok(Self { servers, account, seed, history, notes, from, last: AtomicU64::new(0) })
     }
 
     /// Runs the clients until the history is stopped and the watchers have caught up.
@@ -131,12 +123,7 @@ impl Client<'_> {
     }
 
     fn note(&self, called_us: u64, fact: Fact) {
-        let note = Note {
-            client: self.client,
-            called_us,
-            returned_us: self.now(),
-            fact,
-        };
+        let note = Note { client: self.client, called_us, returned_us: self.now(), fact };
         self.shared.notes.lock().push(note);
     }
 
@@ -148,9 +135,7 @@ impl Client<'_> {
             _ if matches!(error, Error::BadAnswer(_)) => {
                 self.note(called_us, Fact::Wrong(error.to_string()));
             }
-            Kind::Unknown => maybe
-                .into_iter()
-                .for_each(|fact| self.note(called_us, fact)),
+            Kind::Unknown => maybe.into_iter().for_each(|fact| self.note(called_us, fact)),
             Kind::Refused | Kind::Unavailable => {}
         }
     }
@@ -175,11 +160,7 @@ impl Client<'_> {
         let txn = self.clerk.txn();
         let read = ACCOUNTS.iter().fold(txn, |txn, key| txn.get(key)).commit();
         let accounts = match read {
-            Ok(read) => read
-                .outcomes
-                .iter()
-                .map(balance)
-                .collect::<Option<Vec<_>>>(),
+            Ok(read) => read.outcomes.iter().map(balance).collect::<Option<Vec<_>>>(),
             Err(error) => return self.failed(called_us, &error, None),
         };
         let Some(accounts) = accounts.filter(|all| all.len() == ACCOUNTS.len()) else {
@@ -215,20 +196,13 @@ impl Client<'_> {
 
     /// Writes a unique value to two watched keys. Returns the revision if the put was acknowledged.
     fn put(&mut self) -> Option<Revision> {
-        let (key, value) = (
-            format!("{WATCHED}{}", self.random.below(KEYS)),
-            self.unique_name(),
-        );
+        let (key, value) = (format!("{WATCHED}{}", self.random.below(KEYS)), self.unique_name());
         let called_us = self.now();
         let txn = self.clerk.txn().put(&key, &value).put(LATEST, &value);
         match txn.commit() {
             Ok(done) => {
                 let revision = done.revision;
-                let put = Fact::Put {
-                    key,
-                    value,
-                    revision,
-                };
+                let put = Fact::Put { key, value, revision };
                 self.note(called_us, put);
                 Some(revision)
             }
@@ -337,10 +311,7 @@ impl Client<'_> {
             last = self.put();
         }
         if last.is_none() {
-            self.note(
-                self.now(),
-                Fact::Wrong("the final put never succeeded".into()),
-            );
+            self.note(self.now(), Fact::Wrong("the final put never succeeded".into()));
         }
         self.shared.last.store(last.unwrap_or(1), Ordering::SeqCst);
         while !self.clerk.leases().is_ok_and(|leases| leases.is_empty()) {
@@ -368,11 +339,9 @@ fn balance(found: &Outcome) -> Option<(i64, u64)> {
 fn saw(revision: Revision, changes: &[Change]) -> Fact {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let seen = |change: &Change| match &change.now {
-        Changed::Put { value, version } => Some(Seen {
-            key: text(&change.key),
-            value: text(value),
-            version: *version,
-        }),
+        Changed::Put { value, version } => {
+            Some(Seen { key: text(&change.key), value: text(value), version: *version })
+        }
         Changed::Deleted | Changed::Expired => None,
     };
     match changes.iter().map(seen).collect() {

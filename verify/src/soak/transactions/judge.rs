@@ -7,12 +7,9 @@ use raftkv::kv::Revision;
 
 /// Checks the observations, and describes the first violation.
 pub fn judge(notes: &[Note]) -> Result<(), String> {
-    for rule in [
-        no_wrong_reply,
-        every_operation_succeeded,
-        balances_sum_to_zero,
-        leases_expire_on_time,
-    ] {
+    for rule in
+        [no_wrong_reply, every_operation_succeeded, balances_sum_to_zero, leases_expire_on_time]
+    {
         rule(notes)?;
     }
     increments(notes)?;
@@ -35,18 +32,8 @@ fn every_operation_succeeded(notes: &[Note]) -> Result<(), String> {
         ("transfer", |fact| matches!(fact, Fact::Moved)),
         ("increment", |fact| matches!(fact, Fact::Counted(_))),
         ("watched put", |fact| matches!(fact, Fact::Put { .. })),
-        ("read of a leased key", |fact| {
-            matches!(fact, Fact::Leased { is_there: true, .. })
-        }),
-        ("lease expiry", |fact| {
-            matches!(
-                fact,
-                Fact::Leased {
-                    is_there: false,
-                    ..
-                }
-            )
-        }),
+        ("read of a leased key", |fact| matches!(fact, Fact::Leased { is_there: true, .. })),
+        ("lease expiry", |fact| matches!(fact, Fact::Leased { is_there: false, .. })),
     ];
     let never = |(_, is_match): &&(&str, Predicate)| !notes.iter().any(|n| is_match(&n.fact));
     match kinds.iter().find(never) {
@@ -63,9 +50,9 @@ fn balances_sum_to_zero(notes: &[Note]) -> Result<(), String> {
     });
     match wrong {
         None => Ok(()),
-        Some((client, all)) => Err(format!(
-            "client {client} read the balances {all:?}, which do not sum to 0"
-        )),
+        Some((client, all)) => {
+            Err(format!("client {client} read the balances {all:?}, which do not sum to 0"))
+        }
     }
 }
 
@@ -121,9 +108,9 @@ fn increments(notes: &[Note]) -> Result<(), String> {
     let maybe = |note: &&Note| note.fact == Fact::MaybeCounted;
     let most = begun.len() + notes.iter().filter(maybe).count();
     match sums.last() {
-        Some(sum) if *sum > most as i64 => Err(format!(
-            "the counter reached {sum} after at most {most} increments"
-        )),
+        Some(sum) if *sum > most as i64 => {
+            Err(format!("the counter reached {sum} after at most {most} increments"))
+        }
         _ => Ok(()),
     }
 }
@@ -136,18 +123,11 @@ struct Puts<'a> {
 
 /// Each watcher saw every put exactly once, atomically and in revision order, and nothing else.
 fn watchers(notes: &[Note]) -> Result<(), String> {
-    let mut puts = Puts {
-        done: BTreeMap::new(),
-        maybe: BTreeSet::new(),
-    };
+    let mut puts = Puts { done: BTreeMap::new(), maybe: BTreeSet::new() };
     let mut seen: BTreeMap<usize, Vec<(Revision, &[Seen])>> = BTreeMap::new();
     for note in notes {
         match &note.fact {
-            Fact::Put {
-                key,
-                value,
-                revision,
-            } => drop(puts.done.insert(value, (key, *revision))),
+            Fact::Put { key, value, revision } => drop(puts.done.insert(value, (key, *revision))),
             Fact::MaybePut { value } => drop(puts.maybe.insert(value)),
             Fact::Saw { revision, changes } => {
                 let of_this = seen.entry(note.client).or_default();
@@ -174,9 +154,7 @@ fn one_watcher(puts: &Puts, seen: &[(Revision, &[Seen])]) -> Result<(), String> 
         }
         last = *revision;
         let [first, second] = changes else {
-            return Err(format!(
-                "revision {revision} has {changes:?} instead of both changes"
-            ));
+            return Err(format!("revision {revision} has {changes:?} instead of both changes"));
         };
         if second.key != LATEST || first.value != second.value {
             return Err(format!("revision {revision} mixes two puts: {changes:?}"));
@@ -219,23 +197,12 @@ mod tests {
     }
 
     fn put(number: u64) -> Fact {
-        Fact::Put {
-            key: "watched/1".into(),
-            value: number.to_string(),
-            revision: 10 * number,
-        }
+        Fact::Put { key: "watched/1".into(), value: number.to_string(), revision: 10 * number }
     }
 
     fn saw(number: u64, version: u64) -> Fact {
-        let seen = |key: &str| Seen {
-            key: key.into(),
-            value: number.to_string(),
-            version,
-        };
-        Fact::Saw {
-            revision: 10 * number,
-            changes: vec![seen("watched/1"), seen(LATEST)],
-        }
+        let seen = |key: &str| Seen { key: key.into(), value: number.to_string(), version };
+        Fact::Saw { revision: 10 * number, changes: vec![seen("watched/1"), seen(LATEST)] }
     }
 
     fn leased(until_us: u64, is_there: bool) -> Fact {
@@ -320,10 +287,7 @@ mod tests {
             panic!("expected a watch event");
         };
         let half = changes[..1].to_vec();
-        let half = Fact::Saw {
-            revision,
-            changes: half,
-        };
+        let half = Fact::Saw { revision, changes: half };
         assert!(judged(&[half, saw(3, 2)]).unwrap_err().contains("both"));
     }
 }

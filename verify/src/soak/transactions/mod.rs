@@ -46,18 +46,11 @@ pub enum Fact {
     /// An increment with an unknown outcome.
     MaybeCounted,
     /// The value was written atomically to this key and to [`LATEST`].
-    Put {
-        key: String,
-        value: String,
-        revision: Revision,
-    },
+    Put { key: String, value: String, revision: Revision },
     /// A put with an unknown outcome.
     MaybePut { value: String },
     /// A watcher saw all changes of a revision.
-    Saw {
-        revision: Revision,
-        changes: Vec<Seen>,
-    },
+    Saw { revision: Revision, changes: Vec<Seen> },
     /// Whether a leased key existed. The lease is guaranteed to last until `until_us`.
     Leased { until_us: u64, is_there: bool },
     /// An invalid reply, which fails the run.

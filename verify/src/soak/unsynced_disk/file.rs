@@ -60,11 +60,7 @@ impl BufferedFile {
             rng: Rng(rng.next()),
         });
         let descriptor = File::options().write(true).open(path)?;
-        Ok(Arc::new(Self {
-            real,
-            descriptor,
-            state,
-        }))
+        Ok(Arc::new(Self { real, descriptor, state }))
     }
 
     /// Reserves space without making the real file longer. A local file system reports a full disk

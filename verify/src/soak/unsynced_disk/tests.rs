@@ -70,10 +70,7 @@ fn a_write_without_a_sync_is_lost_kept_or_torn_by_sectors() {
         seen.insert(sectors.iter().filter(|byte| **byte == 2).count());
     }
     let torn = 1..LEN / SECTOR as usize;
-    assert!(
-        seen.contains(&0) && torn.clone().any(|n| seen.contains(&n)),
-        "{seen:?}"
-    );
+    assert!(seen.contains(&0) && torn.clone().any(|n| seen.contains(&n)), "{seen:?}");
 }
 
 #[test]
@@ -128,10 +125,7 @@ fn each_unsynced_directory_change_is_either_lost_or_kept() {
     }
     assert!(seen.is_subset(&possible), "{seen:?}");
     assert!(seen.len() > 2, "{seen:?}");
-    assert!(
-        seen.contains(&set(&["old", "gone"])),
-        "all changes may be lost"
-    );
+    assert!(seen.contains(&set(&["old", "gone"])), "all changes may be lost");
 }
 
 #[test]

@@ -35,10 +35,7 @@ fn report(members: Vec<Member>, outgoing: Vec<Member>) -> MembersReport {
         commit: 20_000,
         last_index: 20_000,
         members: known.collect(),
-        configuration: LoggedConfiguration {
-            index: 57,
-            configuration,
-        },
+        configuration: LoggedConfiguration { index: 57, configuration },
         committed: 57,
         blocker: None,
     }
@@ -47,9 +44,7 @@ fn report(members: Vec<Member>, outgoing: Vec<Member>) -> MembersReport {
 /// The sentences below the table.
 fn below(report: MembersReport) -> Vec<String> {
     let table = Listing::new(report).table();
-    let sentences = table
-        .lines()
-        .filter(|line| !line.starts_with(['┌', '│', '╞', '└']));
+    let sentences = table.lines().filter(|line| !line.starts_with(['┌', '│', '╞', '└']));
     sentences.map(String::from).collect()
 }
 
@@ -115,14 +110,8 @@ fn a_replaced_member_is_listed_with_both_directories_until_the_old_one_is_remove
         lines[2].starts_with("id=3 role=joining address=10.0.0.3:7000 folder=abcdef01"),
         "{lines:?}"
     );
-    assert!(
-        lines[3].contains("id=3 role=voter") && lines[3].contains("becomes=gone"),
-        "{lines:?}"
-    );
-    assert!(
-        !lines[3].contains("behind="),
-        "the leader knows nothing of that folder: {lines:?}"
-    );
+    assert!(lines[3].contains("id=3 role=voter") && lines[3].contains("becomes=gone"), "{lines:?}");
+    assert!(!lines[3].contains("behind="), "the leader knows nothing of that folder: {lines:?}");
 }
 
 #[test]
@@ -168,19 +157,10 @@ fn a_joining_member_is_listed_with_its_progress() {
 #[test]
 fn an_empty_seat_does_not_count_and_replacement_is_advised() {
     let mut members = voters(&[1, 2]);
-    members.push(Member {
-        folder: None,
-        ..member(3, MemberRole::Voter)
-    });
+    members.push(Member { folder: None, ..member(3, MemberRole::Voter) });
     let sentences = below(report(members, vec![]));
-    assert_eq!(
-        sentences[1],
-        "2 of 3 voters answer, a quorum needs 2: none may fail now"
-    );
-    assert!(
-        sentences[2].contains("kvcli member replace 3"),
-        "{sentences:?}"
-    );
+    assert_eq!(sentences[1], "2 of 3 voters answer, a quorum needs 2: none may fail now");
+    assert!(sentences[2].contains("kvcli member replace 3"), "{sentences:?}");
 }
 
 #[test]
@@ -188,10 +168,7 @@ fn promoting_a_learner_is_suggested_if_nothing_else_is_pending() {
     let mut members = voters(&[1, 2, 3]);
     members.push(member(4, MemberRole::Learner));
     let mut report = report(members, vec![]);
-    assert_eq!(
-        below(report.clone())[2],
-        "next: kvcli member promote 4 lets it vote"
-    );
+    assert_eq!(below(report.clone())[2], "next: kvcli member promote 4 lets it vote");
     report.committed = 40;
     assert_eq!(
         below(report),
@@ -209,9 +186,7 @@ fn a_follower_lists_the_members_and_notes_what_only_the_leader_knows() {
     (report.id, report.leader) = (2, None);
     let listing = Listing::new(report.clone());
     assert!(
-        listing
-            .table()
-            .contains("10.0.0.3:7000 ┆      ? ┆          ? ┆"),
+        listing.table().contains("10.0.0.3:7000 ┆      ? ┆          ? ┆"),
         "{}",
         listing.table()
     );
@@ -249,10 +224,7 @@ fn a_removed_member_is_listed_until_it_has_been_notified() {
         is_departing: true,
     });
     let lines = Listing::new(report).lines();
-    assert!(
-        lines[2].starts_with("id=3 role=gone address=-"),
-        "{lines:?}"
-    );
+    assert!(lines[2].starts_with("id=3 role=gone address=-"), "{lines:?}");
 }
 
 #[test]
@@ -268,10 +240,7 @@ fn lines_and_json_carry_exact_numbers() {
         ]
     );
     let json = listing.json();
-    assert_eq!(
-        (&json["index"], &json["committed"]),
-        (&json!(57), &json!(57))
-    );
+    assert_eq!((&json["index"], &json["committed"]), (&json!(57), &json!(57)));
     assert_eq!((&json["quorum"], &json["may_fail"]), (&json!(2), &json!(0)));
     assert_eq!(json["joint"], false);
     assert_eq!(json["members"][1]["silent_ms"], 12);

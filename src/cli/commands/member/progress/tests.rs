@@ -4,12 +4,7 @@ use crate::raft::{Configuration, LoggedConfiguration};
 const ADD: Goal = Goal::Votes(4);
 
 fn member(id: NodeId, role: MemberRole) -> Member {
-    Member {
-        id,
-        folder: Some(u128::from(id) << 100),
-        address: format!("h{id}:7000"),
-        role,
-    }
+    Member { id, folder: Some(u128::from(id) << 100), address: format!("h{id}:7000"), role }
 }
 
 /// What leader 1 reports of a cluster whose configuration is the entry 20: voters 1 to 3, and node
@@ -61,31 +56,16 @@ fn each_change_is_done_when_the_member_has_its_role() {
     use MemberRole::{Joining, Learner, Voter};
     let id = 4;
     let address = || "h4:7000".to_string();
-    let add = |role| ChangeRequest::Add {
-        id,
-        address: address(),
-        role,
-    };
+    let add = |role| ChangeRequest::Add { id, address: address(), role };
     let replace = || ChangeRequest::Replace { id, address: None };
-    let moved = || ChangeRequest::Move {
-        id,
-        address: address(),
-    };
+    let moved = || ChangeRequest::Move { id, address: address() };
     let promote = ChangeRequest::Promote(id);
     let table = [
         (add(Voter), Some(Voter), [None, Some(Learner)]),
         (add(Learner), Some(Learner), [None, Some(Voter)]),
         (promote, Some(Voter), [None, Some(Learner)]),
-        (
-            ChangeRequest::Demote(id),
-            Some(Learner),
-            [None, Some(Voter)],
-        ),
-        (
-            ChangeRequest::Remove(id),
-            None,
-            [Some(Learner), Some(Voter)],
-        ),
+        (ChangeRequest::Demote(id), Some(Learner), [None, Some(Voter)]),
+        (ChangeRequest::Remove(id), None, [Some(Learner), Some(Voter)]),
         (replace(), Some(Voter), [None, None]),
         (replace(), Some(Learner), [None, None]),
         (moved(), Some(Voter), [None, None]),
@@ -98,10 +78,7 @@ fn each_change_is_done_when_the_member_has_its_role() {
         assert!(is_done(&report(done)), "{change:?}");
         for role in undone {
             let after = now(&report(role), &goal, 20);
-            assert!(
-                matches!(after, ChangeState::Undone(_)),
-                "{change:?}: {after:?}"
-            );
+            assert!(matches!(after, ChangeState::Undone(_)), "{change:?}: {after:?}");
         }
         // Neither a joint configuration nor one that is not committed is the end.
         assert!(!is_done(&joint(report(done), &[1, 2, 3])), "{change:?}");
@@ -114,33 +91,18 @@ fn each_change_is_done_when_the_member_has_its_role() {
 #[test]
 fn a_future_voter_is_awaited_while_it_catches_up() {
     let mut joining = report(Some(MemberRole::Joining));
-    assert_eq!(
-        text(now(&joining, &ADD, 20)),
-        "node 4: 12,345 entries behind, round 3"
-    );
+    assert_eq!(text(now(&joining, &ADD, 20)), "node 4: 12,345 entries behind, round 3");
     let replace = Goal::HasPlace(4);
-    assert_eq!(
-        text(now(&joining, &replace, 20)),
-        "node 4: 12,345 entries behind, round 3"
-    );
+    assert_eq!(text(now(&joining, &replace, 20)), "node 4: 12,345 entries behind, round 3");
     joining.members[2].snapshot = Some((34 << 20, 95 << 20));
-    assert_eq!(
-        text(now(&joining, &ADD, 20)),
-        "node 4: snapshot, 34.0 MiB of 95.0 MiB"
-    );
+    assert_eq!(text(now(&joining, &ADD, 20)), "node 4: snapshot, 34.0 MiB of 95.0 MiB");
     joining.members[2].silent_ms = 12_000;
     let silent = text(now(&joining, &ADD, 20));
-    assert!(
-        silent.contains("not answered for 12s") && silent.contains("h4:7000"),
-        "{silent}"
-    );
+    assert!(silent.contains("not answered for 12s") && silent.contains("h4:7000"), "{silent}");
     joining.members.clear();
     joining.leader = None;
     let text = text(now(&joining, &ADD, 20));
-    assert_eq!(
-        text,
-        "node 4 catches up: there is no leader, and node 1 answers"
-    );
+    assert_eq!(text, "node 4 catches up: there is no leader, and node 1 answers");
 }
 
 #[test]
@@ -168,15 +130,9 @@ fn a_change_lost_with_its_leader_is_requested_again() {
     assert_eq!(now(&report(None), &ADD, 30), ChangeState::Lost);
     let mut behind = report(None);
     behind.commit = 29;
-    assert_eq!(
-        text(now(&behind, &ADD, 30)),
-        "leader 1 does not have the change yet"
-    );
+    assert_eq!(text(now(&behind, &ADD, 30)), "leader 1 does not have the change yet");
     behind.leader = Some(2);
-    assert_eq!(
-        text(now(&behind, &ADD, 30)),
-        "node 1 answers, and leader 2 does not"
-    );
+    assert_eq!(text(now(&behind, &ADD, 30)), "node 1 answers, and leader 2 does not");
 }
 
 #[test]
@@ -203,9 +159,7 @@ fn catch_up_counts_as_progress_but_new_log_entries_do_not() {
     assert!(change(|report| report.members[2].snapshot = Some((5, 9))));
     assert!(change(|report| report.members[2].round = Some(4)));
     assert!(change(|report| report.configuration.index += 1));
-    assert!(!change(
-        |report| (report.last_index, report.commit) = (23_000, 23_000)
-    ));
+    assert!(!change(|report| (report.last_index, report.commit) = (23_000, 23_000)));
     assert!(!change(|report| report.members[1].matched += 1));
     assert!(!change(|report| report.members[2].silent_ms += 5000));
 }

@@ -203,10 +203,8 @@ mod tests {
             if timeout < Duration::from_millis(100) {
                 return Err(CallError::Lost("timed out".into()));
             }
-            let reply = Reply::Changes(Changes {
-                changes: Vec::new(),
-                next: Position::before(u64::MAX),
-            });
+            let reply =
+                Reply::Changes(Changes { changes: Vec::new(), next: Position::before(u64::MAX) });
             Ok(Answer::Reply(codec::to_bytes(&reply)).into())
         }
     }

@@ -29,11 +29,7 @@ pub type Changes = Result<Vec<Change>, Error>;
 /// source has come when other keys change.
 pub fn start(mut etcd: Client, last: Revision) -> io::Result<Receiver<Changes>> {
     let (sender, receiver) = bounded(QUEUED_RESPONSES);
-    let mut watch = Watch {
-        last,
-        outage: Outage::default(),
-        sender,
-    };
+    let mut watch = Watch { last, outage: Outage::default(), sender };
     thread::Builder::new().name("watch".into()).spawn(move || {
         let error = watch.run(&mut etcd);
         // The receiver may have finished.

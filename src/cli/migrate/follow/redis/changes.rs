@@ -28,17 +28,12 @@ const JOB_COMMANDS: usize = 50_000;
 const COPIED_INSTEAD: &[&str] = &[ARRIVED, "xackdel", "xdelex", "xnack"];
 
 fn is_any(word: &[u8], names: &[&str]) -> bool {
-    names
-        .iter()
-        .any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
 }
 
 /// A command's name and first argument.
 fn describe(words: &[Bytes]) -> String {
-    let shown = words
-        .iter()
-        .take(2)
-        .map(|it| crate::resp::shown(it).escape_ascii().to_string());
+    let shown = words.iter().take(2).map(|it| crate::resp::shown(it).escape_ascii().to_string());
     shown.collect::<Vec<_>>().join(" ")
 }
 
@@ -134,10 +129,7 @@ impl Following<'_> {
     pub(super) fn replace_libraries(&mut self, names: BTreeSet<Bytes>) -> Result<(), Error> {
         let former = mem::replace(&mut self.libraries, names);
         let gone = former.difference(&self.libraries);
-        for result in self
-            .target
-            .run(gone.map(|name| vec![command("deletelibrary", name)]))?
-        {
+        for result in self.target.run(gone.map(|name| vec![command("deletelibrary", name)]))? {
             // The import of another database or shard may have deleted it first.
             if let Err(error) = result
                 && !is_about_keys(&error)
@@ -310,12 +302,9 @@ impl Following<'_> {
     fn lasting_deletions(&self, job: &Job, replies: &[Value]) -> u64 {
         let margin_ms = self.comparison.expiry_margin_ms();
         let is_lasting = |ttl_ms: i64| ttl_ms == NO_TTL || ttl_ms > margin_ms;
-        let ttls = job
-            .calls()
-            .zip(replies)
-            .filter(|(call, _)| is_any(&call.words[0], &["pttl", "hpttl"]));
-        ttls.filter(|(_, reply)| integers(reply).into_iter().any(is_lasting))
-            .count() as u64
+        let ttls =
+            job.calls().zip(replies).filter(|(call, _)| is_any(&call.words[0], &["pttl", "hpttl"]));
+        ttls.filter(|(_, reply)| integers(reply).into_iter().any(is_lasting)).count() as u64
     }
 
     fn refused(&mut self, job: &Job, error: &Error) {
@@ -327,7 +316,6 @@ impl Following<'_> {
             all => format!("a part of the transaction with {}", describe(&all[0].words)),
         };
         self.remark(&format!("raftkv refused {what}: {why}"));
-        job.calls()
-            .for_each(|call| self.leave_out(&call.words, &why));
+        job.calls().for_each(|call| self.leave_out(&call.words, &why));
     }
 }

@@ -175,9 +175,7 @@ fn for_target(name: &[u8], mut words: Command) -> Vec<Command> {
         b"set" => return set(words),
         b"msetex" => return msetex(&words).unwrap_or_else(|| vec![words]),
         b"mset" | b"msetnx" => {
-            let sets = words[1..]
-                .chunks(2)
-                .map(|pair| [&["set".into()], pair].concat());
+            let sets = words[1..].chunks(2).map(|pair| [&["set".into()], pair].concat());
             return sets.flat_map(set).collect();
         }
         b"del" | b"unlink" => return in_parts(words, 1, 1),
@@ -187,9 +185,7 @@ fn for_target(name: &[u8], mut words: Command) -> Vec<Command> {
         b"hset" | b"hmset" => return in_parts(words, 2, 2),
         b"zadd" => {
             let is_option = |it: &&Bytes| {
-                ["nx", "xx", "gt", "lt", "ch", "incr"]
-                    .iter()
-                    .any(|name| is(it, name))
+                ["nx", "xx", "gt", "lt", "ch", "incr"].iter().any(|name| is(it, name))
             };
             let options = words.iter().skip(2).take_while(is_option).count();
             return in_parts(words, 2 + options, 2);
@@ -209,11 +205,7 @@ mod tests {
     use super::*;
 
     fn translated(commands: &str) -> Result<String, String> {
-        let mut translator = Translator {
-            database: 2,
-            selected: 2,
-            shift_ms: 3_600_000,
-        };
+        let mut translator = Translator { database: 2, selected: 2, shift_ms: 3_600_000 };
         let mut all = Vec::new();
         for command in commands.split("; ") {
             let words = command.split(' ').map(|it| it.to_string().into()).collect();
@@ -229,19 +221,13 @@ mod tests {
             ("SET k v IFEQ ex EXAT 7", "SET k v IFEQ ex EXAT 3607"),
             ("SET k v EX 7; PEXPIRE k 7", "SET k v EX 7; PEXPIRE k 7"),
             ("PEXPIREAT k 7 GT", "PEXPIREAT k 3600007"),
-            (
-                "HSETEX k FIELDS 1 px 5 PXAT 7",
-                "HSETEX k FIELDS 1 px 5 PXAT 3600007",
-            ),
+            ("HSETEX k FIELDS 1 px 5 PXAT 7", "HSETEX k FIELDS 1 px 5 PXAT 3600007"),
             (
                 "RESTORE k 0 x ABSTTL; RESTORE k 7 x; RESTORE-ASKING k 7 x ABSTTL",
                 "RESTORE k 0 x ABSTTL; RESTORE k 7 x; restore k 3600007 x ABSTTL",
             ),
             ("PEXPIREAT k 70368744177663", "PEXPIREAT k 70368744177663"),
-            (
-                "XADD s MAXLEN = 9 IDMP p 1 1-0 idmp v",
-                "XADD s MAXLEN = 9 1-0 idmp v",
-            ),
+            ("XADD s MAXLEN = 9 IDMP p 1 1-0 idmp v", "XADD s MAXLEN = 9 1-0 idmp v"),
             ("XADD s KEEPREF IDMPAUTO p * f v", ""),
             ("MSETEX 1 k v NX PXAT 7", "set k v PXAT 3600007"),
         ] {
@@ -253,10 +239,7 @@ mod tests {
     fn a_large_command_is_split_between_its_items() {
         let long = "v".repeat(STRING_PART - 100);
         let parts = translated(&format!("ZADD z NX 1 {long} 2 b 3 {long}")).unwrap();
-        assert_eq!(
-            parts.replace(&long, "L"),
-            "ZADD z NX 1 L 2 b; ZADD z NX 3 L"
-        );
+        assert_eq!(parts.replace(&long, "L"), "ZADD z NX 1 L 2 b; ZADD z NX 3 L");
     }
 
     #[test]
@@ -274,10 +257,9 @@ mod tests {
     fn each_time_is_shifted_in_its_own_unit_up_to_the_far_future() {
         let in_seconds = "EXPIREAT k #; HEXPIREAT k # FIELDS 1 f; SET k v EXAT #; GETEX k EXAT #";
         let in_ms = "PEXPIREAT k #; HPEXPIREAT k # FIELDS 1 f; HGETEX k PXAT # FIELDS 1 f";
-        for (commands, far, shift) in [
-            (in_seconds, FAR_MS / 1000, 3600),
-            (in_ms, FAR_MS, 3_600_000),
-        ] {
+        for (commands, far, shift) in
+            [(in_seconds, FAR_MS / 1000, 3600), (in_ms, FAR_MS, 3_600_000)]
+        {
             let at = |time: i64| commands.replace('#', &time.to_string());
             assert_eq!(translated(&at(far - 1)), Ok(at(far - 1 + shift)));
             assert_eq!(translated(&at(far)), Ok(at(far)));
@@ -287,19 +269,11 @@ mod tests {
     #[test]
     fn a_long_value_is_set_with_its_options_and_then_appended() {
         let lengths = |len| {
-            let words = vec![
-                "set".into(),
-                "k".into(),
-                vec![0; len].into(),
-                "keepttl".into(),
-            ];
+            let words = vec!["set".into(), "k".into(), vec![0; len].into(), "keepttl".into()];
             Vec::from_iter(set(words).iter().map(|it| (it.len(), it[2].len())))
         };
         assert_eq!(lengths(2 * STRING_PART), [(4, 2 * STRING_PART)]);
-        assert_eq!(
-            lengths(2 * STRING_PART + 1),
-            [(4, STRING_PART), (3, STRING_PART), (3, 1)]
-        );
+        assert_eq!(lengths(2 * STRING_PART + 1), [(4, STRING_PART), (3, STRING_PART), (3, 1)]);
     }
 
     #[test]
@@ -308,11 +282,7 @@ mod tests {
         for (name, expected) in [("del", &[2; 5][..]), ("rpush", &[3; 4]), ("hset", &[4; 2])] {
             let words = [vec![name.into(), "k".into()], vec![long.clone(); 4]].concat();
             let parts = for_target(name.as_bytes(), words);
-            assert_eq!(
-                Vec::from_iter(parts.iter().map(Vec::len)),
-                expected,
-                "{name}"
-            );
+            assert_eq!(Vec::from_iter(parts.iter().map(Vec::len)), expected, "{name}");
         }
     }
 

@@ -164,17 +164,14 @@ impl Following<'_> {
                     self.comparison.pass = Pass::Target(Bytes::new());
                 }
                 let keys = page.unwrap_or_default();
-                self.comparison
-                    .scanned
-                    .extend(keys.iter().map(|key| hash(key)));
+                self.comparison.scanned.extend(keys.iter().map(|key| hash(key)));
                 keys
             }
             Pass::Target(from) => {
                 let mut page = self.target.scan(from)?;
                 self.comparison.pass = page.next.map_or(Pass::Done, Pass::Target);
                 let scanned = &self.comparison.scanned;
-                page.keys
-                    .retain(|key| !scanned.contains(&hash(key)) && self.is_compared(key));
+                page.keys.retain(|key| !scanned.contains(&hash(key)) && self.is_compared(key));
                 page.keys
             }
         };
@@ -210,9 +207,7 @@ impl Following<'_> {
             }
         }
         comparison.count(self.keys.count());
-        let State {
-            differing, named, ..
-        } = &self.comparison;
+        let State { differing, named, .. } = &self.comparison;
         for (name, how) in named {
             comparison.differs(&self.key(name), how);
         }
@@ -265,13 +260,10 @@ impl Following<'_> {
                 }
             }
         }
-        let results = self
-            .target
-            .run(corrections.iter().map(|it| vec![it.clone()]))?;
+        let results = self.target.run(corrections.iter().map(|it| vec![it.clone()]))?;
         for (words, result) in corrections.iter().zip(results) {
             if let Err(error) = result {
-                self.comparison
-                    .differs(&words[1], format!("cannot get its TTL: {error}"));
+                self.comparison.differs(&words[1], format!("cannot get its TTL: {error}"));
             }
         }
         self.repair(outdated)?;

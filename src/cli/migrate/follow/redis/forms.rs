@@ -93,24 +93,15 @@ mod tests {
     #[test]
     fn a_form_is_rewritten_only_to_an_exact_equivalent() {
         for (command, expected) in [
-            (
-                "XADD limit MAXLEN = 1 LIMIT 9 1-0 limit 2",
-                "XADD limit MAXLEN = 1 1-0 limit 2",
-            ),
+            ("XADD limit MAXLEN = 1 LIMIT 9 1-0 limit 2", "XADD limit MAXLEN = 1 1-0 limit 2"),
             ("XTRIM s LIMIT 5 MINID = 3-0 KEEPREF", "XTRIM s MINID = 3-0"),
             ("XADD s ACKED IDMP p 1 * f v", ""),
             ("XCFGSET s IDMP-DURATION 10", ""),
             ("XDELEX ids IDS 2 1 2 KEEPREF", "xdel ids 1 2"),
             ("XDELEX s ACKED IDS 1 1", "XDELEX s ACKED IDS 1 1"),
             ("XDELEX s IDS 3 1", "XDELEX s IDS 3 1"),
-            (
-                "HPEXPIREAT h 7 FIELDS 1 gt XX",
-                "HPEXPIREAT h 7 XX FIELDS 1 gt",
-            ),
-            (
-                "HPEXPIREAT h 7 XX GT FIELDS 1 a",
-                "HPEXPIREAT h 7 gt FIELDS 1 a",
-            ),
+            ("HPEXPIREAT h 7 FIELDS 1 gt XX", "HPEXPIREAT h 7 XX FIELDS 1 gt"),
+            ("HPEXPIREAT h 7 XX GT FIELDS 1 a", "HPEXPIREAT h 7 gt FIELDS 1 a"),
         ] {
             let words = command.split(' ').map(Bytes::from).collect();
             let result = accepted(words).unwrap_or_default().join(&b' ');

@@ -182,10 +182,8 @@ mod tests {
 
     #[test]
     fn too_many_waiting_keys_are_dropped_for_a_comparison_of_all() {
-        let mut keys = Keys {
-            waiting_bytes: MAX_WAITING_BYTES - WAITING_OVERHEAD - 1,
-            ..Keys::default()
-        };
+        let mut keys =
+            Keys { waiting_bytes: MAX_WAITING_BYTES - WAITING_OVERHEAD - 1, ..Keys::default() };
         keys.written(b"a", Instant::now());
         assert!(!keys.has_unknown_changes);
         keys.written(b"b", Instant::now());

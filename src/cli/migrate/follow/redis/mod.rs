@@ -99,11 +99,7 @@ pub fn follow<'a>(
         evictions: server.info.number("evicted_keys").unwrap_or(0),
         server,
         stream,
-        translator: Translator {
-            database: url.database.into(),
-            selected: 0,
-            shift_ms: 0,
-        },
+        translator: Translator { database: url.database.into(), selected: 0, shift_ms: 0 },
         target,
         clocks: Clocks::default(),
         keys: Keys::default(),
@@ -171,11 +167,7 @@ impl Names {
         let now_ms = unix_ms() + selection.clock_ahead_ms;
         while let Some(record) = file.next_record()? {
             match record {
-                Record::Key {
-                    database,
-                    name,
-                    end_ms,
-                } => {
+                Record::Key { database, name, end_ms } => {
                     let mut value = LastDeadline(None);
                     file.value(&mut value)?;
                     if selection.database == Some(database) && end_ms.is_none_or(|it| it > now_ms) {
@@ -187,9 +179,7 @@ impl Names {
                     }
                 }
                 Record::Library(code) => {
-                    names
-                        .libraries
-                        .extend(Library::name_in(&code).map(Bytes::copy_from_slice));
+                    names.libraries.extend(Library::name_in(&code).map(Bytes::copy_from_slice));
                 }
                 Record::Property(..) => {}
             }
@@ -226,21 +216,15 @@ impl Following<'_> {
             super::check_loss(count, imported)?;
         }
         if count > 0 {
-            self.report.note(&format!(
-                "deleting {count} keys that the source no longer has"
-            ));
+            self.report.note(&format!("deleting {count} keys that the source no longer has"));
         }
         self.target.delete(&gone)?;
         self.replace_libraries(names.libraries)?;
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
         // The load skips a key that expires before its turn, which leaves its former value.
         let now_ms = unix_ms() + selection.clock_ahead_ms;
-        let expired = names
-            .deadlines
-            .iter()
-            .filter(|(_, end_ms)| *end_ms <= now_ms);
-        self.target
-            .delete(&expired.map(|(key, _)| *key).collect())?;
+        let expired = names.deadlines.iter().filter(|(_, end_ms)| *end_ms <= now_ms);
+        self.target.delete(&expired.map(|(key, _)| *key).collect())?;
         self.progress.position = self.stream.offset;
         Ok(())
     }
@@ -263,9 +247,8 @@ impl Following<'_> {
     /// Returns whether a clock has been set, or has drifted, since the last call.
     pub fn measure_clocks(&mut self) -> Result<bool, Failure> {
         let known = self.clocks;
-        let source = self
-            .server
-            .ask(|redis| ahead_ms(known.source_ahead_ms, || clocks::of_source(redis)));
+        let source =
+            self.server.ask(|redis| ahead_ms(known.source_ahead_ms, || clocks::of_source(redis)));
         self.clocks = Clocks {
             source_ahead_ms: source.map_err(|error| unreadable(self.server.url, &error))?,
             target_ahead_ms: ahead_ms(known.target_ahead_ms, || self.target.clock())?,
@@ -275,27 +258,20 @@ impl Following<'_> {
     }
 
     pub fn key(&self, name: &Bytes) -> Key {
-        Key {
-            database: self.target.database,
-            name: name.clone(),
-        }
+        Key { database: self.target.database, name: name.clone() }
     }
 
     /// Mentions a problem that does not decide the result, because its keys are compared again.
     pub fn remark(&self, text: &str) {
         match self.remarks.replace(self.remarks.get() + 1) {
             ..MAX_REMARKS => self.report.note(text),
-            MAX_REMARKS => self
-                .report
-                .note("further keys are copied again without a message"),
+            MAX_REMARKS => self.report.note("further keys are copied again without a message"),
             _ => {}
         }
     }
 
     pub fn refresh(&mut self) -> Result<(), Stop> {
-        self.server
-            .refresh()
-            .map_err(|error| self.source_failed(&error))
+        self.server.refresh().map_err(|error| self.source_failed(&error))
     }
 
     pub fn source_failed(&self, error: &io::Error) -> Stop {
@@ -312,10 +288,7 @@ impl Source for Following<'_> {
     const UNIT: &'static str = "bytes";
 
     fn progress(&self) -> Progress {
-        Progress {
-            outages: self.server.reconnects() + self.stream.reconnects(),
-            ..self.progress
-        }
+        Progress { outages: self.server.reconnects() + self.stream.reconnects(), ..self.progress }
     }
 
     /// Offsets of two histories cannot be compared, so this waits until the stream has reconnected.
@@ -328,9 +301,7 @@ impl Source for Following<'_> {
             // The stream can continue after a replica's restart, but reads may have seen the older
             // data of its RDB file.
             if self.server.info.primary().is_some() && self.server.run_id() != self.run_id {
-                return Err(Stop::Lost(
-                    "the source is a replica, and has restarted".into(),
-                ));
+                return Err(Stop::Lost("the source is a replica, and has restarted".into()));
             }
             if self.stream.is_current(self.server.history()) {
                 return Ok(head);

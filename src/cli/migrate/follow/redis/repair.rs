@@ -24,8 +24,7 @@ impl Following<'_> {
             self.keys.enqueue(key, Instant::now());
         }
         let (present, gone): (Vec<_>, Vec<_>) = keys.into_iter().partition(|it| self.keys.owns(it));
-        self.target
-            .run(gone.iter().map(|key| vec![command("del", key)]))?;
+        self.target.run(gone.iter().map(|key| vec![command("del", key)]))?;
         if present.is_empty() {
             return Ok(());
         }

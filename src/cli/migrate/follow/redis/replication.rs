@@ -114,16 +114,9 @@ impl Link {
         withdrawal::watch(url.clone(), socket.get_ref().handle()?, move || {
             shared.upgrade()?;
             let is_streaming = watched.upgrade()?.load(Ordering::SeqCst);
-            Some(if is_streaming {
-                Phase::Streaming
-            } else {
-                Phase::Copying
-            })
+            Some(if is_streaming { Phase::Streaming } else { Phase::Copying })
         })?;
-        Ok(Self {
-            socket,
-            is_streaming,
-        })
+        Ok(Self { socket, is_streaming })
     }
 }
 
@@ -156,41 +149,22 @@ fn start_once(
         return Err(temporary(why));
     }
     let shared = Arc::new(Shared::default());
-    let mut link = Link::open(
-        url,
-        redis,
-        &[b"PSYNC", b"?", b"-1"],
-        Arc::downgrade(&shared),
-    )?;
+    let mut link = Link::open(url, redis, &[b"PSYNC", b"?", b"-1"], Arc::downgrade(&shared))?;
     let reply = text_line(&mut link.socket, is_wanted)?;
-    let start = reply
-        .strip_prefix("+FULLRESYNC ")
-        .and_then(|it| it.split_once(' '));
+    let start = reply.strip_prefix("+FULLRESYNC ").and_then(|it| it.split_once(' '));
     let Some((id, Ok(offset))) = start.map(|(id, offset)| (id.to_string(), offset.parse())) else {
         return Err(refusal(&reply));
     };
     transfers.set(transfers.get() + 1);
     let file = download(&mut link.socket, is_wanted)?;
     shared.histories.lock().push(id.clone());
-    let mut receiver = Receiver {
-        url: url.clone(),
-        id,
-        offset,
-        shared: Arc::downgrade(&shared),
-    };
-    thread::Builder::new()
-        .name("replica".into())
-        .spawn(move || {
-            if let (Err(error), Some(shared)) = (receiver.run(link), receiver.shared.upgrade()) {
-                shared.backlog.end(error.to_string());
-            }
-        })?;
-    let stream = Stream {
-        shared,
-        piece: Vec::new(),
-        used: 0,
-        offset,
-    };
+    let mut receiver = Receiver { url: url.clone(), id, offset, shared: Arc::downgrade(&shared) };
+    thread::Builder::new().name("replica".into()).spawn(move || {
+        if let (Err(error), Some(shared)) = (receiver.run(link), receiver.shared.upgrade()) {
+            shared.backlog.end(error.to_string());
+        }
+    })?;
+    let stream = Stream { shared, piece: Vec::new(), used: 0, offset };
     Ok((file, stream))
 }
 
@@ -199,10 +173,7 @@ fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
     let header = text_line(socket, is_wanted)?;
     let (mark, len) = match header.strip_prefix("$EOF:") {
         Some(mark) => (Some(mark.as_bytes()), Some(u64::MAX)),
-        None => (
-            None,
-            header.strip_prefix('$').and_then(|it| it.parse().ok()),
-        ),
+        None => (None, header.strip_prefix('$').and_then(|it| it.parse().ok())),
     };
     let len = len.ok_or_else(|| io::Error::other(header.escape_debug().to_string()))?;
     let (mut saved, mut tail) = (Appender::new()?, Vec::new());
@@ -263,15 +234,13 @@ impl Receiver {
         socket.handle()?.set_read_timeout(Some(MAX_SILENCE))?;
         let sender = Arc::downgrade(&socket);
         let offset = acknowledgement(self.offset).to_string();
-        thread::Builder::new()
-            .name("acknowledge".into())
-            .spawn(move || {
-                while let Some(socket) = sender.upgrade() {
-                    // The receiver notices a lost connection.
-                    let _ = send(&socket, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
-                    thread::sleep(ACK_INTERVAL);
-                }
-            })?;
+        thread::Builder::new().name("acknowledge".into()).spawn(move || {
+            while let Some(socket) = sender.upgrade() {
+                // The receiver notices a lost connection.
+                let _ = send(&socket, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
+                thread::sleep(ACK_INTERVAL);
+            }
+        })?;
         let mut buffer = vec![0; 64 << 10];
         loop {
             match (&*socket).read(&mut buffer) {
@@ -300,11 +269,7 @@ impl Receiver {
         }
         if let Some(why) = withdrawal::reason(&mut redis, &info, Phase::Reconnecting)? {
             let has_all = info.history() == self.id && info.offset() == Some(self.offset);
-            return if has_all {
-                Ok(None)
-            } else {
-                Err(temporary(why))
-            };
+            return if has_all { Ok(None) } else { Err(temporary(why)) };
         }
         let next = (self.offset + 1).to_string();
         let psync = [&b"PSYNC"[..], self.id.as_bytes(), next.as_bytes()];
@@ -313,10 +278,7 @@ impl Receiver {
         if reply.starts_with("+FULLRESYNC") {
             return Err(io::Error::other(LOST));
         }
-        let id = reply
-            .strip_prefix("+CONTINUE")
-            .ok_or_else(|| refusal(&reply))?
-            .trim();
+        let id = reply.strip_prefix("+CONTINUE").ok_or_else(|| refusal(&reply))?.trim();
         if !id.is_empty() && id != self.id {
             self.id = id.into();
             self.shared()?.histories.lock().push(id.into());
@@ -357,9 +319,7 @@ impl Stream {
     }
 
     fn length(&mut self, kind: char) -> io::Result<u64> {
-        let length = line(self)?
-            .strip_prefix(kind)
-            .and_then(|it| it.parse().ok());
+        let length = line(self)?.strip_prefix(kind).and_then(|it| it.parse().ok());
         length.ok_or_else(|| io::Error::other("its replication stream is malformed"))
     }
 
@@ -420,10 +380,7 @@ mod tests {
     fn no_offset_that_the_source_can_have_is_acknowledged() {
         for offset in [0, 1, 14, u64::MAX] {
             let acknowledged = acknowledgement(offset);
-            assert!(
-                acknowledged != offset && acknowledged <= 1,
-                "the import could be promoted"
-            );
+            assert!(acknowledged != offset && acknowledged <= 1, "the import could be promoted");
         }
     }
 
@@ -445,17 +402,8 @@ mod tests {
 
     #[test]
     fn the_offset_follows_the_commands_that_were_read() {
-        let mut stream = Stream {
-            shared: Arc::default(),
-            piece: Vec::new(),
-            used: 0,
-            offset: 100,
-        };
-        stream
-            .shared
-            .backlog
-            .push(b"*1\r\n$2\r\n\r\n\r\n*1\r\n$2\r\na")
-            .unwrap();
+        let mut stream = Stream { shared: Arc::default(), piece: Vec::new(), used: 0, offset: 100 };
+        stream.shared.backlog.push(b"*1\r\n$2\r\n\r\n\r\n*1\r\n$2\r\na").unwrap();
         stream.shared.backlog.end("closed".into());
         assert_eq!(stream.command().unwrap(), ["\r\n"]);
         assert_eq!(stream.offset, 112);

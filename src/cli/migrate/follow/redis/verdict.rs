@@ -99,11 +99,7 @@ pub fn of(
     let counts: Vec<_> = reads.iter().map(Vec::len).collect();
     let began_ms = unix_ms();
     let mut replies = target.run(reads.into_iter().flatten())?.into_iter();
-    let reading = Reading {
-        clocks,
-        began_ms,
-        ended_ms: unix_ms(),
-    };
+    let reading = Reading { clocks, began_ms, ended_ms: unix_ms() };
     let mut verdicts = Vec::new();
     for ((key, found), count) in keys.iter().zip(found.iter()).zip(counts) {
         let own: Vec<Replies> = replies.by_ref().take(count).collect();
@@ -127,10 +123,7 @@ fn reads_of(key: &Bytes, found: Option<&mut Found<Summary>>) -> Vec<Vec<Command>
         let fields = &mut found.value.expiring_fields;
         fields.sort_by_key(|field| field.end_ms);
         let mut ttls = fields.chunks(MAX_FIELDS).map(|fields| {
-            with_fields(
-                command("hpttl", key),
-                fields.iter().map(|it| it.name.clone()),
-            )
+            with_fields(command("hpttl", key), fields.iter().map(|it| it.name.clone()))
         });
         reads[0].extend(ttls.next());
         reads.extend(ttls.map(|command| vec![command]));
@@ -251,10 +244,7 @@ mod tests {
     use super::*;
 
     const READING: Reading = Reading {
-        clocks: Clocks {
-            source_ahead_ms: 100_000,
-            target_ahead_ms: 7,
-        },
+        clocks: Clocks { source_ahead_ms: 100_000, target_ahead_ms: 7 },
         began_ms: 1000,
         ended_ms: 2000,
     };
@@ -311,10 +301,7 @@ mod tests {
                 ttl_ms: NO_TTL,
                 field_ttls_ms: vec![ttl_ms],
             };
-            let found = Found {
-                end_ms: None,
-                value: hash(&rows),
-            };
+            let found = Found { end_ms: None, value: hash(&rows) };
             assert_eq!(judged(&found, &copy), expected);
         }
     }

@@ -36,14 +36,10 @@ pub fn reason(redis: &mut Client, info: &Info, phase: Phase) -> io::Result<Optio
     };
     const SETTING: &str = "min-replicas-to-write";
     redis.queue(&[b"CONFIG", b"GET", SETTING.as_bytes()]);
-    let setting = Tree::read(redis)?
-        .ok()
-        .and_then(|it| integer(&it.field(SETTING, "")));
+    let setting = Tree::read(redis)?.ok().and_then(|it| integer(&it.field(SETTING, "")));
     // `INFO` has the count only if the setting is at least 1.
     let required = setting.map_or(1, i64::unsigned_abs);
-    let imports = info
-        .replicas()
-        .filter(|it| it.is_online && it.address.is_none());
+    let imports = info.replicas().filter(|it| it.is_online && it.address.is_none());
     let real = counted.saturating_sub(imports.count() as u64);
     let with_imports = counted.saturating_add((phase == Phase::Reconnecting).into());
     Ok((real < required && required <= with_imports).then_some(
@@ -60,9 +56,7 @@ pub fn watch(
 ) -> io::Result<()> {
     let mut connection: Option<Client> = None;
     let mut must_leave = move |phase: Phase| -> io::Result<bool> {
-        let mut redis = connection
-            .take()
-            .map_or_else(|| connect(&url, TIMEOUT), Ok)?;
+        let mut redis = connection.take().map_or_else(|| connect(&url, TIMEOUT), Ok)?;
         let info = Info::read(&mut redis)?;
         let reason = reason(&mut redis, &info, phase)?;
         connection = Some(redis);

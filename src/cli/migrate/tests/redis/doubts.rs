@@ -20,9 +20,7 @@ impl Redis {
             }
         });
         let url = Url::parse(&format!("redis://:@{address}"), None).unwrap();
-        load(target, |sink| {
-            read(&mut Server::open(&url, LONG).unwrap(), sink).unwrap()
-        })
+        load(target, |sink| read(&mut Server::open(&url, LONG).unwrap(), sink).unwrap())
     }
 }
 
@@ -32,12 +30,7 @@ fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
                  second_repl_offset:-1";
     let empty_with_aof = "run_id:restarted\nrole:master\nrdb_last_load_keys_loaded:0\n\
                           aof_enabled:1\naof_base_size:0\nsecond_repl_offset:-1";
-    for info in [
-        "run_id:restarted",
-        "master_replid:another",
-        empty,
-        empty_with_aof,
-    ] {
+    for info in ["run_id:restarted", "master_replid:another", empty, empty_with_aof] {
         let rewrite = if [empty, empty_with_aof].contains(&info) {
             "; MSET a 2 b 2 c 2"
         } else {
@@ -46,24 +39,14 @@ fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
         for since in ["", "; SET new 2", rewrite] {
             let mut redis = Redis::with("MSET a 1 b 1 c 1");
             redis.on_scan.push_back(Box::new(move |redis| {
-                redis
-                    .replica
-                    .take()
-                    .unwrap()
-                    .shutdown(Shutdown::Both)
-                    .unwrap();
+                redis.replica.take().unwrap().shutdown(Shutdown::Both).unwrap();
                 (redis.has_backlog, redis.info) = (false, info.into());
                 redis.write(&format!("DEL a b c{since}"));
             }));
             let target = store("");
             let followed = redis.try_follow(&target, "", AT_ONCE, &Interrupt::that_ends());
             assert_eq!(run(&target, "MGET a b c"), "1 1 1", "the only copy is gone");
-            assert!(
-                followed
-                    .unwrap_err()
-                    .to_string()
-                    .contains("The copy is kept")
-            );
+            assert!(followed.unwrap_err().to_string().contains("The copy is kept"));
         }
     }
 }
@@ -86,10 +69,7 @@ fn only_deletions_beyond_the_evictions_count_as_writes() {
 fn a_peer_that_cannot_be_asked_fails_nothing_and_a_lost_one_gets_no_password() {
     for (info, gets_password) in [
         ("role:slave\nmaster_host:127.0.0.1\nmaster_port:PORT", true),
-        (
-            "role:master\nslave0:ip=127.0.0.1,port=PORT,state=online,offset=1,lag=9",
-            false,
-        ),
+        ("role:master\nslave0:ip=127.0.0.1,port=PORT,state=online,offset=1,lag=9", false),
     ] {
         let (sender, commands) = crossbeam::channel::bounded::<String>(8);
         let peer = serve_commands(move |command, mut socket| {
@@ -114,13 +94,7 @@ fn a_peer_that_cannot_be_asked_fails_nothing_and_a_lost_one_gets_no_password() {
 
 #[test]
 fn a_small_collection_is_paged_only_if_its_dump_is_refused_or_undecodable() {
-    for write in [
-        "RPUSH k a b",
-        "SADD k a b",
-        "ZADD k 1 a",
-        "HSET k f v",
-        "XADD k 1-1 f v",
-    ] {
+    for write in ["RPUSH k a b", "SADD k a b", "ZADD k 1 a", "HSET k f v", "XADD k 1-1 f v"] {
         for dump in [None, Some("-NOPERM"), Some("+unknown")] {
             let was_paged = Arc::new(Mutex::new(false));
             let seen = was_paged.clone();
@@ -144,10 +118,7 @@ fn a_value_that_changes_between_its_parts_is_skipped() {
         ("SETRANGE k 20000 x", "SETRANGE k 0 y; SETRANGE k 20000 y"),
         ("RPUSH k a b c d e f", "LMOVE k k LEFT RIGHT"),
         ("ZADD k 1 a 2 b 3 c 4 d", "ZADD k 0 d"),
-        (
-            "XADD k 1-1 f v; XADD k 2-1 f v; XADD k 3-1 f v",
-            "XDEL k 1-1",
-        ),
+        ("XADD k 1-1 f v; XADD k 2-1 f v; XADD k 3-1 f v", "XDEL k 1-1"),
     ];
     for (first, change) in versions {
         for change in [change, "INCR other"] {

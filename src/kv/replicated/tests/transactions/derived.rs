@@ -27,10 +27,7 @@ fn an_overwrite_replaces_a_range_and_fills_a_gap_with_zeros() {
     assert_eq!((found.version, found.expiry), (3, Expiry::In(100)));
     // The history shares bytes with the store. If the step had changed them in place, a client that
     // watches would get the new value as the previous one.
-    let watch = Watch {
-        values: Values::NewAndPrevious,
-        ..Watch::key("k", last)
-    };
+    let watch = Watch { values: Values::NewAndPrevious, ..Watch::key("k", last) };
     assert_eq!(store.changes(&watch)[0].previous, Some("hallo".into()));
 }
 
@@ -54,11 +51,7 @@ fn a_copy_inherits_the_ttl_or_lease_of_its_source() {
     let large = "x".repeat(5000);
     let granted = store.transact(steps([
         Step::Grant { ttl_ms: 1000 },
-        Step::Put {
-            key: "leased".into(),
-            value: large.clone().into(),
-            life: Life::Granted,
-        },
+        Step::Put { key: "leased".into(), value: large.clone().into(), life: Life::Granted },
         put("timed", "t", Life::For(100)),
     ]));
     let lease = granted.revision;
@@ -76,10 +69,7 @@ fn a_copy_inherits_the_ttl_or_lease_of_its_source() {
     assert_eq!(store.found("leased"), None);
     let new = store.found("new").unwrap();
     assert_eq!((new.version, new.created), (1, store.replica.at.index - 3));
-    assert_eq!(
-        (new.value, new.expiry),
-        (large.into(), Expiry::Lease(lease))
-    );
+    assert_eq!((new.value, new.expiry), (large.into(), Expiry::Lease(lease)));
     store.wait(61);
     assert_eq!(store.found("copy"), None);
     store.step(Step::Revoke { lease });
@@ -106,11 +96,7 @@ fn conditions_on_time_are_judged_by_cluster_time() {
         ("timed", Greater, 59),
     ] {
         let condition = |is| Transaction {
-            conditions: vec![Condition {
-                key: key.into(),
-                is,
-                test: Test::TimeLeft(left_ms),
-            }],
+            conditions: vec![Condition { key: key.into(), is, test: Test::TimeLeft(left_ms) }],
             ..Transaction::default()
         };
         assert!(store.transact(condition(is)).held, "{key} {is:?} {left_ms}");
@@ -132,10 +118,7 @@ fn a_small_command_cannot_allocate_gigabytes() {
     store.step(Step::Put { key, value, life });
     let bytes = store.replica.gauge("bytes");
     let name = |number: u64| Bytes::from(number.to_string());
-    let copies = (0..4096).map(|number| Step::Copy {
-        from: "large".into(),
-        to: name(number),
-    });
+    let copies = (0..4096).map(|number| Step::Copy { from: "large".into(), to: name(number) });
     let overwrites = (0..4096).map(|number| Step::Overwrite {
         key: name(number),
         offset: (8 << 20) - 1,
@@ -143,10 +126,7 @@ fn a_small_command_cannot_allocate_gigabytes() {
     });
     for all in [copies.collect::<Vec<_>>(), overwrites.collect()] {
         for on_failure in [OnFailure::Undo, OnFailure::GoOn] {
-            let refusal = store.refusal(Transaction {
-                on_failure,
-                ..steps(all.clone())
-            });
+            let refusal = store.refusal(Transaction { on_failure, ..steps(all.clone()) });
             assert!(refusal.contains("change less at once"), "{refusal}");
             assert_eq!(store.replica.gauge("bytes"), bytes);
         }
@@ -168,16 +148,10 @@ fn a_transaction_wide_limit_rolls_back_even_with_continue_on_failure() {
         let (key, value, life) = (key.into(), value.clone(), Life::UntilDeleted);
         store.step(Step::Put { key, value, life });
     }
-    let take = |key: &'static str| {
-        [
-            Step::Get { key: key.into() },
-            Step::Delete { key: key.into() },
-        ]
-    };
-    let both = Transaction {
-        on_failure: OnFailure::GoOn,
-        ..steps([take("a"), take("b")].concat())
-    };
+    let take =
+        |key: &'static str| [Step::Get { key: key.into() }, Step::Delete { key: key.into() }];
+    let both =
+        Transaction { on_failure: OnFailure::GoOn, ..steps([take("a"), take("b")].concat()) };
     let refusal = store.refusal(both);
     assert!(refusal.starts_with("step 3: the answers"), "{refusal}");
     assert_eq!(store.replica.gauge("keys"), 2);
@@ -206,10 +180,7 @@ fn a_full_lease_allows_a_rename_but_not_a_copy() {
 /// No snapshot with such a value could be read.
 #[test]
 fn a_sum_cannot_exceed_the_value_size_limit() {
-    let mut store = Store::new(Limits {
-        max_value_bytes: 3,
-        ..Limits::default()
-    });
+    let mut store = Store::new(Limits { max_value_bytes: 3, ..Limits::default() });
     assert_eq!(store.step(add("n", 999)), Outcome::Sum(999));
     for longer in [add("n", 1), add_decimal("n", "0.5")] {
         let refusal = store.refusal(steps([longer]));

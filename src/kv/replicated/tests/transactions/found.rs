@@ -13,20 +13,12 @@ fn continuation_keys_of_pages_count_towards_the_reply_limit() {
         key: vec![b'b'; Limits::default().max_key_bytes].into(),
         value: Bytes::new(),
     });
-    let page = Step::Range {
-        start: Bytes::new(),
-        end: None,
-        limit: 1,
-        keys_only: true,
-    };
+    let page = Step::Range { start: Bytes::new(), end: None, limit: 1, keys_only: true };
     let pages = steps(vec![page; 4096]);
     let reply = store.execute(Op::Transact(pages.clone()));
     assert!(codec::to_bytes(&reply).len() < frame::MAX_PAYLOAD);
     assert!(restored(Limits::default(), &written(&store.replica.kv)).is_ok());
-    let goes_on = Transaction {
-        on_failure: OnFailure::GoOn,
-        ..pages
-    };
+    let goes_on = Transaction { on_failure: OnFailure::GoOn, ..pages };
     let reply = store.execute(Op::Transact(goes_on));
     assert!(codec::to_bytes(&reply).len() < frame::MAX_PAYLOAD);
     assert!(restored(Limits::default(), &written(&store.replica.kv)).is_ok());
@@ -44,15 +36,9 @@ fn range_deletes_in_a_transaction_are_limited_in_keys() {
         };
         store.transact(steps((0..4000).map(put).collect::<Vec<_>>()));
     }
-    let all = Step::DeleteRange {
-        start: Bytes::new(),
-        end: None,
-    };
+    let all = Step::DeleteRange { start: Bytes::new(), end: None };
     let outcomes = store.transact(steps(vec![all; 3])).outcomes;
-    let removed = |deleted| Outcome::DeletedRange {
-        deleted,
-        more: true,
-    };
+    let removed = |deleted| Outcome::DeletedRange { deleted, more: true };
     assert_eq!(outcomes, [removed(10_000), removed(0), removed(0)]);
     assert_eq!(store.replica.gauge("keys"), 14_000);
 }
@@ -83,10 +69,7 @@ fn repeated_writes_to_a_key_in_a_transaction_leave_one_change() {
     let value = Bytes::from(vec![0; 1 << 18]);
     let (key, life) = (Bytes::from("log"), Life::UntilDeleted);
     store.step(Step::Put { key, value, life });
-    let append = |key: &'static str| Step::Append {
-        key: key.into(),
-        value: "x".into(),
-    };
+    let append = |key: &'static str| Step::Append { key: key.into(), value: "x".into() };
     let delete = |key: &'static str| Step::Delete { key: key.into() };
     let mut all: Vec<Step> = (0..100).map(|_| append("log")).collect();
     all.extend([append("made"), append("passing"), delete("passing")]);
@@ -95,10 +78,8 @@ fn repeated_writes_to_a_key_in_a_transaction_leave_one_change() {
 
     let bytes = written(&store.replica.kv);
     assert!(bytes.len() < 2 << 20, "a snapshot of {} bytes", bytes.len());
-    let watch = Watch {
-        values: Values::NewAndPrevious,
-        ..Watch::prefix("", store.replica.at.index)
-    };
+    let watch =
+        Watch { values: Values::NewAndPrevious, ..Watch::prefix("", store.replica.at.index) };
     let told = store.changes(&watch).into_iter().map(|change| {
         let Changed::Put { value, version } = change.now else {
             panic!("both keys are there");
@@ -132,10 +113,7 @@ fn a_command_with_a_million_steps_is_refused_before_they_are_read() {
     bytes.extend(1_000_000_u32.to_le_bytes());
     bytes.resize(bytes.len() + 2_000_000, 0);
     let reason = Limits::default().admit(&bytes).map(drop).unwrap_err();
-    assert!(
-        reason.contains("at most 65536 conditions or steps"),
-        "{reason}"
-    );
+    assert!(reason.contains("at most 65536 conditions or steps"), "{reason}");
 }
 
 #[test]
@@ -149,22 +127,11 @@ fn a_transaction_that_writes_or_reads_too_much_is_refused_with_the_limit() {
     };
     let mut store = Store::new(limits);
     store.step(plain("a", "0123456789"));
-    let append = Step::Append {
-        key: "a".into(),
-        value: "+".into(),
-    };
+    let append = Step::Append { key: "a".into(), value: "+".into() };
     let get = Step::Get { key: "a".into() };
-    let range = Step::Range {
-        start: Bytes::new(),
-        end: None,
-        limit: 1,
-        keys_only: true,
-    };
+    let range = Step::Range { start: Bytes::new(), end: None, limit: 1, keys_only: true };
     for (steps_of_it, refusal) in [
-        (
-            vec![append],
-            "step 1: the value would have 11 bytes; the limit is 10 (max_value_bytes)",
-        ),
+        (vec![append], "step 1: the value would have 11 bytes; the limit is 10 (max_value_bytes)"),
         (
             vec![get; 1001],
             "step 1001: the answers of the transaction have more than 10000 bytes together; read \

@@ -26,11 +26,7 @@ impl Store {
         let mut replica = Replica::new(limits);
         replica.apply(&Command::Raise { level: 2 });
         let session = replica.open();
-        Self {
-            replica,
-            session,
-            seq: 0,
-        }
+        Self { replica, session, seq: 0 }
     }
 
     fn execute(&mut self, op: Op) -> Reply {
@@ -83,10 +79,7 @@ impl Store {
 
     fn changes(&self, watch: &Watch) -> Vec<Change> {
         match self.answer(watch).unwrap_or_else(|| {
-            self.replica
-                .kv
-                .events()
-                .nothing(&(Principal::Nobody, watch.clone()))
+            self.replica.kv.events().nothing(&(Principal::Nobody, watch.clone()))
         }) {
             Reply::Changes(Changes { changes, .. }) => changes,
             other => panic!("there must be changes: {other:?}"),
@@ -95,18 +88,11 @@ impl Store {
 }
 
 fn steps(then: impl Into<Vec<Step>>) -> Transaction {
-    Transaction {
-        then: then.into(),
-        ..Transaction::default()
-    }
+    Transaction { then: then.into(), ..Transaction::default() }
 }
 
 fn put(key: &'static str, value: &'static str, life: Life) -> Step {
-    Step::Put {
-        key: key.into(),
-        value: value.into(),
-        life,
-    }
+    Step::Put { key: key.into(), value: value.into(), life }
 }
 
 fn plain(key: &'static str, value: &'static str) -> Step {
@@ -114,10 +100,7 @@ fn plain(key: &'static str, value: &'static str) -> Step {
 }
 
 fn add(key: &'static str, amount: i64) -> Step {
-    Step::Add {
-        key: key.into(),
-        amount,
-    }
+    Step::Add { key: key.into(), amount }
 }
 
 pub(super) fn copy(from: &'static str, to: &'static str) -> Step {
@@ -156,11 +139,7 @@ fn older_keys_get_the_revision_of_the_cluster_version_upgrade() {
     let raised = replica.at.index + 1;
     replica.apply(&Command::Raise { level: 2 });
     let seq = 2;
-    let mut store = Store {
-        replica,
-        session,
-        seq,
-    };
+    let mut store = Store { replica, session, seq };
     let found = store.found("k").unwrap();
     assert_eq!((found.version, found.created), (1, raised));
     store.execute(append("!"));
@@ -185,10 +164,7 @@ fn a_conditional_put_succeeds_only_at_the_expected_version() {
     let second = store.transact(put_if(0, "second"));
     assert!(!second.held);
     assert!(matches!(&second.outcomes[..], [Outcome::Found(Some(found))] if found.version == 1));
-    assert_eq!(
-        store.transact(put_if(1, "third")).outcomes,
-        [Outcome::Put(2)]
-    );
+    assert_eq!(store.transact(put_if(1, "third")).outcomes, [Outcome::Put(2)]);
 }
 
 #[test]
@@ -196,10 +172,7 @@ fn every_condition_of_a_transaction_counts() {
     let mut store = store();
     store.step(plain("a", "1"));
     let conditions = ["a", "b"].map(|key| Condition::version(key, 1)).to_vec();
-    let transfer = Transaction {
-        conditions,
-        ..steps([add("a", -1), add("b", 1)])
-    };
+    let transfer = Transaction { conditions, ..steps([add("a", -1), add("b", 1)]) };
     let held = store.transact(transfer).held;
     assert!(!held, "a condition that does not hold was not looked at");
 }
@@ -211,23 +184,9 @@ fn an_addition_needs_a_numeric_value_and_must_not_overflow() {
     assert_eq!(store.step(add("n", -7)), Outcome::Sum(-2));
     store.step(plain("n", "9223372036854775807"));
     assert!(store.refusal(steps([add("n", 1)])).contains("does not fit"));
-    for text in [
-        "",
-        " 1",
-        "+1",
-        "01",
-        "-0",
-        "1.0",
-        "x",
-        "9223372036854775808",
-    ] {
+    for text in ["", " 1", "+1", "01", "-0", "1.0", "x", "9223372036854775808"] {
         store.step(plain("n", text));
-        assert!(
-            store
-                .refusal(steps([add("n", 0)]))
-                .contains("not a decimal"),
-            "{text:?}"
-        );
+        assert!(store.refusal(steps([add("n", 0)])).contains("not a decimal"), "{text:?}");
         assert_eq!(store.found("n").unwrap().value, text);
     }
 }
@@ -245,15 +204,8 @@ fn a_transaction_that_fails_at_a_later_step_is_rolled_back() {
     let all = [plain("new", "1"), add("text", 1), plain("text", "y")];
     let reason = store.refusal(steps(all.clone()));
     assert!(reason.starts_with("step 2: the value is not"), "{reason}");
-    assert_eq!(
-        digest(&store),
-        before,
-        "something of the transaction is left"
-    );
-    let goes_on = Transaction {
-        on_failure: OnFailure::GoOn,
-        ..steps(all)
-    };
+    assert_eq!(digest(&store), before, "something of the transaction is left");
+    let goes_on = Transaction { on_failure: OnFailure::GoOn, ..steps(all) };
     let outcomes = store.transact(goes_on).outcomes;
     assert!(matches!(outcomes[1], Outcome::Failed(_)));
     assert_eq!(store.found("text").unwrap().value, "y");
@@ -305,34 +257,17 @@ fn the_keys_of_a_lease_expire_together_unless_it_is_renewed() {
     store.wait(99);
     assert_eq!(store.step(Step::Renew { lease }), Outcome::Renewed(100));
     store.wait(99);
-    assert!(
-        store.found("b").is_some(),
-        "a renewed lease lasts for its whole time"
-    );
+    assert!(store.found("b").is_some(), "a renewed lease lasts for its whole time");
     store.step(put("a", "free", Life::UntilDeleted));
     store.step(put("c", "1", Life::Lease(lease)));
     store.wait(2);
     assert_eq!(store.found("a").unwrap().value, "free");
     let gone = store.changes(&Watch::prefix("", 2));
-    let gone: Vec<_> = gone
-        .iter()
-        .filter(|change| change.now == Changed::Expired)
-        .collect();
-    assert_eq!(
-        gone.iter().map(|it| &it.key[..]).collect::<Vec<_>>(),
-        [b"b", b"c"]
-    );
+    let gone: Vec<_> = gone.iter().filter(|change| change.now == Changed::Expired).collect();
+    assert_eq!(gone.iter().map(|it| &it.key[..]).collect::<Vec<_>>(), [b"b", b"c"]);
     assert_eq!(gone[0].revision, gone[1].revision);
-    assert!(
-        store
-            .refusal(steps([Step::Renew { lease }]))
-            .contains("no lease")
-    );
-    assert!(
-        store
-            .refusal(steps([put("d", "1", Life::Lease(lease))]))
-            .contains("no lease")
-    );
+    assert!(store.refusal(steps([Step::Renew { lease }])).contains("no lease"));
+    assert!(store.refusal(steps([put("d", "1", Life::Lease(lease))])).contains("no lease"));
 }
 
 #[test]
@@ -363,10 +298,7 @@ fn a_range_is_deleted_atomically_up_to_the_limit() {
         start: start.into(),
         end: Some(end.into()),
     };
-    let deleted = |deleted| Outcome::DeletedRange {
-        deleted,
-        more: false,
-    };
+    let deleted = |deleted| Outcome::DeletedRange { deleted, more: false };
     assert_eq!(store.step(range("c", "a")), deleted(0));
     assert_eq!(store.step(range("a", "c")), deleted(2));
     assert_eq!(store.replica.gauge("keys"), 1);
@@ -374,10 +306,7 @@ fn a_range_is_deleted_atomically_up_to_the_limit() {
 
 #[test]
 fn trimmed_history_is_reported_and_a_transaction_is_trimmed_as_a_whole() {
-    let mut store = Store::new(Limits {
-        history_bytes: 600,
-        ..Limits::default()
-    });
+    let mut store = Store::new(Limits { history_bytes: 600, ..Limits::default() });
     store.transact(steps([plain("a", "1"), plain("b", "1")]));
     let first = store.replica.at.index;
     store.step(plain("c", "1"));
@@ -396,21 +325,14 @@ fn a_keys_only_watch_gets_no_values_and_larger_batches() {
     let first = store.replica.at.index + 1;
     store.step(plain("a", "a value of some length"));
     store.step(plain("a", "a value of some length"));
-    let watch = |values| Watch {
-        values,
-        limit_bytes: 150,
-        ..Watch::prefix("", first)
-    };
+    let watch = |values| Watch { values, limit_bytes: 150, ..Watch::prefix("", first) };
     let answer = |watch| match store.answer(&watch) {
         Some(Reply::Changes(answer)) => answer.changes,
         other => panic!("{other:?}"),
     };
     assert_eq!(answer(watch(Values::New)).len(), 1);
     let keys = answer(watch(Values::None));
-    let put = |version| Changed::Put {
-        value: "".into(),
-        version,
-    };
+    let put = |version| Changed::Put { value: "".into(), version };
     assert_eq!([&keys[0].now, &keys[1].now], [&put(1), &put(2)]);
 }
 
@@ -419,11 +341,8 @@ fn a_watch_resumes_in_the_middle_of_a_large_transaction() {
     let mut store = store();
     store.transact(steps(["a", "b", "c", "d"].map(|key| plain(key, "a value"))));
     store.step(plain("a", "later"));
-    let mut watch = Watch {
-        limit_bytes: 150,
-        values: Values::NewAndPrevious,
-        ..Watch::range("b", None, 3)
-    };
+    let mut watch =
+        Watch { limit_bytes: 150, values: Values::NewAndPrevious, ..Watch::range("b", None, 3) };
     let mut seen = Vec::new();
     let end = Position::before(store.replica.at.index + 1);
     while watch.from != end {
@@ -446,10 +365,7 @@ fn a_transaction_beyond_a_limit_is_refused_with_the_limit() {
         Limits::default().admit(&command).map(drop).unwrap_err()
     };
     let many = steps(vec![add("k", 1); crate::kv::MAX_STEPS + 1]);
-    assert_eq!(
-        gate(many),
-        "the transaction has 10001 conditions and steps; the limit is 10000"
-    );
+    assert_eq!(gate(many), "the transaction has 10001 conditions and steps; the limit is 10000");
     assert_eq!(
         gate(steps([plain("a", ""), plain("", "")])),
         "step 2: the key is empty; a key has at least one byte"
@@ -474,10 +390,7 @@ fn a_query_reads_many_keys_atomically_and_changes_none() {
         panic!("it must be answered");
     };
     assert_eq!(read.revision, store.replica.at.index);
-    assert!(matches!(
-        &read.outcomes[..],
-        [Outcome::Found(Some(_)), Outcome::Found(Some(_))]
-    ));
+    assert!(matches!(&read.outcomes[..], [Outcome::Found(Some(_)), Outcome::Found(Some(_))]));
     assert!(matches!(query(steps([plain("a", "3")])), Reply::Refused(_)));
 }
 
@@ -489,13 +402,7 @@ fn cluster_version_1_refuses_transactions_and_watches_and_keeps_its_snapshots() 
     let query = Query::Transact(Transaction::default()).to_bytes();
     assert_eq!(replica.kv.query(0, &query), Reply::NotYet);
     let watch = Watch::key("k", 1);
-    assert_eq!(
-        replica
-            .kv
-            .events()
-            .answer(&(Principal::Nobody, watch), None),
-        Some(Reply::NotYet)
-    );
+    assert_eq!(replica.kv.events().answer(&(Principal::Nobody, watch), None), Some(Reply::NotYet));
     assert_eq!(super::snapshots::written(&replica.kv)[8], 1);
     replica.apply(&Command::Raise { level: 2 });
     assert_eq!(super::snapshots::written(&replica.kv)[8], 2);

@@ -95,12 +95,7 @@ fn a_transaction() -> impl Strategy<Value = Transaction> {
             let grant = granting.map(|ttl_ms| Step::Grant { ttl_ms });
             then.splice(..0, grant);
             then.extend(revoking.map(|lease| Step::Revoke { lease }));
-            Transaction {
-                conditions,
-                then,
-                otherwise,
-                on_failure,
-            }
+            Transaction { conditions, then, otherwise, on_failure }
         },
     )
 }

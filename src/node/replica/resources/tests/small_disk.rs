@@ -37,10 +37,9 @@ fn compacts(log: u64, room: u64) -> bool {
     let opened = (opened.storage, opened.recovered);
     let parts = assemble(config(), core, store, opened, env, sync::now()).unwrap();
     let shared = &*parts.hub;
-    shared.replica().note_resources(Some(Resources {
-        snapshot_bytes: STORE,
-        ..Resources::default()
-    }));
+    shared
+        .replica()
+        .note_resources(Some(Resources { snapshot_bytes: STORE, ..Resources::default() }));
     shared.replica().applying = 1;
     shared.replica().snapshot_policy.applied(log as usize);
 

@@ -35,19 +35,14 @@ async fn log_in(url: &str, user: &str, password: &str) -> Result<Client, Error> 
         "etcdserver: authentication failed, invalid user ID or password",
     );
     let mut client = connect(password).await?;
-    assert_refused(
-        client.put("other", "", None).await,
-        "etcdserver: permission denied",
-    );
+    assert_refused(client.put("other", "", None).await, "etcdserver: permission denied");
     Ok(client)
 }
 
 async fn keys_and_leases(client: &mut Client) -> Result<(), Error> {
     let first = revision(client.put("rust/key/a", "1", None).await?.header());
     let options = WatchOptions::new().with_prefix().with_prev_key();
-    let mut watch = client
-        .watch("rust/key/", Some(options.with_start_revision(first)))
-        .await?;
+    let mut watch = client.watch("rust/key/", Some(options.with_start_revision(first))).await?;
     for (value, succeeds) in [("2", true), ("3", false)] {
         let replace = Txn::new()
             .when([Compare::value("rust/key/a", CompareOp::Equal, "1")])

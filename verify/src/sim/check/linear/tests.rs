@@ -7,24 +7,12 @@ use crate::sim::client::history::End;
 type Done = (Action, Reply);
 
 fn at(called: Time, returned: Time, (action, reply): Done) -> Record {
-    Record {
-        client: 0,
-        action,
-        called,
-        number: None,
-        end: Some((returned, End::Reply(reply))),
-    }
+    Record { client: 0, action, called, number: None, end: Some((returned, End::Reply(reply))) }
 }
 
 /// An operation with an unknown outcome.
 fn unheard(called: Time, (action, _): Done) -> Record {
-    Record {
-        client: 0,
-        action,
-        called,
-        number: None,
-        end: None,
-    }
+    Record { client: 0, action, called, number: None, end: None }
 }
 
 fn key() -> Bytes {
@@ -47,21 +35,14 @@ fn put(value: &str) -> Done {
 
 fn append(more: &str, len: u64) -> Done {
     let (key, value) = (key(), more.to_string().into());
-    (
-        Action::Execute(Op::Append { key, value }),
-        Reply::Appended(len),
-    )
+    (Action::Execute(Op::Append { key, value }), Reply::Appended(len))
 }
 
 /// A swap from one value to another.
 fn swap(from: &str, to: &str, swapped: Result<(), &str>) -> Done {
     let (expected, value) = (Some(from.to_string().into()), to.to_string().into());
     let swapped = swapped.map_err(|seen| Some(seen.to_string().into()));
-    let op = Op::Cas {
-        key: key(),
-        expected,
-        value,
-    };
+    let op = Op::Cas { key: key(), expected, value };
     (Action::Execute(op), Reply::Swapped(swapped))
 }
 
@@ -97,11 +78,7 @@ fn concurrent_operations_may_take_effect_in_either_order() {
             at(11, 12, get(value)),
         ]);
     }
-    good(&[
-        at(0, 10, put("a")),
-        at(1, 2, read(None)),
-        at(3, 4, get("a")),
-    ]);
+    good(&[at(0, 10, put("a")), at(1, 2, read(None)), at(3, 4, get("a"))]);
 }
 
 #[test]
@@ -113,11 +90,7 @@ fn a_stale_read_is_detected() {
 #[test]
 fn non_monotonic_reads_are_detected() {
     // Both overlap the write, but the later one sees the earlier value.
-    bad(&[
-        at(0, 10, put("a")),
-        at(1, 2, get("a")),
-        at(3, 4, read(None)),
-    ]);
+    bad(&[at(0, 10, put("a")), at(1, 2, get("a")), at(3, 4, read(None))]);
 }
 
 #[test]
@@ -140,22 +113,14 @@ fn an_unanswered_operation_may_happen_late_or_never_but_not_before_its_call() {
     good(&[at(0, 1, put("a")), write.clone(), at(6, 7, get("a"))]);
     good(&[at(0, 1, put("a")), write.clone(), at(60, 70, get("ax"))]);
     bad(&[at(0, 1, put("a")), write.clone(), at(2, 3, get("ax"))]);
-    bad(&[
-        at(0, 1, put("a")),
-        write.clone(),
-        at(6, 7, get("ax")),
-        at(8, 9, get("a")),
-    ]);
+    bad(&[at(0, 1, put("a")), write.clone(), at(6, 7, get("ax")), at(8, 9, get("a"))]);
     bad(&[at(0, 1, put("a")), write, at(60, 70, get("axx"))]);
 }
 
 #[test]
 fn the_check_fails_if_the_search_exceeds_its_budget() {
     let history = (0..30).map(|n| at(0, 100, append(&format!("{n},"), 0)));
-    let history = history.map(|record| Record {
-        end: None,
-        ..record
-    });
+    let history = history.map(|record| Record { end: None, ..record });
     let impossible = at(101, 102, get("none of them"));
     let history: Vec<_> = history.chain([impossible]).collect();
     let detail = check(&history, None).expect_err("no proof").to_string();

@@ -3,27 +3,16 @@
 use super::*;
 
 fn folder(id: NodeId) -> MemberId {
-    MemberId {
-        id,
-        folder: FolderId::from(id) * 100,
-    }
+    MemberId { id, folder: FolderId::from(id) * 100 }
 }
 
 /// The next directory of the same node.
 fn later(id: NodeId) -> MemberId {
-    MemberId {
-        id,
-        folder: FolderId::from(id) * 100 + 1,
-    }
+    MemberId { id, folder: FolderId::from(id) * 100 + 1 }
 }
 
 fn member(who: MemberId, role: MemberRole) -> Member {
-    Member {
-        id: who.id,
-        folder: Some(who.folder),
-        address: format!("node{}:7000", who.id),
-        role,
-    }
+    Member { id: who.id, folder: Some(who.folder), address: format!("node{}:7000", who.id), role }
 }
 
 fn all(ids: &[NodeId]) -> Vec<Member> {
@@ -40,10 +29,7 @@ fn joint(ids: &[NodeId], outgoing: &[NodeId]) -> Configuration {
 }
 
 fn logged(index: Index, configuration: Configuration) -> LoggedConfiguration {
-    LoggedConfiguration {
-        index,
-        configuration,
-    }
+    LoggedConfiguration { index, configuration }
 }
 
 fn entry(term: Term, index: Index, configuration: &Configuration) -> Entry {
@@ -77,12 +63,7 @@ fn election(votes: &[MemberId], configuration: Configuration) -> Result<(), Fail
     let mut members = of_three();
     let who = folder(1);
     votes.iter().for_each(|voter| members.voted(*voter, 2, who));
-    let elected = Elected {
-        who,
-        term: 2,
-        newest: &logged(3, configuration),
-        last: None,
-    };
+    let elected = Elected { who, term: 2, newest: &logged(3, configuration), last: None };
     members.elected(&elected, |_, _| true)
 }
 
@@ -109,12 +90,7 @@ fn a_vote_for_another_directory_or_in_another_term_does_not_count() {
     members.voted(folder(1), 2, folder(1));
     members.voted(folder(2), 2, later(1));
     members.voted(folder(3), 1, folder(1));
-    let elected = Elected {
-        who: folder(1),
-        term: 2,
-        newest: &logged(3, learning()),
-        last: None,
-    };
+    let elected = Elected { who: folder(1), term: 2, newest: &logged(3, learning()), last: None };
     assert_fails(QUORUM, members.elected(&elected, |_, _| true));
 }
 
@@ -142,9 +118,7 @@ fn committed_entries_are_on_the_disks_of_a_majority_of_each_half() {
 fn an_election_quorum_includes_a_holder_of_the_last_committed_entry() {
     let mut members = of_three();
     let who = folder(1);
-    [1, 2]
-        .iter()
-        .for_each(|id| members.voted(folder(*id), 2, who));
+    [1, 2].iter().for_each(|id| members.voted(folder(*id), 2, who));
     let elected = Elected {
         who,
         term: 2,
@@ -161,15 +135,8 @@ fn an_election_quorum_includes_a_holder_of_the_last_committed_entry() {
 fn a_leader_uses_the_configuration_committed_in_earlier_terms() {
     let mut members = of_three();
     let who = folder(1);
-    [1, 2]
-        .iter()
-        .for_each(|id| members.voted(folder(*id), 2, who));
-    let mut elected = Elected {
-        who,
-        term: 2,
-        newest: &logged(2, stable(&[1, 2, 3])),
-        last: None,
-    };
+    [1, 2].iter().for_each(|id| members.voted(folder(*id), 2, who));
+    let mut elected = Elected { who, term: 2, newest: &logged(2, stable(&[1, 2, 3])), last: None };
     assert_fails(FOLLOWED, members.elected(&elected, |_, _| true));
     let newest = logged(3, learning());
     elected.newest = &newest;

@@ -35,11 +35,7 @@ impl World {
         let append_key = Bytes::from([APPEND_KEYS, append_key.to_string().as_bytes()].concat());
         let mixed_key = self.random.below(self.plan.mixed_keys);
         let key = Bytes::from(format!("m{mixed_key}"));
-        let any_key = if self.random.chance(0.4) {
-            append_key.clone()
-        } else {
-            key.clone()
-        };
+        let any_key = if self.random.chance(0.4) { append_key.clone() } else { key.clone() };
         // Every third client rarely writes, so that it stays with a partitioned leader and can
         // expose stale reads.
         let reads_mostly = c % 3 == 2 && self.random.chance(0.95);
@@ -60,25 +56,13 @@ impl World {
             0..25 => return Action::Get(any_key),
             25..35 => return Action::Scan(self.draw_scan()),
             35..40 => Op::Get { key: any_key },
-            40..60 => Op::Append {
-                key: append_key,
-                value,
-            },
+            40..60 => Op::Append { key: append_key, value },
             60..68 => Op::Append { key, value },
             68..83 => Op::Put { key, value },
             83..90 => Op::Delete { key },
             _ => {
-                let expected = self.clients[c]
-                    .seen
-                    .values
-                    .get(&key)
-                    .cloned()
-                    .unwrap_or(None);
-                Op::Cas {
-                    key,
-                    expected,
-                    value,
-                }
+                let expected = self.clients[c].seen.values.get(&key).cloned().unwrap_or(None);
+                Op::Cas { key, expected, value }
             }
         };
         Action::Execute(op)

@@ -23,10 +23,7 @@ pub(crate) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> 
         4 => script(element, Variant::Never),
         5 => script(element, Variant::ReadOnly),
         6..9 => Op::Push { key, element },
-        9..14 => Op::Push {
-            key: QUEUE.into(),
-            element,
-        },
+        9..14 => Op::Push { key: QUEUE.into(), element },
         14..17 => Op::Pop,
         17..19 => Op::Move,
         19..22 => script(element, Variant::IfEven),
@@ -37,11 +34,7 @@ pub(crate) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> 
 }
 
 fn script(element: String, variant: Variant) -> Op {
-    Op::Count {
-        key: JOURNAL.into(),
-        element,
-        variant,
-    }
+    Op::Count { key: JOURNAL.into(), element, variant }
 }
 
 pub(crate) fn request(op: &Op) -> RedisRequest {

@@ -42,35 +42,21 @@ pub(super) fn draw_transaction(random: &mut Random, seen: &Seen, value: Bytes) -
         let version = seen.versions.get(key.as_bytes()).copied().unwrap_or(0);
         Condition::version(key, version)
     };
-    let put = |key: &'static str, life| Step::Put {
-        key: key.into(),
-        value: value.clone(),
-        life,
-    };
+    let put = |key: &'static str, life| Step::Put { key: key.into(), value: value.clone(), life };
     let lease = seen.lease.unwrap_or(1);
     let transaction = match random.below(16) {
         0..6 => draw_transfer(random, known),
         6..8 => Transaction {
             conditions: vec![known(key)],
             otherwise: vec![get(key)],
-            ..all([put(
-                key,
-                *random.pick(&[Life::UntilDeleted, Life::AsBefore]),
-            )])
+            ..all([put(key, *random.pick(&[Life::UntilDeleted, Life::AsBefore]))])
         },
         8..10 => all([put(key, Life::For(ttl_ms))]),
-        10 => all([
-            Step::Grant { ttl_ms },
-            put(key, Life::Granted),
-            put(TIMED[0], Life::Granted),
-        ]),
+        10 => all([Step::Grant { ttl_ms }, put(key, Life::Granted), put(TIMED[0], Life::Granted)]),
         11 => all([put(key, Life::Lease(lease))]),
         12..14 => all([Step::Renew { lease }]),
         14 => all([Step::Revoke { lease }]),
-        _ => Transaction {
-            on_failure: OnFailure::GoOn,
-            ..mixed(ttl_ms, key, &value)
-        },
+        _ => Transaction { on_failure: OnFailure::GoOn, ..mixed(ttl_ms, key, &value) },
     };
     Action::Execute(Op::Transact(transaction))
 }
@@ -84,17 +70,10 @@ fn mixed(drawn: u64, key: &'static str, value: &Bytes) -> Transaction {
         0 => all([add(key, 1), Step::Delete { key: key.into() }, add(key, 5)]),
         1 => all([
             Step::Copy { from, to },
-            Step::Overwrite {
-                key: other.into(),
-                offset: 2,
-                value: value.clone(),
-            },
+            Step::Overwrite { key: other.into(), offset: 2, value: value.clone() },
         ]),
         2 => all([
-            Step::AddDecimal {
-                key: DECIMAL.into(),
-                amount: "0.1".into(),
-            },
+            Step::AddDecimal { key: DECIMAL.into(), amount: "0.1".into() },
             Step::Rename { from, to },
         ]),
         _ => Transaction {
@@ -103,10 +82,7 @@ fn mixed(drawn: u64, key: &'static str, value: &Bytes) -> Transaction {
                 is: Comparison::Less,
                 test: Test::TimeLeft(drawn),
             }],
-            ..all([Step::Expire {
-                key: key.into(),
-                life: Life::For(drawn),
-            }])
+            ..all([Step::Expire { key: key.into(), life: Life::For(drawn) }])
         },
     }
 }
@@ -117,11 +93,7 @@ fn draw_transfer(random: &mut Random, known: impl Fn(&'static str) -> Condition)
     let to = (from + random.between(1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
     let (from, to) = (ACCOUNTS[from], ACCOUNTS[to]);
     let amount = random.between(1, 100) as i64;
-    let conditions = if random.chance(0.5) {
-        vec![known(from), known(to)]
-    } else {
-        Vec::new()
-    };
+    let conditions = if random.chance(0.5) { vec![known(from), known(to)] } else { Vec::new() };
     Transaction {
         conditions,
         otherwise: vec![get(from), get(to)],
@@ -130,10 +102,7 @@ fn draw_transfer(random: &mut Random, known: impl Fn(&'static str) -> Condition)
 }
 
 fn all(then: impl IntoIterator<Item = Step>) -> Transaction {
-    Transaction {
-        then: then.into_iter().collect(),
-        ..Transaction::default()
-    }
+    Transaction { then: then.into_iter().collect(), ..Transaction::default() }
 }
 
 fn get(key: &'static str) -> Step {

@@ -18,11 +18,7 @@ fn got(op: Op, element: &str) -> Step {
 }
 
 fn script(element: &str) -> Op {
-    Op::Count {
-        key: "j".into(),
-        element: element.into(),
-        variant: Default::default(),
-    }
+    Op::Count { key: "j".into(), element: element.into(), variant: Default::default() }
 }
 
 fn count(element: &str, count: i64) -> Step {
@@ -32,14 +28,7 @@ fn count(element: &str, count: i64) -> Step {
 /// A script that has not pushed its element, `z`.
 fn saw(count: usize, last: &str, is_locked: bool) -> Step {
     let last = last.into();
-    (
-        script("z"),
-        Outcome::Saw {
-            count,
-            last,
-            is_locked,
-        },
-    )
+    (script("z"), Outcome::Saw { count, last, is_locked })
 }
 
 fn unknown() -> Outcome {
@@ -85,13 +74,7 @@ fn lost_repeated_refused_and_reordered_pushes_are_detected() {
 
 #[test]
 fn a_lost_update_of_a_script_is_detected() {
-    let broken = |second| {
-        broken(
-            &[count("a", 1), count("b", second), read("j", "ab")],
-            "",
-            "",
-        )
-    };
+    let broken = |second| broken(&[count("a", 1), count("b", second), read("j", "ab")], "", "");
     assert_eq!(broken(2), None);
     assert_eq!(broken(1), Some(SCRIPTS));
 }
@@ -99,11 +82,7 @@ fn a_lost_update_of_a_script_is_detected() {
 #[test]
 fn stale_uncommitted_and_repeated_reading_scripts_are_detected() {
     let broken = |reads: &[Step], last| {
-        broken(
-            &[&[count("a", 1)], reads, &[read("j", last)]].concat(),
-            "",
-            "",
-        )
+        broken(&[&[count("a", 1)], reads, &[read("j", last)]].concat(), "", "")
     };
     let locked = || saw(1, "a", true);
     let expired = || saw(1, "a", false);

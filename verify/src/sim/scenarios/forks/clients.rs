@@ -72,13 +72,9 @@ pub(super) struct Acknowledged {
 
 impl Client {
     pub fn draw_all(nodes: usize, random: &mut Random) -> Vec<Self> {
-        let mut roles = [
-            &[Role::Writer; 2][..],
-            &[Role::Sleeper; 8],
-            &[Role::Locker; 3],
-            &[Role::Redis; 2],
-        ]
-        .concat();
+        let mut roles =
+            [&[Role::Writer; 2][..], &[Role::Sleeper; 8], &[Role::Locker; 3], &[Role::Redis; 2]]
+                .concat();
         if random.chance(0.6) {
             roles.extend([Role::Admin, Role::User, Role::User]);
         }
@@ -124,9 +120,7 @@ impl Site {
         trace!(self, "client {c} begins {intent:?}");
         self.stats.operations += 1;
         let now = Duration::from_micros(self.now);
-        self.clients[c]
-            .dispatcher
-            .begin(now, intent.clone(), Pending::Native(intent, self.now));
+        self.clients[c].dispatcher.begin(now, intent.clone(), Pending::Native(intent, self.now));
         self.drive_dispatcher(c)
     }
 
@@ -189,9 +183,7 @@ impl Site {
         let has_crossed =
             before != client.answered_at.history && client.dispatcher.sessions().next().is_some();
         let now = Duration::from_micros(self.now);
-        client
-            .dispatcher
-            .heard(now, (attempt.errand, attempt.server), result);
+        client.dispatcher.heard(now, (attempt.errand, attempt.server), result);
         if has_crossed {
             self.count("session meets another history");
         }
@@ -208,13 +200,7 @@ impl Site {
                 }
                 Step::Done(Pending::Native(intent, called), Ok(reply)) => {
                     let at = self.clients[c].answered_at;
-                    self.check(&Acknowledged {
-                        client: c,
-                        intent,
-                        called,
-                        reply,
-                        at,
-                    })?;
+                    self.check(&Acknowledged { client: c, intent, called, reply, at })?;
                     self.think(c);
                 }
                 Step::Done(_, Err(error)) => {
@@ -230,8 +216,7 @@ impl Site {
             }
         }
         if let Some(due) = self.clients[c].dispatcher.due() {
-            self.queue
-                .add(self.now.max(due.as_micros() as Time + 1), Event::Retry(c));
+            self.queue.add(self.now.max(due.as_micros() as Time + 1), Event::Retry(c));
         }
         Ok(())
     }
@@ -239,21 +224,11 @@ impl Site {
     fn ask(&mut self, client: usize, attempt: Attempt) {
         self.last_id += 1;
         self.stats.attempts += 1;
-        let from = Waiter {
-            client: self.servers.len() + client,
-            attempt: self.last_id,
-        };
+        let from = Waiter { client: self.servers.len() + client, attempt: self.last_id };
         let n = place_of(&attempt.address).expect("clients know no other addresses");
-        self.send(
-            from.client,
-            n,
-            &Event::Request(n, from, attempt.ask.clone()),
-        );
+        self.send(from.client, n, &Event::Request(n, from, attempt.ask.clone()));
         let lost = Err(CallError::Lost("no answer in time".into()));
-        self.after(
-            attempt.timeout.as_micros() as Time,
-            Event::Answer(from, lost),
-        );
+        self.after(attempt.timeout.as_micros() as Time, Event::Answer(from, lost));
         self.clients[client].attempts.insert(from.attempt, attempt);
     }
 

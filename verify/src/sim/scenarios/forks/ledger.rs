@@ -54,9 +54,7 @@ pub(super) struct History {
 
 impl History {
     fn state(&self, step: usize) -> &Kv {
-        self.steps[..step]
-            .last()
-            .map_or(&self.initial, |step| &step.state)
+        self.steps[..step].last().map_or(&self.initial, |step| &step.state)
     }
 
     /// Every state that was the latest one at some moment since `time`.
@@ -75,11 +73,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub fn new(empty: Kv) -> Self {
-        let mut ledger = Self {
-            histories: Vec::new(),
-            now: 0,
-            failure: None,
-        };
+        let mut ledger = Self { histories: Vec::new(), now: 0, failure: None };
         ledger.add(None, Cut::default(), empty);
         ledger
     }
@@ -147,14 +141,10 @@ impl Ledger {
                     "after {from:?}, replicas apply {:?} at {:?} and {command:?} at {at:?}",
                     known.command, known.at
                 );
-                self.failure
-                    .get_or_insert(Failure::new(EQUAL_REPLICAS, detail));
+                self.failure.get_or_insert(Failure::new(EQUAL_REPLICAS, detail));
             }
         }
-        Position {
-            step: from.step + 1,
-            ..from
-        }
+        Position { step: from.step + 1, ..from }
     }
 
     fn append(&mut self, last: Position, at: At, command: &Bytes) {
@@ -162,9 +152,7 @@ impl Ledger {
         let mut state = history.state(last.step).clone();
         let reply = state.apply(at, command);
         state.take_checkpoint();
-        let number = Principal::read(command)
-            .ok()
-            .and_then(|(_, it)| number_of(it));
+        let number = Principal::read(command).ok().and_then(|(_, it)| number_of(it));
         match (reply, number) {
             (Reply::Opened(session), _) => drop(history.sessions.insert(session)),
             (Reply::NoSession(_) | Reply::Denied(_), _) => {}
@@ -175,11 +163,6 @@ impl Ledger {
             }
             _ => {}
         }
-        history.steps.push(Step {
-            at,
-            command: command.clone(),
-            time: self.now,
-            state,
-        });
+        history.steps.push(Step { at, command: command.clone(), time: self.now, state });
     }
 }

@@ -48,27 +48,16 @@ pub(super) struct Observed {
 
 impl Observed {
     pub fn highest_token(&self) -> Revision {
-        self.tokens
-            .iter()
-            .map(|(token, ..)| *token)
-            .max()
-            .unwrap_or(0)
+        self.tokens.iter().map(|(token, ..)| *token).max().unwrap_or(0)
     }
 }
 
 fn transaction(then: Vec<Step>) -> Transaction {
-    Transaction {
-        then,
-        ..Transaction::default()
-    }
+    Transaction { then, ..Transaction::default() }
 }
 
 fn put(key: Bytes, life: Life) -> Step {
-    Step::Put {
-        key,
-        value: "x".into(),
-        life,
-    }
+    Step::Put { key, value: "x".into(), life }
 }
 
 impl Site {
@@ -76,10 +65,7 @@ impl Site {
         let write = |steps| RequestKind::Write(Op::Transact(transaction(steps)));
         let Some(claim) = self.clients[c].claim.clone() else {
             let key = format!("lock/{}", self.last_id).into();
-            return write(vec![
-                Step::Grant { ttl_ms: TTL_MS },
-                put(key, Life::Granted),
-            ]);
+            return write(vec![Step::Grant { ttl_ms: TTL_MS }, put(key, Life::Granted)]);
         };
         let lease = claim.token;
         match self.random.below(10) {
@@ -108,12 +94,7 @@ impl Site {
     }
 
     pub(super) fn check_lock_step(&mut self, done: &Acknowledged) -> Result<(), Failure> {
-        let mismatch = || {
-            Err(Failure::new(
-                EXECUTED,
-                format!("unexpected reply: {done:?}"),
-            ))
-        };
+        let mismatch = || Err(Failure::new(EXECUTED, format!("unexpected reply: {done:?}")));
         let (
             RequestKind::Write(Op::Transact(asked)) | RequestKind::Read(Query::Transact(asked)),
             Reply::Transacted(told),
@@ -135,10 +116,7 @@ impl Site {
             }
             ([Step::Renew { .. }], [Outcome::Renewed(_)], Some(claim)) => {
                 check_history(done, &claim)?;
-                Some(Claim {
-                    renewed: done.called,
-                    ..claim
-                })
+                Some(Claim { renewed: done.called, ..claim })
             }
             (_, [Outcome::Records { records, .. }], Some(claim)) => {
                 self.check_turn(done, claim, records)?
@@ -168,9 +146,7 @@ impl Site {
             .tokens
             .iter()
             .filter(|(_, history, time)| *history == done.at.history && *time < done.called);
-        let floor = earlier
-            .map(|(token, ..)| *token)
-            .fold(inherited, Revision::max);
+        let floor = earlier.map(|(token, ..)| *token).fold(inherited, Revision::max);
         if token <= floor || token >= 1 << 53 {
             return Err(Failure::new(
                 "fencing tokens increase",
@@ -209,10 +185,7 @@ impl Site {
                 || claim.renewed < history.cut.time
                     && value_of(&history.initial, &claim.key).is_some()
         };
-        let mut others = self
-            .clients
-            .iter()
-            .filter_map(|client| client.claim.as_ref());
+        let mut others = self.clients.iter().filter_map(|client| client.claim.as_ref());
         match others.find(|other| other.is_first && is_live(other) && is_known(other)) {
             Some(other) if is_known(&claim) => Err(Failure::new(
                 ONE_HOLDER,
@@ -249,8 +222,5 @@ fn check_history(done: &Acknowledged, claim: &Claim) -> Result<(), Failure> {
     if claim.history == done.at.history {
         return Ok(());
     }
-    Err(Failure::new(
-        ONE_HOLDER,
-        format!("another history honours {claim:?}: {done:?}"),
-    ))
+    Err(Failure::new(ONE_HOLDER, format!("another history honours {claim:?}: {done:?}")))
 }

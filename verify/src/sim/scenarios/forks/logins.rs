@@ -51,25 +51,16 @@ impl Site {
         let Some(shared) = self.servers[n].shared() else {
             return Ok(());
         };
-        let Some(user) = shared
-            .with_machine(StateMachine::users)
-            .named(USER)
-            .cloned()
-        else {
+        let Some(user) = shared.with_machine(StateMachine::users).named(USER).cloned() else {
             return Ok(());
         };
-        let connection = Connection {
-            password: user.password,
-            opened: self.now,
-        };
+        let connection = Connection { password: user.password, opened: self.now };
         if !self.was_valid(n, &connection) {
             self.count("revoked password at a stale node");
         }
         let decided = self.process(n).logins.decided.clone();
         shared.confirm_login(USER, ConfirmTimeout::Brief, move |result| {
-            decided
-                .lock()
-                .push((connection, Decision::Confirmed(result)))
+            decided.lock().push((connection, Decision::Confirmed(result)))
         });
         self.process_output(n)
     }
@@ -84,14 +75,9 @@ impl Site {
         let process = self.process(n);
         let decided = process.logins.decided.clone();
         let ask = Ask::Query(Query::Size.to_bytes());
-        process
-            .parts
-            .hub
-            .authorize(ask, who, ATTEMPT, move |result| {
-                decided
-                    .lock()
-                    .push((connection, Decision::Authorized(result.who)));
-            });
+        process.parts.hub.authorize(ask, who, ATTEMPT, move |result| {
+            decided.lock().push((connection, Decision::Authorized(result.who)));
+        });
         self.process_output(n)
     }
 
@@ -101,16 +87,9 @@ impl Site {
             return;
         };
         self.last_id += 1;
-        let from = Waiter {
-            client: n,
-            attempt: self.last_id,
-        };
+        let from = Waiter { client: n, attempt: self.last_id };
         let leader = read.leader as usize - 1;
-        self.send(
-            n,
-            leader,
-            &Event::Request(leader, from, Ask::Query(read.query.clone())),
-        );
+        self.send(n, leader, &Event::Request(leader, from, Ask::Query(read.query.clone())));
         self.process(n).logins.reads.insert(from.attempt, read);
     }
 
@@ -139,10 +118,7 @@ impl Site {
         let decided = std::mem::take(&mut *self.process(n).logins.decided.lock());
         for (connection, decision) in decided {
             let shared = self.process(n).parts.hub.clone();
-            let login = Login {
-                user: USER.into(),
-                password: connection.password.clone(),
-            };
+            let login = Login { user: USER.into(), password: connection.password.clone() };
             let who = match decision {
                 Decision::Confirmed(result) => {
                     shared.identify(&login, result, |user| connection.proves(user))

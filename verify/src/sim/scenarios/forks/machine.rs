@@ -16,10 +16,7 @@ use super::ledger::{Cut, Ledger, Position};
 use crate::sim::hooks::{Hooked, Hooks};
 
 pub(super) fn empty_store() -> Kv {
-    let limits = Limits {
-        history_bytes: 2000,
-        ..Limits::default()
-    };
+    let limits = Limits { history_bytes: 2000, ..Limits::default() };
     Kv::new(limits).with_verify_interval(Some(Duration::from_secs(1)))
 }
 
@@ -43,10 +40,7 @@ impl Tracked {
             cut,
             ledger: ledger.clone(),
         };
-        Self {
-            kv: empty_store(),
-            hooks,
-        }
+        Self { kv: empty_store(), hooks }
     }
 }
 
@@ -54,11 +48,7 @@ impl Tracked {
 fn garbled(command: &[u8]) -> Option<Bytes> {
     let (by, command) = Principal::read(command).ok()?;
     let mut command: Command = codec::decode(command).ok()?;
-    let Command::Execute {
-        op: Op::Append { value, .. },
-        ..
-    } = &mut command
-    else {
+    let Command::Execute { op: Op::Append { value, .. }, .. } = &mut command else {
         return None;
     };
     *value = vec![b'?'; value.len()].into();
@@ -69,10 +59,7 @@ impl Hooks for Tracker {
     const HEADER_BYTES: usize = 2 * size_of::<usize>();
 
     fn apply(&mut self, kv: &mut Kv, at: At, command: &Bytes) -> Reply {
-        self.position = self
-            .ledger
-            .lock()
-            .advance(self.position, self.cut, at, command);
+        self.position = self.ledger.lock().advance(self.position, self.cut, at, command);
         if self.is_faulty.load(Ordering::Relaxed)
             && let Some(wrong) = garbled(command)
         {
@@ -90,10 +77,7 @@ impl Hooks for Tracker {
         let (history, step) = header.split_at(size_of::<usize>());
         let number = |bytes: &[u8]| usize::from_le_bytes(bytes.try_into().expect("a whole number"));
         Self {
-            position: Position {
-                history: number(history),
-                step: number(step),
-            },
+            position: Position { history: number(history), step: number(step) },
             is_faulty: AtomicBool::new(false),
             cut: self.cut,
             ledger: self.ledger.clone(),

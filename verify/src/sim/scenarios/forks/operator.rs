@@ -81,11 +81,7 @@ impl Site {
         self.run_for(50 * MS)?;
         let (newest, told) = (shared.status().snapshot_index, outbox.clone());
         if newest >= up_to {
-            shared.lend(
-                newest,
-                0,
-                Box::new(move |answer| told.push_admin_answer(answer)),
-            );
+            shared.lend(newest, 0, Box::new(move |answer| told.push_admin_answer(answer)));
             self.run_for(30 * MS)?;
         }
         if let Some(Answer::Piece { bytes, .. }) = outbox.take_admin_answers().pop() {
@@ -124,11 +120,7 @@ impl Site {
     }
 
     fn cut_at(&self, index: Index) -> Cut {
-        Cut {
-            index,
-            time: self.now,
-            token: self.locks.highest_token(),
-        }
+        Cut { index, time: self.now, token: self.locks.highest_token() }
     }
 
     fn shuffled_nodes(&mut self) -> Vec<usize> {
@@ -178,9 +170,7 @@ impl Site {
     fn choose_backup(&mut self) -> usize {
         let newest = self.backups.len() - 1;
         let any = self.random.between(0, newest as u64) as usize;
-        let backup = *self
-            .random
-            .pick(&[newest, any, self.restored.unwrap_or(newest)]);
+        let backup = *self.random.pick(&[newest, any, self.restored.unwrap_or(newest)]);
         if self.restored.replace(backup) == Some(backup) {
             self.count("same backup twice");
         }
@@ -208,11 +198,7 @@ impl Site {
 
     fn restore_node(&mut self, n: usize, backup: usize) -> Result<(), Failure> {
         self.wipe(n);
-        trace!(
-            self,
-            "operator: node {} is restored from backup {backup}",
-            n + 1
-        );
+        trace!(self, "operator: node {} is restored from backup {backup}", n + 1);
         let from = Arc::new(self.backups[backup].clone());
         let to = Arc::new(data_directory(&self.servers[n].disk));
         let id = n as NodeId + 1;
@@ -255,12 +241,7 @@ impl Site {
         self.power_off(n);
         let disk = Arc::new(self.servers[n].disk.clone());
         let survivor = Survivor::find_in(disk, DATA, STORAGE).map_err(failed)?;
-        trace!(
-            self,
-            "operator: node {} is recovered at {}",
-            n + 1,
-            survivor.last()
-        );
+        trace!(self, "operator: node {} is recovered at {}", n + 1, survivor.last());
         let cut = self.cut_at(survivor.last().index);
         let mut state = Tracked::new(&self.ledger, cut);
         if let Some(mut reader) = survivor.open_snapshot().map_err(failed)? {
@@ -274,9 +255,8 @@ impl Site {
         }
         // The log may end with uncommitted entries, so this state may be in no existing history.
         state.hooks.position = self.ledger.lock().add(None, cut, state.kv.clone());
-        let recovered = survivor.recover(&address(n), |out| {
-            Tracked::write_snapshot(&state.snapshot(), out)
-        });
+        let recovered =
+            survivor.recover(&address(n), |out| Tracked::write_snapshot(&state.snapshot(), out));
         recovered.map_err(failed)?;
         self.servers[n].cut = cut;
         self.enable(n);
@@ -292,9 +272,7 @@ impl Site {
                 .shared()
                 .is_some_and(|shared| shared.with_raft(Raft::role) == RoleName::Follower)
         };
-        let n = (0..self.servers.len())
-            .find(follows)
-            .expect("all nodes follow one leader");
+        let n = (0..self.servers.len()).find(follows).expect("all nodes follow one leader");
         let copy = self.servers[n].disk.crash();
         self.run_for(1500 * MS)?;
         self.count("rolled-back directory");
@@ -302,9 +280,7 @@ impl Site {
         self.servers[n].disk = copy;
         self.servers[n].defect = Some(QuarantineCause::RolledBack);
         self.enable(n);
-        self.wait_for("a rolled-back node is rebuilt", |site| {
-            site.servers[n].defect.is_none()
-        })
+        self.wait_for("a rolled-back node is rebuilt", |site| site.servers[n].defect.is_none())
     }
 
     /// Corrupts the state of a replica, which may be the leader. No other fault is injected
@@ -320,9 +296,7 @@ impl Site {
         let shared = &self.process(n).parts.hub;
         shared.with_machine(|machine| machine.hooks.is_faulty.store(true, Ordering::Relaxed));
         self.servers[n].defect = Some(QuarantineCause::Diverged);
-        self.wait_for("a diverged replica is rebuilt", |site| {
-            site.servers[n].defect.is_none()
-        })
+        self.wait_for("a diverged replica is rebuilt", |site| site.servers[n].defect.is_none())
     }
 
     /// Ends the faults, waits until all nodes are voters and serve clients, and checks their

@@ -27,10 +27,7 @@ const ROUND: Time = 200 * MS;
 
 /// The role of a node's data directory in the committed configuration, if it has one.
 pub(super) fn committed_role(raft: &Raft) -> Option<MemberRole> {
-    let member = raft
-        .committed_configuration()
-        .configuration
-        .contact(raft.id())?;
+    let member = raft.committed_configuration().configuration.contact(raft.id())?;
     (member.folder == Some(raft.member().folder)).then_some(member.role)
 }
 
@@ -62,10 +59,8 @@ impl Site {
                 continue;
             };
             let hello = self.process(n).handshakes.hello(n, to, folder);
-            let (caller, callee) = (
-                (n, self.servers[n].incarnation),
-                (to, self.servers[to].incarnation),
-            );
+            let (caller, callee) =
+                ((n, self.servers[n].incarnation), (to, self.servers[to].incarnation));
             match self.process(to).handshakes.answer(&other, caller, &hello) {
                 Some(Welcome::Peer(welcome)) => {
                     trace!(self, "{hello:?} gets {:?}", welcome.standing);
@@ -120,9 +115,7 @@ impl Site {
         let process = self.process(n);
         let shared = process.parts.hub.clone();
         let mut verifier = std::mem::take(&mut process.verifier);
-        verifier.step(&shared, |_, at| {
-            Some(self.reach(n, place_of(at)?)?.status())
-        })?;
+        verifier.step(&shared, |_, at| Some(self.reach(n, place_of(at)?)?.status()))?;
         self.process(n).verifier = verifier;
         Ok(())
     }
@@ -130,10 +123,7 @@ impl Site {
     /// Sets a quarantined data directory aside if the others agree, as `kvnode` does at its start.
     pub(super) fn rebuild(&mut self, n: usize) -> Result<(), Failure> {
         let failed = |why: String| {
-            Failure::new(
-                "a quarantined node is rebuilt",
-                format!("node {}: {why}", n + 1),
-            )
+            Failure::new("a quarantined node is rebuilt", format!("node {}: {why}", n + 1))
         };
         let disk = Arc::new(self.servers[n].disk.clone());
         let damaged = DamagedFolder::find_in(disk, DATA, &identity(n), STORAGE)
@@ -141,21 +131,14 @@ impl Site {
             .ok_or_else(|| failed("its data directory is reported as intact".into()))?;
         let config = self.config(n);
         let mut asking = RejoinCheck::of(&config, &damaged);
-        let others = asking
-            .addresses()
-            .iter()
-            .filter_map(|at| self.reach(n, place_of(at)?));
-        let reports: Vec<_> = others
-            .map(|shared| Box::new(shared.members_report()))
-            .collect();
+        let others = asking.addresses().iter().filter_map(|at| self.reach(n, place_of(at)?));
+        let reports: Vec<_> = others.map(|shared| Box::new(shared.members_report())).collect();
         // A voter counts if the leader has heard from it since the last round.
         let verdict = asking.decide(&reports, &[], Duration::from_micros(ROUND));
         trace!(self, "node {}: rejoin check: {verdict:?}", n + 1);
         if matches!(verdict, Verdict::Willing) {
             let damaged = damaged.with_founders(Configuration::founding(config.members));
-            damaged
-                .set_aside()
-                .map_err(|error| failed(error.to_string()))?;
+            damaged.set_aside().map_err(|error| failed(error.to_string()))?;
             let server = &mut self.servers[n];
             server.defect = None;
             server.is_quarantined = false;

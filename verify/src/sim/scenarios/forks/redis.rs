@@ -46,10 +46,7 @@ fn revision(state: &Kv, database: u8) -> Option<u64> {
 impl Site {
     pub(super) fn draw_push(&mut self) -> Push {
         let (key, element) = (KEY.into(), self.last_id.to_string());
-        Push {
-            database: *self.random.pick(&DATABASES),
-            op: Op::Push { key, element },
-        }
+        Push { database: *self.random.pick(&DATABASES), op: Op::Push { key, element } }
     }
 
     /// The history that acknowledged a push holds its element once, at the position of the reply.
@@ -64,9 +61,8 @@ impl Site {
         let stored = outcome(&read, &query(&state, push.database, &read.words()));
         let is_executed = match (outcome(&push.op, reply), &stored) {
             (Outcome::Pushed(length), Outcome::Elements(all)) => {
-                let places = (1..)
-                    .zip(all)
-                    .filter(|(_, it)| push.op.element() == Some(it.as_str()));
+                let places =
+                    (1..).zip(all).filter(|(_, it)| push.op.element() == Some(it.as_str()));
                 places.map(|(place, _)| place).eq([length])
             }
             _ => false,

@@ -98,11 +98,7 @@ impl Server {
 }
 
 pub(super) fn identity(n: usize) -> Identity {
-    Identity {
-        cluster: CLUSTER.into(),
-        node: n as NodeId + 1,
-        machine: empty_store().identity(),
-    }
+    Identity { cluster: CLUSTER.into(), node: n as NodeId + 1, machine: empty_store().identity() }
 }
 
 pub(super) fn position(shared: &Shared<Tracked>) -> Position {
@@ -142,18 +138,10 @@ impl Site {
                 return Err(Failure::new("a quarantine survives a restart", detail));
             }
             (Err(error), _) => {
-                return Err(Failure::new(
-                    "a node starts",
-                    format!("node {}: {error}", n + 1),
-                ));
+                return Err(Failure::new("a node starts", format!("node {}: {error}", n + 1)));
             }
         };
-        trace!(
-            self,
-            "node {} starts at {:?}",
-            n + 1,
-            position(&process.parts.hub)
-        );
+        trace!(self, "node {} starts at {:?}", n + 1, position(&process.parts.hub));
         self.stats.starts += 1;
         self.servers[n].process = Some(process);
         self.servers[n].incarnation += 1;
@@ -181,14 +169,7 @@ impl Site {
         let machine = Tracked::new(&self.ledger, self.servers[n].cut);
         let environment = outbox.environment(ApplyBudgets::default());
         let now = NodeClock::new(0, TICK).at(self.now);
-        let parts = steps::assemble(
-            config,
-            core,
-            machine,
-            (storage, recovered),
-            environment,
-            now,
-        )?;
+        let parts = steps::assemble(config, core, machine, (storage, recovered), environment, now)?;
         parts.hub.with_raft(|raft| handshakes.judge.notice(raft));
         Ok(Process {
             parts,
@@ -254,9 +235,7 @@ impl Site {
     /// Returns whether the job has another step to take.
     fn step(&mut self, n: usize, job: Job) -> Result<bool, NodeError> {
         let now = NodeClock::new(0, TICK).at(self.now);
-        let Process {
-            parts, handshakes, ..
-        } = self.process(n);
+        let Process { parts, handshakes, .. } = self.process(n);
         let shared = &parts.hub;
         match job {
             Job::Task(Task::Tick) => {
@@ -283,19 +262,15 @@ impl Site {
         let shared = self.process(n).parts.hub.clone();
         let (from, term) = (envelope.from, envelope.term);
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
-        let is_for_us = envelope
-            .to_folder
-            .is_none_or(|it| it == shared.with_raft(|raft| raft.member().folder));
+        let is_for_us =
+            envelope.to_folder.is_none_or(|it| it == shared.with_raft(|raft| raft.member().folder));
         let mut intake = Intake::new(shared.clone());
         intake.message(envelope);
         intake.flush();
         let follows = shared.with_raft(|raft| raft.leader() == Some(from) && raft.term() == term);
         let own = position(&shared);
         if is_heartbeat && is_for_us && follows && !self.ledger.lock().are_compatible(own, sender) {
-            let detail = format!(
-                "node {} at {own:?} follows node {from} at {sender:?}",
-                n + 1
-            );
+            let detail = format!("node {} at {own:?} follows node {from} at {sender:?}", n + 1);
             return Err(Failure::new(EQUAL_REPLICAS, detail));
         }
         self.process_output(n)
@@ -329,16 +304,9 @@ impl Site {
             let Envelope { from, to, term, .. } = envelope;
             let other = to as usize - 1;
             if self.is_connected(n, other) {
-                trace!(
-                    self,
-                    "{from} -> {to} in term {term}: {:?}", envelope.message
-                );
+                trace!(self, "{from} -> {to} in term {term}: {:?}", envelope.message);
                 let incarnation = self.servers[other].incarnation;
-                self.send(
-                    n,
-                    other,
-                    &Event::Message(other, incarnation, envelope, position),
-                );
+                self.send(n, other, &Event::Message(other, incarnation, envelope, position));
             }
         }
         for (waiter, outcome) in outbox.take_answers() {

@@ -23,33 +23,21 @@ impl Site {
     pub(super) fn some_users(&mut self) -> Users {
         let n = self.any_node();
         let shared = self.servers[n].shared();
-        shared
-            .map(|shared| shared.with_machine(StateMachine::users))
-            .unwrap_or_default()
+        shared.map(|shared| shared.with_machine(StateMachine::users)).unwrap_or_default()
     }
 
     /// Passwords are stored unhashed, because Argon2 would dominate the run time.
     pub(super) fn draw_user_change(&mut self) -> RequestKind {
         let (name, password) = (USER.to_string(), format!("password {}", self.last_id));
-        let grant = Grant {
-            right: Right::Write,
-            prefix: KEY,
-        };
+        let grant = Grant { right: Right::Write, prefix: KEY };
         let users = self.some_users();
         let change = match (users.named(USER), self.random.below(5)) {
             _ if users.is_empty() => Change::Add {
                 name: "root".into(),
                 password,
-                grants: vec![Grant {
-                    right: Right::Admin,
-                    prefix: Bytes::new(),
-                }],
+                grants: vec![Grant { right: Right::Admin, prefix: Bytes::new() }],
             },
-            (None, _) => Change::Add {
-                name,
-                password,
-                grants: vec![grant],
-            },
+            (None, _) => Change::Add { name, password, grants: vec![grant] },
             (_, 0) => Change::Remove { name },
             (_, 1 | 2) => Change::Password { name, password },
             (Some(user), _) if user.grants.is_empty() => Change::Grant { name, grant },
@@ -63,27 +51,21 @@ impl Site {
         // The connection usually stays open, even if its user has changed.
         if self.clients[c].by == Principal::Node || self.random.chance(0.3) {
             let users = self.some_users();
-            self.clients[c].by = users
-                .named(USER)
-                .map_or(Principal::Nobody, |user| Principal::User(user.id));
+            self.clients[c].by =
+                users.named(USER).map_or(Principal::Nobody, |user| Principal::User(user.id));
             self.reconnect(c);
         }
         Ok(if self.random.chance(0.5) {
             RequestKind::Read(Query::Get { key: KEY })
         } else {
-            RequestKind::Write(Op::Put {
-                key: KEY,
-                value: "x".into(),
-            })
+            RequestKind::Write(Op::Put { key: KEY, value: "x".into() })
         })
     }
 
     /// Whether the users of a history allowed something at any moment since a request was sent.
     fn was_allowed(&self, at: Position, since: Time, allows: impl Fn(&Users) -> bool) -> bool {
         let ledger = self.ledger.lock();
-        ledger.histories[at.history]
-            .states_since(since)
-            .any(|state| allows(&state.users()))
+        ledger.histories[at.history].states_since(since).any(|state| allows(&state.users()))
     }
 
     pub(super) fn check_access(&mut self, done: &Acknowledged) -> Result<(), Failure> {

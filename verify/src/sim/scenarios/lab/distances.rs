@@ -8,15 +8,8 @@ use raftkv::kv::Command;
 use raftkv::raft::{Raft, RoleName, Term};
 
 /// The regions. A cluster of `n` nodes uses the first `n`.
-pub const PLACES: [&str; 7] = [
-    "Frankfurt",
-    "Virginia",
-    "Oregon",
-    "Tokyo",
-    "São Paulo",
-    "Singapore",
-    "Sydney",
-];
+pub const PLACES: [&str; 7] =
+    ["Frankfurt", "Virginia", "Oregon", "Tokyo", "São Paulo", "Singapore", "Sydney"];
 
 /// Approximate round-trip times between the regions, in milliseconds.
 const ROUND_TRIPS: [[u64; 7]; 7] = [
@@ -59,18 +52,9 @@ pub struct Shown {
 /// # Panics
 /// If it elects no leader within a minute, or a check of the simulator fails.
 pub fn run(spread: Spread, seed: u64) -> Shown {
-    let setup = Setup {
-        seed,
-        servers: spread.nodes,
-        clients: 0,
-        trace: Trace::Off,
-    };
+    let setup = Setup { seed, servers: spread.nodes, clients: 0, trace: Trace::Off };
     let way = |from: usize, to: usize| {
-        if spread.is_wide {
-            ROUND_TRIPS[from][to] * 1000 / 2
-        } else {
-            500
-        }
+        if spread.is_wide { ROUND_TRIPS[from][to] * 1000 / 2 } else { 500 }
     };
     let ways_from = |from| (0..spread.nodes).map(|to| way(from, to)).collect();
     let delays: Vec<Vec<Time>> = (0..spread.nodes).map(ways_from).collect();
@@ -85,11 +69,7 @@ pub fn run(spread: Spread, seed: u64) -> Shown {
     let gone = lab.now();
     lab.crash(last);
     lab.write();
-    Shown {
-        write,
-        outage: (lab.now() - gone) as f64 / 1e3,
-        needless,
-    }
+    Shown { write, outage: (lab.now() - gone) as f64 / 1e3, needless }
 }
 
 impl Lab {
@@ -116,9 +96,7 @@ impl Lab {
                 let role = lab.with_raft(*server, Raft::role);
                 role == Some(RoleName::Leader)
             };
-            if let Some(server) = (0..lab.servers())
-                .filter(leads)
-                .max_by_key(|n| lab.term(*n))
+            if let Some(server) = (0..lab.servers()).filter(leads).max_by_key(|n| lab.term(*n))
                 && let Some(submitted) = lab.submit(server, command.clone())
             {
                 in_flight = Some((server, lab.now(), submitted.ticket));
@@ -138,12 +116,7 @@ mod tests {
     /// Kills the leader ten times, each time just after its predecessor has restarted. Returns how
     /// many of the elections took one term.
     fn elections_in_one_term(nodes: usize, round_trip_ms: u64, seed: u64) -> usize {
-        let setup = Setup {
-            seed,
-            servers: nodes,
-            clients: 0,
-            trace: Trace::Off,
-        };
+        let setup = Setup { seed, servers: nodes, clients: 0, trace: Trace::Off };
         let one_way = round_trip_ms * 500;
         let election_ms = (round_trip_ms * 5 / 2).max(250);
         let mut lab = Lab::far_apart(setup, vec![vec![one_way; nodes]; nodes], election_ms);
@@ -183,11 +156,7 @@ mod tests {
     #[test]
     fn write_latency_follows_the_nearest_quorum_and_distance_causes_no_election() {
         let shown = |is_wide| {
-            let spread = Spread {
-                nodes: 3,
-                is_wide,
-                election_ms: 250,
-            };
+            let spread = Spread { nodes: 3, is_wide, election_ms: 250 };
             run(spread, 1)
         };
         let (near, far) = (shown(false), shown(true));

@@ -35,9 +35,9 @@ impl Lab {
     /// Makes a leader begin a transfer to this server, or to any voter.
     pub fn transfer(&mut self, server: usize, to: Option<usize>) {
         let to = to.map(|it| it as u64 + 1);
-        let successor = self.world.input(server, |shared, _| {
-            shared.update_and_send(|replica| replica.transfer(to))
-        });
+        let successor = self
+            .world
+            .input(server, |shared, _| shared.update_and_send(|replica| replica.transfer(to)));
         let successor = successor.unwrap_or_else(|failure| panic!("{failure}"));
         assert!(successor.is_some(), "server {server} has no successor");
     }

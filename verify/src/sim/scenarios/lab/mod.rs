@@ -77,10 +77,7 @@ impl Lab {
     pub fn short(setup: Setup) -> Self {
         let mut delays = vec![Vec::new(); setup.servers];
         delays.resize(setup.servers + setup.clients, vec![20_000; setup.servers]);
-        Self {
-            rounds_divisor: 3,
-            ..Self::far_apart(setup, delays, 250)
-        }
+        Self { rounds_divisor: 3, ..Self::far_apart(setup, delays, 250) }
     }
 
     /// Starts a cluster with a matrix of one-way delays between endpoints, and with this minimum
@@ -101,11 +98,7 @@ impl Lab {
     }
 
     fn of(setup: Setup, plan: Plan, delays: Vec<Vec<Time>>) -> Self {
-        let options = Options {
-            seed: setup.seed,
-            trace: setup.trace,
-            ..Options::default()
-        };
+        let options = Options { seed: setup.seed, trace: setup.trace, ..Options::default() };
         let mut world = World::of(options, plan, Random::new(setup.seed));
         // The script supplies all faults and operations.
         world.in_fault_phase = false;
@@ -172,10 +165,7 @@ impl Lab {
         }
         self.take_snapshots();
         let took = self.world.now;
-        assert!(
-            took <= micros(TIME_LIMIT),
-            "the test takes more than {TIME_LIMIT:?}"
-        );
+        assert!(took <= micros(TIME_LIMIT), "the test takes more than {TIME_LIMIT:?}");
     }
 
     /// A random number below `bound`.

@@ -120,11 +120,7 @@ impl World {
         let Some(rules) = &self.network.rules else {
             return;
         };
-        let max_timeout = if rules.long_delays {
-            MAX_LONG_DELAY
-        } else {
-            MAX_CALL_TIMEOUT
-        };
+        let max_timeout = if rules.long_delays { MAX_LONG_DELAY } else { MAX_CALL_TIMEOUT };
         let place = self.nodes.len() + to.client;
         let is_cut = self.network.is_cut(place, server, self.now);
         let reached = !is_cut && self.nodes[server].running.is_some();

@@ -121,10 +121,7 @@ impl Lab {
         }
         self.world.last_id += 1;
         let attempt = self.world.last_id;
-        let waiter = Waiter {
-            client: TEST_CLIENT,
-            attempt,
-        };
+        let waiter = Waiter { client: TEST_CLIENT, attempt };
         let submitted = self.world.input(server, |shared, outbox| {
             let waiter = outbox.reply_handle(waiter);
             shared.update(|replica| replica.submit(command, TICKS, waiter))
@@ -196,10 +193,7 @@ impl Lab {
     /// The value of a key in a server's store.
     pub fn value_at(&self, server: usize, key: &[u8]) -> Bytes {
         let key = Bytes::copy_from_slice(key);
-        match self
-            .machine(server)
-            .query(0, &Query::Get { key }.to_bytes())
-        {
+        match self.machine(server).query(0, &Query::Get { key }.to_bytes()) {
             Reply::Value(value) => value.unwrap_or_default(),
             other => panic!("unexpected reply to a get: {other:?}"),
         }

@@ -89,9 +89,7 @@ impl Lab {
         let names = disk.list().unwrap_or_default();
         let is_of_log = |name: &&String| name.starts_with("log-") && !name.ends_with(".new");
         let logs = names.iter().filter(is_of_log);
-        logs.filter_map(|name| disk.contents(name))
-            .map(|bytes| bytes.len())
-            .sum()
+        logs.filter_map(|name| disk.contents(name)).map(|bytes| bytes.len()).sum()
     }
 
     /// How many snapshots servers have received and installed.

@@ -62,9 +62,7 @@ impl Copies {
                     volume.add(entry.id.index, entry.weight());
                 }
             }
-            Message::Snapshot {
-                meta, offset, data, ..
-            } => {
+            Message::Snapshot { meta, offset, data, .. } => {
                 let volume = &mut self.flows.entry(key).or_default().chunks;
                 volume.add((meta.last.index, *offset), data.len());
             }

@@ -98,12 +98,7 @@ impl<'a> Script<'a> {
         }
         let words = 0..world.plan.value_bytes / 8 + MAX_OPERATIONS as u64;
         let noise = words.flat_map(|_| world.random.number().to_le_bytes());
-        Ok(Self {
-            noise: noise.collect(),
-            invariants: Invariants::new(world),
-            world,
-            keys: KEYS,
-        })
+        Ok(Self { noise: noise.collect(), invariants: Invariants::new(world), world, keys: KEYS })
     }
 
     fn play(mut self) -> Result<(), Failure> {
@@ -149,10 +144,7 @@ impl<'a> Script<'a> {
                 Action::Redis(op) => !matches!(op, RedisOp::Read(_) | RedisOp::Pop),
                 action => matches!(action, Action::Execute(Op::Put { .. })),
             };
-            let is_refused = record
-                .end
-                .as_ref()
-                .is_some_and(|(_, end)| self.is_full(end));
+            let is_refused = record.end.as_ref().is_some_and(|(_, end)| self.is_full(end));
             if record.reply().is_none() && !(may_grow && is_refused) {
                 let detail = format!("{:?} for {:?}", record.end, record.action);
                 return Err(Failure::new("an overloaded cluster serves", detail));
