@@ -65,7 +65,7 @@ impl<T> FairQueue<T> {
     /// The debt that a user will probably have after its next request. The lowest goes first, so a
     /// quick request does not wait for one slow request of every other user.
     pub fn cost(&self, user: User) -> Duration {
-        (self.accounts.get(&user)).map_or(Duration::ZERO, |it| it.debt + it.last)
+        self.accounts.get(&user).map_or(Duration::ZERO, |it| it.debt + it.last)
     }
 
     /// A user's items, the oldest first.

@@ -262,7 +262,7 @@ impl Display for Record {
         // The reason is the only sentence, so it comes last.
         let (reasons, others): (Vec<_>, Vec<_>) =
             self.details.iter().partition(|(name, _)| *name == "reason");
-        (others.into_iter().chain(reasons)).try_for_each(|(name, it)| write_field(f, name, it))
+        others.into_iter().chain(reasons).try_for_each(|(name, it)| write_field(f, name, it))
     }
 }
 

@@ -241,7 +241,7 @@ pub enum AttemptError {
 /// may not have applied a new user yet.
 pub(super) fn denied(failures: &[EndpointError]) -> Option<Error> {
     let mut denials =
-        (failures.iter()).filter(|last| last.word.is_answer()).map(|last| match &last.word {
+        failures.iter().filter(|last| last.word.is_answer()).map(|last| match &last.word {
             AttemptError::Denied(reason) => {
                 Some(Error::Denied { server: last.server.clone(), reason: reason.clone() })
             }

@@ -288,7 +288,7 @@ impl ClerkInner {
         // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
         // members.
         let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));
-        let overdue = (self.probe.as_ref().filter(|_| may_leave)).zip(call.patience());
+        let overdue = self.probe.as_ref().filter(|_| may_leave).zip(call.patience());
         let overdue = overdue.and_then(|(probe, patience)| probe.after(patience));
         let mut state = self.state.lock();
         loop {

@@ -123,11 +123,11 @@ impl LeaderProbe {
 
     fn ask(&self, address: &str, term: Term, stop: &Stop) -> Option<(Term, usize)> {
         let (ask, known) = (Ask::Query(Bytes::new()), Routing::AwaitLeader(term));
-        let answered = (self.transport).call(address, &ask, known.encode(0), POLL_TIMEOUT, stop);
+        let answered = self.transport.call(address, &ask, known.encode(0), POLL_TIMEOUT, stop);
         let answered = answered.ok()?;
         let routes = &mut self.clerk.lock().routes;
         // A server sends each member list once on a connection.
-        (answered.members.as_deref()).map_or(Ok(()), |it| routes.learned(it)).ok()?;
+        answered.members.as_deref().map_or(Ok(()), |it| routes.learned(it)).ok()?;
         let Answer::NotLeader(refusal) = answered.answer else {
             return None;
         };

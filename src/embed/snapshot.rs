@@ -41,7 +41,7 @@ struct Session {
 
 pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<()> {
     let At { index, time_ms } = machine.last;
-    let live = || (machine.sessions).live(time_ms, Limits::default().session_ttl_ms);
+    let live = || machine.sessions.live(time_ms, Limits::default().session_ttl_ms);
     let mut out = BufWriter::new(out);
     if machine.version > 1 {
         put(&mut out, &machine.version)?;

@@ -247,7 +247,7 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
     }
     let command = Administration::AddTokenKey(signer.key()).to_bytes();
     let request = Outgoing::Native(RequestKind::Submit(command));
-    (server.frontend.forwarder).request(Principal::Node, request, move |reply, _| {
+    server.frontend.forwarder.request(Principal::Node, request, move |reply, _| {
         let added = reply.map_err(|error| status::status_of_error(&error));
         respond(added.map(|_| token));
     });

@@ -96,7 +96,7 @@ impl Caller {
         let (writes, began) = (request.writes(), self.server.frontend.forwarder.now());
         let then = move |caller: Self, result: Result<Response, Status>, replies: &mut Replies| {
             let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
-            (caller.server.frontend.forwarder).count(Protocol::Etcd, writes, began, outcome);
+            caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
             then(caller, result, replies);
         };
         let body = request.encode();
@@ -119,7 +119,7 @@ impl Caller {
             (in_doubt == InDoubt::GiveUp || !delay.is_in_doubt)
                 && (sink.is_closed() || delay.is_outage && has_hung_up())
         });
-        (server.frontend.forwarder).request_for(
+        server.frontend.forwarder.request_for(
             principal,
             outgoing,
             Some(has_left),

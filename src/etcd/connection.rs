@@ -110,7 +110,7 @@ impl grpc::Service for Calls {
         if head.http_method.is_some() {
             return self.open_http(call, &head);
         }
-        let token = (head.metadata("token")).or_else(|| head.metadata("authorization"));
+        let token = head.metadata("token").or_else(|| head.metadata("authorization"));
         let credentials = Credentials {
             token: token.map(|it| String::from_utf8_lossy(it).into_owned()),
             certificate: self.certified_user(),
@@ -163,7 +163,7 @@ impl grpc::Service for Calls {
 
     /// As in HTTP/1, a request with credentials may send its body before they are checked.
     fn stranger_allowance(&self) -> usize {
-        let has_credentials = (self.http.as_ref()).is_some_and(Requests::awaits_body_of_user);
+        let has_credentials = self.http.as_ref().is_some_and(Requests::awaits_body_of_user);
         // A buffer takes up to twice its content.
         usize::from(has_credentials) * 2 * MAX_GATEWAY_BODY
     }

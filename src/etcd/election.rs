@@ -113,7 +113,7 @@ type Sent = Option<(Bytes, Revision)>;
 impl Observer {
     fn read(self: Arc<Self>, sent: Sent) {
         let request = read_leader(self.keys.clone());
-        (self.caller.clone()).execute(&request, move |caller, result, _| {
+        self.caller.clone().execute(&request, move |caller, result, _| {
             if let Err(status) = result.and_then(|response| self.report(sent, response)) {
                 caller.sink.finish(status);
             }

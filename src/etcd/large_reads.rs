@@ -27,8 +27,9 @@ struct EtcdRead {
 }
 
 pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then) {
-    let slot = (caller.server.large_reads).claim_for(caller.principal.user(), 1);
-    let permits = (slot.ok_or(status::TOO_MANY_REQUESTS))
+    let slot = caller.server.large_reads.claim_for(caller.principal.user(), 1);
+    let permits = slot
+        .ok_or(status::TOO_MANY_REQUESTS)
         .and_then(|slot| Ok((slot, caller.admit(|it| &it.reads, body.len())?)));
     let permits = match permits {
         Ok(permits) => permits,

@@ -109,7 +109,7 @@ impl KeepAlive {
             return self.caller.sink.finish(Status::OK);
         }
         let (stream, request) = (self.clone(), Request::Renew(ids.clone()));
-        (self.caller.clone()).execute(&request, move |caller, result, _| {
+        self.caller.clone().execute(&request, move |caller, result, _| {
             match result.and_then(|response| stream.send(ids, response)) {
                 Ok(()) => {
                     stream.state.lock().is_renewing = false;

@@ -171,7 +171,7 @@ impl Contender {
         then: impl FnOnce(&Arc<Self>, Response) -> Result<(), Status> + Send + 'static,
     ) {
         let contender = self.clone();
-        (self.caller.clone()).execute_with(request, InDoubt::Resolve, move |caller, result, _| {
+        self.caller.clone().execute_with(request, InDoubt::Resolve, move |caller, result, _| {
             if let Err(status) = result.and_then(|response| then(&contender, response)) {
                 contender.leave();
                 caller.sink.finish(status);
@@ -290,7 +290,7 @@ impl Contender {
         let test = Test::Modified(written as i64);
         let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
         let (server, request) = (&self.caller.server, Outgoing::Etcd(request.encode()));
-        (server.frontend.forwarder).request(self.caller.principal, request, |_, _| {});
+        server.frontend.forwarder.request(self.caller.principal, request, |_, _| {});
         server.frontend.wake();
     }
 }

@@ -54,7 +54,7 @@ fn send<M: Message>(
         return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
     }
     let (permits, server) = (caller.admit(|it| &it.requests, 0)?, caller.server.clone());
-    (server.frontend.forwarder).request(caller.principal, request, move |reply, replies| {
+    server.frontend.forwarder.request(caller.principal, request, move |reply, replies| {
         drop(permits);
         let result = match reply {
             Ok(reply) => answer(header, reply).map(|it| encode(&it)),

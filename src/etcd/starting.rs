@@ -18,7 +18,7 @@ const HOLD: Duration = Duration::from_secs(30);
 
 impl Server {
     pub(super) fn is_starting(&self) -> bool {
-        (self.headers.node.get()).is_some_and(|node| node.lifecycle.is_starting())
+        self.headers.node.get().is_some_and(|node| node.lifecycle.is_starting())
     }
 
     /// The error for a call that finds no leader.
@@ -59,7 +59,7 @@ pub(super) fn hold(
     frontend.after_catching_up(HOLD.saturating_sub(began), move || {
         drop(permits);
         let is_late = caller.server.frontend.forwarder.now() >= began + OUTAGE;
-        let has_hung_up = (caller.sink.connection()).is_some_and(|it| it.client.has_hung_up());
+        let has_hung_up = caller.sink.connection().is_some_and(|it| it.client.has_hung_up());
         if caller.sink.is_closed() || is_late && has_hung_up {
             caller.sink.finish(status::STARTING);
         } else {

@@ -273,7 +273,7 @@ fn reads_wait_until_their_client_has_read_a_large_reply() {
     let calls = ["medium", "large"].map(|key| {
         let (sink, answer) = bounded(1);
         let sink = Arc::new(Behind(sink, unread.clone()));
-        let mut call = (front.server).open("/etcdserverpb.KV/Range", Credentials::default(), sink);
+        let mut call = front.server.open("/etcdserverpb.KV/Range", Credentials::default(), sink);
         call.message(encode(&range_of(key)));
         (call, answer)
     });

@@ -45,7 +45,7 @@ pub(super) struct Verified {
 
 impl Verified {
     pub fn has_password_of(&self, users: &Users) -> bool {
-        (users.get(self.user)).is_some_and(|user| user.password == self.hash)
+        users.get(self.user).is_some_and(|user| user.password == self.hash)
     }
 }
 

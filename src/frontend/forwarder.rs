@@ -99,7 +99,7 @@ impl Forwarder {
     pub fn multiplexer(context: &NodeContext) -> io::Result<Multiplexer> {
         let address = context.address.clone();
         let multiplexer = Multiplexer::new(LANES, context.cluster.clone())?;
-        Ok((multiplexer.speaking(context.tls.clone())).calling_as(Caller::Node { address }))
+        Ok(multiplexer.speaking(context.tls.clone()).calling_as(Caller::Node { address }))
     }
 
     /// `clock` and `waker` belong to the multiplexer that [`Self::forward`] will get.
@@ -179,7 +179,7 @@ impl Forwarder {
     }
 
     pub fn memory_plan(&self) -> Plan {
-        (self.node()).map_or_else(Plan::default, |node| node.memory.plan())
+        self.node().map_or_else(Plan::default, |node| node.memory.plan())
     }
 
     /// Whether the node leads, or hears a leader.
@@ -252,7 +252,7 @@ impl Forwarder {
         let mut dispatcher = self.dispatcher.lock();
         let has_left =
             |pending: &Pending, delay| pending.has_left.as_ref().is_some_and(|it| it(delay));
-        (self.policy.lock()).step(|| self.now(), &mut dispatcher, has_left)
+        self.policy.lock().step(|| self.now(), &mut dispatcher, has_left)
     }
 
     /// [`Self::drain`] for callers outside the event loop.
@@ -350,7 +350,7 @@ impl Forwarder {
             let mut dispatcher = self.dispatcher.lock();
             if let Some(leader) = leader {
                 let is_own = |address: &str| self.context.is_at(address);
-                let former = (self.policy.lock()).follow(now, &mut dispatcher, leader, is_own);
+                let former = self.policy.lock().follow(now, &mut dispatcher, leader, is_own);
                 for server in former {
                     multiplexer.abandon(server, OVERDUE);
                 }

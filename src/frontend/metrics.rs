@@ -12,7 +12,7 @@ impl Forwarder {
     pub fn count(&self, protocol: Protocol, writes: bool, began: Duration, outcome: Outcome) {
         if let Some(node) = self.node() {
             let kind = if writes { Kind::Write } else { Kind::Read };
-            (node.requests).count(protocol, kind, outcome, self.now().saturating_sub(began));
+            node.requests.count(protocol, kind, outcome, self.now().saturating_sub(began));
         }
     }
 }

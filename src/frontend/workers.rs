@@ -56,7 +56,7 @@ struct State {
 impl State {
     /// A user leaves one thread of each kind to the others.
     fn may_start(&self, user: User, kind: Kind) -> bool {
-        let alike = (self.running.iter()).filter(|it| it.kind == kind);
+        let alike = self.running.iter().filter(|it| it.kind == kind);
         let own = alike.clone().filter(|it| it.user.is_some() && it.user == user);
         alike.count() < MAX_THREADS && own.count() < MAX_THREADS - 1
     }

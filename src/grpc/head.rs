@@ -134,7 +134,7 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
     if !(1..=9).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let count = (digits.iter()).fold(0, |count, digit| count * 10 + u64::from(digit - b'0'));
+    let count = digits.iter().fold(0, |count, digit| count * 10 + u64::from(digit - b'0'));
     Some(match unit {
         b'H' => Duration::from_secs(count * 3600),
         b'M' => Duration::from_secs(count * 60),

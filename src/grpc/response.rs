@@ -57,7 +57,7 @@ impl Encoder {
     /// The headers of a plain HTTP response, beginning with `:status`.
     pub fn put_fields(&mut self, out: &mut Vec<u8>, stream: u32, fields: &[(&str, String)]) {
         self.put(out, stream, 0, |out| {
-            (fields.iter()).for_each(|(name, value)| put_field(out, name, value.as_bytes()));
+            fields.iter().for_each(|(name, value)| put_field(out, name, value.as_bytes()));
         });
     }
 

@@ -157,7 +157,7 @@ impl ConnectionHandler for Connection {
         let request = Request { body, is_last: self.has_ended, ..head.request };
         let (conn, stream) = (self.conn.clone(), None);
         let output = Output { conn, stream };
-        (self.worker).route(Exchange::new(output, &self.is_authenticated, request));
+        self.worker.route(Exchange::new(output, &self.is_authenticated, request));
         ReadOutcome::Message
     }
 

@@ -48,7 +48,7 @@ impl Exchange {
         let response = response
             .with_cors(self.allowed_origin.as_deref())
             .with_challenge(self.request.is_from_page);
-        (self.output).queue_response(&response, &self.request, &mut Replies::new());
+        self.output.queue_response(&response, &self.request, &mut Replies::new());
     }
 
     pub fn refuse(self, status: Status, why: &str) {

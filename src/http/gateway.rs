@@ -84,7 +84,7 @@ impl Responder {
             true => (format!("{:x}\r\n", json.len() + 1), "\n\r\n"),
             false => (String::new(), "\n"),
         };
-        (self.exchange.output).queue(&[&start, json, end].map(str::as_bytes), &mut self.replies);
+        self.exchange.output.queue(&[&start, json, end].map(str::as_bytes), &mut self.replies);
     }
 
     /// Sends the queued lines.
@@ -95,7 +95,7 @@ impl Responder {
     pub fn end_stream(mut self) {
         self.begin_stream(Status::Ok);
         if self.exchange.request.accepts_chunks {
-            (self.exchange.output).queue(&[b"0\r\n\r\n"], &mut self.replies);
+            self.exchange.output.queue(&[b"0\r\n\r\n"], &mut self.replies);
         }
     }
 

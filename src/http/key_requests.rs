@@ -48,7 +48,7 @@ impl KeyRequest {
         let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now() };
         let output = self.exchange.output.clone();
         let has_left = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
-        (frontend.forwarder).request_for(
+        frontend.forwarder.request_for(
             self.principal,
             outgoing,
             Some(has_left),
@@ -71,7 +71,7 @@ impl KeyRequest {
             result = Database::native_result(result);
         }
         let outcome = result.as_ref().err().map_or(Outcome::Ok, outcome_of);
-        (worker.frontend.forwarder).count(Protocol::Http, sent.writes, sent.at, outcome);
+        worker.frontend.forwarder.count(Protocol::Http, sent.writes, sent.at, outcome);
         let response = match (self.op, result) {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
                 return streams.open(self.exchange, self.principal, watch, read.revision);

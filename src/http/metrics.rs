@@ -249,7 +249,7 @@ impl Page {
                 times.push((format!("kind=\"{kind}\""), *executed));
             }
             counts.extend(
-                (totals.ended.iter()).map(|(kind, outcome, count)| (labels(kind, outcome), *count)),
+                totals.ended.iter().map(|(kind, outcome, count)| (labels(kind, outcome), *count)),
             );
         }
         self.head((

@@ -54,13 +54,13 @@ impl Output {
     ) {
         match &self.stream {
             Some(stream) => stream.send_joined([bytes.clone(), Bytes::new()], replies),
-            None => (self.conn).queue_shared(start, &bytes[start.bytes.len()..], replies),
+            None => self.conn.queue_shared(start, &bytes[start.bytes.len()..], replies),
         }
     }
 
     /// The bytes that the client has not read.
     pub fn queued(&self) -> usize {
-        (self.stream.as_ref()).map_or_else(|| self.conn.queued(), Call::queued_bytes)
+        self.stream.as_ref().map_or_else(|| self.conn.queued(), Call::queued_bytes)
     }
 
     pub fn is_closed(&self) -> bool {

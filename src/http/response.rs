@@ -99,7 +99,7 @@ impl Response {
     /// Adds a header. Control characters and bytes beyond ASCII are percent-encoded.
     pub fn with(mut self, name: &'static str, value: impl std::fmt::Display) -> Self {
         let value = value.to_string();
-        (self.headers).push((name, utf8_percent_encode(&value, CONTROLS).to_string()));
+        self.headers.push((name, utf8_percent_encode(&value, CONTROLS).to_string()));
         self
     }
 

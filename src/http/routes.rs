@@ -53,7 +53,7 @@ impl Route {
         has_gateway: bool,
         is_at_metrics_port: bool,
     ) -> Result<Self, Response> {
-        let is_verbose = (request.query.split('&')).any(|word| word.starts_with("verbose"));
+        let is_verbose = request.query.split('&').any(|word| word.starts_with("verbose"));
         // No Host check: a supervisor may use any name, and kills the process if the probe fails.
         let live = Err(Response::text(Status::Ok, "ok\n"));
         let route = match &*request.path {

@@ -56,7 +56,7 @@ impl Requests {
 
     /// Whether a request with credentials is sending its body.
     pub fn awaits_body_of_user(&self) -> bool {
-        (self.awaiting_body.values()).any(|(_, it, _)| it.login.is_some() || it.token.is_some())
+        self.awaiting_body.values().any(|(_, it, _)| it.login.is_some() || it.token.is_some())
     }
 
     pub fn waiting(&self) -> usize {
@@ -127,7 +127,7 @@ impl Requests {
     fn serve(&self, call: Call, request: Request) {
         let (conn, stream) = (self.conn.clone(), Some(call));
         let output = Output { conn, stream };
-        (self.worker).route(Exchange::new(output, &self.is_authenticated, request));
+        self.worker.route(Exchange::new(output, &self.is_authenticated, request));
     }
 }
 

@@ -276,13 +276,13 @@ fn send_poll(worker: &Arc<Worker>, tag: usize, watch: Bytes) {
         }
     });
     let request = Request::new(0, Ask::Watch(watch), 0, POLL_TIMEOUT);
-    (worker.frontend).on_event_loop(move |node| node.request(request, reply));
+    worker.frontend.on_event_loop(move |node| node.request(request, reply));
 }
 
 impl Stream {
     fn say(&self, line: &Value) {
         let line = format!("{line}\n");
-        (self.exchange.output).queue(&[line.as_bytes()], &mut Replies::new());
+        self.exchange.output.queue(&[line.as_bytes()], &mut Replies::new());
     }
 }
 

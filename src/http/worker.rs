@@ -151,7 +151,7 @@ impl Worker {
         let (worker, client) = (self.clone(), Client::Connection(exchange.output.conn.clone()));
         let then = move |verdict: Verdict| {
             // Set before the event loop resumes the connection and gives it a slot.
-            (exchange.is_authenticated).fetch_or(verdict.is_ok(), Ordering::SeqCst);
+            exchange.is_authenticated.fetch_or(verdict.is_ok(), Ordering::SeqCst);
             exchange.auth_result = Some(verdict);
             worker.submit(route, exchange);
         };
@@ -170,7 +170,7 @@ impl Worker {
             worker.submit(route, exchange);
         });
         let timeout = ConfirmTimeout::WhileLed(PROBE_TIMEOUT);
-        (self.frontend)
+        self.frontend
             .on_event_loop(move |node| node.confirm(ConnectionIdentity::Nobody, timeout, then));
     }
 
@@ -236,7 +236,7 @@ impl Worker {
                 }
             }
             streams.poll(multiplexer.now(), self);
-            let due = (gateway.as_mut()).map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
+            let due = gateway.as_mut().map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
             let due = due.min(members.poll(multiplexer.now()));
             multiplexer.wait(due.min(streams.due()), &mut completions)?;
             for completion in completions.drain(..) {
@@ -396,7 +396,7 @@ impl Batch<'_> {
     }
 
     fn pass_to_gateway(&mut self, mut exchange: Exchange) {
-        let gateway = (self.gateway.as_mut()).expect("only a gateway's requests have this route");
+        let gateway = self.gateway.as_mut().expect("only a gateway's requests have this route");
         let streams = self.streams;
         let may_wait = gateway.may_wait(&exchange.request.path);
         if may_wait && let Some(why) = streams.refusal() {

@@ -373,7 +373,7 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
     front_ends::Options {
         redis,
         has_local_reads: args.etcd_local_reads,
-        metrics_listen: (args.metrics_listen.as_deref()).map(|it| input::address(it).into()),
+        metrics_listen: args.metrics_listen.as_deref().map(|it| input::address(it).into()),
     }
 }
 

@@ -295,7 +295,7 @@ fn serve(
 /// Reloads the certificates on SIGHUP, and stops the node on any other signal.
 fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     let tls = config.tls.as_deref();
-    let signal = (signals.forever()).find(|it| !tls::reload_on_sighup(*it, node, tls));
+    let signal = signals.forever().find(|it| !tls::reload_on_sighup(*it, node, tls));
     let Some(signal) = signal else {
         return;
     };

@@ -34,7 +34,9 @@ pub struct StopPoint {
 pub(super) fn parse_time(text: &str) -> Result<UnixMs, String> {
     let ms = match text.parse::<jiff::Timestamp>() {
         Ok(time) => u64::try_from(time.as_millisecond()).ok(),
-        Err(_) => (text.parse::<f64>().ok())
+        Err(_) => text
+            .parse::<f64>()
+            .ok()
             .filter(|seconds| (0.0..1e11).contains(seconds))
             .map(|seconds| (seconds * 1000.0).round() as u64),
     };

@@ -190,7 +190,8 @@ impl<'a> Replier<'a> {
             Some(String::from_utf8_lossy(capped(&bytes)).into_owned())
         };
         let verbatim = || text(field(table, "verbatim_string").as_table()?, "string");
-        (text(table, "err").map(Value::error))
+        text(table, "err")
+            .map(Value::error)
             .or_else(|| text(table, "ok").map(|text| Value::Simple(text.into())))
             .or_else(|| number(&field(table, "double")).map(Value::Double))
             .or_else(|| {

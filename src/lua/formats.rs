@@ -228,7 +228,7 @@ fn json_table(run: &Run, table: &Table, depth: usize, out: &mut Vec<u8>) -> mlua
         return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
     }
     let (count, highest) = shape(run, table)?;
-    let most = (settings.sparse_ratio.saturating_mul(count)).max(settings.sparse_length);
+    let most = settings.sparse_ratio.saturating_mul(count).max(settings.sparse_length);
     let is_sparse = settings.sparse_ratio > 0 && highest.is_some_and(|highest| highest > most);
     if is_sparse && settings.converts_sparse == 0 {
         return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
@@ -312,7 +312,8 @@ impl Setting {
                 words.iter().position(|it| text == *it)
             }
             (Self::Switch(..), _) => None,
-            (Self::Number(_, least, most), given) => (lua.coerce_number(given)?)
+            (Self::Number(_, least, most), given) => lua
+                .coerce_number(given)?
                 .filter(|it| (least as f64..most as f64 + 1.0).contains(it))
                 .map(|it| it as usize),
         };

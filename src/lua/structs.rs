@@ -182,7 +182,9 @@ fn unpack(lua: &Lua, mut format: Format, data: &[u8], start: f64) -> Result<Mult
         let too_short = || format.bad(2, "data string too short");
         let rest = data.get(offset..).ok_or_else(too_short)?;
         let size = match (field.letter, field.size) {
-            (b's', _) => (rest.iter().position(|byte| *byte == 0))
+            (b's', _) => rest
+                .iter()
+                .position(|byte| *byte == 0)
                 .ok_or_else(|| Error::runtime("unfinished string in data"))?,
             (b'c', 0) => match lua.coerce_number(values.pop_back().unwrap_or(Value::Nil))? {
                 Some(size) if size > -1.0 => size as usize,

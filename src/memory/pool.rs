@@ -95,7 +95,7 @@ impl Memory {
     /// or fragmentation has taken.
     pub fn note_resident(&self, bytes: u64) {
         let borrowed = self.borrowed.load(Relaxed) as u64;
-        (self.unborrowed).store(bytes.saturating_sub(borrowed), Relaxed);
+        self.unborrowed.store(bytes.saturating_sub(borrowed), Relaxed);
     }
 
     fn spare(&self) -> usize {
@@ -140,7 +140,8 @@ impl Memory {
         let pools = self.pools();
         let row = |(purpose, name)| {
             let all = pools.iter().map(|pool| pool.lock());
-            let (used, limit) = (all.filter(|it| it.purpose == Some(purpose)))
+            let (used, limit) = all
+                .filter(|it| it.purpose == Some(purpose))
                 .map(|it| (it.used, it.limit()))
                 .reduce(|sum, next| (sum.0 + next.0, sum.1.saturating_add(next.1)))?;
             Some(PoolUsage { name, used, limit })
@@ -151,7 +152,7 @@ impl Memory {
 
 impl Usage {
     fn borrowed(&self) -> usize {
-        (self.node.as_ref()).map_or(0, |(_, guaranteed)| self.used.saturating_sub(*guaranteed))
+        self.node.as_ref().map_or(0, |(_, guaranteed)| self.used.saturating_sub(*guaranteed))
     }
 
     fn limit(&self) -> usize {
@@ -194,7 +195,7 @@ impl Usage {
         if let Some((node, _)) = &self.node
             && self.borrowed() != borrowed
         {
-            (node.borrowed).fetch_add(self.borrowed().wrapping_sub(borrowed), Relaxed);
+            node.borrowed.fetch_add(self.borrowed().wrapping_sub(borrowed), Relaxed);
         }
         if let Some(user) = claim.user {
             match self.by_user.get(&user).unwrap_or(&0) - before + amount {

@@ -111,7 +111,7 @@ impl Limits {
 
     /// The file descriptor limit that these limits need, if the process needs `own` besides.
     pub(crate) fn open_files(&self, own: usize) -> usize {
-        (self.max_clients).saturating_add(self.beside_clients + RESERVED_FILES.max(own))
+        self.max_clients.saturating_add(self.beside_clients + RESERVED_FILES.max(own))
     }
 
     /// Limits that fit a file descriptor limit. A node that cannot open a log segment must stop, so

@@ -42,7 +42,7 @@ impl ClientCount {
 
     pub fn add_gauges(&self, status: &mut Status) {
         let gauges = [(gauge::CLIENTS, self.get()), (gauge::MAX_CLIENTS, self.max)];
-        (status.gauges).extend(gauges.map(|(name, value)| (name.to_string(), value as u64)));
+        status.gauges.extend(gauges.map(|(name, value)| (name.to_string(), value as u64)));
     }
 }
 

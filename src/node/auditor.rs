@@ -109,7 +109,8 @@ impl Pending {
             Ask::Change { change, force } => {
                 member_change(by_client(shared, Event::Member, reply), change).with("force", force)
             }
-            Ask::Join(join) => (by_client(shared, Event::Member, reply).with("action", "join"))
+            Ask::Join(join) => by_client(shared, Event::Member, reply)
+                .with("action", "join")
                 .with("member", join.id)
                 .with("member_address", &join.address),
             Ask::Transfer(to) => {
@@ -121,7 +122,8 @@ impl Pending {
             Ask::Fetch { snapshot, .. } => {
                 let downloads = shared.auditor.downloads.clone();
                 download = Some(((reply.address(), *snapshot), downloads));
-                (by_client(shared, Event::Backup, reply).with("action", "download"))
+                by_client(shared, Event::Backup, reply)
+                    .with("action", "download")
                     .with("revision", snapshot)
             }
             _ => return None,

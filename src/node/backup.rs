@@ -203,7 +203,7 @@ impl<S: StateMachine> Handle<S> {
         };
         Ok(thread::scope(|scope| {
             // If the thread cannot start, its input is dropped, which fails the backup.
-            let _ = (thread::Builder::new().name("backup".into())).spawn_scoped(scope, encode);
+            let _ = thread::Builder::new().name("backup".into()).spawn_scoped(scope, encode);
             write_backup(file, &identity, meta, write_state)
         })?)
     }

@@ -274,7 +274,7 @@ impl Raft {
     /// Whether the node hears a leader to which it may not respond. That leader does not keep the
     /// node's log up to date.
     pub(crate) fn is_unknown_to_leader(&self) -> bool {
-        (self.heard_leader()).is_some_and(|leader| !self.common.may_respond(leader))
+        self.heard_leader().is_some_and(|leader| !self.common.may_respond(leader))
     }
 
     fn heard_leader(&self) -> Option<Sender> {

@@ -84,8 +84,7 @@ impl Batch {
     /// `expected` is the number of calls for which the first job reserves room.
     pub fn add_call(&mut self, call: Call<Bytes>, size: Size, expected: usize) {
         self.size = self.size.plus(size);
-        let first =
-            (self.first).get_or_insert_with(|| Part::pipeline(Vec::with_capacity(expected)));
+        let first = self.first.get_or_insert_with(|| Part::pipeline(Vec::with_capacity(expected)));
         let last = &mut self.later.back_mut().unwrap_or(first).job;
         if is_transaction(last) {
             self.later.push_back(Part::pipeline(vec![Step::Call(call)]));

@@ -435,7 +435,7 @@ impl Router {
         };
         let router = self.clone();
         let (has_left, began) = (has_left(needs, &tasks), self.forwarder.now());
-        (self.forwarder).request_for(principal, outgoing, has_left, move |answer, replies| {
+        self.forwarder.request_for(principal, outgoing, has_left, move |answer, replies| {
             match answer {
                 Ok(reply) => router.distribute(tasks, (needs, began), reply, replies),
                 Err(error) => {
@@ -455,12 +455,12 @@ impl Router {
         };
         let now = self.forwarder.now();
         !tasks.iter().any(needs_entry)
-            && (self.version).had_reached(cluster_version::ISOLATION, &self.context, now)
+            && self.version.had_reached(cluster_version::ISOLATION, &self.context, now)
     }
 
     fn can_read_locally(&self) -> bool {
         self.forwarder.node().is_some()
-            && (self.version).has_reached(cluster_version::DATABASES, &self.context)
+            && self.version.has_reached(cluster_version::DATABASES, &self.context)
     }
 
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
@@ -485,7 +485,7 @@ impl Router {
     }
 
     fn count(&self, (needs, began): Sent, outcome: Outcome) {
-        (self.forwarder).count(Protocol::Redis, needs & WRITE != 0, began, outcome);
+        self.forwarder.count(Protocol::Redis, needs & WRITE != 0, began, outcome);
     }
 
     /// Drops all tasks, which closes their clients' connections.

@@ -122,7 +122,7 @@ impl Stats {
         if self.tracks_latencies() {
             let new = || Box::new(Histogram::new(2).expect("two digits are a valid precision"));
             // The histogram grows as needed, so recording does not fail.
-            let _ = (calls.latencies.get_or_insert_with(new)).record_n(timing.waited_us, count);
+            let _ = calls.latencies.get_or_insert_with(new).record_n(timing.waited_us, count);
         }
     }
 

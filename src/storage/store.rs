@@ -99,7 +99,7 @@ impl Storage {
         let recovered = Recovered {
             hard_state: vote.state(),
             base,
-            notes: (vote.note().into_iter()).chain(last.note()).chain(snapshots.notes()).collect(),
+            notes: vote.note().into_iter().chain(last.note()).chain(snapshots.notes()).collect(),
             snapshot: snapshots.newest.clone(),
             entries: std::mem::take(&mut replay.entries),
         };

@@ -127,7 +127,7 @@ impl Model {
 
     /// Removes all expired keys and leases.
     pub fn expire(&mut self, at: At) {
-        let leases = (self.leases.iter()).filter(|(_, lease)| lease.ends_ms < at.time_ms);
+        let leases = self.leases.iter().filter(|(_, lease)| lease.ends_ms < at.time_ms);
         self.expire_with(at, &Vec::from_iter(leases.map(|(id, _)| *id)));
     }
 

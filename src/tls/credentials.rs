@@ -228,7 +228,7 @@ impl Credentials {
     pub(crate) fn answer(&self, hello: &[u8], prefers_http2: bool) -> Result<Session, String> {
         let loaded = self.loaded.read().clone();
         let config = match alpn::offers_http2(hello) {
-            true => (loaded.alpn_servers.as_ref()).map(|it| &it[usize::from(prefers_http2)]),
+            true => loaded.alpn_servers.as_ref().map(|it| &it[usize::from(prefers_http2)]),
             false => loaded.server.as_ref(),
         };
         let mut session = Session::answer(config.ok_or("this node has no certificate")?.clone())?;

@@ -40,7 +40,7 @@ pub(crate) fn call(
     // In TLS 1.2, a server can use a P-384 certificate only if the client offers that group.
     provider.kx_groups.push(SECP384R1);
     let provider = Arc::new(provider);
-    let own = (settings.own.as_ref()).map(|(chain, key)| certified_key(chain, key, &provider));
+    let own = settings.own.as_ref().map(|(chain, key)| certified_key(chain, key, &provider));
     let own = own.transpose()?;
     let pinned = certificates(&settings.authority)?;
     let mut roots = RootCertStore::empty();
@@ -166,7 +166,7 @@ impl Verifier {
         let mut schemes = self.algorithms.mapping.iter();
         let mut candidates = schemes.find(|it| it.0 == signed.scheme)?.1.iter();
         let algorithm = candidates.find(|it| it.public_key_alg_id()[..] == kind[..])?;
-        (algorithm.verify_signature(key, message, signed.signature())).ok()
+        algorithm.verify_signature(key, message, signed.signature()).ok()
     }
 }
 
@@ -180,7 +180,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.pin(shown) {
-            None => (self.trust).verify_server_cert(shown, intermediates, name, ocsp, now),
+            None => self.trust.verify_server_cert(shown, intermediates, name, ocsp, now),
             Some(pin) if now < pin.not_before => Err(CertificateError::NotValidYet.into()),
             Some(pin) if now > pin.not_after => Err(CertificateError::Expired.into()),
             Some(_) => Ok(ServerCertVerified::assertion()),

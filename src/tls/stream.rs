@@ -40,7 +40,7 @@ impl Stream {
 
     /// Whether there is a TLS session, and the server has answered its handshake.
     pub fn is_secured(&self) -> bool {
-        (self.tls.as_ref()).is_some_and(|tls| !tls.lock().session.is_opening())
+        self.tls.as_ref().is_some_and(|tls| !tls.lock().session.is_opening())
     }
 
     /// What has to be written to the socket so that these bytes arrive. The results must be written

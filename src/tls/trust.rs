@@ -84,7 +84,7 @@ impl Trust {
     pub fn check_node(&self, name: Option<ServerName<'_>>) -> Result<(), Error> {
         let (own, intermediates) = self.own.split_first().ok_or(Error::NoCertificatesPresented)?;
         let (now, wanted) = (UnixTime::now(), name.as_ref().unwrap_or(&*NO_HOST));
-        match (self.verifier).verify_server_cert(own, intermediates, wanted, &[], now) {
+        match self.verifier.verify_server_cert(own, intermediates, wanted, &[], now) {
             Err(Error::InvalidCertificate(why)) if name.is_none() && is_other_name(&why) => {}
             Err(other) => return Err(other),
             Ok(_) => {}
@@ -105,7 +105,7 @@ impl Trust {
         // server's always fails, but reports expiry before any other error.
         let has_ended = |issuer| {
             use CertificateError::{Expired, ExpiredContext};
-            let verified = (self.verifier).verify_server_cert(issuer, &[], &NO_HOST, &[], time);
+            let verified = self.verifier.verify_server_cert(issuer, &[], &NO_HOST, &[], time);
             matches!(verified, Err(Error::InvalidCertificate(Expired | ExpiredContext { .. })))
         };
         self.fault(at).is_some() || !self.issuers.is_empty() && self.issuers.iter().all(has_ended)

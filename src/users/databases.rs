@@ -151,7 +151,7 @@ impl Users {
             return Err("the rights in single databases are malformed".into());
         }
         // An empty list stays, so that revoking the last grant does not open the other databases.
-        (Arc::make_mut(&mut self.0).database_grants).insert(user, grants);
+        Arc::make_mut(&mut self.0).database_grants.insert(user, grants);
         Ok(())
     }
 }

@@ -136,7 +136,7 @@ impl RoleChange {
             let (name, password) = (name.into(), password.into());
             Change::Password { name, password }.check()?;
         }
-        if (self.role()).is_some_and(|role| !(1..=MAX_ROLE_NAME).contains(&role.len())) {
+        if self.role().is_some_and(|role| !(1..=MAX_ROLE_NAME).contains(&role.len())) {
             return Err(format!("a role's name has 1 to {MAX_ROLE_NAME} bytes"));
         }
         match self {
@@ -164,7 +164,7 @@ impl Roles {
         let roles = held.filter(|it| *it != ROOT).flat_map(|it| self.roles.get(it));
         let grants =
             roles.flatten().map(|(prefix, right)| Grant { right: *right, prefix: prefix.clone() });
-        (grants.map(|grant| DatabaseGrant { database: 0, grant })).collect()
+        grants.map(|grant| DatabaseGrant { database: 0, grant }).collect()
     }
 
     fn role_mut(&mut self, role: &str) -> Result<&mut Role, String> {
@@ -179,14 +179,14 @@ impl Roles {
             RoleChange::AddUser { name, password } => {
                 let why = format!("there are {MAX_USERS} users, which is the limit");
                 require(self.inactive.len() < MAX_USERS, &why)?;
-                (self.inactive).insert(name.clone(), (index, password.clone()));
+                self.inactive.insert(name.clone(), (index, password.clone()));
             }
             RoleChange::RemoveUser { name } => {
                 self.inactive.remove(name);
                 self.held.remove(name);
             }
             RoleChange::Password { name, password } => {
-                (self.inactive.entry(name.clone())).and_modify(|it| it.1.clone_from(password));
+                self.inactive.entry(name.clone()).and_modify(|it| it.1.clone_from(password));
             }
             RoleChange::GrantRole { name, role } => {
                 let is_known = role == ROOT || self.roles.contains_key(role);

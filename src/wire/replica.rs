@@ -125,7 +125,7 @@ impl Status {
 
     /// 0 unless the cluster was restored or recovered. An import moves only the index offset.
     pub(crate) fn fork_offset(&self) -> u64 {
-        let offset = (self.gauge(gauge::FORK_OFFSET)).or(self.gauge(gauge::INDEX_OFFSET));
+        let offset = self.gauge(gauge::FORK_OFFSET).or(self.gauge(gauge::INDEX_OFFSET));
         offset.unwrap_or(0)
     }
 

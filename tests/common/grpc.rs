@@ -84,7 +84,7 @@ impl Client {
         if self.compresses {
             block.extend(header("grpc-encoding", "gzip"));
             content.clear();
-            (GzEncoder::new(request, Default::default()).read_to_end(&mut content)).unwrap();
+            GzEncoder::new(request, Default::default()).read_to_end(&mut content).unwrap();
         }
         self.frame(HEADERS, END_HEADERS, stream, &block);
         let len = (content.len() as u32).to_be_bytes();

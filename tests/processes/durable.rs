@@ -168,8 +168,7 @@ impl Trace {
         broken: &mut Vec<Broken>,
     ) {
         let here = |stored: &&Stored<Entry>| stored.what.id.index == index && stored.written <= at;
-        let term: Option<Term> =
-            (self.log.iter().rev()).find(here).map(|stored| stored.what.id.term);
+        let term: Option<Term> = self.log.iter().rev().find(here).map(|stored| stored.what.id.term);
         let meant = |entry: &Entry| entry.id.index == index && Some(entry.id.term) == term;
         rely(&self.log, at, meant, says, broken);
     }

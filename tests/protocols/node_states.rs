@@ -125,7 +125,7 @@ impl Site {
     }
 
     fn remove_node(&self) {
-        wait_for(|| (self.admin).change_members(ChangeRequest::Remove(NODE), false));
+        wait_for(|| self.admin.change_members(ChangeRequest::Remove(NODE), false));
     }
 
     /// Checks a node that knows of its removal. It may still forward a read to the leader.

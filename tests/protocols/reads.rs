@@ -159,7 +159,7 @@ impl Listeners {
         assert_eq!(tracker.ask("CLIENT TRACKING ON"), "+OK\r\n");
         let mut blocked = client.redis();
         blocked.send("BLPOP shop/jobs 0");
-        (client.redis()).wait_for("INFO clients", "blocked_clients:1");
+        client.redis().wait_for("INFO clients", "blocked_clients:1");
         let redis = [subscriber, tracker, blocked];
         Self { etcd, http, redis }
     }

@@ -53,7 +53,7 @@ fn codes(client: &mut Client, count: usize) -> Vec<String> {
 
 fn is_closed(client: &mut Client) -> bool {
     let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
-    (client.try_answer()).is_err_and(|error| closed.contains(&error.kind()))
+    client.try_answer().is_err_and(|error| closed.contains(&error.kind()))
 }
 
 #[test]

@@ -154,7 +154,7 @@ impl Pipeline {
 }
 
 fn encode(commands: &str) -> Vec<u8> {
-    (commands.split(';').flat_map(|it| encoded(&words(it)))).collect()
+    commands.split(';').flat_map(|it| encoded(&words(it))).collect()
 }
 
 /// The lines of replies, without the time, the wording of denials and the padding of large values.

@@ -54,7 +54,7 @@ fn groups(client: &mut Client, line: &str, size: usize) -> Vec<String> {
     let words = elements(reply.as_bytes()).map(|it| match it.string {
         // Redis 7.0 prints other digits of the same scores.
         Some(_) if line.starts_with("ZRANGE") => {
-            (it.text().parse::<f64>()).map_or(it.text(), |score| score.to_string())
+            it.text().parse::<f64>().map_or(it.text(), |score| score.to_string())
         }
         Some(_) => it.text(),
         None => it.line,

@@ -158,7 +158,7 @@ impl World {
                 self.deliver(node, usize::MAX);
             }
         }
-        (self.nodes[node].waiters).block(self.last_id, wait, deadline, unseen);
+        self.nodes[node].waiters.block(self.last_id, wait, deadline, unseen);
     }
 
     fn arrive_at_random(&mut self, node: usize) {

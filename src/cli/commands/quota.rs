@@ -144,7 +144,7 @@ impl Usage {
 
     /// The policy that applies to one of the databases.
     pub fn policy_of(&self, database: &DatabaseUsage) -> Policy {
-        (database.policy.and_then(Policy::from_number)).unwrap_or(self.policy)
+        database.policy.and_then(Policy::from_number).unwrap_or(self.policy)
     }
 }
 

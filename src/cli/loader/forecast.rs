@@ -75,7 +75,7 @@ impl Capacity {
 
     /// Whether so many bytes fit, whichever databases they go to.
     pub fn has_room_for(&self, bytes: u64) -> bool {
-        (self.shares.iter().flatten()).all(|share| share.has_room_for(bytes))
+        self.shares.iter().flatten().all(|share| share.has_room_for(bytes))
     }
 
     /// Fails if the load does not fit. Returns a warning instead if keys would be evicted for it,
@@ -205,7 +205,7 @@ impl Change {
         self.added_with_ttl += if new.has_ttl { new.bytes } else { 0 };
         self.freed += old_bytes;
         let kept = if new.is_staged { old_bytes } else { 0 };
-        self.peak = (self.peak).max((self.added + kept).saturating_sub(self.freed));
+        self.peak = self.peak.max((self.added + kept).saturating_sub(self.freed));
     }
 }
 

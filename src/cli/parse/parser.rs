@@ -168,7 +168,8 @@ fn has_condition_keyword(text: &[u8]) -> bool {
 /// The branches start at the first `then`. Starting at the last `then` would accept the comment in
 /// `txn if missing a then # only then delete b` as a branch.
 fn has_valid_branches(words: &[Word]) -> bool {
-    let branches = (words.iter())
+    let branches = words
+        .iter()
         .skip_while(|word| !word.bytes.eq_ignore_ascii_case(b"then"))
         .map(|word| word.bytes.clone().into());
     let condition = ["if", "exists", "key"].map(Bytes::from);

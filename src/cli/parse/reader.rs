@@ -67,7 +67,10 @@ impl Statement {
         match self.quote {
             _ if self.is_too_long() => false,
             // No further line can correct the quote in `it's`.
-            Some(_) => (self.text.split(|it| b"'\"".contains(it)).next())
+            Some(_) => self
+                .text
+                .split(|it| b"'\"".contains(it))
+                .next()
                 .is_some_and(|before| before.last().is_none_or(u8::is_ascii_whitespace)),
             None => parser::goes_on(&self.text),
         }
@@ -163,7 +166,7 @@ fn has_several_lines(text: &[u8]) -> bool {
     while !rest.is_empty() {
         let line = rest.split_off(..lexer::until_carriage_return(rest));
         let mut words = line.unwrap_or_default().trim_ascii().split(u8::is_ascii_whitespace);
-        if (words.next()).is_some_and(|it| it.starts_with(b"#") || catalog::find(it).is_some()) {
+        if words.next().is_some_and(|it| it.starts_with(b"#") || catalog::find(it).is_some()) {
             return true;
         }
     }

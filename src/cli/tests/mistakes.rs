@@ -92,7 +92,9 @@ fn no_mistake_hides_a_step_after_a_forgotten_connective() {
         for rest in ["and \n get a", "else set c 1", "d AND del c"] {
             for step in mistakes(&format!("{name} guarded {rest}")) {
                 let (is_kept, errors) = run(&format!("txn if missing a then put c 1\n  {step}"));
-                let has_connective = (step.to_lowercase().lines())
+                let has_connective = step
+                    .to_lowercase()
+                    .lines()
                     .filter(|line| line.contains("guarded"))
                     .any(|line| line.split(' ').any(|word| ["and", "else"].contains(&word)));
                 let is_warned = !has_connective && errors.contains(": warning: ");

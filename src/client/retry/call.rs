@@ -231,7 +231,7 @@ impl Call {
     /// Makes a newly named leader the next server, without a pause. Returns false, and does
     /// nothing, if the call backs off from an overloaded one, or its request may have killed one.
     pub(crate) fn redirect(&mut self, leader: usize) -> bool {
-        let is_suspect = (self.poison_check.as_deref()).is_some_and(PoisonCheck::is_confirming);
+        let is_suspect = self.poison_check.as_deref().is_some_and(PoisonCheck::is_confirming);
         let may_redirect = !self.overloaded && !is_suspect;
         if may_redirect {
             (self.hint, self.not_before) = (Some(leader), Duration::ZERO);
@@ -291,7 +291,7 @@ impl Call {
     pub(crate) fn prolong(&mut self, until: Duration) {
         // A call retries an invalid request only to learn the outcome of an earlier attempt. Do not
         // extend such a call: the client would wait longer while servers repeat the rejection.
-        if !(self.failures.values()).any(|it| matches!(it, AttemptError::Invalid(_))) {
+        if !self.failures.values().any(|it| matches!(it, AttemptError::Invalid(_))) {
             self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
         }
     }

@@ -153,7 +153,7 @@ impl Stop {
     /// Whether the call is cancelled, or its attempt is no longer needed.
     pub fn is_set(&self) -> bool {
         self.epoch.load(Ordering::SeqCst) != self.since
-            || (self.overdue.as_ref()).is_some_and(|it| it.new_leader().is_some())
+            || self.overdue.as_ref().is_some_and(|it| it.new_leader().is_some())
             || self.other.as_ref().is_some_and(|other| other.is_set())
     }
 }

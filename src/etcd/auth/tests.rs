@@ -129,7 +129,7 @@ fn a_token_is_refused_unless_the_cluster_knows_its_key() {
     let issued = front.credentials.token.as_deref().unwrap();
     assert!(sealed::open(issued, |id| users.get(id), 0).is_none());
     assert_eq!(front.status(), Ok(()));
-    let forged = (Signer::generate().unwrap()).sign(users.named("ann").unwrap(), u64::MAX);
+    let forged = Signer::generate().unwrap().sign(users.named("ann").unwrap(), u64::MAX);
     front.credentials.token = Some(forged);
     assert_eq!(front.status(), Err(status::INVALID_TOKEN), "a forged token works");
 }

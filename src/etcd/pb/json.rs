@@ -71,7 +71,8 @@ impl Json for Bytes {
             text
         };
         let text = text.trim_end_matches('=');
-        (STANDARD_NO_PAD.decode(text))
+        STANDARD_NO_PAD
+            .decode(text)
             .or_else(|_| URL_SAFE_NO_PAD.decode(text))
             .map(Bytes::from)
             .map_err(|_| expected("base64"))

@@ -40,7 +40,7 @@ pub(in crate::etcd) fn seal(user: &User, password: &str, expires_s: u64) -> Opti
     let mut sealed = [password.as_bytes(), &[END]].concat();
     sealed.resize(sealed.len().next_multiple_of(BLOCK), 0);
     let unique = Nonce::assume_unique_for_key(nonce);
-    (key(user)?.seal_in_place_append_tag(unique, Aad::from(&head), &mut sealed)).ok()?;
+    key(user)?.seal_in_place_append_tag(unique, Aad::from(&head), &mut sealed).ok()?;
     Some(URL_SAFE_NO_PAD.encode([&head, &nonce[..], &sealed].concat()))
 }
 
@@ -57,7 +57,7 @@ pub(in crate::etcd) fn open<'a>(
     let user = find(UserId::from_le_bytes(*head.first_chunk()?))?;
     let expires_s = u64::from_le_bytes(*head.last_chunk()?);
     let nonce = Nonce::assume_unique_for_key(*nonce);
-    let padded = (key(user)?.open_in_place(nonce, Aad::from(head), sealed)).ok()?;
+    let padded = key(user)?.open_in_place(nonce, Aad::from(head), sealed).ok()?;
     let end = padded.iter().rposition(|byte| *byte == END)?;
     let password = String::from_utf8(padded[..end].to_vec()).ok()?;
     // An empty password would be taken for a verified client certificate.

@@ -45,7 +45,7 @@ impl Engine {
         let sent = self.send_page(&events, from..=last, &self.current, None);
         self.end_watches(&sent);
         self.next = sent.next;
-        (sent.skipped.into_iter()).for_each(|id| self.move_to(id, from));
+        sent.skipped.into_iter().for_each(|id| self.move_to(id, from));
         true
     }
 

@@ -255,7 +255,7 @@ impl Engine {
             Some(events) => (self.next > events.revision()).then_some(Purpose::Next),
         };
         let complete = (!self.unverified.is_empty()).then_some(Purpose::Complete);
-        (self.source.ask(need, now)).or_else(|| self.source.ask(complete, now))
+        self.source.ask(need, now).or_else(|| self.source.ask(complete, now))
     }
 
     /// The callbacks of the waits that have ended.

@@ -65,7 +65,7 @@ impl Engine {
             stream.owes_progress = false;
             stream.send((self.header)((self.next - 1).max(1)), about(NO_WATCH));
         }
-        let is_ready = (stream.requests.front()).is_some_and(|it| it.0 <= self.confirmed);
+        let is_ready = stream.requests.front().is_some_and(|it| it.0 <= self.confirmed);
         match is_ready.then(|| stream.requests.pop_front()).flatten() {
             None => {
                 stream.requests.shrink_to(2 * stream.requests.len() + 4);
@@ -171,7 +171,7 @@ impl Engine {
 
 impl Stream {
     fn principal(&self) -> Principal {
-        (self.client.as_ref()).map_or(Principal::Node, |it| it.principal)
+        self.client.as_ref().map_or(Principal::Node, |it| it.principal)
     }
 
     fn choose_watch_id(&mut self) -> i64 {

@@ -106,7 +106,7 @@ impl WatchStream {
 
     /// Sets whether the client has so much to read that the stream is full.
     pub fn stall(&self, is_stalled: bool) {
-        (self.responses.is_stalled).store(is_stalled, Ordering::Relaxed);
+        self.responses.is_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
     /// Takes one turn on a node with these events, and returns what it has sent. A confirmation
@@ -125,7 +125,7 @@ impl WatchStream {
             let copy = Box::new(node.clone());
             self.inputs.push(Input::Copy(purpose, applied, copy));
         }
-        (self.inputs.drain(..)).for_each(|input| self.engine.take(input, now));
+        self.inputs.drain(..).for_each(|input| self.engine.take(input, now));
         self.engine.turn(now);
         while let Some(ask) = self.engine.ask(now) {
             match ask {
@@ -140,7 +140,7 @@ impl WatchStream {
     fn request(&mut self, request: pb::WatchUnion) {
         let request_union = Some(request);
         let request = Request::new(pb::WatchRequest { request_union });
-        (self.inputs).extend(request.map(|it| Input::Request(STREAM, it, Charge::none())));
+        self.inputs.extend(request.map(|it| Input::Request(STREAM, it, Charge::none())));
     }
 }
 
@@ -177,7 +177,7 @@ fn decode(message: Bytes) -> WatchResponse {
         watch_id: response.watch_id,
         revision: response.header.unwrap_or_default().revision.cast_unsigned(),
         created: response.created,
-        canceled: (response.canceled).then_some(response.compact_revision.cast_unsigned()),
+        canceled: response.canceled.then_some(response.compact_revision.cast_unsigned()),
         events: response.events.into_iter().map(event).collect(),
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn without_timeouts(routes: Routes, mut context: NodeContext) -> Arc<
 /// Makes the forwarder find its node without a leader at this time.
 pub(crate) fn lose_leader(forwarder: &Forwarder, now: Duration) {
     let mut dispatcher = forwarder.dispatcher.lock();
-    (forwarder.policy.lock()).follow(now, &mut dispatcher, None, |_| true);
+    forwarder.policy.lock().follow(now, &mut dispatcher, None, |_| true);
 }
 
 #[test]
@@ -32,7 +32,8 @@ fn a_write_leaves_a_silent_leader_without_a_timeout_and_is_executed_once() {
     let (tell, told) = crossbeam::channel::bounded(1);
     let (key, value) = ("k".into(), "v".into());
     let append = Outgoing::Native(RequestKind::Write(Op::Append { key, value }));
-    (frontend.forwarder)
+    frontend
+        .forwarder
         .request(Principal::Nobody, append, move |result, _| tell.send(result).unwrap());
     frontend.flush(&mut node);
     let result = wait_for("the new leader's reply", || told.try_recv().ok());

@@ -175,7 +175,7 @@ impl Session {
 
     /// Whether the service may still send on this stream.
     pub fn is_open(&self, id: u32) -> bool {
-        (self.streams.get(&id)).is_some_and(|stream| matches!(stream.state, State::Open))
+        self.streams.get(&id).is_some_and(|stream| matches!(stream.state, State::Open))
     }
 
     /// The bytes that the client's requests and unread responses occupy.
@@ -204,7 +204,7 @@ impl Session {
         if self.next_deadline.is_none_or(|next| next > now) {
             return;
         }
-        let deadlines = (self.streams.iter()).filter_map(|(id, it)| Some((it.deadline?, *id)));
+        let deadlines = self.streams.iter().filter_map(|(id, it)| Some((it.deadline?, *id)));
         let (due, later): (Vec<_>, Vec<_>) = deadlines.partition(|(deadline, _)| *deadline <= now);
         let next = later.into_iter().map(|(deadline, _)| deadline).min();
         self.next_deadline = next.map(|next| next.max(now + EXPIRY_INTERVAL));

@@ -80,7 +80,7 @@ impl Session {
             Ok(head) => self.open(id, head, ends_stream, now),
             Err(Rejection::Malformed) => self.reset(id, Reason::Protocol),
             Err(Rejection::Http(status, why)) => {
-                (self.encoder).put_http_error(&mut self.urgent, id, status, why);
+                self.encoder.put_http_error(&mut self.urgent, id, status, why);
                 if !ends_stream {
                     self.reset(id, Reason::NoError);
                 }
@@ -97,7 +97,7 @@ impl Session {
         };
         let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
         self.next_deadline = self.next_deadline.into_iter().chain(deadline).min();
-        (self.streams).insert(id, Stream::new(&head, self.initial_window, deadline));
+        self.streams.insert(id, Stream::new(&head, self.initial_window, deadline));
         self.events.push(Event::Open(id, head));
         if ends_stream {
             self.half_close(id);
@@ -152,7 +152,7 @@ impl Session {
         }
         while !data.is_empty() {
             let before = stream.inbox.memory();
-            let message = (stream.inbox).next(&mut data, stream.accepts_gzip, &self.limits)?;
+            let message = stream.inbox.next(&mut data, stream.accepts_gzip, &self.limits)?;
             self.inbox_memory = self.inbox_memory - before + stream.inbox.memory();
             if let Some(message) = message {
                 if let Message::Compressed(bytes) = &message {

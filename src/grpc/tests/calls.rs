@@ -24,7 +24,7 @@ fn messages_are_independent_of_frames() {
     for size in 1..=data.len() {
         let mut peer = Peer::new();
         peer.feed(&open(1));
-        (data.chunks(size)).for_each(|piece| peer.feed(&raw(DATA, 0, 1, piece)));
+        data.chunks(size).for_each(|piece| peer.feed(&raw(DATA, 0, 1, piece)));
         let expected = ["1 message one", "1 message ", "1 message three"];
         assert_eq!(peer.events()[1..], expected);
     }
@@ -63,7 +63,7 @@ fn the_head_has_metadata_and_a_timeout() {
 fn an_early_error_stands_alone_is_escaped_and_stops_the_request() {
     let mut peer = Peer::new();
     peer.feed(&open(1));
-    (peer.session).finish(1, Status::new(Code::Unauthenticated, "5% é\n"));
+    peer.session.finish(1, Status::new(Code::Unauthenticated, "5% é\n"));
     assert_eq!(peer.output(), ["1 end 200 16 5%25 %C3%A9%0A", "1 reset 0"]);
     peer.feed(&raw(DATA, END_STREAM, 1, &prefixed(b"late")));
     assert_eq!(peer.events(), ["1 open /a", "1 close"]);
@@ -74,7 +74,7 @@ fn an_early_error_stands_alone_is_escaped_and_stops_the_request() {
 fn a_long_error_text_is_cut_between_characters() {
     let mut peer = Peer::new();
     peer.feed(&open(1));
-    (peer.session).finish(1, Status::new(Code::Unknown, "€".repeat(50_000)));
+    peer.session.finish(1, Status::new(Code::Unknown, "€".repeat(50_000)));
     assert!(peer.output()[0].ends_with("%E2%82%AC"));
 }
 

@@ -105,7 +105,7 @@ fn run(dice: &mut Dice) -> bool {
         let unsent = calls.keys().map(|id| peer.session.unsent_of(*id));
         assert_eq!(peer.session.unsent(), unsent.sum::<usize>());
     }
-    (calls.keys()).for_each(|id| peer.session.finish(*id, Status::OK));
+    calls.keys().for_each(|id| peer.session.finish(*id, Status::OK));
     check_events(&mut peer, &mut calls);
     assert!(calls.values().all(|is_closed| *is_closed));
     true

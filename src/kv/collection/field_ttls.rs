@@ -79,11 +79,11 @@ impl Collection {
     /// Whether this is a hash whose fields have all expired.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         let stored = self.items.len() + self.index.len();
-        (self.ttls.as_ref()).is_some_and(|ttls| ttls.count_expired(now_ms) == stored)
+        self.ttls.as_ref().is_some_and(|ttls| ttls.count_expired(now_ms) == stored)
     }
 
     pub fn count_expired(&self, now_ms: u64) -> usize {
-        (self.ttls.as_ref()).map_or(0, |ttls| ttls.count_expired(now_ms))
+        self.ttls.as_ref().map_or(0, |ttls| ttls.count_expired(now_ms))
     }
 
     /// The name of the field that has expired first.

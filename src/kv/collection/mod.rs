@@ -182,7 +182,7 @@ impl Collection {
     /// Moves the leaf that holds an entry to new memory. Entries are counted across all
     /// [`sequences`](Self::sequences). Returns the first entry of the next leaf, if there is one.
     pub(super) fn reallocate(&mut self, entry: usize) -> Option<usize> {
-        let ttls = (self.ttls.iter_mut()).flat_map(|it| [&mut it.by_name, &mut it.by_end]);
+        let ttls = self.ttls.iter_mut().flat_map(|it| [&mut it.by_name, &mut it.by_end]);
         let (mut first, mut next) = (0, usize::MAX);
         for sequence in [&mut self.items, &mut self.index].into_iter().chain(ttls) {
             if (first..first + sequence.len()).contains(&entry) {

@@ -132,7 +132,7 @@ fn after(leaf: &[u8], count: usize) -> &[u8] {
 fn head(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(head) => u64::from_be_bytes(*head),
-        None => (key.iter()).rfold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+        None => key.iter().rfold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
     }
 }
 

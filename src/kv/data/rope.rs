@@ -139,7 +139,7 @@ impl Rope {
             self.tail = self.tail.clone();
             visit(&mut self.middle);
         }
-        let next = (self.chunks).reallocate(from, &mut |_, chunk| chunk.map_or((), visit));
+        let next = self.chunks.reallocate(from, &mut |_, chunk| chunk.map_or((), visit));
         (next < self.chunks.len()).then_some(next)
     }
 

@@ -268,7 +268,7 @@ impl Value {
         if len < min_paged(version) {
             budget::allocate(len);
             let mut bytes = Vec::with_capacity(len);
-            (old.into_iter().flat_map(Self::pieces)).for_each(|it| bytes.extend_from_slice(it));
+            old.into_iter().flat_map(Self::pieces).for_each(|it| bytes.extend_from_slice(it));
             bytes.resize(len, 0);
             for (offset, part) in parts {
                 bytes[*offset..][..part.len()].copy_from_slice(part);
@@ -555,7 +555,7 @@ impl Value {
 
     /// The empty string that stands for such a value in the history.
     pub fn placeholder(&self) -> Option<Self> {
-        (self.is_redis_only()).then(|| small(self.stamp(), [b"", b""]))
+        self.is_redis_only().then(|| small(self.stamp(), [b"", b""]))
     }
 }
 

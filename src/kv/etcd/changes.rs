@@ -140,7 +140,7 @@ impl Events {
         if revision <= history.compacted.forgotten() {
             return history.retention.is_none().then_some(true);
         }
-        let dropped = (history.compacted).first_change(&watch, Position::before(revision));
+        let dropped = history.compacted.first_change(&watch, Position::before(revision));
         Some(dropped.is_some_and(|first| first <= after))
     }
 

@@ -34,9 +34,9 @@ fn writes_of(ops: &[Op], visit: usize) -> Result<Writes<'_>, Refusal> {
             // Both branches have the same place, because only one of them runs.
             Op::Txn(txn) => {
                 for branch in [writes_of(&txn.success, visit)?, writes_of(&txn.failure, visit)?] {
-                    (branch.puts.into_keys()).try_for_each(|key| writes.put(key, place))?;
+                    branch.puts.into_keys().try_for_each(|key| writes.put(key, place))?;
                     let deletes = branch.deletes.into_iter();
-                    (writes.deletes).extend(deletes.map(|(keys, _)| (keys, place)));
+                    writes.deletes.extend(deletes.map(|(keys, _)| (keys, place)));
                 }
             }
         }

@@ -98,7 +98,7 @@ impl<'a> Executor<'a> {
                 for compare in &txn.compares {
                     self.allow(Right::Read, compare.keys.for_users())?;
                 }
-                (txn.success.iter().chain(&txn.failure)).try_for_each(|op| self.check_op(op))
+                txn.success.iter().chain(&txn.failure).try_for_each(|op| self.check_op(op))
             }
         }
     }

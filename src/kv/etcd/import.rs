@@ -175,7 +175,7 @@ fn lease_id(store: &Store, id: i64) -> Result<LeaseId, String> {
 fn set_lease(store: &mut Store, at: At, lease: Lease) -> Result<(), String> {
     let (id, ttl_ms) = (lease_id(store, lease.id)?, lease.ttl_ms.max(1));
     let ends_ms = at.time_ms.saturating_add(lease.left_ms.min(ttl_ms));
-    (store.details_mut().deadlines).import(id, at.index, ttl_ms, ends_ms);
+    store.details_mut().deadlines.import(id, at.index, ttl_ms, ends_ms);
     Ok(())
 }
 

@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
         let ranks = (!keys.is_one()).then(|| self.ranks(keys));
         let count = ranks.map_or(usize::from(one.is_some()), |(_, count)| count);
         let map = self.store.map();
-        let many = (ranks.into_iter()).flat_map(|(start, count)| map.iter_from(start).take(count));
+        let many = ranks.into_iter().flat_map(|(start, count)| map.iter_from(start).take(count));
         let all = one.map(|it| (MapKey::new(&keys.key), it)).into_iter().chain(many);
         (count, all.take_while(|_| visit(0)))
     }
@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
         let len = value.for_other_protocols().len();
         let bytes = ENCODED_ITEM + key.len() + if key_only { 0 } else { len };
         let room = self.reply_room.get().checked_sub(bytes);
-        (self.reply_room).set(room.ok_or_else(Refusal::reply_too_large)?);
+        self.reply_room.set(room.ok_or_else(Refusal::reply_too_large)?);
         budget::allocate(ITEM + key.len());
         if key_only {
             return Ok(budget::check().map(|()| self.view.key_only(key, value))?);
@@ -318,7 +318,7 @@ impl<'a> Reader<'a> {
             // A lock from before a fork must not guard a write, though its key keeps `created`.
             Test::Created(wanted) => number(&|it| it.created.max(self.view.fork)).cmp(wanted),
             Test::Modified(wanted) => number(&|it| it.modified).cmp(wanted),
-            Test::Lease(wanted) => (stamp.map_or(0, |it| lease_ids::of_key(it.until))).cmp(wanted),
+            Test::Lease(wanted) => stamp.map_or(0, |it| lease_ids::of_key(it.until)).cmp(wanted),
             Test::Value(wanted) => match value {
                 None => return false,
                 Some(value) if value.is_redis_only() => 0.cmp(&wanted.len()),

@@ -35,7 +35,7 @@ impl Deletions {
     /// `spans` must ascend without overlap.
     pub fn new(unknown: Revision, spans: impl IntoIterator<Item = Span>) -> Self {
         let mut builder = Builder::new();
-        (spans.into_iter()).for_each(|(first, rest)| builder.push(first.convert(), rest));
+        spans.into_iter().for_each(|(first, rest)| builder.push(first.convert(), rest));
         let spans = builder.finish();
         Self { unknown, spans }
     }

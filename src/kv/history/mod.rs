@@ -366,7 +366,8 @@ impl History {
         let (Ok(first) | Err(first)) = dropped.binary_search_by(is_earlier);
         let blocks = (first..dropped.len()).map(|place| &dropped[place].1);
         let blocks = blocks.chain(self.blocks.focus().narrow(self.block_of(from)..));
-        (blocks.flat_map(|block| block.events(0)))
+        blocks
+            .flat_map(|block| block.events(0))
             .skip_while(move |event| event.revision < from)
             .skip_while(move |event| event.revision == revision && skipped.next().is_some())
     }

@@ -165,7 +165,7 @@ impl Events {
         let (history, (keys, fork)) = self.history.as_ref().zip(self.keys.as_ref())?;
         let (start, end) = (&watch.start[..], watch.end.as_deref());
         let deleted = history.retention.as_ref()?.deletions.latest(start, end);
-        let count = (end.map_or(keys.len(), |end| keys.rank(end))).saturating_sub(keys.rank(start));
+        let count = end.map_or(keys.len(), |end| keys.rank(end)).saturating_sub(keys.rank(start));
         (count <= MAX_CHECKED_KEYS).then_some(())?;
         let dropped = |value: ValueRef| {
             let modified = Stamp::visible(value.stamp(), *fork).modified;

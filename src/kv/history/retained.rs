@@ -62,7 +62,7 @@ impl Retained {
             self.watched_until_ms = now_ms.saturating_add(GRACE_MS);
         }
         self.room = if now_ms < self.watched_until_ms { room } else { 0 };
-        while (self.blocks.front()).is_some_and(|(dropped_ms, _)| now_ms - dropped_ms > GRACE_MS) {
+        while self.blocks.front().is_some_and(|(dropped_ms, _)| now_ms - dropped_ms > GRACE_MS) {
             self.pop();
         }
         self.fit(0, forgotten);
@@ -117,7 +117,7 @@ impl Retained {
             self.after = self.after.max(block.last_revision());
             self.small = self.small.saturating_sub(1);
         }
-        while (self.emptied.front()).is_some_and(|(revision, _)| *revision <= self.after) {
+        while self.emptied.front().is_some_and(|(revision, _)| *revision <= self.after) {
             self.emptied.pop_front();
         }
     }

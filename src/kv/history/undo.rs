@@ -58,7 +58,7 @@ impl History {
                 while self.blocks.len() > mark.blocks {
                     self.blocks.pop_back();
                 }
-                if (self.blocks.back()).is_some_and(|last| last.heads().len() > mark.in_last)
+                if self.blocks.back().is_some_and(|last| last.heads().len() > mark.in_last)
                     && let Some(last) = self.blocks.back_mut()
                 {
                     Arc::make_mut(last).truncate(mark.in_last);

@@ -107,7 +107,7 @@ impl Group {
     }
 
     fn stores(self, keyspace: &Keyspace) -> impl Iterator<Item = &Store> {
-        (keyspace.all()).filter(move |store| self.has(store.database()))
+        keyspace.all().filter(move |store| self.has(store.database()))
     }
 }
 
@@ -116,7 +116,7 @@ pub(in crate::kv) fn is_due(keyspace: &Keyspace, cluster_quota: Option<u64>) -> 
     keyspace.shares().any(|share| {
         let quota = keyspace.quota_of(share, cluster_quota);
         quota.is_some_and(|quota| keyspace.usage_in(share) > quota)
-            && (keyspace.stores_in(share)).any(|store| evictable_by_policy(keyspace, store) > 0)
+            && keyspace.stores_in(share).any(|store| evictable_by_policy(keyspace, store) > 0)
     })
 }
 

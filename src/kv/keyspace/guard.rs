@@ -55,7 +55,8 @@ impl Guard {
     pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), String> {
         let usage = keyspace.usage_in(self.share);
         let has_grown = keyspace.first.contents() > self.contents_before
-            || (self.quota)
+            || self
+                .quota
                 .is_some_and(|it| keyspace.exceeds_ceiling(self.share, it, self.usage_before));
         let Some(quota) = self.quota.filter(|quota| usage > *quota && has_grown) else {
             return Ok(());

@@ -28,7 +28,7 @@ impl Keyspace {
     }
 
     pub fn eviction_of_mut(&mut self, database: u8) -> &mut Eviction {
-        (self.settings.get_mut(&database)).unwrap_or(&mut self.eviction)
+        self.settings.get_mut(&database).unwrap_or(&mut self.eviction)
     }
 
     /// Those of the cluster, then those of single databases.
@@ -37,7 +37,7 @@ impl Keyspace {
     }
 
     pub fn evictions_mut(&mut self) -> impl Iterator<Item = &mut Eviction> {
-        ([&mut self.eviction].into_iter()).chain(self.settings.values_mut())
+        [&mut self.eviction].into_iter().chain(self.settings.values_mut())
     }
 
     /// Each database that has a quota, with that quota.
@@ -48,7 +48,7 @@ impl Keyspace {
 
     /// The sum of the databases' quotas.
     pub fn reserved(&self) -> u64 {
-        (self.own_quotas()).fold(0, |sum, (_, quota)| sum.saturating_add(quota))
+        self.own_quotas().fold(0, |sum, (_, quota)| sum.saturating_add(quota))
     }
 
     pub fn share_of(&self, database: u8) -> Share {
@@ -64,7 +64,7 @@ impl Keyspace {
     }
 
     pub fn stores_in(&self, share: Share) -> impl Iterator<Item = &Store> {
-        (self.all()).filter(move |store| self.share_of(store.database()) == share)
+        self.all().filter(move |store| self.share_of(store.database()) == share)
     }
 
     /// The bytes of one database that count against a quota.
@@ -142,7 +142,7 @@ impl Keyspace {
             // would then evict every shared key.
             let reserves = self.reserved() <= cluster;
             let taken = self.own_quotas().map(|(database, quota)| {
-                (self.usage_of(database)).max(if reserves { quota } else { 0 })
+                self.usage_of(database).max(if reserves { quota } else { 0 })
             });
             return Some(cluster.saturating_sub(taken.sum()));
         };

@@ -154,7 +154,7 @@ impl Unstamped {
             let name = u64::from(*database) * KINDS.len() as u64 + *kind as u64;
             let keys = records.generations.iter().flat_map(|it| it.keys.iter());
             let head = [name, records.forgotten, records.len() as u64];
-            (head.into_iter()).chain(keys.flat_map(|(hash, revision)| [*hash, *revision]))
+            head.into_iter().chain(keys.flat_map(|(hash, revision)| [*hash, *revision]))
         });
         [self.records.len() as u64].into_iter().chain(all)
     }

@@ -49,7 +49,7 @@ impl Authorizer<'_> {
 
     /// For a request that names no key.
     fn database(&self) -> Verdict {
-        (self.users).allow_database(self.principal, self.store.database())
+        self.users.allow_database(self.principal, self.store.database())
     }
 
     /// Authorizes an operation. `Users::change` authorizes user changes further.
@@ -196,7 +196,7 @@ impl Authorizer<'_> {
         let is_allowed = lease.is_none_or(|lease| match lease.owner {
             0 => true,
             Lease::IMPORTED => {
-                (lease.keys.iter().take(count)).all(|(key, ())| self.one(right, key).is_ok())
+                lease.keys.iter().take(count).all(|(key, ())| self.one(right, key).is_ok())
             }
             owner => Some(owner) == self.principal.user(),
         });

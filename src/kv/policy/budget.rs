@@ -192,7 +192,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         METER.with(|meter| {
-            (meter.total_work).update(|total| total.wrapping_add(meter.work_done()));
+            meter.total_work.update(|total| total.wrapping_add(meter.work_done()));
             meter.reset(Budget::UNLIMITED);
         });
     }
@@ -258,13 +258,13 @@ pub(in crate::kv) fn allocate(bytes: usize) {
 
 /// Returns memory that the current command has charged and freed again.
 pub(in crate::kv) fn free(bytes: usize) {
-    METER.with(|meter| (meter.memory_left).update(|left| left.saturating_add(signed(bytes))));
+    METER.with(|meter| meter.memory_left.update(|left| left.saturating_add(signed(bytes))));
 }
 
 /// As [`allocate`], for memory outside the store's contents that outlives the command.
 #[inline]
 pub(in crate::kv) fn retain(bytes: usize) {
-    METER.with(|meter| (meter.retained).update(|it| it.saturating_add(signed(bytes))));
+    METER.with(|meter| meter.retained.update(|it| it.saturating_add(signed(bytes))));
     allocate(bytes);
 }
 

@@ -100,7 +100,7 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
     let command = words.get(usize::from(is_step))?;
     let record = match words {
         [_, one, other] if spec.name == "swapdb" => {
-            (record.with("action", "swapdb")).with_bytes("db", one).with_bytes("other_db", other)
+            record.with("action", "swapdb").with_bytes("db", one).with_bytes("other_db", other)
         }
         _ if command.eq_ignore_ascii_case(b"flushall") => record.with("action", "flushall"),
         _ => record.with("action", "flushdb").with("db", cx.database),

@@ -343,7 +343,7 @@ impl Context<'_> {
             _ => None,
         };
         if value.is_some() {
-            (self.keyspace.eviction_of(self.database)).note_read(self.database, key);
+            self.keyspace.eviction_of(self.database).note_read(self.database, key);
         }
         if let Some(left) = self.uncounted.get().checked_sub(1) {
             self.uncounted.set(left);
@@ -406,7 +406,7 @@ impl Context<'_> {
     pub fn growth_left_in(&self, share: Share) -> usize {
         let left =
             self.usage_and_quota(share).map(|(usage, quota)| ceiling(quota).saturating_sub(usage));
-        (left.and_then(|left| left.try_into().ok())).unwrap_or(usize::MAX)
+        left.and_then(|left| left.try_into().ok()).unwrap_or(usize::MAX)
     }
 
     /// The refusal of a write. With `maxmemory` set, clients look for the error text of Redis.
@@ -508,7 +508,7 @@ impl Context<'_> {
         self.check_length(value.len())?;
         let (at, source, most) = (self.at, self.source, self.limits.max_value_bytes);
         let make = |_: Option<&_>, stamp| value::Value::new(source, value, stamp).marked_long(most);
-        (self.writing(key)?).with_event(event, |keys| keys.set(at, key, until, make));
+        self.writing(key)?.with_event(event, |keys| keys.set(at, key, until, make));
         Ok(())
     }
 

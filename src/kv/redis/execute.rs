@@ -307,7 +307,7 @@ impl<'a> Executor<'a> {
         let unix_ms = self.cx.keyspace.clock.unix_ms(self.cx.at);
         self.cx.unix_ms = unix_ms.unwrap_or(unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
-        self.history_before = (self.cx.keyspace.first.details()).map_or(0, |it| it.history.bytes());
+        self.history_before = self.cx.keyspace.first.details().map_or(0, |it| it.history.bytes());
     }
 
     /// Runs a body that is known to be well-formed.
@@ -381,11 +381,11 @@ impl<'a> Executor<'a> {
         let counts_stamp = is_live || self.cx.version >= cluster_version::DATABASES;
         let name = (watched.database, watched.key);
         // The answer would tell when a key was changed.
-        let allowed = (self.cx).allow_in([Some(name.0)], Right::Read, Range::one(name.1));
+        let allowed = self.cx.allow_in([Some(name.0)], Right::Read, Range::one(name.1));
         allowed.is_err()
             || is_modified && counts_stamp
             || !is_live && watched.left_ms.is_some()
-            || (self.cx.keyspace).has_unstamped_change(name, value.is_some(), watched.revision)
+            || self.cx.keyspace.has_unstamped_change(name, value.is_some(), watched.revision)
     }
 
     fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {

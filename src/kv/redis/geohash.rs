@@ -190,7 +190,7 @@ impl Area {
         // Scores at longitude 180 are too large for a float to tell the smallest cells apart.
         let mut grids = (2..=finest.min(BITS - 1)).rev().map(|bits| self.grid(bits));
         // With one bit, any cell's neighbours cover the Earth.
-        (grids.find(Grid::is_within_neighbours)).unwrap_or_else(|| self.grid(1))
+        grids.find(Grid::is_within_neighbours).unwrap_or_else(|| self.grid(1))
     }
 
     /// Disjoint ranges of scores that include all positions in the area.

@@ -194,7 +194,7 @@ impl Recorder<'_, '_> {
     /// Compiles a script, and adds it to the replicated cache unless it is there.
     fn load(&mut self, body: &[u8], time: &mut TimeBudget) -> Outcome<String> {
         let name = sha1_hex(body);
-        if (self.executor.cx.state.scripts.get(name.as_bytes())).is_none() {
+        if self.executor.cx.state.scripts.get(name.as_bytes()).is_none() {
             time.compile(Script { name: &name, body })?;
             self.write(vec![b"cachescript", body])?;
         }

@@ -50,7 +50,7 @@ thread_local! {
 const STRINGS: [&str; 4] = ["dump", "get", "getrange", "substr"];
 
 fn is_among(names: &[&str], command: &[u8]) -> bool {
-    (names.iter()).any(|name| command.eq_ignore_ascii_case(name.as_bytes()))
+    names.iter().any(|name| command.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 pub fn can_stream(command: &[u8]) -> bool {

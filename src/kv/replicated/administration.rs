@@ -45,11 +45,11 @@ impl Kv {
             let before = self.users.clone();
             let result = before.allow_all(principal).map(|()| match &op {
                 DatabaseOp::ChangeUsers(change) => {
-                    (self.users).change_in(at.index, principal, (database, change))
+                    self.users.change_in(at.index, principal, (database, change))
                 }
                 DatabaseOp::SetQuota { quota, policy } => {
                     let policy = policy.and_then(Policy::from_number);
-                    (self.keyspace).configure(database, *quota, policy, cluster_quota)
+                    self.keyspace.configure(database, *quota, policy, cluster_quota)
                 }
             });
             let reply = match result {
@@ -61,7 +61,7 @@ impl Kv {
             self.local.audited.push(record);
             reply
         };
-        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }
@@ -82,10 +82,10 @@ impl Kv {
                 Ok(Err(why)) => Reply::Refused(why),
                 Err(why) => Reply::Denied(why),
             };
-            (self.local.audited).push(audit::role_change(change, principal, &before, &reply));
+            self.local.audited.push(audit::role_change(change, principal, &before, &reply));
             reply
         };
-        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }

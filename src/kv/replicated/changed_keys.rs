@@ -26,7 +26,7 @@ impl Kv {
             return Some(Reply::Refused("the query for changed keys is malformed".into()));
         };
         let database = Some(query.database);
-        if let Err(why) = (self.users).allow_in(database, principal, Right::Read, Range::ALL) {
+        if let Err(why) = self.users.allow_in(database, principal, Right::Read, Range::ALL) {
             return Some(Reply::Denied(why));
         }
         let reply = codec::to_bytes(&self.page_of_changes(&query));

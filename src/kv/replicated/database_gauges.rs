@@ -45,7 +45,7 @@ fn names(database: u8) -> &'static Names {
 impl Kv {
     /// Adds the gauges of scripts, of eviction, and of the databases in use.
     pub(super) fn add_database_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
-        let limit_ms = (self.local.script_time_limit).map_or(0, |limit| limit.as_millis() as u64);
+        let limit_ms = self.local.script_time_limit.map_or(0, |limit| limit.as_millis() as u64);
         gauges.push(("script_time_limit_ms", limit_ms));
         if self.version < cluster_version::REDIS {
             // Alerts need these metrics at every cluster version.

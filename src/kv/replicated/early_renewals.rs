@@ -117,9 +117,9 @@ impl EarlyRenewals {
         let revision = At { index: at.index + copy.index_offset(), ..at };
         let (session, lowest) = (numbers.session, numbers.lowest_unanswered);
         // The real session refuses duplicates below this bound, so the copy must learn it too.
-        (copy.sessions).keep_alive(revision, sender, session, lowest, &copy.limits);
-        let is_first = (self.seen).insert((sender.owner(), numbers.session, numbers.seq));
-        match (copy.sessions).admission(at.time_ms, sender, numbers, &copy.limits) {
+        copy.sessions.keep_alive(revision, sender, session, lowest, &copy.limits);
+        let is_first = self.seen.insert((sender.owner(), numbers.session, numbers.seq));
+        match copy.sessions.admission(at.time_ms, sender, numbers, &copy.limits) {
             // The real state may have executed an earlier attempt that the copy refused as its
             // session was full. Executing the retry would then extend the lease only on the copy.
             Admission::Execute => is_first,

@@ -74,7 +74,7 @@ impl Kv {
             };
             let result = write.execute(executor, budget, &request);
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
-                (self.local.audited).push(audit::compaction(principal, users, *revision));
+                self.local.audited.push(audit::compaction(principal, users, *revision));
                 match principal.user() {
                     Some(user) if is_v7 && users.allow_all(principal).is_err() => {
                         let all = Arc::make_mut(&mut self.compactions);
@@ -92,7 +92,7 @@ impl Kv {
             } else if let (Request::Op(op), Ok(outcome)) = (&request, &result)
                 && let Some((keys, count)) = deleted_range(op, outcome)
             {
-                (self.local.audited).push(audit::etcd_delete(principal, users, keys, count));
+                self.local.audited.push(audit::etcd_delete(principal, users, keys, count));
             }
             let revision = at.index;
             response::encode(&result.map(|outcome| Response { revision, outcome }))
@@ -160,7 +160,7 @@ impl Kv {
             limits: &self.limits,
             users: &self.users,
             principal,
-            state: (self.etcd.ok_or(Refusal::NotUpgraded)?).seen_by(principal, &self.compactions),
+            state: self.etcd.ok_or(Refusal::NotUpgraded)?.seen_by(principal, &self.compactions),
             at: At { index: revision, time_ms },
             reply_room: &Cell::new(usize::MAX),
         };
@@ -194,7 +194,7 @@ impl Write<'_> {
     ) -> Result<Outcome, Refusal> {
         let ops = request.ops();
         if self.may_expire {
-            (self.keyspace.first).keep_pace_with(executor.at, ops, executor.limits);
+            self.keyspace.first.keep_pace_with(executor.at, ops, executor.limits);
         }
         let _running = budget::start(budget);
         executor.check(request)?;

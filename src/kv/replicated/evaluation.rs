@@ -100,7 +100,7 @@ impl Kv {
         let body = Body::open(envelope.body).filter(|_| self.admits(&input))?;
         let mut request = Request::decode(&body, &|part| entry.slice_ref(part))?;
         (self.local.redis_hook)(entry);
-        let is_due = (self.keyspace.first_deadline()).is_some_and(|first| first <= at.time_ms);
+        let is_due = self.keyspace.first_deadline().is_some_and(|first| first <= at.time_ms);
         let age = self.age();
         self.begin_evaluated(at.time_ms);
         let mut run = self.run_scripts(&input, &mut request);
@@ -140,7 +140,7 @@ impl Kv {
         let at = self.advance(at);
         self.settle_time(&Logged::open(command), command);
         let Envelope { principal, numbers, .. } = *envelope;
-        (self.sessions).once(at, principal, numbers, &self.limits, || response(reply));
+        self.sessions.once(at, principal, numbers, &self.limits, || response(reply));
         self.limit_replies();
         self.end_evaluated(command.len());
     }
@@ -162,7 +162,7 @@ impl Kv {
     fn admits(&self, input: &Input) -> bool {
         let principal = input.envelope.principal;
         let numbers = input.envelope.numbers;
-        (self.sessions).would_execute(input.at.time_ms, principal, numbers, &self.limits)
+        self.sessions.would_execute(input.at.time_ms, principal, numbers, &self.limits)
             && self.users.allow_any(principal).is_ok()
     }
 

@@ -22,14 +22,14 @@ impl Kv {
         if quota.is_none() && keyspace.reserved() == 0 {
             return None;
         }
-        let samples = || (keyspace.evictions()).filter_map(|it| Some((it.sample.as_ref()?, it)));
+        let samples = || keyspace.evictions().filter_map(|it| Some((it.sample.as_ref()?, it)));
         let reads = samples().filter_map(|(sample, eviction)| sample.due(eviction.evicted));
         let step_ms = if evict::is_due(keyspace, quota) || self.cache_above_threshold().is_some() {
             Some(self.last.time_ms)
         } else {
             // The node asks what is due only after a command. Without this one, the reads of a
             // period without writes would not be logged.
-            (samples().next()).map(|_| self.last.time_ms.saturating_add(LOG_TIME_MS))
+            samples().next().map(|_| self.last.time_ms.saturating_add(LOG_TIME_MS))
         };
         let step = step_ms.map(|due_ms| (due_ms, Command::Expire.to_bytes()));
         reads.chain(step).min_by_key(|it| it.0)

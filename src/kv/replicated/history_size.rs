@@ -31,7 +31,7 @@ impl Kv {
         if self.version < cluster_version::DATABASES {
             return Reply::NotYet;
         }
-        (self.keyspace.first.details_mut().history).release(self.limits.history_bytes);
+        self.keyspace.first.details_mut().history.release(self.limits.history_bytes);
         Reply::Done
     }
 

@@ -19,7 +19,10 @@ impl Kv {
         numbers: Numbers,
         body: &[u8],
     ) -> Reply {
-        let import = (self.users.allow_all(principal).map_err(Reply::Denied))
+        let import = self
+            .users
+            .allow_all(principal)
+            .map_err(Reply::Denied)
             .and_then(|()| Import::decode(body).map_err(Reply::Refused));
         if let Ok(import) = &import {
             self.skip_to(import.last_revision(first.index));
@@ -43,11 +46,11 @@ impl Kv {
             guard.finish(keyspace, result.is_err());
             if let (Ok(Some(revision)), Some(state)) = (&result, &mut self.etcd) {
                 state.compacted = *revision;
-                (self.local.audited).push(audit::compaction(principal, &self.users, *revision));
+                self.local.audited.push(audit::compaction(principal, &self.users, *revision));
             }
             result.map_or_else(Reply::Refused, |_| Reply::Done)
         };
-        let reply = (self.sessions).once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         self.extend_history();
         reply

@@ -42,9 +42,9 @@ impl Kv {
             let known = details.history.forgotten().max(etcd);
             // No change has a revision before the history's first, so none of them can be missed.
             let is_whole = known == details.since && !is_forked;
-            (details.history).raise(self.last.time_ms, if is_whole { 0 } else { known });
+            details.history.raise(self.last.time_ms, if is_whole { 0 } else { known });
             if level >= cluster_version::ISOLATION {
-                (details.history).require_earning(self.last.time_ms, self.limits.history_bytes);
+                details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
             }
         }
         self.follow_quota();

@@ -320,7 +320,7 @@ impl StateMachine for Kv {
     fn identity(&self) -> String {
         let limits = self.limits_with(None);
         let limits: String =
-            (limits.in_identity()).map(|(name, limit)| format!(" {name}={limit}")).collect();
+            limits.in_identity().map(|(name, limit)| format!(" {name}={limit}")).collect();
         format!("raftkv store, version 1:{limits}")
     }
 
@@ -517,7 +517,7 @@ impl StateMachine for Kv {
     }
 
     fn offsets_in(snapshot: &Snapshot) -> Option<(u64, u64)> {
-        (snapshot.maintenance).map(|state| (state.offset, state.imported))
+        snapshot.maintenance.map(|state| (state.offset, state.imported))
     }
 
     fn take_audit_records(&mut self) -> Vec<Record> {
@@ -703,12 +703,12 @@ impl StateMachine for Kv {
         }
         if self.version >= cluster_version::DATABASES {
             digest.bytes(&self.snapshot().encode_of_users());
-            (self.keyspace.numbers_since_v7()).for_each(|number| digest.number(number));
+            self.keyspace.numbers_since_v7().for_each(|number| digest.number(number));
         }
         if let Some(division) = &self.keyspace.division {
             division.numbers().for_each(|number| digest.number(number));
         }
-        (self.sessions).digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
+        self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()
     }
 

@@ -37,7 +37,7 @@ impl Kv {
             // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
             // nothing.
             CommandOf::KeepAlive { session, lowest_unanswered } => {
-                (self.sessions).keep_alive(at, principal, session, lowest_unanswered, limits)
+                self.sessions.keep_alive(at, principal, session, lowest_unanswered, limits)
             }
             CommandOf::CloseSession { session } => {
                 self.sessions.close(at, principal, session, limits)

@@ -96,7 +96,7 @@ impl Kv {
         if let Err(why) = self.users.allow_any(principal) {
             return Reply::Denied(why);
         }
-        let stored = (self.redis.uploads).add((principal.owner(), name), part, time_ms, room);
+        let stored = self.redis.uploads.add((principal.owner(), name), part, time_ms, room);
         stored.map_or_else(Reply::Refused, |()| Reply::Done)
     }
 

@@ -34,7 +34,7 @@ impl Writer<'_> {
         let of_users = state.encode_of_users();
         self.u32(of_users.len())?;
         self.bytes(&of_users)?;
-        (state.keyspace.numbers_since_v7()).try_for_each(|number| self.u64(number))
+        state.keyspace.numbers_since_v7().try_for_each(|number| self.u64(number))
     }
 }
 
@@ -48,9 +48,9 @@ impl Reader<'_> {
         let (grants, keys, compactions, roles): OfUsers =
             codec::decode(&bytes).map_err(|error| invalid(format!("the grants: {error}")))?;
         for (user, grants) in grants {
-            (state.users.set_database_grants(user, grants)).map_err(invalid)?;
+            state.users.set_database_grants(user, grants).map_err(invalid)?;
         }
-        (state.users.restore_roles(roles, state.last.index)).map_err(invalid)?;
+        state.users.restore_roles(roles, state.last.index).map_err(invalid)?;
         for key in keys {
             state.users.add_token_key(key);
         }

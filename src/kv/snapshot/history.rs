@@ -191,12 +191,12 @@ impl Reader<'_> {
         }
         let mut history = History::after(forgotten);
         history.retention = Some(retention);
-        history.earned = (self.extension.as_ref().map(|it| it.earned(last))).transpose()?;
+        history.earned = self.extension.as_ref().map(|it| it.earned(last)).transpose()?;
         while let Some(change) = changes.pop() {
             history.push(Event {
                 revision: change.revision,
                 key: &change.key,
-                now: (change.now.as_ref()).map_or_else(|it| *it, |it| Now::Value(it.by_ref())),
+                now: change.now.as_ref().map_or_else(|it| *it, |it| Now::Value(it.by_ref())),
                 previous: change.previous.as_ref().map(Value::by_ref),
                 meta: change.meta,
             });

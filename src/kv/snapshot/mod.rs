@@ -200,7 +200,7 @@ impl Snapshot {
         let mut keyspace = Keyspace { first: store, last_write: last.index, ..Keyspace::default() };
         let redis = input.has_collections().then(|| input.redis_state(&mut keyspace, last));
         let redis = redis.transpose()?.unwrap_or_default();
-        if (input.etcd).is_some_and(|it| it.since.max(it.compacted) > last.index) {
+        if input.etcd.is_some_and(|it| it.since.max(it.compacted) > last.index) {
             return Err(invalid("its last compaction lies in the future"));
         }
         let mut state = Self {
@@ -254,7 +254,7 @@ impl Writer<'_> {
                 self.bytes(&[quota.len() as u8])?;
                 self.bytes(&quota)?;
             }
-            (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
+            state.etcd.iter().flat_map(etcd::State::numbers).try_for_each(|it| self.u64(it))?;
             if state.version >= cluster_version::DATABASES {
                 self.u64(maintenance.imported)?;
                 self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
@@ -329,7 +329,7 @@ impl Writer<'_> {
     }
 
     fn sessions(&mut self, state: &Snapshot) -> io::Result<()> {
-        let live = || (state.sessions).live(state.last.time_ms, state.session_ttl_ms);
+        let live = || state.sessions.live(state.last.time_ms, state.session_ttl_ms);
         self.u64(state.sessions.duplicates())?;
         self.u64(live().count() as u64)?;
         let mut encoded = Vec::new();

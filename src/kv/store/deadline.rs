@@ -30,7 +30,7 @@ impl Deadline {
     }
 
     pub fn key(&self) -> MapKey {
-        (self.long.as_ref()).map_or_else(|| MapKey::new(&self.start[TIME..]), MapKey::from_long)
+        self.long.as_ref().map_or_else(|| MapKey::new(&self.start[TIME..]), MapKey::from_long)
     }
 
     /// Moves a long key to new memory.

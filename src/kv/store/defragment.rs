@@ -44,7 +44,7 @@ impl Store {
             return false;
         }
         let rank = cursor.index_rank.unwrap_or(0);
-        cursor.index_rank = (self.details.as_mut()).and_then(|it| it.deadlines.reallocate(rank));
+        cursor.index_rank = self.details.as_mut().and_then(|it| it.deadlines.reallocate(rank));
         cursor.index_rank.is_some()
     }
 
@@ -60,7 +60,7 @@ impl Store {
             };
             if !has_copy && let Some(details) = &mut self.details {
                 let until = value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
-                (details.deadlines).share_key(key, until, value.first_field_end());
+                details.deadlines.share_key(key, until, value.first_field_end());
             }
             let mut piece = Some(0);
             if value.size() > MAX_WITH_LEAF {

@@ -227,7 +227,7 @@ impl Deadlines {
 
     /// Whether more than `count` keys have expired at `now_ms`.
     pub fn are_more_keys_due(&self, count: usize, now_ms: u64) -> bool {
-        (self.keys_by_end.nth(count)).is_some_and(|(it, ())| it.end() < now_ms)
+        self.keys_by_end.nth(count).is_some_and(|(it, ())| it.end() < now_ms)
     }
 
     /// The hashes with fields that have expired at `now_ms`.
@@ -310,7 +310,7 @@ impl Deadlines {
     }
 
     pub fn is_imported(&self, id: LeaseId) -> bool {
-        (self.leases.get(&id)).is_some_and(|lease| lease.owner == Lease::IMPORTED)
+        self.leases.get(&id).is_some_and(|lease| lease.owner == Lease::IMPORTED)
     }
 
     /// Makes this user the owner of a lease, if the lease exists. Other users can then neither

@@ -513,7 +513,7 @@ impl Store {
         parts: &[(usize, &[u8])],
         limits: &Limits,
     ) {
-        let marks_pages = (self.details()).is_some_and(|it| it.history.retention.is_some());
+        let marks_pages = self.details().is_some_and(|it| it.history.retention.is_some());
         let version = self.version;
         self.edit(at, key, None, |old, stamp| {
             let value = Value::overwritten(old, len, parts, stamp, version);

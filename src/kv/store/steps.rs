@@ -43,7 +43,7 @@ impl Store {
         if self.details.is_none() {
             return Reply::NotYet;
         }
-        let held = (transaction.conditions.iter()).all(|it| self.holds(at.time_ms, it));
+        let held = transaction.conditions.iter().all(|it| self.holds(at.time_ms, it));
         let steps = if held { transaction.then } else { transaction.otherwise };
         let goes_on = transaction.on_failure == OnFailure::GoOn;
         // Cloning is O(1), but makes each later write copy map nodes.
@@ -89,7 +89,7 @@ impl Store {
         if let Some(refusal) = self.refuse_transaction(transaction) {
             return Some(refusal);
         }
-        let held = (transaction.conditions.iter()).all(|it| self.holds(now_ms, it));
+        let held = transaction.conditions.iter().all(|it| self.holds(now_ms, it));
         let steps = if held { &transaction.then } else { &transaction.otherwise };
         let mut allowance = Allowance::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
@@ -127,7 +127,7 @@ impl Store {
     pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
-            (self.map)
+            self.map
                 .prefetch(keys, |long, value| long.map_or(0, |it| it[0].into()) ^ value.sample());
         }
     }

@@ -148,7 +148,7 @@ impl Scheduler {
                 log::error!("the scheduled backup failed: {error}. Next attempt in {wait:?}");
             }
         }
-        let left = (self.scheduled_age).and_then(|it| self.schedule.interval.checked_sub(it.now()));
+        let left = self.scheduled_age.and_then(|it| self.schedule.interval.checked_sub(it.now()));
         left.map_or(pause, |left| left.min(pause))
     }
 
@@ -229,7 +229,7 @@ impl Scheduler {
         let is_missing = is_old(self.age());
         let is_due = is_old(self.scheduled_age);
         let is_wanted = self.link.lock().wants_backup;
-        if is_due && (self.last_scheduled.as_ref()).is_none_or(|it| it.at.elapsed() >= interval) {
+        if is_due && self.last_scheduled.as_ref().is_none_or(|it| it.at.elapsed() >= interval) {
             self.back_up(series, Kind::Scheduled)?;
             self.replacement = Backoff::default();
         } else if (is_due || is_missing) && self.replacement.is_over() {

@@ -192,7 +192,7 @@ impl Lineage {
 
     /// The archives, for reading.
     pub fn disks(&self) -> impl Iterator<Item = Arc<dyn Disk>> {
-        (self.archives.iter()).map(|path| Arc::new(ReadOnlyDisk::new(path)) as _)
+        self.archives.iter().map(|path| Arc::new(ReadOnlyDisk::new(path)) as _)
     }
 
     /// The number of the lineage that an archive's directory belongs to.

@@ -149,7 +149,7 @@ impl Splitter {
         let has_vararg = self.last_vararg >= Some(start);
         let (name, vararg) = (&self.name, if has_vararg { "..." } else { "" });
         let head = (start, format!("(function({vararg}) local {name} = "));
-        let cuts = (cuts.into_iter()).map(|cut| (cut, format!("; {name} = {name} ")));
+        let cuts = cuts.into_iter().map(|cut| (cut, format!("; {name} = {name} ")));
         let tail = (self.end, format!("; return {name} end)({vararg})"));
         // The chains within this one have ended already, and its head must precede theirs.
         let place = self.insertions.partition_point(|it| it.0 < start);

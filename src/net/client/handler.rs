@@ -374,7 +374,7 @@ impl ConnectionHandle {
 
     /// A node that is short of memory for buffers closes protected connections last.
     pub(crate) fn set_protected(&self, is_protected: bool) {
-        (self.client.writer.is_protected).store(is_protected, Ordering::Relaxed);
+        self.client.writer.is_protected.store(is_protected, Ordering::Relaxed);
     }
 
     pub(crate) fn is_protected(&self) -> bool {

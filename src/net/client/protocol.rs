@@ -176,7 +176,7 @@ impl PluginProtocol {
             let is_throttled = self.client.throttle();
             // Wrong passwords can wait for long, and must not hold up others' large requests.
             let is_delayed = turn.writer.logins.load(Ordering::Relaxed) > 0
-                && (self.permit.as_ref()).is_some_and(|(_, since)| since.elapsed() > SLOW);
+                && self.permit.as_ref().is_some_and(|(_, since)| since.elapsed() > SLOW);
             if !is_throttled || is_delayed || self.client.in_flight.load(Ordering::SeqCst) == 0 {
                 self.permit = None;
             }

@@ -114,7 +114,7 @@ impl Writer {
 
     /// See [`Charge::has_spare_room`].
     pub(crate) fn has_spare_room(&self, bytes: usize) -> bool {
-        (self.charge.as_ref()).is_some_and(|it| it.has_spare_room(bytes))
+        self.charge.as_ref().is_some_and(|it| it.has_spare_room(bytes))
     }
 
     /// Attaches a socket and sends `prelude`.
@@ -191,7 +191,7 @@ impl Writer {
     #[cfg(feature = "cli")]
     pub(crate) fn has_certificate(&self) -> bool {
         let state = self.state.lock();
-        (state.session.as_deref()).is_some_and(|it| !it.shown().is_empty())
+        state.session.as_deref().is_some_and(|it| !it.shown().is_empty())
     }
 
     /// Sets the protocol version from the hello.

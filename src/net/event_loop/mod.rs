@@ -164,7 +164,7 @@ impl EventLoop {
     }
 
     fn add_listener(&mut self, port: Port, mut listener: TcpListener) -> Result<(), NetError> {
-        (self.poll.registry()).register(&mut listener, Token(port as usize), Interest::READABLE)?;
+        self.poll.registry().register(&mut listener, Token(port as usize), Interest::READABLE)?;
         self.listeners[port as usize] = Some((listener.local_addr()?, Acceptor::new(listener)));
         Ok(())
     }
@@ -482,7 +482,7 @@ impl EventLoop {
 
     fn change_slot(&mut self, port: usize, token: Token, from: Slot, to: Slot) {
         self.slots[port].change(token, from, to);
-        (self.local.signals.clients).store(self.slots[0].clients, Ordering::Relaxed);
+        self.local.signals.clients.store(self.slots[0].clients, Ordering::Relaxed);
     }
 
     /// Updates the deadline after a stage change.

@@ -38,7 +38,7 @@ impl Slots {
 
     /// How many more connections can be accepted without an eviction.
     pub fn room(&self) -> usize {
-        (self.max_clients.saturating_add(self.spare)).saturating_sub(self.accepted)
+        self.max_clients.saturating_add(self.spare).saturating_sub(self.accepted)
     }
 
     pub fn has_room_for_client(&self) -> bool {

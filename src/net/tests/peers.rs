@@ -197,7 +197,7 @@ fn dialling_again() -> (Node, Remote, Remote, [Envelope; 2]) {
     let mut first = Remote::accept(&listener);
     welcome_node(&mut first);
     let bulk = std::cell::OnceCell::new();
-    (node.peers.directory).each(|target, _| drop(bulk.set(target.bulk.clone())));
+    node.peers.directory.each(|target, _| drop(bulk.set(target.bulk.clone())));
     let deadline = Instant::now() + PATIENCE;
     while !bulk.get().unwrap().want() {
         assert!(Instant::now() < deadline, "the welcome does not arrive");

@@ -33,7 +33,7 @@ impl Answers {
     ) {
         self.asked.extend(waiter.asked().map(|it| (it, request)));
         let native = native_request(&waiter);
-        (self.native).extend(native.map(|it| (it, outcome_of(&answer))));
+        self.native.extend(native.map(|it| (it, outcome_of(&answer))));
         reply::<S>(waiter, answer, &mut self.replies);
     }
 
@@ -42,7 +42,7 @@ impl Answers {
         let executed = sync::now();
         for (asked, outcome) in self.native.drain(..) {
             let took = executed.saturating_duration_since(asked.at);
-            (shared.counters.requests).count(Protocol::Native, asked.kind, outcome, took);
+            shared.counters.requests.count(Protocol::Native, asked.kind, outcome, took);
         }
         let replied = (!self.replies.is_empty()).then(|| {
             self.replies.flush();

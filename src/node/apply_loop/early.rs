@@ -104,7 +104,7 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
         if let Payload::Command(command) = entry.payload
             && let Some(reply) = (running.replies)(At { index, time_ms }, &command)
             && let Some(waiter) =
-                (running.waiters.remove(&index)).or_else(|| shared.replica().take_waiter(entry.id))
+                running.waiters.remove(&index).or_else(|| shared.replica().take_waiter(entry.id))
         {
             answers.add::<S>((waiter, command), reply);
         }

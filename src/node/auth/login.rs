@@ -276,7 +276,7 @@ impl Authenticator {
         self.last_refusal += 1;
         let error = denial(shared, attempt.confirmed, has_users);
         self.audit_record(&attempt, &shared.known_users.newest()).write();
-        (self.refusals).insert((due, self.last_refusal), (attempt, error));
+        self.refusals.insert((due, self.last_refusal), (attempt, error));
     }
 
     fn audit_record(&self, attempt: &Attempt, users: &Users) -> Record {

@@ -113,7 +113,7 @@ impl<T: Queued> LoginQueue<T> {
         };
         self.is_turn_of_oldest ^= true;
         let chosen = self.entries.remove(index);
-        let same = (self.entries).extract_if(.., |it| it.credentials == chosen.credentials);
+        let same = self.entries.extract_if(.., |it| it.credentials == chosen.credentials);
         Some((chosen.attempt, same.map(|it| it.attempt).collect()))
     }
 
@@ -137,7 +137,7 @@ impl<T: Queued> LoginQueue<T> {
 
     /// Counts a wrong password that was hashed.
     pub fn record_failure(&mut self, attempt: &T, now: Instant) {
-        (self.spent_until).retain(|_, until| now < *until + REMEMBERED);
+        self.spent_until.retain(|_, until| now < *until + REMEMBERED);
         for source in self.sources(attempt) {
             let until = self.spent_until.entry(source).or_insert(now);
             *until = now.max(*until) + GUESS_INTERVAL;

@@ -103,6 +103,6 @@ impl Lookahead {
         let Some(ConnectionIdentity::User(id)) = who else {
             return false;
         };
-        (users.get(id)).is_some_and(|user| self.changes.keeps_login(&user.name))
+        users.get(id).is_some_and(|user| self.changes.keeps_login(&user.name))
     }
 }

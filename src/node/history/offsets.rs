@@ -26,7 +26,7 @@ impl Offsets {
 
     /// The last offset for whose start `is_reached` returns true.
     fn find(&self, is_reached: impl Fn(Index, u64) -> bool) -> u64 {
-        let reached = (self.0).partition_point(|(index, offset)| is_reached(*index, *offset));
+        let reached = self.0.partition_point(|(index, offset)| is_reached(*index, *offset));
         self.0.get(reached.saturating_sub(1)).map_or(0, |it| it.1)
     }
 

@@ -136,7 +136,7 @@ impl History {
             return false;
         };
         let mut named =
-            (callers.iter()).filter(|(id, it)| folder_of(newest, **id) == Some(it.folder));
+            callers.iter().filter(|(id, it)| folder_of(newest, **id) == Some(it.folder));
         folder == envelope.from_folder
             && lineage != 0
             && (lineage == newest.lineage() || named.any(|(_, it)| it.lineage == lineage))

@@ -97,7 +97,7 @@ impl RejoinCheck {
         Self {
             config: config.clone(),
             folder: damaged.folder(),
-            lineage: (known.as_ref()).map_or(0, |known| known.configuration.lineage()),
+            lineage: known.as_ref().map_or(0, |known| known.configuration.lineage()),
             addresses: others_of(config, known.as_ref()),
         }
     }
@@ -120,7 +120,8 @@ impl RejoinCheck {
             }
         };
         let answers: Vec<_> = thread::scope(|scope| {
-            let asked: Vec<_> = (self.addresses)
+            let asked: Vec<_> = self
+                .addresses
                 .iter()
                 .map(|address| thread::Builder::new().spawn_scoped(scope, move || ask(address)))
                 .collect();

@@ -72,7 +72,7 @@ impl Counters {
 
     fn count<R>(&self, waiter: &Waiter<R>, outcome: Outcome) {
         if let Some(asked) = native_request(waiter) {
-            (self.requests).count(Protocol::Native, asked.kind, outcome, Duration::ZERO);
+            self.requests.count(Protocol::Native, asked.kind, outcome, Duration::ZERO);
         }
     }
 

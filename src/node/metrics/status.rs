@@ -57,7 +57,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         log_bytes: shared.files.log_bytes(),
         snapshot_index: history.revision_at(newest.as_ref().map_or(0, |info| info.meta.last.index)),
         snapshot_bytes: newest.as_ref().map_or(0, |info| info.bytes),
-        snapshot_age_ms: (newest.as_ref()).map_or(0, |info| shared.files.snapshots.age_ms(info)),
+        snapshot_age_ms: newest.as_ref().map_or(0, |info| shared.files.snapshots.age_ms(info)),
         sending: sending.collect(),
         level: replica.level(),
         newest_level: raft.newest_level(),
@@ -90,7 +90,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             is_open: access::is_open(shared),
             certificate_left_s: shared.config.tls.as_ref().and_then(|tls| tls.left_s()),
         },
-        disk: (shared.files).disk_status(replica.write_ticks().saturating_mul(raft.tick_ms())),
+        disk: shared.files.disk_status(replica.write_ticks().saturating_mul(raft.tick_ms())),
     }
 }
 

@@ -92,7 +92,7 @@ impl Defragmentation {
             usage.resident.cast_signed() - (usage.state + usage.of_clients).cast_signed();
         let lowest = self.lowest.map_or(overhead, |it| it.min(overhead));
         self.lowest = Some(lowest);
-        let room = (usage.limit).saturating_sub(usage.state.saturating_add_signed(lowest));
+        let room = usage.limit.saturating_sub(usage.state.saturating_add_signed(lowest));
         let near_limit = (room / 8).max(usage.limit / 64);
         let rise = near_limit.min(LEAST_RISE.max(usage.state / 2));
         let is_rested = usage.is_short() || now_ms >= self.ended_ms + REST * self.took_ms;

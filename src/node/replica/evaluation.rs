@@ -349,7 +349,7 @@ impl<W> Replica<W> {
             false => self.not_leader(),
         };
         let now_ms = self.elapsed_ms();
-        (self.evaluations.paused_until_ms).retain(|_, until| *until > now_ms);
+        self.evaluations.paused_until_ms.retain(|_, until| *until > now_ms);
         // A command that outlasts its deadline in a round would never finish if it were dropped.
         if !self.evaluations.is_reserved() {
             self.refuse_due_by(if leads { now } else { u64::MAX }, end);

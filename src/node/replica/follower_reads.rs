@@ -38,7 +38,7 @@ impl<W> Replica<W> {
 
     fn lags(&self) -> bool {
         let is_old = |since| (self.ticks - since) * self.raft.tick_ms() > MAX_LAG_MS;
-        (self.lag.0).is_some_and(|(index, since)| index > self.applying && is_old(since))
+        self.lag.0.is_some_and(|(index, since)| index > self.applying && is_old(since))
     }
 
     /// Sends the reads that wait for a lagging follower to the leader.

@@ -56,7 +56,7 @@ impl<W> Replica<W> {
     /// The memory limit, if a second state might not fit into it.
     pub(crate) fn tight_memory_limit(&self) -> Option<u64> {
         let state = self.resources.snapshot_bytes()?;
-        (self.plan().enforceable()).filter(|limit| state > limit / 8)
+        self.plan().enforceable().filter(|limit| state > limit / 8)
     }
 
     /// Whether to measure the resident memory at this tick. A copy keeps the process large even
@@ -113,7 +113,7 @@ impl<W> Replica<W> {
 
     /// `None` unless the state machine should defragment now.
     pub(crate) fn defragmentation_effort(&self) -> Option<Effort> {
-        (self.resident.defragmentation.effort()).filter(|_| !self.has_copy())
+        self.resident.defragmentation.effort().filter(|_| !self.has_copy())
     }
 
     pub(crate) fn end_defragmentation(&mut self) {
@@ -129,7 +129,7 @@ impl<W> Replica<W> {
     /// evictions, or are refused because nothing has freed enough memory.
     pub(crate) fn memory_space(&self) -> Space {
         let is_high = self.usage().is_some_and(Usage::is_high);
-        let is_exhausted = (self.resident.defragmentation).is_exhausted(self.elapsed_ms());
+        let is_exhausted = self.resident.defragmentation.is_exhausted(self.elapsed_ms());
         if is_high && is_exhausted && !self.resident.monitor.expects_evictions {
             Space::NoMemory
         } else if is_high

@@ -165,7 +165,7 @@ impl<W> Replica<W> {
     pub(crate) fn with_machine<S: StateMachine>(mut self, machine: &S) -> Self {
         self.resources = MemberResources::of(machine);
         self.memory = Memory::new(Plan::new(self.resources.memory_limit()));
-        (self.memory).note_store(self.resources.snapshot_bytes().unwrap_or(0));
+        self.memory.note_store(self.resources.snapshot_bytes().unwrap_or(0));
         self.held = Held::new(&self.memory.pool(Purpose::HeldWrites));
         self.retries = Retries::of::<S>();
         self.unix_clock = UnixClock::of::<S>();

@@ -280,7 +280,7 @@ impl<W> Replica<W> {
             self.resources.ample_since = self.ticks;
         }
         let members = &self.raft.configuration().configuration;
-        (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
+        self.resources.reports.retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
             (self.resources.cluster_space, self.resources.enough_at) = (Space::Enough, self.ticks);
             return;

@@ -86,7 +86,7 @@ impl<W> Replica<W> {
     /// `serve_front_ends` start it.
     pub(crate) fn note_wall_clock(&mut self, unix_ms: u64, serve_front_ends: bool) {
         if serve_front_ends || self.resources.unix_offset_ms().is_some() {
-            (self.unix_clock).note(self.raft.id(), unix_ms.saturating_mul(1000));
+            self.unix_clock.note(self.raft.id(), unix_ms.saturating_mul(1000));
         }
     }
 
@@ -221,7 +221,7 @@ impl<W> Replica<W> {
         let right = self.quorum_unix_us().filter(|_| leads);
         let members = self.raft.configuration().configuration.contacts();
         let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(right?) / 1000, id));
-        let (skew_ms, id) = (members.filter_map(|it| skew_of(it.id)).max()).unwrap_or_default();
+        let (skew_ms, id) = members.filter_map(|it| skew_of(it.id)).max().unwrap_or_default();
         [(gauge::CLOCK_SKEW_MS, skew_ms), (gauge::CLOCK_SKEW_NODE, id)]
     }
 }

@@ -137,9 +137,9 @@ impl<W> Reads<W> {
 
     /// Takes the reads whose replies depend on entries that another leader may replace.
     pub fn take_prepared(&mut self) -> impl Iterator<Item = W> {
-        let unconfirmed = (self.unconfirmed).extract_if(.., |_, read| read.prepared.is_some());
-        let confirmed = (self.confirmed).extract_if(.., |_, read| read.prepared.is_some());
-        (unconfirmed.map(|(_, read)| read.waiter)).chain(confirmed.map(|(_, read)| read.waiter))
+        let unconfirmed = self.unconfirmed.extract_if(.., |_, read| read.prepared.is_some());
+        let confirmed = self.confirmed.extract_if(.., |_, read| read.prepared.is_some());
+        unconfirmed.map(|(_, read)| read.waiter).chain(confirmed.map(|(_, read)| read.waiter))
     }
 
     /// The read may be answered once `index` is applied.
@@ -182,7 +182,7 @@ impl<W> Reads<W> {
         {
             // More large reads would exceed the budget.
             let most = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
-            ready.large = (self.large).edit(user, |own| own.drain(..most.min(own.len())).collect());
+            ready.large = self.large.edit(user, |own| own.drain(..most.min(own.len())).collect());
         }
         ready
     }

@@ -189,7 +189,7 @@ impl<S: StateMachine> Service for NodeService<S> {
                     Routing::AwaitLeader(_) => reply,
                     _ => reply.counted(Kind::Read, self.now()),
                 };
-                (self.intake).route(request.known, query, timeout, Waiter::Remote(reply));
+                self.intake.route(request.known, query, timeout, Waiter::Remote(reply));
             }
             Ask::Status => self.ask_for_status.push(reply),
             ask => serve(&self.shared, ask, timeout, reply, audited),

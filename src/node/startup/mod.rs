@@ -443,7 +443,7 @@ pub(super) fn launch<S: StateMachine>(
     let origin = opened.storage.origin().map_or(0, |it| it.index);
     let stored = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, stored, env, sync::now())?;
-    (parts.hub.has_front_ends).store(opened.has_front_ends, Ordering::Relaxed);
+    parts.hub.has_front_ends.store(opened.has_front_ends, Ordering::Relaxed);
     parts.hub.membership.set_allowlist(opened.allowlist);
     if opened.awaits_former_peers {
         log::info!(

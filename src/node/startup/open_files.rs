@@ -27,7 +27,7 @@ pub(super) fn connection_limits(
     let files = files.map_or(usize::MAX, |it| it.try_into().unwrap_or(usize::MAX));
     // Inherited files, and those of an embedding program.
     let already_open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let peers = (config.members.len().checked_sub(1)).unwrap_or(PEERS_OF_JOINER);
+    let peers = config.members.len().checked_sub(1).unwrap_or(PEERS_OF_JOINER);
     let other_ports = Limits::at_other_ports(config.admin_listen.is_some(), has_metrics_port);
     let own = already_open + NODE_FILES + peers * PER_PEER + other_ports;
 

@@ -42,7 +42,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         copy: Arc::new(move || Some(Box::new(copied.upgrade()?.execution.with_machine(S::copy)?))),
         time_ms: Arc::new(move || {
-            (timed.upgrade()).map_or(0, |shared| shared.with_raft(Raft::read_time_ms))
+            timed.upgrade().map_or(0, |shared| shared.with_raft(Raft::read_time_ms))
         }),
         has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
         is_stalled: Arc::new(move || {
@@ -55,7 +55,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         log_index: Arc::new(move |revision| Some(indexed.upgrade()?.history.to_log(revision))),
         round_trips: Arc::new(move || {
-            (measured.upgrade()).map_or_else(Vec::new, |it| it.stages.round_trips())
+            measured.upgrade().map_or_else(Vec::new, |it| it.stages.round_trips())
         }),
         lifecycle: Arc::new(Arc::downgrade(shared)),
         requests: shared.counters.requests.clone(),

@@ -302,7 +302,7 @@ impl<'a, S: StateMachine> Answers<'a, S> {
             return events.answer(question, looked);
         }
         let take = || self.shared.execution.with_machine(S::complete_events);
-        (self.complete.get_or_insert_with(take)).answer(question, looked)
+        self.complete.get_or_insert_with(take).answer(question, looked)
     }
 
     /// Encodes the outcome once and sends it to all these clients.

@@ -97,7 +97,7 @@ impl Leader {
         let is_founding = configuration.is_founding();
         let empty = |member: &&Member| member.folder.is_none();
         let seats: Vec<NodeId> =
-            (configuration.members().iter().filter(empty)).map(|member| member.id).collect();
+            configuration.members().iter().filter(empty).map(|member| member.id).collect();
         let folder_of = |id: &NodeId| {
             if *id == common.id() {
                 // During bootstrap only an admitted node can have been elected.

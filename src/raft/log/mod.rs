@@ -159,7 +159,7 @@ impl Log {
     /// Ends the read for the replay. A snapshot may have made its entries obsolete.
     pub fn finish_read(&mut self, entries: Vec<Entry>) {
         self.awaits_disk = false;
-        if (entries.first()).is_some_and(|first| first.id.index == self.next_to_read()) {
+        if entries.first().is_some_and(|first| first.id.index == self.next_to_read()) {
             self.read_ahead.extend(entries);
         }
     }

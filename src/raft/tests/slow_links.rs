@@ -62,7 +62,7 @@ impl Slow {
                 self.cluster.node(self.follower).step(envelope);
             }
         }
-        (self.cluster.nodes.values_mut()).for_each(|node| node.raft.tick());
+        self.cluster.nodes.values_mut().for_each(|node| node.raft.tick());
         self.cluster.settle_for(|envelope| {
             let bytes = match &envelope.message {
                 _ if envelope.to != self.follower => return true,

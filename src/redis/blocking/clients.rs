@@ -220,7 +220,7 @@ impl BlockedClients {
         };
         client.responder.resume_invalidations(replies);
         let deadline = client.timeout.map(|timeout| now.saturating_add(timeout));
-        (self.waiters).block(client.id, client.wait.clone(), deadline, unseen);
+        self.waiters.block(client.id, client.wait.clone(), deadline, unseen);
         client.info.conn.on_hang_up(check_later(&self.notifier, client.id));
         client.end_if_gone(&mut self.waiters);
         self.clients.insert(client.id, (client, memory));

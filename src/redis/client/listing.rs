@@ -58,7 +58,7 @@ impl Filter {
             Self::Except(id) => client.id != *id,
             Self::Address(address) => client.conn.address().to_string() == *address,
             Self::LocalAddress(address) => {
-                (client.conn.socket()).is_some_and(|(local, _)| local.to_string() == *address)
+                client.conn.socket().is_some_and(|(local, _)| local.to_string() == *address)
             }
             Self::Kind(Kind::Normal) => !client.has_subscribed(),
             Self::Kind(Kind::PubSub) => client.has_subscribed(),

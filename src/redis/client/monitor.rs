@@ -78,7 +78,7 @@ impl Monitors {
         let node = node.filter(|_| self.is_active())?;
         let (mut state, now) = (self.state.lock(), Instant::now());
         let is_due = state.asked_at.is_none_or(|at| now >= at + CONFIRM_EVERY);
-        let is_stale = (state.confirmed_at).is_none_or(|at| now > at + MAX_UNCONFIRMED);
+        let is_stale = state.confirmed_at.is_none_or(|at| now > at + MAX_UNCONFIRMED);
         if is_due {
             state.asked_at = Some(now);
         }

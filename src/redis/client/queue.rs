@@ -66,7 +66,7 @@ impl Queue {
                 ..Self::default()
             };
         }
-        (self.excess.clone()).unwrap_or(Value::Simple("QUEUED".into()))
+        self.excess.clone().unwrap_or(Value::Simple("QUEUED".into()))
     }
 
     /// The error names the limit that the command exceeds.

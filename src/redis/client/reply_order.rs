@@ -43,7 +43,7 @@ impl ReplyOrder {
 
     /// Whether the store's reply after the next `skipped` ones is suppressed.
     pub fn is_muted(&self, skipped: usize) -> bool {
-        (self.marks.iter()).any(|it| it.is_muted && it.place == self.answered + skipped)
+        self.marks.iter().any(|it| it.is_muted && it.place == self.answered + skipped)
     }
 
     /// The unwritten local replies that wait for no reply of the store.

@@ -209,13 +209,13 @@ impl Connection {
             self.started.commands.reserve_exact(expected);
         }
         self.started.add(executed);
-        (gathered.order).reserve(self.client.reply_mode != ReplyMode::All);
+        gathered.order.reserve(self.client.reply_mode != ReplyMode::All);
         self.advance_reply_mode();
         args
     }
 
     fn add_call(&self, call: Call<Bytes>, size: Size, gathered: &mut Gathered) {
-        (gathered.batch).add_call(call, size, self.expected_commands());
+        gathered.batch.add_call(call, size, self.expected_commands());
     }
 
     /// The room to reserve for a batch whose first command was just taken.

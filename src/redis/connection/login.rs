@@ -70,7 +70,7 @@ impl Authenticator {
         }
         let tell = await_result(client, &self.confirmation);
         let (conn, login) = (client.info.conn.clone(), self.provisional.clone());
-        (client.server.frontend).confirm(
+        client.server.frontend.confirm(
             Scope::State,
             Client::Connection(conn),
             client.info.who(),

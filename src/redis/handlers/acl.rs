@@ -230,8 +230,9 @@ fn check(
         "dbsize" => users.allow_database(principal, database),
         "flushdb" => write_in(database, Range::ALL),
         "flushall" => (0..DATABASES).try_for_each(|it| write_in(it, Range::ALL)),
-        "swapdb" => (call[1..].iter())
-            .try_for_each(|it| write_in(number(it).unwrap_or(database), Range::ALL)),
+        "swapdb" => {
+            call[1..].iter().try_for_each(|it| write_in(number(it).unwrap_or(database), Range::ALL))
+        }
         "move" => [database, number(&call[2]).unwrap_or(database)]
             .into_iter()
             .try_for_each(|it| write_in(it, Range::one(&call[1]))),

@@ -283,7 +283,7 @@ impl Listeners {
         }
         let subscribed = self.subscriptions.after().map(|after| after + 1);
         let blocked = self.blocked.waiters().first_unseen();
-        (self.reader).restart(subscribed.into_iter().chain(blocked).min());
+        self.reader.restart(subscribed.into_iter().chain(blocked).min());
         self.report_skipped();
         if self.is_empty() {
             self.liveness.reset();

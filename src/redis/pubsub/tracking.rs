@@ -263,7 +263,7 @@ impl Tracking {
     /// their changes.
     pub fn needs_own_revision(&self) -> bool {
         let state = self.state.lock();
-        (state.request.as_ref()).is_some_and(|it| !it.writes.is_empty())
+        state.request.as_ref().is_some_and(|it| !it.writes.is_empty())
     }
 
     /// The pending writes were made at this revision, and no other client's were.
@@ -332,7 +332,8 @@ impl Tracking {
         if hash.is_some_and(|hash| state.own_writes.contains(&(revision, hash))) {
             return false;
         }
-        let may_be_own = (hash.zip(state.request.as_ref()))
+        let may_be_own = hash
+            .zip(state.request.as_ref())
             .is_some_and(|(hash, request)| request.writes.contains(&hash));
         // A client that is not told of its own change keeps the key in its cache.
         if let Some(keys) = state.keys.as_mut().filter(|_| !may_be_own) {
@@ -472,7 +473,7 @@ impl State {
 
     fn take_messages(&mut self) -> Vec<Value> {
         mem::take(&mut self.outbox).into_messages(|it| {
-            !it.may_be_own || !(self.own_writes).contains(&(it.revision, crc32c::crc32c(&it.key)))
+            !it.may_be_own || !self.own_writes.contains(&(it.revision, crc32c::crc32c(&it.key)))
         })
     }
 }

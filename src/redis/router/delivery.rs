@@ -164,7 +164,7 @@ impl Router {
         let mut values = Vec::new();
         for mut result in results {
             self.records.stats.count_lookups(result.lookups);
-            (self.last_revision).fetch_max(result.revision, Ordering::SeqCst);
+            self.last_revision.fetch_max(result.revision, Ordering::SeqCst);
             if self.must_stream(&mut task, &result, values.len()) {
                 result.replies.pop();
                 task.job.steps.drain(..result.replies.len());

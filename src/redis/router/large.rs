@@ -166,7 +166,7 @@ impl Router {
         }
         let step = task.job.steps.get(earlier.len());
         matches!(step, Some(Step::Call(call)) if can_stream(&call.words[0]))
-            && (task.responder()).is_some_and(|it| it.can_stream(unsent + earlier.len()))
+            && task.responder().is_some_and(|it| it.can_stream(unsent + earlier.len()))
     }
 
     /// Sends the `earlier` replies, and runs the task's first unit again as a stream.
@@ -180,7 +180,7 @@ impl Router {
     fn ask(&self, task: &Task, request: Outgoing) -> Option<Result<Reply, Error>> {
         let (sender, receiver) = mpsc::sync_channel(1);
         let has_left = has_left(WRITE, std::slice::from_ref(task));
-        (self.forwarder).request_for(task.principal, request, has_left, move |result, _| {
+        self.forwarder.request_for(task.principal, request, has_left, move |result, _| {
             drop(sender.send(result))
         });
         (self.context.wake)();

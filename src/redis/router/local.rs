@@ -38,7 +38,7 @@ impl Router {
         if let LocalRead::At(revision) = state {
             return read.start(revision);
         }
-        (self.forwarder).request(principal, empty_write(), move |reply, replies| {
+        self.forwarder.request(principal, empty_write(), move |reply, replies| {
             let reply = reply.map_err(|error| not_executed(&error));
             match reply.and_then(|reply| revision_of(&reply)) {
                 Ok(revision) => read.start(revision),
@@ -90,7 +90,7 @@ impl Read for RedisRead {
     fn finish(self, result: Result<Reply, NoState>) {
         let replies = &mut Replies::new();
         match result {
-            Ok(reply) => (self.router).distribute(vec![self.task], (0, self.began), reply, replies),
+            Ok(reply) => self.router.distribute(vec![self.task], (0, self.began), reply, replies),
             Err(why) => refuse(self.task, why, replies),
         }
     }

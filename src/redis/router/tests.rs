@@ -275,7 +275,7 @@ fn scripts_share_a_request_with_transactions_and_commands() {
     let commands = "MULTI;EVAL return 0;EXEC;SCRIPT LOAD return;PING;FCALL f 0;DEL a;";
     client.send(commands.replace(';', "\r\n").repeat(100).as_bytes());
     client.hear(&mut node);
-    let task = (acceptor.server.router.groups.lock().remove(0).tasks).remove(0);
+    let task = acceptor.server.router.groups.lock().remove(0).tasks.remove(0);
     assert_eq!(task.jobs().flat_map(Job::calls).count(), 400);
 }
 

@@ -188,7 +188,7 @@ impl Archive {
         let name = file_name(first, file.open.is_none().then_some(last));
         let read = match &file.open {
             Some(open) => open.read_all(&mut bytes),
-            None => (file.folder.open(&name)).and_then(|it| it.read_all(&mut bytes)),
+            None => file.folder.open(&name).and_then(|it| it.read_all(&mut bytes)),
         };
         read.map_err(|error| error.to_string())?;
         let mut valid = first - 1;

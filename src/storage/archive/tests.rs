@@ -29,7 +29,7 @@ fn archive(disk: &Arc<SimDisk>, span: Span, done: &mut Index) -> Result<(), Stor
 
 fn disk_with(spans: &[Span]) -> Arc<SimDisk> {
     let disk = Arc::new(SimDisk::new(1));
-    (spans.iter()).for_each(|span| archive(&disk, span.clone(), &mut 0).unwrap());
+    spans.iter().for_each(|span| archive(&disk, span.clone(), &mut 0).unwrap());
     disk
 }
 
@@ -89,7 +89,7 @@ fn a_changed_byte_is_reported_and_the_entries_come_from_another_node() {
 fn damage_in_the_open_file_is_not_taken_for_its_end() {
     let disk = Arc::new(SimDisk::new(1));
     let mut writer = ArchiveWriter::open(disk.clone()).unwrap();
-    (entries(1..=9).chunks(3)).for_each(|frame| writer.append(frame, u64::MAX).unwrap());
+    entries(1..=9).chunks(3).for_each(|frame| writer.append(frame, u64::MAX).unwrap());
     for offset in [20, BLOCK, BLOCK + 5, BLOCK + 30] {
         let disk = Arc::new(disk.fork());
         disk.flip_bit(&file_name(1, None), offset, 1);

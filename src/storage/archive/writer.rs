@@ -117,7 +117,7 @@ impl ArchiveWriter {
             self.files.push_back((first..=last, BLOCK as u64));
         }
         let (file, (span, bytes)) =
-            (self.open.as_ref().zip(self.files.back_mut())).expect("a file was just opened");
+            self.open.as_ref().zip(self.files.back_mut()).expect("a file was just opened");
         let frame = Frame::encode(entries);
         file.write(&frame, *bytes)?;
         file.sync()?;

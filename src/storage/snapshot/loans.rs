@@ -49,7 +49,7 @@ impl Loans {
     /// piece, but only until the backup of another snapshot begins.
     pub fn note_backup(&mut self, info: &SnapshotInfo, is_complete: bool, now_ms: u64) {
         let begins = self.backups.iter().all(|backup| backup.info != *info);
-        (self.backups).retain(|backup| backup.info != *info && !(begins && backup.is_complete));
+        self.backups.retain(|backup| backup.info != *info && !(begins && backup.is_complete));
         if self.backups.len() < MAX_BACKUPS {
             self.backups.push(Backup { info: info.clone(), read_ms: now_ms, is_complete });
         }
@@ -63,6 +63,6 @@ impl Loans {
     }
 
     fn expire(&mut self, now_ms: u64) {
-        (self.backups).retain(|backup| now_ms.saturating_sub(backup.read_ms) < LENT_MS);
+        self.backups.retain(|backup| now_ms.saturating_sub(backup.read_ms) < LENT_MS);
     }
 }

@@ -207,7 +207,7 @@ impl Snapshots {
         let is_new = *self.shared.verified.lock() != Some(last);
         if is_new {
             self.verify(last)?;
-            (self.shared.kept.lock()).retain(|info| info.meta.last.index >= last.index);
+            self.shared.kept.lock().retain(|info| info.meta.last.index >= last.index);
             *self.shared.verified.lock() = Some(last);
         }
         let ends_transfers = !is_new && self.shared.loans.lock().end_transfers_before(last);
@@ -342,7 +342,7 @@ impl Snapshots {
             return Err(StorageError::NoSnapshot { path, last });
         };
         let is_complete = offset.saturating_add(max as u64) >= info.bytes;
-        (self.shared.loans.lock()).note_backup(&info, is_complete, now_ms);
+        self.shared.loans.lock().note_backup(&info, is_complete, now_ms);
         let piece = self.read_chunk(info.meta.last, offset, max)?;
         let footer_at = info.bytes.saturating_sub(BLOCK as u64);
         if offset.saturating_add(piece.len() as u64) <= footer_at {
@@ -352,7 +352,7 @@ impl Snapshots {
         let mut piece = Vec::from(piece);
         let before = footer_at.saturating_sub(offset) as usize;
         let converted = footer.iter().skip(offset.saturating_sub(footer_at) as usize);
-        (piece[before..].iter_mut().zip(converted)).for_each(|(byte, new)| *byte = *new);
+        piece[before..].iter_mut().zip(converted).for_each(|(byte, new)| *byte = *new);
         Ok((piece.into(), info.bytes))
     }
 

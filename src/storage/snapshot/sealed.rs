@@ -95,7 +95,7 @@ impl UnfinishedFile {
         let end = at + bytes.len() as u64;
         let added = end.saturating_sub(self.len);
         self.len += added;
-        (self.snapshots.shared.unfinished).fetch_add(added, Ordering::Relaxed);
+        self.snapshots.shared.unfinished.fetch_add(added, Ordering::Relaxed);
         if end - self.synced >= self.sync {
             self.file.sync()?;
             self.synced = end;
@@ -118,7 +118,7 @@ impl UnfinishedFile {
 
 impl Drop for UnfinishedFile {
     fn drop(&mut self) {
-        (self.snapshots.shared.unfinished).fetch_sub(self.len, Ordering::Relaxed);
+        self.snapshots.shared.unfinished.fetch_sub(self.len, Ordering::Relaxed);
         if !self.kept {
             // If the file cannot be removed now, the next start removes it.
             let _ = self.snapshots.shared.folder.remove(&self.name);

@@ -83,7 +83,7 @@ impl SnapshotWriter {
     pub fn seal(mut self) -> Result<Sealed, StorageError> {
         self.end_piece()?;
         let extension = self.extension.unwrap_or_default();
-        let footer = (self.footer).seal(&self.snapshots.shared.folder, &extension)?;
+        let footer = self.footer.seal(&self.snapshots.shared.folder, &extension)?;
         self.temp.file.write(&footer, self.at)?;
         self.temp.file.sync()?;
         let info = self.header.info(self.at + BLOCK as u64);

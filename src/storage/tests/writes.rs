@@ -328,7 +328,7 @@ fn old_entries_are_read_across_segments_without_the_replaced_ones() {
     }
     let mut read =
         crate::raft::LogRead { to: 2, from: 1, max_bytes: 900, terms: Default::default() };
-    (expected.entries.iter()).for_each(|entry| read.terms.push(entry.id));
+    expected.entries.iter().for_each(|entry| read.terms.push(entry.id));
     let mut reader = storage.old_entries();
     for start in 0..expected.entries.len() {
         let mut found = Vec::new();

@@ -201,7 +201,10 @@ pub fn signal(pid: u32, name: &str) -> io::Result<()> {
 /// SIGSTOP. Returns false on a system without `/proc`, so [`signal`] does not wait there.
 fn can_run(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task"));
-    (threads.into_iter().flatten().flatten())
+    threads
+        .into_iter()
+        .flatten()
+        .flatten()
         .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
         // The state follows the thread's name, which is in parentheses.
         .filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next())

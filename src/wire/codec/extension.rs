@@ -23,7 +23,7 @@ pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
 /// Returns the extension at the start of `bytes`, including its frame. Returns an empty slice if
 /// the extension is missing or incomplete.
 pub(crate) fn at_start(bytes: &[u8]) -> &[u8] {
-    let body = (bytes.strip_prefix(&MAGIC)).and_then(|mut rest| read_body(&mut rest).ok());
+    let body = bytes.strip_prefix(&MAGIC).and_then(|mut rest| read_body(&mut rest).ok());
     &bytes[..body.map_or(0, |body| HEADER + body.len())]
 }
 

@@ -35,7 +35,7 @@ impl Store {
 
     fn call(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let request = RedisRequest::new(0, words).expect("the command exists");
-        (self.apply(&request.command(SESSION, self.1))).expect("it is executed")
+        self.apply(&request.command(SESSION, self.1)).expect("it is executed")
     }
 }
 
@@ -57,7 +57,7 @@ pub fn decode(data: &[u8]) {
     reached("a value is restored");
     let mut snapshot = Vec::new();
     Kv::write_snapshot(&store.0.snapshot(), &mut snapshot).expect("memory can be written");
-    store.0 = (store.0.restore(&mut &snapshot[..])).expect("the snapshot is valid");
+    store.0 = store.0.restore(&mut &snapshot[..]).expect("the snapshot is valid");
     let start = 1 + dumped.iter().position(|it| *it == b'\n').expect("it has a length");
     let copy: [&[u8]; 4] = [b"restore", b"b", b"0", &dumped[start..dumped.len() - 2]];
     assert_eq!(store.call(&copy), b"+OK\r\n");

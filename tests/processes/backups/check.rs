@@ -318,7 +318,8 @@ impl Check {
         let result = restored(&self.directory, &point);
         let is_found = match &result {
             Ok(journal) => *journal == moment.journal,
-            Err(output) => (text(&output.stderr).split_whitespace())
+            Err(output) => text(&output.stderr)
+                .split_whitespace()
                 .filter(|word| word.ends_with(".archive"))
                 .any(|path| restored(path.as_ref(), &point).is_ok_and(|it| it == moment.journal)),
         };

@@ -197,7 +197,7 @@ impl Files {
             }
             let earlier = self.changes[..number].iter().filter(|earlier| {
                 is_log(&earlier.from)
-                    || (earlier.to.as_ref()).is_some_and(|to| to.contains("/snapshot-"))
+                    || earlier.to.as_ref().is_some_and(|to| to.contains("/snapshot-"))
             });
             let pending = |at: &Change| !by(synced(&self.syncs, at.end), change.begin);
             if is_log(from) && earlier.into_iter().any(pending) {

@@ -223,7 +223,7 @@ fn call(
     connection: &mut BufReader<Box<dyn Stream>>,
     words: &[impl AsRef<[u8]>],
 ) -> io::Result<Resp> {
-    (connection.get_mut()).write_all(&raftkv::testkit::resp::encoded(words))?;
+    connection.get_mut().write_all(&raftkv::testkit::resp::encoded(words))?;
     Resp::read(connection)
 }
 
@@ -270,7 +270,7 @@ pub fn judge(events: &[Event]) -> Result<(), String> {
 pub fn summary(events: &[Event]) -> String {
     let counts = successes(events).into_iter();
     let counts: Vec<_> = counts.map(|(name, count)| format!("{count} {name}")).collect();
-    let unknown = (events.iter()).filter(|it| matches!(it.outcome, Outcome::Unknown(_)));
+    let unknown = events.iter().filter(|it| matches!(it.outcome, Outcome::Unknown(_)));
     format!("{}; {} unknown", counts.join(", "), unknown.count())
 }
 

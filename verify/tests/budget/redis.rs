@@ -58,7 +58,7 @@ impl Trial<'_> {
             let (evaluated, cost) = measure(|| store.kv.evaluate(store.next(), &command));
             let sizes = self.sizes(&evaluated);
             let sizes = Sizes { request: sizes.request + command.len() as u64, ..sizes };
-            (self.report).judge_memory(format!("{name}, evaluated"), sizes, cost);
+            self.report.judge_memory(format!("{name}, evaluated"), sizes, cost);
             command = evaluated;
         }
         let query = request.query().filter(|_| form == "alone");
@@ -78,7 +78,7 @@ impl Trial<'_> {
         let reply = shown(&reply);
         let has_changed = after.is_some_and(|it| it.used_bytes() != store.used_bytes());
         if reply.contains("exceed") && has_changed {
-            (self.report).fail(format!("{name}: the store has changed after {reply}"));
+            self.report.fail(format!("{name}: the store has changed after {reply}"));
         }
         reply
     }
@@ -86,7 +86,7 @@ impl Trial<'_> {
     fn compare(&mut self, name: &str, own: (&Reply, Cost), other: (&Reply, Cost)) {
         if own.0 != other.0 || own.1.work != other.1.work {
             let works = (own.1.work, other.1.work);
-            (self.report).fail(format!("{name}: replicas differ; they charge {works:?}"));
+            self.report.fail(format!("{name}: replicas differ; they charge {works:?}"));
         }
     }
 }

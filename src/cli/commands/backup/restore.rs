@@ -68,7 +68,7 @@ impl Restored {
 impl Forms for Restored {
     fn raw(&self) -> Vec<String> {
         let (keys, leased) = (self.keys, self.leased);
-        let existing = (self.existing).map_or(String::new(), |it| format!(" existing={it}"));
+        let existing = self.existing.map_or(String::new(), |it| format!(" existing={it}"));
         let Some(effect) = self.dry_run else {
             return vec![format!("restored={keys} leased={leased}{existing}")];
         };

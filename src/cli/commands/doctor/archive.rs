@@ -64,7 +64,7 @@ fn missing_backup(status: &Status) -> Option<Finding> {
 /// Without a backup, the finding about that says all.
 fn stalled(status: &Status) -> Option<Finding> {
     status.gauge(gauge::BACKUP_AGE_MS)?;
-    let lag_ms = (status.gauge(gauge::ARCHIVE_LAG_MS)).filter(|it| *it >= MAX_LAG_MS)?;
+    let lag_ms = status.gauge(gauge::ARCHIVE_LAG_MS).filter(|it| *it >= MAX_LAG_MS)?;
     let (id, lag) = (status.id, duration(lag_ms));
     Some(finding(
         Severity::Warning,

@@ -65,7 +65,7 @@ impl Rights {
     fn each<T>(&self, user: &User, show: impl Fn(&Grant, Option<u8>) -> T) -> Vec<T> {
         let limited = self.database_grants.get(&user.id).into_iter().flatten();
         let general = user.grants.iter().map(|grant| show(grant, None));
-        (general.chain(limited.map(|it| show(&it.grant, Some(it.database))))).collect()
+        general.chain(limited.map(|it| show(&it.grant, Some(it.database)))).collect()
     }
 }
 

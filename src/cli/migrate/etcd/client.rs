@@ -251,7 +251,7 @@ impl Client {
             url: self.url.clone(),
             timeout: self.timeout,
             connection: None,
-            gateway: (self.gateway.is_some()).then(|| Gateway::new(&self.url, self.timeout)),
+            gateway: self.gateway.is_some().then(|| Gateway::new(&self.url, self.timeout)),
             token: self.token.clone(),
             cluster_id: self.cluster_id,
             outages: self.outages.clone(),

@@ -201,7 +201,7 @@ impl<'a> Copy<'a> {
     }
 
     fn is_new(&self, found: &KeyValue) -> bool {
-        (self.inventory.get(&found.key)).is_none_or(|it| it.created != found.created)
+        self.inventory.get(&found.key).is_none_or(|it| it.created != found.created)
     }
 
     /// Returns the revisions of creation that are too low, ascending. They become those after
@@ -234,7 +234,7 @@ impl<'a> Copy<'a> {
     fn put(&mut self, found: KeyValue, created: Option<Revision>) -> Result<(), Failure> {
         if self.settings.is_followed {
             // A shared name would keep its whole reply in memory.
-            (self.inventory).insert(Bytes::copy_from_slice(&found.key), Summary::of(&found));
+            self.inventory.insert(Bytes::copy_from_slice(&found.key), Summary::of(&found));
         }
         let Some(value) = found.value else {
             self.skip_key(&found.key, TOO_LARGE);

@@ -163,7 +163,7 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
             let expiry = match found.lease {
                 0 => Some(Expiry::Never),
                 _ if sink.leased_ttl.is_some() => Some(Expiry::Lease(0)),
-                id => (leases.time_left(&mut etcd, id).map_err(failed)?).map(Expiry::In),
+                id => leases.time_left(&mut etcd, id).map_err(failed)?.map(Expiry::In),
             };
             // Without an expiry, the key has expired since the revision that is read.
             if let Some(expiry) = expiry {

@@ -184,7 +184,7 @@ impl<'a, 'b> Value<'a, 'b> {
 
 impl Visitor for Value<'_, '_> {
     fn string(&mut self, bytes: Vec<u8>) -> Result<(), Error> {
-        let put = (self.key.take()).map(|key| self.sink.put(key, bytes.into(), self.expiry));
+        let put = self.key.take().map(|key| self.sink.put(key, bytes.into(), self.expiry));
         self.keep(put.unwrap_or(Ok(())))
     }
 
@@ -211,7 +211,7 @@ impl Visitor for Value<'_, '_> {
 
     fn omit(&mut self, what: &str) {
         if let Some(key) = &self.key {
-            (self.sink.report).note(&format!("warning: key {key} is imported without {what}"));
+            self.sink.report.note(&format!("warning: key {key} is imported without {what}"));
         }
     }
 

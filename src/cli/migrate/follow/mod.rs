@@ -280,7 +280,7 @@ impl<S: Source> Driver<'_, S> {
     /// Applies one batch, and compares one.
     fn advance(&mut self, before: Compared) -> Result<Compared, Stop> {
         let has_time = before == Compared::Fully;
-        (self.source).step(if has_time { POLL } else { Duration::ZERO })?;
+        self.source.step(if has_time { POLL } else { Duration::ZERO })?;
         let compared = self.source.compare_some()?;
         match (before, compared) {
             (Compared::Partly, Compared::Partly) => {}

@@ -332,7 +332,7 @@ impl Import<'_> {
         let Some(capacity) = self.connect()? else {
             return self.load(|sink| read_file(name, input, args, sink));
         };
-        let limit = (capacity.quota.unwrap_or(MAX_COLLECTION_BYTES)).saturating_mul(2);
+        let limit = capacity.quota.unwrap_or(MAX_COLLECTION_BYTES).saturating_mul(2);
         let spool = Spool::fill(input, limit, self.interrupt).map_err(failed)?;
         if spool.incomplete.is_some() || !capacity.has_room_for(spool.len() * FILE_EXPANSION) {
             let saved = spool.reader().map_err(failed)?;
@@ -379,7 +379,9 @@ impl Import<'_> {
             origins: may_merge.then(HashMap::new),
             forecast: (loader.is_none() && self.is_online).then(|| self.forecast()),
             loader,
-            max_collection_bytes: (self.capacity.and_then(|it| it.quota))
+            max_collection_bytes: self
+                .capacity
+                .and_then(|it| it.quota)
                 .unwrap_or(MAX_COLLECTION_BYTES),
             accepted: 0,
             open: None,

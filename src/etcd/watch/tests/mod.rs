@@ -204,7 +204,7 @@ impl Node {
     fn queue(&mut self, peer: &Peer, request: pb::WatchUnion) {
         let request = Request::new(wrapped(request)).unwrap();
         let charge = Charge::none();
-        (self.engine).take(Input::Request(peer.id, request, charge), self.now);
+        self.engine.take(Input::Request(peer.id, request, charge), self.now);
     }
 
     fn create(&mut self, peer: &Peer, request: pb::WatchCreateRequest) {

@@ -28,7 +28,7 @@ fn new_keyspace() -> Keyspace {
     let mut keyspace = Keyspace { unstamped: Some(Unstamped::default()), ..Keyspace::default() };
     let (index, time_ms) = (1, 0);
     keyspace.first.raise(At { index, time_ms });
-    (keyspace.first.details_mut().deadlines).grant(LEASE, 100, u64::MAX);
+    keyspace.first.details_mut().deadlines.grant(LEASE, 100, u64::MAX);
     keyspace.settings.entry(1).or_default();
     keyspace
 }

@@ -32,7 +32,7 @@ impl<'a> Condition<'a> {
             Some(_) if self.operand.len() != 16 => {
                 return Err("ERR must be exactly 16 hexadecimal characters".into());
             }
-            Some(value) => (digest_of(value).as_bytes()).eq_ignore_ascii_case(self.operand),
+            Some(value) => digest_of(value).as_bytes().eq_ignore_ascii_case(self.operand),
         };
         Ok(is_equal == self.name.ends_with("eq"))
     }

@@ -82,7 +82,7 @@ fn move_key(cx: &mut Context, words: Words) -> Outcome {
         return Err(SAME.into());
     }
     // A denial after the deletion would lose the key.
-    let allowed = (cx.users).allow_in(Some(target), cx.principal, Right::Write, Range::one(key));
+    let allowed = cx.users.allow_in(Some(target), cx.principal, Right::Write, Range::one(key));
     allowed.map_err(denied)?;
     let found = transferable(cx, key, target)?;
     let is_free = !cx.within(target, |cx| cx.exists(key))?;

@@ -172,7 +172,7 @@ fn size(cx: &Context, database: u8) -> usize {
 }
 
 fn dbsize(cx: &mut Context, _: Words) -> Outcome {
-    (cx.users.allow_database(cx.principal, cx.database)).map_err(denied)?;
+    cx.users.allow_database(cx.principal, cx.database).map_err(denied)?;
     Ok(Value::count(size(cx, cx.database)))
 }
 

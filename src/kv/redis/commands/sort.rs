@@ -275,7 +275,7 @@ fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> O
     cx.charge_v5(bytes / 64)?;
     cx.check_growth(bytes.saturating_sub(replaced))?;
     // `GET` can find a long string.
-    (cx.limits.check_value("an element", longest)).map_err(|why| format!("ERR {why}"))?;
+    cx.limits.check_value("an element", longest).map_err(|why| format!("ERR {why}"))?;
     let list = Collection::of(Kind::List, items.finish(), Default::default());
     cx.save(destination, list, "sortstore")
 }

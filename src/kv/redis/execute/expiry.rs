@@ -38,7 +38,7 @@ impl Executor<'_> {
         let count = if is_evaluated { MOST } else { MOST.min(FEW + self.cx.source.len() / 4) };
         if self.cx.version >= DATABASES {
             // A lease may be renewed between a script's evaluation and its log entry.
-            (self.cx.keyspace).expire_keys(self.cx.at, !deferred, count, self.cx.limits);
+            self.cx.keyspace.expire_keys(self.cx.at, !deferred, count, self.cx.limits);
         } else {
             self.cx.keyspace.expire(self.cx.at, MOST, self.cx.limits);
         }
@@ -62,7 +62,7 @@ impl Executor<'_> {
         while deleted < most && self.cx.usage() > target {
             // The steps grow, because each is a separate change of a hash with expired fields.
             let count = (1 + deleted / 2).min(most - deleted);
-            (self.cx.keyspace).expire_keys(self.cx.at, before.databases, count, self.cx.limits);
+            self.cx.keyspace.expire_keys(self.cx.at, before.databases, count, self.cx.limits);
             deleted += count;
         }
         self.take_notices();

@@ -85,7 +85,7 @@ impl Executor<'_> {
 
     /// Returns whether eviction has made the unit fit.
     fn make_room(&mut self, before: Before) -> bool {
-        let limit = (before.may_evict).then(|| self.cx.usage_and_quota(before.share));
+        let limit = before.may_evict.then(|| self.cx.usage_and_quota(before.share));
         let Some((usage, quota)) = limit.flatten() else {
             return false;
         };

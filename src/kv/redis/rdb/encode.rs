@@ -219,7 +219,7 @@ fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
             full.write(dialect, &mut nodes);
         }
         count += usize::from(open.is_none());
-        (open.get_or_insert_with(|| Node::new(id, &words, dialect))).push(id, &words);
+        open.get_or_insert_with(|| Node::new(id, &words, dialect)).push(id, &words);
     }
     if let Some(last) = open {
         last.write(dialect, &mut nodes);

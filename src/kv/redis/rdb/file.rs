@@ -92,7 +92,7 @@ impl<R: Read> File<R> {
         let summed = Summed { bytes, position, digest };
         let mut input = Input::new(summed, MAX_STRING);
         let header = input.array::<9>()?;
-        let digits = (header.strip_prefix(b"REDIS")).or(header.strip_prefix(b"VALKEY"));
+        let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
         let version = digits.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
         let version = version.ok_or(Error::Malformed("its header is invalid"))?;
         if version < OLDEST_VERSION {

@@ -113,7 +113,7 @@ fn hash_with_ttls(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Re
     let earliest = input.time()?.cast_unsigned();
     (0..input.number()?).try_for_each(|_| {
         // 0 stands for no TTL, and 1 for the earliest time.
-        let end = (input.number()?.checked_sub(1)).map(|later| earliest.saturating_add(later));
+        let end = input.number()?.checked_sub(1).map(|later| earliest.saturating_add(later));
         field(visitor, [&input.string()?, &input.string()?], end)
     })
 }

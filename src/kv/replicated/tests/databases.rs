@@ -194,7 +194,7 @@ fn grants_in_a_database_are_changed_by_administrators_only_and_end_with_their_us
     assert!(reply.ends_with("in database 1"), "{reply}");
 
     let users = &mut admin.replica.kv.users;
-    (users.change(99, ADMIN, &Change::Remove { name: name() })).unwrap();
+    users.change(99, ADMIN, &Change::Remove { name: name() }).unwrap();
     assert!(users.told_database_grants(ADMIN).is_empty());
 }
 

@@ -205,7 +205,7 @@ fn with_lease(limits: Limits) -> (Replica, i64) {
     let lease = client.grant(0).unwrap();
     let session = client.replica.open();
     let (key, value) = ("k".into(), vec![b'v'; 200].into());
-    (client.replica).apply(&numbered(session, 1, 1, Op::Append { key, value }));
+    client.replica.apply(&numbered(session, 1, 1, Op::Append { key, value }));
     (client.replica, lease)
 }
 

@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 impl Client {
     fn with_memory(bytes: u64) -> Self {
         let mut client = Self::newest();
-        (client.replica).apply_encoded(&Kv::limit_memory(Some(bytes)).unwrap());
+        client.replica.apply_encoded(&Kv::limit_memory(Some(bytes)).unwrap());
         client
     }
 

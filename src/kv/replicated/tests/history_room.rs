@@ -30,7 +30,7 @@ enum Write {
 fn cluster(level: u32) -> Client {
     let mut client = Client::new();
     client.replica.apply(&Command::Raise { level });
-    (client.replica).apply_encoded(&Kv::limit_memory(Some(4 << 30)).unwrap());
+    client.replica.apply_encoded(&Kv::limit_memory(Some(4 << 30)).unwrap());
     client.redis(&format!("SETRANGE page {PAGE} v"));
     client.redis("setmemory maxmemory-policy volatile-ttl");
     client
@@ -67,7 +67,7 @@ fn apply(client: &mut Client, write: Write) -> usize {
             let key = format!("native/{len}").into();
             let value = vec![0; len].into();
             let session = client.replica.open();
-            (client.replica).apply(&numbered(session, 1, 1, Op::Put { key, value }));
+            client.replica.apply(&numbered(session, 1, 1, Op::Put { key, value }));
             return len + 1000;
         }
         Write::Etcd(len) => {

@@ -30,7 +30,7 @@ fn run(client: &mut Client, database: u8, line: &str, is_script: bool) {
         let call = |it: &str| format!("redis.call('{}') ", it.trim().replace(' ', "','"));
         let script = String::from_iter(line.split(';').map(call));
         let job = Job::single(database, vec!["EVAL".into(), script.into(), "0".into()]);
-        let request = (client.principal).with_header(&client.numbers().command(&body(job)));
+        let request = client.principal.with_header(&client.numbers().command(&body(job)));
         let at = At { index: client.replica.at.index + 1, ..client.replica.at };
         let effects = client.replica.kv.evaluate(at, &request);
         shown(&client.replica.apply_encoded(&effects))

@@ -334,11 +334,11 @@ fn commands_wait_while_the_leaders_disk_is_behind_and_a_large_write_is_no_stall(
     cluster.hung.push(leader);
     let command = bytes::Bytes::from(vec![0; 8 << 20]);
     for _ in 0..6 {
-        (cluster.replica(leader)).submit_or_hold(command.clone(), 1000, "put");
+        cluster.replica(leader).submit_or_hold(command.clone(), 1000, "put");
         cluster.settle();
     }
     assert_eq!(logged(&mut cluster), 2, "the backlog has no limit");
-    (cluster.replica(leader)).submit_or_hold(command, 1000, "one too many");
+    cluster.replica(leader).submit_or_hold(command, 1000, "one too many");
     let ended = cluster.replica(leader).output(ReadyFilter::NOTHING).ended;
     assert_eq!(ended, [("one too many", crate::node::End::Busy)]);
 

@@ -56,7 +56,7 @@ impl Promises {
         let held = match acknowledged.checked_sub(found.base.index + 1) {
             // The snapshot covers it, and is checked separately.
             None => self.acknowledged,
-            Some(at) => (found.entries.get(at as usize)).map_or(EntryId::ZERO, |e| e.id),
+            Some(at) => found.entries.get(at as usize).map_or(EntryId::ZERO, |e| e.id),
         };
         let broken = if term < self.term {
             format!("sent a message in term {} but restarted in term {term}", self.term)

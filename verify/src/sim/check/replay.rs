@@ -90,7 +90,7 @@ impl Replay {
         for record in records {
             let op = &record.action;
             let unkept = record.number.and_then(|it| checks.unkept_replies.get(&it));
-            let is_unkept = (unkept.zip(record.reply())).is_some_and(|(all, it)| all.contains(it));
+            let is_unkept = unkept.zip(record.reply()).is_some_and(|(all, it)| all.contains(it));
             if op.query().is_some() || is_unkept {
                 continue;
             }

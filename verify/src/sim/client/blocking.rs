@@ -81,7 +81,7 @@ impl World {
         if blocked.commands.len() < self.plan.max_blocked {
             self.last_id += 1;
             let wait = Wait { database: DATABASE, keys: vec![QUEUE.into()], demand: Demand::List };
-            (blocked.waiters).block(self.last_id, wait, deadline, Some(unseen));
+            blocked.waiters.block(self.last_id, wait, deadline, Some(unseen));
             blocked.commands.insert(self.last_id, op);
             blocked.newest = blocked.newest.max(unseen);
         }
@@ -100,7 +100,7 @@ impl World {
         };
         let node = &self.nodes[blocked.node];
         let is_connected = node.incarnation == blocked.incarnation && !blocked.waiters.is_empty();
-        let Some(running) = (node.running.as_ref()).filter(|_| is_connected && self.may_begin(c))
+        let Some(running) = node.running.as_ref().filter(|_| is_connected && self.may_begin(c))
         else {
             return Ok(());
         };

@@ -34,7 +34,7 @@ impl FrontEnd {
 impl Client {
     /// When a retry, a deadline or a look at the leader is due.
     pub(super) fn due(&self) -> Option<Duration> {
-        let look = (self.front_end.as_ref()).map(|it| it.policy.due(&self.dispatcher));
+        let look = self.front_end.as_ref().map(|it| it.policy.due(&self.dispatcher));
         let look = look.filter(|at| *at < Duration::MAX);
         look.into_iter().chain(self.dispatcher.due()).min()
     }
@@ -61,7 +61,7 @@ impl World {
             return client.dispatcher.step();
         };
         let has_left = |record: &usize, _: Delay| has_faults && record.is_multiple_of(IMPATIENT);
-        (front_end.policy).step(|| now, &mut client.dispatcher, has_left)
+        front_end.policy.step(|| now, &mut client.dispatcher, has_left)
     }
 
     /// Looks up the leader if that is due, and abandons the overdue attempts at other nodes.
@@ -74,8 +74,8 @@ impl World {
             return;
         };
         let own = address(front_end.host);
-        let former = (front_end.policy).follow(now, &mut client.dispatcher, leader, |it| it == own);
-        (front_end.sent).retain(|id, _| client.attempts.contains_key(id));
+        let former = front_end.policy.follow(now, &mut client.dispatcher, leader, |it| it == own);
+        front_end.sent.retain(|id, _| client.attempts.contains_key(id));
         let is_lost = |(id, sent): &(&u64, &Time)| {
             **sent + OVERDUE <= self.now && former.contains(&client.attempts[*id].0.server)
         };

@@ -110,7 +110,7 @@ impl State {
             Op::Put(put) => Outcome::Put(self.put(revision, put)?),
             Op::Delete { keys, .. } => {
                 let previous = self.find(keys);
-                (previous.iter()).for_each(|it| self.delete(revision, &it.key));
+                previous.iter().for_each(|it| self.delete(revision, &it.key));
                 let deleted = previous.len() as u64;
                 Outcome::Delete { deleted, previous }
             }
@@ -180,7 +180,7 @@ impl State {
 
     fn end_lease(&mut self, revision: Revision, id: i64) -> Result<(), Refusal> {
         self.leases.remove(&id).ok_or(Refusal::LeaseNotFound)?;
-        (self.keys_of(id).iter()).for_each(|key| self.delete(revision, key));
+        self.keys_of(id).iter().for_each(|key| self.delete(revision, key));
         Ok(())
     }
 }

@@ -97,7 +97,7 @@ impl World {
         let n = self.random.below(self.nodes.len() as u64) as usize;
         self.etcd.watchers[w].node = Some((n, self.nodes[n].incarnation));
         let (committed, may_restart) = (self.checks.revision(), self.in_fault_phase);
-        (self.etcd).open(w, &mut self.random, committed, may_restart);
+        self.etcd.open(w, &mut self.random, committed, may_restart);
         None
     }
 }

@@ -47,7 +47,7 @@ fn last_read<'a>(key: &str, events: &[&'a Event]) -> Result<&'a [String], Failur
 
 /// The pushes that may have been executed, by element.
 fn pushes<'a>(events: &[&'a Event]) -> BTreeMap<&'a str, &'a Event> {
-    let possible = (events.iter()).filter(|it| !it.outcome.rules_out_a_push());
+    let possible = events.iter().filter(|it| !it.outcome.rules_out_a_push());
     let pushes = possible.filter_map(|event| Some((event.op.element()?, *event)));
     pushes.collect()
 }
@@ -159,7 +159,7 @@ fn queue(events: &[&Event], queued: &[String], taken: &[String]) -> Result<(), F
         stays.push((push, pop.called_us, pop.returned_us));
     }
     // An operation with an unknown outcome has taken at most one element.
-    let unknown = |op| (events.iter().filter(|it| it.op == op && end(it) == NEVER)).count();
+    let unknown = |op| events.iter().filter(|it| it.op == op && end(it) == NEVER).count();
     pushes.retain(|_, push| end(push) != NEVER);
     for (op, missing) in [
         (Op::Pop, pushes.into_values().collect::<Vec<_>>()),

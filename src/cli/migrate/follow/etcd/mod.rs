@@ -165,7 +165,7 @@ impl Following<'_, '_> {
     /// Finds deletions that a compaction has hidden from a slow watch.
     fn compare_count(&mut self) -> Result<(), Stop> {
         loop {
-            let count = (self.copy.etcd).count(self.copy.settings.prefix, self.copy.revision);
+            let count = self.copy.etcd.count(self.copy.settings.prefix, self.copy.revision);
             match self.unless_compacted(count)? {
                 None => {}
                 Some(count) if count == self.copy.inventory.len() as u64 => return Ok(()),

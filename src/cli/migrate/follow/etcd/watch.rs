@@ -99,6 +99,6 @@ impl Watch {
     }
 
     fn send(&self, changes: Vec<Change>) -> Result<(), Error> {
-        (self.sender.send(Ok(changes))).map_err(|_| Error::Refused("the import has ended".into()))
+        self.sender.send(Ok(changes)).map_err(|_| Error::Refused("the import has ended".into()))
     }
 }

@@ -53,7 +53,7 @@ impl Backlog {
             _ => {
                 let mut new = Appender::new()?;
                 new.write_all(bytes)?;
-                (state.parts).push_back(Part::File(Arc::new(new.file), 0..new.len));
+                state.parts.push_back(Part::File(Arc::new(new.file), 0..new.len));
             }
         }
         match fits {
@@ -75,7 +75,7 @@ impl Backlog {
         let is_empty = |it: &mut State| it.parts.is_empty() && it.end.is_none();
         self.changed.wait_while_for(&mut state, is_empty, timeout);
         match state.parts.pop_front() {
-            None => (state.end.clone()).map_or(Ok(Vec::new()), |why| Err(io::Error::other(why))),
+            None => state.end.clone().map_or(Ok(Vec::new()), |why| Err(io::Error::other(why))),
             Some(Part::Memory(bytes)) => {
                 state.memory -= bytes.len();
                 Ok(bytes)
@@ -83,7 +83,7 @@ impl Backlog {
             Some(Part::File(file, range)) => {
                 let (start, end) = (range.start, range.end.min(range.start + PIECE as u64));
                 if end < range.end {
-                    (state.parts).push_front(Part::File(file.clone(), end..range.end));
+                    state.parts.push_front(Part::File(file.clone(), end..range.end));
                 }
                 state.on_disk -= end - start;
                 drop(state);

@@ -106,8 +106,7 @@ impl Following<'_> {
         }
         for _ in 0..MAX_PAGES {
             let state = &mut self.comparison;
-            let page = match (self.target.clerk).changed_keys(self.target.database, state.position)
-            {
+            let page = match self.target.clerk.changed_keys(self.target.database, state.position) {
                 Err(Error::No { .. }) => {
                     state.is_target_old = true;
                     self.report.note(

@@ -109,7 +109,7 @@ impl Site {
         shared.with_raft(|raft| {
             let ledger = self.ledger.lock();
             let states = ledger.states_of_replica(from, cut, raft, connection.opened);
-            (states.iter()).any(|state| connection.proves(state.users().named(USER)))
+            states.iter().any(|state| connection.proves(state.users().named(USER)))
         })
     }
 
