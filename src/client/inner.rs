@@ -79,7 +79,7 @@ impl ClerkInner {
     }
 
     /// The cancellation signal for a call that starts now.
-    pub(super) fn stop(&self) -> Stop {
+    pub(super) fn cancel_token(&self) -> Stop {
         Stop::after(&self.epoch)
     }
 
@@ -109,7 +109,7 @@ impl ClerkInner {
         {
             call.start_at(server);
         }
-        match self.run(&mut call, &Ask::Query(query), &self.stop())? {
+        match self.run(&mut call, &Ask::Query(query), &self.cancel_token())? {
             AttemptOutcome::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a query")),
         }
@@ -119,7 +119,7 @@ impl ClerkInner {
     pub(super) fn maintain(&self, command: Maintenance) -> Result<Revision, Error> {
         let mut call = self.begin(Idempotency::Harmless);
         let ask = Ask::Submit(command.to_bytes());
-        match self.run(&mut call, &ask, &self.stop())? {
+        match self.run(&mut call, &ask, &self.cancel_token())? {
             AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
             other => Err(Error::bad_answer(&other, "a maintenance command")),
         }
@@ -134,7 +134,7 @@ impl ClerkInner {
         let session = embedded::CHECKPOINT_SESSION;
         let ask = Ask::Submit(Command::CloseSession { session }.to_bytes());
         let mut call = self.begin(Idempotency::Harmless);
-        match self.run(&mut call, &ask, &self.stop())? {
+        match self.run(&mut call, &ask, &self.cancel_token())? {
             AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
             AttemptOutcome::Reopen => Err(Error::No {
                 server,
@@ -146,7 +146,7 @@ impl ClerkInner {
 
     pub(super) fn transfer(&self, to: Option<u64>) -> Result<(), Error> {
         let mut call = self.begin(Idempotency::Single);
-        match self.run(&mut call, &Ask::Transfer(to), &self.stop())? {
+        match self.run(&mut call, &Ask::Transfer(to), &self.cancel_token())? {
             AttemptOutcome::Transferring => Ok(()),
             other => Err(Error::bad_answer(&other, "a transfer of leadership")),
         }
@@ -174,7 +174,7 @@ impl ClerkInner {
     }
 
     fn execute_call(&self, mut call: Call, encode: Encode) -> Result<Reply, Error> {
-        let stop = self.stop();
+        let stop = self.cancel_token();
         loop {
             let mut issued = self.ticket(&call, &stop)?;
             let _settle = Settle(self, issued);
@@ -284,7 +284,7 @@ impl ClerkInner {
         if let (Ask::Submit(command), 0) = (ask, call.attempts()) {
             call.allow_for(command.len(), 0);
         }
-        call.watch(ask);
+        call.arm_poison_check(ask);
         // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
         // members.
         let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));

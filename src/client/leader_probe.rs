@@ -115,7 +115,7 @@ impl LeaderProbe {
     fn other_member(&self, suspect: Option<usize>, turn: Option<usize>) -> Option<(usize, String)> {
         let routes = &mut self.clerk.lock().routes;
         let count = routes.servers().len();
-        let first = turn.unwrap_or_else(|| routes.below(count as u64) as usize);
+        let first = turn.unwrap_or_else(|| routes.random_below(count as u64) as usize);
         let mut in_turn = (0..count).map(|step| routes.member_from(first + step));
         let server = in_turn.find(|it| Some(*it) != suspect)?;
         Some((server, routes.address(server).to_string()))

@@ -65,7 +65,7 @@ pub(crate) use api::administration::{
 pub(crate) use api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub use api::maintenance::Maintenance;
-pub(crate) use api::numbers::Numbers;
+pub(crate) use api::numbers::SessionSeq;
 pub use api::scan::{Item, Page, Scan};
 pub(crate) use data::digest::Digest;
 pub use history::query::Events;

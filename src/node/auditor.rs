@@ -94,14 +94,14 @@ pub(super) fn applied<S: StateMachine>(
 }
 
 /// The record of a request that the node serves itself, until its outcome is known.
-pub(super) struct Pending {
+pub(super) struct PendingAudit {
     record: Record,
     download: Option<(Download, Arc<Downloads>)>,
     /// A client that is denied a membership change asks every node, so only the leader records it.
     records_denial: bool,
 }
 
-impl Pending {
+impl PendingAudit {
     /// `None` for a request that is not audited.
     pub fn of<S: StateMachine>(shared: &Shared<S>, ask: &Ask, reply: &ReplyTo) -> Option<Self> {
         let mut download = None;

@@ -86,7 +86,7 @@ impl<S: StateMachine> Handle<S> {
         let command = command.into();
         validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
         let (waiter, outcome) = channel();
-        let ticks = self.shared.deadline(timeout);
+        let ticks = self.shared.timeout_ticks(timeout);
         // The nudge: `update` wakes the log writer, which sends the entry and writes it.
         let id = self.shared.update(|replica| replica.submit(command, ticks, waiter));
         match id {
@@ -98,7 +98,7 @@ impl<S: StateMachine> Handle<S> {
     /// Answers a query by a linearizable read.
     pub fn query(&self, query: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
         let (waiter, outcome) = channel();
-        let ticks = self.shared.deadline(timeout);
+        let ticks = self.shared.timeout_ticks(timeout);
         let query = query.into();
         self.shared.update_and_send(|replica| replica.query(query, ticks, waiter));
         receive(&outcome, timeout)
@@ -137,7 +137,7 @@ impl<S: StateMachine> Handle<S> {
             }
             Ask::Fetch { snapshot, offset } => {
                 let (respond, answer) = answer_channel();
-                admin::lend(&self.shared, *snapshot, *offset, respond);
+                admin::fetch_snapshot_chunk(&self.shared, *snapshot, *offset, respond);
                 return received(&answer, timeout);
             }
         };
@@ -254,7 +254,7 @@ impl<S: StateMachine> Handle<S> {
     /// # Errors
     /// [`NodeError`] if it stopped for another reason than [`shutdown`](Self::shutdown).
     pub fn wait(&self) -> Result<(), NodeError> {
-        self.shared.wait_for_end();
+        self.shared.wait_for_stop();
         self.threads.join();
         self.shared.failure().map_or(Ok(()), Err)
     }

@@ -65,7 +65,7 @@ pub struct Environment {
 /// The state that a node's tasks share.
 ///
 /// Lock order: `sending`, the machine lock in `execution`, `replica`. No other of these locks is
-/// taken under those of `files`, `membership`, `copied`, `end`, `scheduling` and `stages`, and
+/// taken under those of `files`, `membership`, `copied`, `stop_error`, `scheduling` and `stages`, and
 /// those of `stages` are not taken under `replica`. Under `replica`, no system call is made and no
 /// waiter is answered.
 pub struct Shared<S: StateMachine> {
@@ -74,7 +74,7 @@ pub struct Shared<S: StateMachine> {
     /// Signalled when a role, a term, the applied index or the members have changed.
     pub(super) changed: Condvar,
     /// Signalled when the node stops. Separate, so that its waiters do not wake for each command.
-    ended: Condvar,
+    stopped: Condvar,
     env: Environment,
     /// Held from taking messages until they are sent. Otherwise threads could reorder appends,
     /// which a follower rejects as if the earlier ones were lost.
@@ -106,7 +106,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) has_front_ends: AtomicBool,
     started: Instant,
     stopping: AtomicBool,
-    end: Mutex<Option<NodeError>>,
+    stop_error: Mutex<Option<NodeError>>,
 }
 
 impl<S: StateMachine> Shared<S> {
@@ -133,7 +133,7 @@ impl<S: StateMachine> Shared<S> {
             config,
             replica: Mutex::new(replica),
             changed: Condvar::new(),
-            ended: Condvar::new(),
+            stopped: Condvar::new(),
             sending: Mutex::new(()),
             known_users: KnownUsers::new(machine.users()),
             confirmations: Confirmations::default(),
@@ -149,7 +149,7 @@ impl<S: StateMachine> Shared<S> {
             started: (env.clock.now)(),
             env,
             stopping: AtomicBool::new(false),
-            end: Mutex::new(None),
+            stop_error: Mutex::new(None),
         }
     }
 
@@ -166,22 +166,25 @@ impl<S: StateMachine> Shared<S> {
         self.replica.lock()
     }
 
-    /// Calls `look` with the consensus core.
-    pub fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
-        look(self.replica.lock().raft())
+    /// Calls `read` with the consensus core.
+    pub fn with_raft<T>(&self, read: impl FnOnce(&Raft) -> T) -> T {
+        read(self.replica.lock().raft())
     }
 
     /// Changes the replica and wakes the tasks that have work. Messages stay queued for the log
     /// writer, if there is something to write, or for the next tick.
-    pub fn update<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, ready) = self.collect(sync::now(), ReadyFilter::NOTHING, put);
+    pub fn update<T>(&self, update: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
+        let (result, ready) = self.collect(sync::now(), ReadyFilter::NOTHING, update);
         self.dispatch(ready);
         result
     }
 
     /// Like [`update`](Self::update), and sends the outgoing messages.
-    pub fn update_and_send<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, ready) = self.collect_and_send(sync::now(), ReadyFilter::MESSAGES, put);
+    pub fn update_and_send<T>(
+        &self,
+        update: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
+    ) -> T {
+        let (result, ready) = self.collect_and_send(sync::now(), ReadyFilter::MESSAGES, update);
         self.dispatch(ready);
         result
     }
@@ -202,7 +205,10 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Takes the next apply batch. Wakes no task: the input that caused the work has done so.
-    pub(super) fn next_work(&self, budget: ApplyBudget) -> Option<ApplyBatch<Waiter<S::Reply>>> {
+    pub(super) fn next_apply_batch(
+        &self,
+        budget: ApplyBudget,
+    ) -> Option<ApplyBatch<Waiter<S::Reply>>> {
         let mut replica = self.replica_now();
         let ready = replica.output(ReadyFilter::work(budget));
         let work = ready.work;
@@ -214,8 +220,8 @@ impl<S: StateMachine> Shared<S> {
         drop(replica);
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
-        self.announce(ready.news);
-        self.end_all(ready.ended);
+        self.publish_membership(ready.news);
+        self.fail_requests(ready.ended);
         (ready.left.work || !work.is_empty()).then_some(work)
     }
 
@@ -223,10 +229,10 @@ impl<S: StateMachine> Shared<S> {
         &self,
         at: Instant,
         wanted: ReadyFilter,
-        put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
+        update: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
     ) -> (T, Ready<Waiter<S::Reply>>) {
         let sending = self.sending.lock();
-        let (result, mut ready) = self.collect(at, wanted, put);
+        let (result, mut ready) = self.collect(at, wanted, update);
         let messages = std::mem::take(&mut ready.messages);
         // Send before waking the log writer: a follower needs a round trip on top of its sync.
         if !messages.is_empty() {
@@ -243,16 +249,16 @@ impl<S: StateMachine> Shared<S> {
         &self,
         at: Instant,
         wanted: ReadyFilter,
-        put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
+        update: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
     ) -> (T, Ready<Waiter<S::Reply>>) {
         let mut replica = self.replica_now();
-        let result = put(&mut replica);
+        let result = update(&mut replica);
         let ready = replica.output(wanted);
         if ready.write.is_some() {
             self.stages.taken();
         }
         if ready.left.write {
-            self.stages.put_in(at);
+            self.stages.record_arrival(at);
         }
         (result, ready)
     }
@@ -273,12 +279,12 @@ impl<S: StateMachine> Shared<S> {
         }
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
-        self.announce(ready.news);
-        self.end_all(ready.ended);
+        self.publish_membership(ready.news);
+        self.fail_requests(ready.ended);
         drop(ready.removed);
     }
 
-    pub(super) fn end_all(&self, ended: Vec<(Waiter<S::Reply>, End)>) {
+    pub(super) fn fail_requests(&self, ended: Vec<(Waiter<S::Reply>, End)>) {
         if ended.is_empty() {
             return;
         }
@@ -293,7 +299,7 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    pub(super) fn shares(&self) -> &ApplyBudgets {
+    pub(super) fn apply_budgets(&self) -> &ApplyBudgets {
         &self.env.shares
     }
 
@@ -339,12 +345,12 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// A request's timeout in ticks, capped by the configured limit.
-    pub(super) fn deadline(&self, timeout: Duration) -> u64 {
+    pub(super) fn timeout_ticks(&self, timeout: Duration) -> u64 {
         self.config.ticks(timeout.min(self.config.max_request_time))
     }
 
     /// Hands a copy of the state to the snapshotter.
-    pub(super) fn write_snapshot(&self, copied: StateCopy<S>) {
+    pub(super) fn queue_snapshot(&self, copied: StateCopy<S>) {
         *self.copied.lock() = Some(copied);
         self.wake(Task::TakeSnapshot);
     }
@@ -361,10 +367,10 @@ impl<S: StateMachine> Shared<S> {
     /// Stops all tasks. [`failure`](Self::failure) returns the first reason.
     pub fn stop(&self, reason: Option<NodeError>) {
         if let Some(error) = reason {
-            let mut end = self.end.lock();
-            if !self.is_stopping() && end.is_none() {
+            let mut stop_error = self.stop_error.lock();
+            if !self.is_stopping() && stop_error.is_none() {
                 log::error!("this node stops: {error}");
-                *end = Some(error);
+                *stop_error = Some(error);
             }
         }
         // Set under the lock, so a waiting thread either sees the flag or gets the notification.
@@ -374,9 +380,9 @@ impl<S: StateMachine> Shared<S> {
         let ready = replica.output(ReadyFilter::NOTHING);
         drop(replica);
         self.changed.notify_all();
-        self.ended.notify_all();
+        self.stopped.notify_all();
         // Answer before stopping the event loop, which still sends the answers.
-        self.end_all(ready.ended);
+        self.fail_requests(ready.ended);
         TASKS.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
         self.evaluator.wake();
@@ -388,13 +394,13 @@ impl<S: StateMachine> Shared<S> {
 
     /// Why the node stopped, unless it was told to. Only the first call returns the reason.
     pub fn failure(&self) -> Option<NodeError> {
-        self.end.lock().take()
+        self.stop_error.lock().take()
     }
 
     /// Gives a stopped node a more exact reason.
     pub(super) fn correct_failure(&self, error: NodeError) {
         log::error!("{error}");
-        *self.end.lock() = Some(error);
+        *self.stop_error.lock() = Some(error);
     }
 
     pub(super) fn notify_applied(&self) {
@@ -442,10 +448,10 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    pub(super) fn wait_for_end(&self) {
+    pub(super) fn wait_for_stop(&self) {
         let mut replica = self.replica.lock();
         while !self.is_stopping() {
-            self.ended.wait(&mut replica);
+            self.stopped.wait(&mut replica);
         }
     }
 
@@ -462,7 +468,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Publishes a membership update to the transport, the address book and waiting threads.
-    pub(super) fn announce(&self, update: Option<(u64, MembershipUpdate)>) {
+    pub(super) fn publish_membership(&self, update: Option<(u64, MembershipUpdate)>) {
         let Some((number, update)) = update else {
             return;
         };
@@ -486,7 +492,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Has the log writer compact the log. Call once a new snapshot has its final name.
     pub(super) fn compact_log(&self) {
-        self.files.cut_log();
+        self.files.request_compaction();
         self.wake(Task::Replicate);
     }
 

@@ -139,7 +139,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Has the I/O worker read a chunk of the snapshot up to this index, for a backup.
     pub fn lend(&self, snapshot: Index, offset: u64, respond: AnswerCallback) {
-        admin::lend(self, snapshot, offset, respond);
+        admin::fetch_snapshot_chunk(self, snapshot, offset, respond);
     }
 
     /// Why this run has quarantined the data directory, if it has.

@@ -245,10 +245,10 @@ impl Common {
     }
 
     /// Marks all writes through `id` durable and releases the messages that waited for them.
-    pub fn durable(&mut self, id: WriteId) {
+    pub fn mark_durable(&mut self, id: WriteId) {
         assert!(self.done_write < id && id < self.next_write, "write {id} was not in flight");
         self.done_write = id;
-        self.log.written(id);
+        self.log.mark_durable(id);
         self.outbox.release(id, self.hard_state.term);
     }
 
@@ -272,7 +272,7 @@ impl Common {
     }
 
     /// Whether the log contains a snapshot's last entry, so that its suffix continues the snapshot.
-    pub fn fits(&self, last: EntryId) -> bool {
+    pub fn matches_term(&self, last: EntryId) -> bool {
         self.log.term_at(last.index) == Some(last.term)
     }
 
@@ -287,7 +287,7 @@ impl Common {
     }
 
     /// Generates the lineage of a new cluster.
-    pub fn lineage(&mut self) -> u64 {
+    pub fn generate_lineage(&mut self) -> u64 {
         Configuration::lineage_founded(self.rng.next_u64())
     }
 
@@ -361,7 +361,7 @@ impl Common {
     }
 
     /// Reports a message for another data directory, once per sender, for a bounded set of senders.
-    pub fn wrong_folder(&mut self, from: NodeId) {
+    pub fn report_wrong_folder(&mut self, from: NodeId) {
         const MOST: usize = 64;
         if self.wrong_folders.len() < MOST && self.wrong_folders.insert(from) {
             let event = ConfigurationEvent::WrongFolder { from };

@@ -194,7 +194,7 @@ impl Raft {
         }
         // Addressed to another data directory of this node, whose votes and entries we do not have.
         if to_folder.is_some_and(|folder| folder != self.common.config.folder) {
-            self.common.wrong_folder(from);
+            self.common.report_wrong_folder(from);
             return;
         }
         if let Message::PreVoteReply { next_term: 0, .. } = envelope.message {
@@ -318,7 +318,7 @@ impl Raft {
     /// # Panics
     /// If no such write is in flight.
     pub fn durable(&mut self, write: WriteId) {
-        self.common.durable(write);
+        self.common.mark_durable(write);
         self.role.on_durable(&mut self.common);
         self.check();
     }
@@ -381,7 +381,7 @@ impl Raft {
             _ => (0, None),
         };
         let last = snapshot.meta.last.index;
-        self.common.snapshots.stored(snapshot);
+        self.common.snapshots.record_stored(snapshot);
         let trailing = self.common.config.trailing_bytes.max(needed);
         self.common.log.compact(last, trailing);
         let unneeded = first_needed.map_or(last, |first| last.min(first - 1));
@@ -464,7 +464,7 @@ impl Raft {
     /// Reports that the first `received` bytes of the snapshot ending at `last` are stored, and
     /// informs the leader, if any. A new leader starts from the beginning.
     pub fn part_stored(&mut self, last: EntryId, received: u64) {
-        self.common.snapshots.reported();
+        self.common.snapshots.finish_oldest_chunk();
         if let Role::Follower(follower) = &self.role
             && let Some(leader) = follower.leader()
         {
@@ -479,7 +479,7 @@ impl Raft {
     /// A snapshot holds only committed state, so it may be installed after the term has changed.
     /// It is acknowledged once the log on disk reaches it, which may take a write without entries.
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
-        self.common.snapshots.reported();
+        self.common.snapshots.finish_oldest_chunk();
         let meta = snapshot.meta.clone();
         // A leader's log is append-only, and a candidate has requested votes for its current log.
         // Dropping is safe: a leader resends the snapshot if it is still needed.
@@ -487,12 +487,12 @@ impl Raft {
             return false;
         };
         let leader = follower.leader();
-        self.common.snapshots.stored(snapshot);
+        self.common.snapshots.record_stored(snapshot);
         let index = meta.last.index;
         let is_newer = index > self.common.log.committed();
         // An older snapshot would roll the state machine back.
         if is_newer {
-            let fits = self.common.fits(meta.last);
+            let fits = self.common.matches_term(meta.last);
             self.common.log.install(&meta, fits);
             let last_ms = self.common.log.last_time_ms();
             self.common.time.follow_entry(last_ms);

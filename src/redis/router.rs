@@ -37,7 +37,7 @@ use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
 use crate::kv::redis::response::{self, JobResult};
 use crate::kv::redis::table::{self, Flags, READ, SCRIPT, SINCE_V7, SLOW, WRITE};
-use crate::kv::{MAX_STEPS, NOT_UPGRADED, Numbers, Reply, Revision, SessionId};
+use crate::kv::{MAX_STEPS, NOT_UPGRADED, Reply, Revision, SessionId, SessionSeq};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{ConnectionHandle, NodeContext, Replies};
@@ -530,8 +530,8 @@ fn revision_of(reply: &Reply) -> Result<Revision, Value> {
 }
 
 /// The numbers of a `ONCE` write. The last [`WINDOW`] of them are deduplicated.
-pub fn numbered((session, seq): (SessionId, u64)) -> Numbers {
-    Numbers { session, seq, lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1) }
+pub fn numbered((session, seq): (SessionId, u64)) -> SessionSeq {
+    SessionSeq { session, seq, lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1) }
 }
 
 /// The reply to a job of one command.

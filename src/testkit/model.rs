@@ -58,7 +58,7 @@ pub struct Model {
     raised: Revision,
     /// From cluster version 7, a short value counts less against the quota.
     pub is_v7: bool,
-    is_v8: bool,
+    is_v8_or_newer: bool,
     /// What the other databases count against the quota.
     elsewhere: u64,
 }
@@ -68,7 +68,7 @@ impl Model {
     #[cfg(feature = "unstable")]
     pub fn set_cluster_version(&mut self, version: u32) {
         self.is_v7 = version >= 7;
-        self.is_v8 = version >= 8;
+        self.is_v8_or_newer = version >= 8;
     }
 
     /// Sets what the other databases count against the quota.
@@ -178,7 +178,8 @@ impl Model {
         let contents = self.contents();
         let usage = self.usage();
         let reply = self.execute(at, op);
-        let is_bounded = !self.is_v8 || self.usage() <= usage.max(quota.saturating_add(quota / 8));
+        let is_bounded =
+            !self.is_v8_or_newer || self.usage() <= usage.max(quota.saturating_add(quota / 8));
         if self.contents() <= contents && is_bounded || self.usage() <= quota {
             return Some(reply);
         }
@@ -200,9 +201,9 @@ impl Model {
     fn contents(&self) -> u64 {
         let keys = self.keys.iter();
         let overhead = |name: usize, len: usize| match len {
-            ..=6 if self.is_v8 && name > 70 => 80,
+            ..=6 if self.is_v8_or_newer && name > 70 => 80,
             ..=6 if self.is_v7 => 48,
-            4096.. if self.is_v8 => 96 + 256,
+            4096.. if self.is_v8_or_newer => 96 + 256,
             _ => 96_usize,
         };
         let keys =
@@ -218,7 +219,7 @@ impl Model {
             changes: Vec::new(),
             raised: self.raised,
             is_v7: self.is_v7,
-            is_v8: self.is_v8,
+            is_v8_or_newer: self.is_v8_or_newer,
             elsewhere: self.elsewhere,
         };
         copy.transact(at, transaction)

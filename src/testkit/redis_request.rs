@@ -8,7 +8,7 @@ use crate::client::Dispatcher;
 use crate::kv::redis::request::{self, Body, Call, Envelope, Job, Mode, Request};
 use crate::kv::redis::response::{self, End};
 use crate::kv::redis::table::{self, BLOCK, WRITE};
-use crate::kv::{Kv, Numbers, Reply, SessionId};
+use crate::kv::{Kv, Reply, SessionId, SessionSeq};
 use crate::users::Principal;
 
 /// One Redis command or transaction for the store, which needs cluster version 5. A blocking
@@ -70,7 +70,7 @@ impl RedisRequest {
 
     /// The command for the state machine. It acknowledges the session's earlier replies.
     pub fn command(&self, session: SessionId, seq: u64) -> Bytes {
-        let numbers = Numbers { session, seq, lowest_unanswered: seq };
+        let numbers = SessionSeq { session, seq, lowest_unanswered: seq };
         if self.is_sole {
             return numbers.sole_copy(&self.body);
         }

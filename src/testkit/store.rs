@@ -7,14 +7,14 @@ pub use crate::kv::etcd::request::{Field, MAX_DEPTH, MAX_OPS, MAX_REQUEST};
 use crate::kv::history::feed::Notices;
 use crate::kv::redis::rdb::CHECKSUM;
 use crate::kv::redis::rdb::file::{File, Record};
-use crate::kv::{Kv, Numbers, SessionId, etcd};
+use crate::kv::{Kv, SessionId, SessionSeq, etcd};
 use crate::machine::StateMachine;
 use crate::resp::binary::Reader;
 use crate::users::Principal;
 
 /// The command for an etcd request. It acknowledges the session's earlier replies.
 pub fn etcd_command(request: &Request, session: SessionId, seq: u64) -> Bytes {
-    let numbers = Numbers { session, seq, lowest_unanswered: seq };
+    let numbers = SessionSeq { session, seq, lowest_unanswered: seq };
     etcd::request::command(numbers, &request.encode())
 }
 

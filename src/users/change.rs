@@ -166,7 +166,7 @@ impl Users {
         let Some(user) = own.filter(|user| user.name == name && !user.is_admin()) else {
             return self.allow_all(principal);
         };
-        if self.is_v8() && user.password.is_empty() && !hash.is_empty() {
+        if self.is_v8_or_newer() && user.password.is_empty() && !hash.is_empty() {
             return Err(format!(
                 "user \"{name}\" logs in by certificate only: ask an administrator for a password"
             ));

@@ -99,7 +99,7 @@ impl Users {
         right: Right,
         channel: &[u8],
     ) -> Result<Origin, String> {
-        let database = self.is_v8().then_some(database);
+        let database = self.is_v8_or_newer().then_some(database);
         let is_cluster_wide = self.has_prefix(None, principal, right, |it| channel.starts_with(it));
         if !is_cluster_wide {
             let place = database.filter(|_| !is_reserved(channel));
@@ -135,7 +135,7 @@ impl Users {
                 let keys = events.map(|_| any_key).or(keys);
                 keys.is_some_and(|keys| may_read(Some(number), keys))
             };
-            let place = (self.is_v8() && !is_reserved(channels.start)).then_some(database);
+            let place = (self.is_v8_or_newer() && !is_reserved(channels.start)).then_some(database);
             if may_read(place, channels)
                 || ANNOUNCEMENTS.iter().any(|it| channels.include(it.as_bytes()))
                 || (0..DATABASES).any(is_notified)
@@ -146,7 +146,7 @@ impl Users {
             let place = match place {
                 _ if self.database_grants(user.id).is_empty() => String::new(),
                 Some(number) => format!(" in database {number}"),
-                None if self.is_v8() => String::new(),
+                None if self.is_v8_or_newer() => String::new(),
                 None => ": that needs a grant for all databases, or cluster version 8".into(),
             };
             let name = shortened(channels.start);

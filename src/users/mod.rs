@@ -142,7 +142,7 @@ struct Table {
     token_keys: Vec<TokenKey>,
     roles: Arc<roles::Roles>,
     /// Follows from the cluster version, so snapshots do not store it.
-    is_v8: bool,
+    is_v8_or_newer: bool,
 }
 
 impl Users {
@@ -153,11 +153,11 @@ impl Users {
 
     /// Enables the permissions of cluster version 8, on channels, passwords and leases.
     pub(crate) fn raise_to_v8(&mut self) {
-        Arc::make_mut(&mut self.0).is_v8 = true;
+        Arc::make_mut(&mut self.0).is_v8_or_newer = true;
     }
 
-    pub(crate) fn is_v8(&self) -> bool {
-        self.0.is_v8
+    pub(crate) fn is_v8_or_newer(&self) -> bool {
+        self.0.is_v8_or_newer
     }
 
     /// All users, ascending by their ids.

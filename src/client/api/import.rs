@@ -7,7 +7,7 @@ use crate::client::error::Error;
 use crate::kv::etcd::import::{self, Step};
 use crate::kv::{
     Administration, CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery, FIRST_REVISION_QUERY,
-    Numbers, Position, Reply, Revision,
+    Position, Reply, Revision, SessionSeq,
 };
 use crate::wire::codec;
 
@@ -42,7 +42,7 @@ impl Clerk {
     pub(crate) fn import(&self, steps: &[Step]) -> Result<(), Error> {
         let body = import::encode(steps);
         let reply = self.shared.execute_encoded(&|ticket| {
-            let numbers = Numbers {
+            let numbers = SessionSeq {
                 session: ticket.session,
                 seq: ticket.seq,
                 lowest_unanswered: ticket.lowest_unanswered,

@@ -70,7 +70,7 @@ impl Clerk {
     ) -> Result<Option<Lock>, Error> {
         let (place, who) = (prefix_of(name.as_ref()), own(who));
         let end = Instant::now().checked_add(timeout);
-        let cancelled = self.shared.stop();
+        let cancelled = self.shared.cancel_token();
         loop {
             // On an early return, dropping the lock removes its key from the queue.
             let lock = self.enqueue(&place, &who, ttl)?;

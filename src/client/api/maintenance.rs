@@ -144,7 +144,7 @@ fn exchange(
     left: Duration,
 ) -> Result<(Answer, bool), CallError> {
     let timeout = shared.attempt_timeout().min(left);
-    let stop = shared.stop().with_slack(left - timeout);
+    let stop = shared.cancel_token().with_slack(left - timeout);
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
     let is_other_cluster =

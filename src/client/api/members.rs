@@ -40,7 +40,7 @@ pub(crate) fn of_one(
 
 /// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
 pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
-    let (started, stop) = (shared.now(), shared.stop());
+    let (started, stop) = (shared.now(), shared.cancel_token());
     let (timeout, deadline) = (shared.options.attempt_timeout, shared.options.deadline);
     loop {
         let round = shared.now();
@@ -134,7 +134,7 @@ pub(crate) fn change(
     let timeout = shared.options.attempt_timeout.max(CHANGE_TIMEOUT);
     let mut call = shared.begin_with(Idempotency::Once, shared.options.deadline, timeout);
     let ask = Ask::Change { change, force };
-    match shared.run(&mut call, &ask, &shared.stop())? {
+    match shared.run(&mut call, &ask, &shared.cancel_token())? {
         AttemptOutcome::Changed { index, is_new } => Ok(MembersChanged { index, is_new }),
         other => Err(Error::bad_answer(&other, "a change of members")),
     }

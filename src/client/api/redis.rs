@@ -7,7 +7,7 @@ use crate::client::error::Error;
 use crate::kv::redis::request::{self, Call, Job, Mode, Request};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::WRITE;
-use crate::kv::{Numbers, OVER_QUOTA};
+use crate::kv::{OVER_QUOTA, SessionSeq};
 use crate::resp::Value;
 
 /// The replies of a transaction, or its first error.
@@ -84,7 +84,7 @@ impl Clerk {
         let body = request.encode();
         let reply = if is_logged {
             self.shared.execute_encoded(&|ticket| {
-                let numbers = Numbers {
+                let numbers = SessionSeq {
                     session: ticket.session,
                     seq: ticket.seq,
                     lowest_unanswered: ticket.lowest_unanswered,

@@ -134,7 +134,7 @@ impl Clerk {
         let mut state = self.shared.state.lock();
         let count = state.routes.servers().len() as u64;
         // Watchers are spread over the servers.
-        let server = state.routes.below(count) as usize;
+        let server = state.routes.random_below(count) as usize;
         drop(state);
         let mut watcher = Watcher {
             shared: self.shared.clone(),
@@ -199,7 +199,7 @@ impl Watcher {
         if let Some(error) = self.not_begun.take() {
             return Err(Ended::Failed(error));
         }
-        let cancelled = self.shared.stop();
+        let cancelled = self.shared.cancel_token();
         let stop = self.stop.or(&cancelled);
         loop {
             if let Some(next) = self.ready.pop_front() {
@@ -306,7 +306,7 @@ impl Watcher {
     /// Starts after the current revision, which covers every acknowledged write.
     fn begin_now(&mut self) -> Result<(), Error> {
         let query = crate::kv::Query::Transact(Transaction::default());
-        let stop = self.stop.or(&self.shared.stop());
+        let stop = self.stop.or(&self.shared.cancel_token());
         let began = Instant::now();
         let mut reply = self.shared.query(query.to_bytes());
         while let Err(Error::Unavailable { asked, .. }) = &reply

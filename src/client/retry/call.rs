@@ -198,7 +198,7 @@ impl Call {
 
     /// Names the request before its first attempt, so that it is withdrawn if it may have killed a
     /// leader.
-    pub(crate) fn watch(&mut self, ask: &Ask) {
+    pub(crate) fn arm_poison_check(&mut self, ask: &Ask) {
         if self.attempts == 0 {
             self.poison_check = PoisonCheck::of(ask).map(Box::new);
             // An expensive read goes to the leader. If the read killed the forwarding node, the
@@ -355,13 +355,13 @@ impl Call {
             Ok((answer, Err(ClusterIdMismatch))) => {
                 AttemptOutcome::Failed(self.cluster_mismatch(&answer, server, routes))
             }
-            Ok((answer, Ok(()))) => self.judged(now, server, Ok(answer), routes),
-            Err(error) => self.judged(now, server, Err(error), routes),
+            Ok((answer, Ok(()))) => self.check_poison(now, server, Ok(answer), routes),
+            Err(error) => self.check_poison(now, server, Err(error), routes),
         }
     }
 
-    /// As [`answered`](Self::answered), but does not let a suspect go on to another server.
-    fn judged(
+    /// As [`handle_answer`](Self::handle_answer), but keeps a suspect request from other servers.
+    fn check_poison(
         &mut self,
         now: Duration,
         server: usize,
@@ -369,10 +369,10 @@ impl Call {
         routes: &mut Routes,
     ) -> AttemptOutcome {
         let Some(mut poison_check) = self.poison_check.take() else {
-            return self.answered(now, server, result, routes);
+            return self.handle_answer(now, server, result, routes);
         };
         let verdict = poison_check.judge((self.asked_at, now), server, &result, &routes.known_good);
-        let outcome = self.answered(now, server, result, routes);
+        let outcome = self.handle_answer(now, server, result, routes);
         match (&outcome, verdict) {
             (AttemptOutcome::Reply(reply), _) => {
                 poison_check.replied(reply, &mut routes.known_good)
@@ -394,7 +394,7 @@ impl Call {
         outcome
     }
 
-    fn answered(
+    fn handle_answer(
         &mut self,
         now: Duration,
         server: usize,
@@ -438,10 +438,10 @@ impl Call {
             Err(CallError::Lost(why)) => {
                 self.unknown_outcome(now, server, AttemptError::Lost(why), routes)
             }
-            Ok(Answer::NotLeader(refusal)) => self.redirected(server, refusal, routes),
-            Ok(Answer::Busy) => self.overloaded(now, server, AttemptError::Busy, routes),
+            Ok(Answer::NotLeader(refusal)) => self.follow_hint(server, refusal, routes),
+            Ok(Answer::Busy) => self.back_off(now, server, AttemptError::Busy, routes),
             Ok(Answer::NoSpace(why)) => {
-                self.overloaded(now, server, AttemptError::NoSpace(why), routes)
+                self.back_off(now, server, AttemptError::NoSpace(why), routes)
             }
             Ok(Answer::Invalid(reason)) => self.invalid(server, reason, routes),
             Ok(Answer::Denied(reason)) => {
@@ -453,7 +453,7 @@ impl Call {
                 self.unknown_outcome(now, server, AttemptError::InDoubt(doubt), routes)
             }
             Ok(Answer::Reply(bytes)) => match Reply::decode_shared(&bytes) {
-                Ok(reply) => self.replied(now, server, reply, routes),
+                Ok(reply) => self.handle_reply(now, server, reply, routes),
                 // A reply means that the command was executed, but this reply cannot be decoded.
                 // The session still has the reply, so another attempt may bring it intact.
                 Err(error) => {
@@ -464,7 +464,7 @@ impl Call {
             Ok(Answer::Transferring) => AttemptOutcome::Transferring,
             // Only a leader sends this answer.
             Ok(Answer::Changed { index, is_new }) => {
-                routes.leads(server);
+                routes.record_leader(server);
                 AttemptOutcome::Changed { index, is_new }
             }
             // These answers belong to requests of another kind: the server is faulty, and may have
@@ -501,7 +501,7 @@ impl Call {
     fn pause(&mut self, now: Duration, routes: &mut Routes) {
         let full = FIRST_PAUSE.saturating_mul(1 << self.rounds.min(16)).min(self.longest_pause);
         let half = (full / 2).as_micros() as u64;
-        self.not_before = now + full - Duration::from_micros(routes.below(half + 1));
+        self.not_before = now + full - Duration::from_micros(routes.random_below(half + 1));
         self.rounds = self.rounds.saturating_add(1);
         self.asked = 0;
         self.answered = 0;
@@ -515,14 +515,14 @@ impl Call {
     /// Records that `server` is not the leader. Without a new hint, the old one is dropped only if
     /// it named this server: the attempt says nothing about the others.
     fn not_the_leader(&mut self, server: usize, hint: Option<usize>, routes: &mut Routes) {
-        routes.does_not_lead(server, hint);
+        routes.record_non_leader(server, hint);
         if hint.is_some() || self.hint == Some(server) {
             self.hint = hint;
         }
     }
 
     /// Follows a leader hint, even to a new address. A server's hint at itself is ignored.
-    fn redirected(
+    fn follow_hint(
         &mut self,
         server: usize,
         refusal: NotLeader,
@@ -538,14 +538,14 @@ impl Call {
     }
 
     /// Backs off and retries the same server: only a leader refuses for lack of capacity.
-    fn overloaded(
+    fn back_off(
         &mut self,
         now: Duration,
         server: usize,
         word: AttemptError,
         routes: &mut Routes,
     ) -> AttemptOutcome {
-        routes.leads(server);
+        routes.record_leader(server);
         self.overloaded = true;
         self.hint = Some(server);
         self.pause(now, routes);
@@ -595,7 +595,7 @@ impl Call {
 
     /// Handles a reply of the state machine. Only a leader sends one, unless the call
     /// [allowed](Self::start_at) a follower to.
-    fn replied(
+    fn handle_reply(
         &mut self,
         now: Duration,
         server: usize,
@@ -604,7 +604,7 @@ impl Call {
     ) -> AttemptOutcome {
         routes.latency.record(now.saturating_sub(self.asked_at));
         if !self.is_anywhere() {
-            routes.leads(server);
+            routes.record_leader(server);
         }
         match reply {
             Reply::NoSession(session) => {
@@ -631,10 +631,10 @@ impl Call {
                 })
             }
             Reply::TooManyInFlight => {
-                self.overloaded(now, server, AttemptError::TooManyInFlight, routes)
+                self.back_off(now, server, AttemptError::TooManyInFlight, routes)
             }
             // A new cluster raises its cluster version as soon as all nodes are connected.
-            Reply::NotYet => self.overloaded(now, server, AttemptError::NotYet, routes),
+            Reply::NotYet => self.back_off(now, server, AttemptError::NotYet, routes),
             // The session keeps a refusal like any other reply. So the first copy that arrived was
             // refused, and every other copy got that reply again: none was executed.
             Reply::Failed { step, failure } => AttemptOutcome::Failed(Error::No {

@@ -21,7 +21,7 @@ use crate::client::options::Stats;
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::redis::request::Request;
 use crate::kv::redis::response;
-use crate::kv::{Numbers, Op, Query, Reply, SessionId};
+use crate::kv::{Op, Query, Reply, SessionId, SessionSeq};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::raft::Index;
 use crate::users::Principal;
@@ -161,7 +161,7 @@ enum Write {
 impl Write {
     fn command(&self, ticket: Ticket) -> Bytes {
         let Ticket { session, seq, lowest_unanswered } = ticket;
-        let numbers = Numbers { session, seq, lowest_unanswered };
+        let numbers = SessionSeq { session, seq, lowest_unanswered };
         match self {
             Self::Op(op) => ticket.command(op.clone()),
             Self::Redis(body) => numbers.command(body),
@@ -587,7 +587,7 @@ impl<T> Dispatcher<T> {
             let measured = self.routes.latency.allowance();
             request.call.adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));
         }
-        request.call.watch(&ask);
+        request.call.arm_poison_check(&ask);
         match request.call.next(now, &mut self.routes) {
             Next::Ask { server, timeout } => {
                 request.waits = Waits::Answer;

@@ -210,7 +210,7 @@ impl Routes {
     }
 
     /// Records that this server answered as the leader.
-    pub(crate) fn leads(&mut self, server: usize) {
+    pub(crate) fn record_leader(&mut self, server: usize) {
         if self.answered_last.replace(server).is_some_and(|last| last != server) {
             self.leader_changes += 1;
         }
@@ -227,7 +227,7 @@ impl Routes {
     pub(crate) fn next_reader(&mut self, now: Duration) -> Option<usize> {
         self.failed_readers.retain(|_, until| *until > now);
         let count = self.servers.len();
-        let first = self.reader.unwrap_or_else(|| self.below(count as u64) as usize);
+        let first = self.reader.unwrap_or_else(|| self.random_below(count as u64) as usize);
         let mut in_turn = (1..=count).map(|step| (first + step) % count);
         self.reader =
             in_turn.find(|it| !self.is_gone(*it) && !self.failed_readers.contains_key(it));
@@ -244,7 +244,7 @@ impl Routes {
     /// The hint is used only if this server or none was believed to lead. If another server than
     /// this one is believed to lead, another call has found that server, perhaps after this answer
     /// was sent, and an old answer must not replace newer knowledge.
-    pub(crate) fn does_not_lead(&mut self, server: usize, hint: Option<usize>) {
+    pub(crate) fn record_non_leader(&mut self, server: usize, hint: Option<usize>) {
         self.turn = server + 1;
         if self.is_gone(server) {
             self.gone_turn = server + 1;
@@ -267,7 +267,7 @@ impl Routes {
     }
 
     /// A random number in `0..bound`; zero if `bound` is zero.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn random_below(&mut self, bound: u64) -> u64 {
         // The remainder makes low numbers slightly more frequent, which does not matter for jitter.
         self.random.next_u64().checked_rem(bound).unwrap_or(0)
     }
@@ -386,7 +386,7 @@ mod tests {
     #[test]
     fn the_presumed_leader_keeps_its_index_after_it_leaves_the_member_list() {
         let mut routes = Routes::new(["proxy:1"], 0).unwrap();
-        routes.leads(0);
+        routes.record_leader(0);
         for i in 1..100 {
             routes.learned(&list(i, &[&format!("n{i}:1")])).unwrap();
         }
@@ -397,12 +397,12 @@ mod tests {
     #[test]
     fn a_late_refusal_does_not_overwrite_a_newer_leader_hint() {
         let mut routes = Routes::new(["a:1", "b:1", "c:1"], 0).unwrap();
-        routes.leads(1);
-        routes.does_not_lead(0, Some(2));
+        routes.record_leader(1);
+        routes.record_non_leader(0, Some(2));
         assert_eq!(routes.leader(), Some(1));
-        routes.does_not_lead(1, Some(2));
+        routes.record_non_leader(1, Some(2));
         assert_eq!(routes.leader(), Some(2));
-        routes.does_not_lead(2, None);
+        routes.record_non_leader(2, None);
         assert_eq!(routes.leader(), None);
     }
 }

@@ -253,7 +253,9 @@ fn a_cancelled_pause_ends_at_once() {
     call.heard(DAY, 0, Ok(Answer::Busy), &mut clerk.shared.state.lock().routes);
     let (sender, ended) = mpsc::sync_channel(1);
     let shared = clerk.shared.clone();
-    thread::spawn(move || drop(sender.send(shared.run(&mut call, &Ask::Status, &shared.stop()))));
+    thread::spawn(move || {
+        drop(sender.send(shared.run(&mut call, &Ask::Status, &shared.cancel_token())))
+    });
     while !clerk.shared.has_pausing_call() {
         assert!(ended.recv_timeout(Duration::from_millis(1)).is_err());
     }

@@ -8,7 +8,7 @@ use crate::kv::etcd::import::Import;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::limits::check_seq;
 use crate::kv::policy::quota::{MIN_QUOTA, Quota};
-use crate::kv::{Numbers, SessionId};
+use crate::kv::{SessionId, SessionSeq};
 use crate::users::roles::RoleChange;
 use crate::users::{Change, DATABASES, Principal, TokenKey};
 use crate::wire::codec;
@@ -36,10 +36,10 @@ pub(crate) enum Administration {
     /// Only nodes may submit it. A repeated copy changes nothing.
     AddTokenKey(TokenKey),
     /// Changes etcd's users or roles exactly once.
-    ChangeRoles(Numbers, RoleChange),
+    ChangeRoles(SessionSeq, RoleChange),
     /// Executes the encoded steps of an [import](crate::kv::etcd::import) exactly once. Needs an
     /// administrator.
-    Import(Numbers, Bytes),
+    Import(SessionSeq, Bytes),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -95,10 +95,10 @@ impl Administration {
     }
 
     /// `None` for a command that needs no session.
-    pub(in crate::kv) fn numbers(&self) -> Option<Numbers> {
+    pub(in crate::kv) fn numbers(&self) -> Option<SessionSeq> {
         match *self {
             Self::Execute { session, seq, lowest_unanswered, .. } => {
-                Some(Numbers { session, seq, lowest_unanswered })
+                Some(SessionSeq { session, seq, lowest_unanswered })
             }
             Self::ChangeRoles(numbers, _) | Self::Import(numbers, _) => Some(numbers),
             Self::AddTokenKey(_) => None,

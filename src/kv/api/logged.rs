@@ -5,7 +5,7 @@ use super::command::{CommandOf, OpOf};
 use super::maintenance::{self, Maintenance};
 use crate::kv::keyspace::read_sample::{self, Read};
 use crate::kv::policy::cluster_version;
-use crate::kv::{Numbers, etcd, redis};
+use crate::kv::{SessionSeq, etcd, redis};
 use crate::users::Principal;
 use crate::users::pending::UserCommand;
 use crate::wire::codec;
@@ -43,7 +43,7 @@ impl<'a> Logged<'a> {
     }
 
     /// The session and the numbers of the opened `command`, if a session executes it.
-    pub fn numbers(&self, command: &[u8]) -> Option<Numbers> {
+    pub fn numbers(&self, command: &[u8]) -> Option<SessionSeq> {
         let (session, seq, lowest_unanswered) = match self {
             Self::Native => {
                 let (_, command) = Principal::read(command).ok()?;
@@ -55,7 +55,7 @@ impl<'a> Logged<'a> {
             Self::Administration(_, command) => return command.numbers(),
             Self::Maintenance(..) | Self::Reads(_) => return None,
         };
-        Some(Numbers { session, seq, lowest_unanswered })
+        Some(SessionSeq { session, seq, lowest_unanswered })
     }
 }
 

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::transaction::Comparison;
 use crate::kv::data::stamp::Revision;
 use crate::resp::binary::{Reader, put_number};
@@ -316,7 +316,7 @@ counted_part!(Op Compare);
 /// A command whose body is not decoded yet.
 pub struct Envelope<'a> {
     pub principal: Principal,
-    pub numbers: Numbers,
+    pub numbers: SessionSeq,
     /// Never empty.
     pub body: &'a [u8],
 }
@@ -326,7 +326,7 @@ impl<'a> Envelope<'a> {
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
         let mut input = Reader(command.strip_prefix(&[PREFIX])?);
-        let numbers = Numbers {
+        let numbers = SessionSeq {
             session: input.number()?,
             seq: input.number()?,
             lowest_unanswered: input.number()?,
@@ -352,7 +352,7 @@ impl<'a> Envelope<'a> {
 }
 
 /// The command with this body.
-pub fn command(numbers: Numbers, body: &[u8]) -> Bytes {
+pub fn command(numbers: SessionSeq, body: &[u8]) -> Bytes {
     let mut command = Vec::with_capacity(body.len() + 16);
     command.push(PREFIX);
     for number in [numbers.session, numbers.seq, numbers.lowest_unanswered] {

@@ -163,7 +163,7 @@ pub(in crate::kv) fn make_room(
     if !keyspace.may_evict_in(share) || growth > quota {
         return false;
     }
-    let least = least_overhead(keyspace.first.version);
+    let least = least_overhead(keyspace.db0.version);
     let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
     for group in Group::all_in(keyspace, share) {
         let mut chooser =

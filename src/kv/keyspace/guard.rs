@@ -35,7 +35,7 @@ impl Guard {
             share,
             quota,
             usage_before,
-            contents_before: keyspace.first.contents(),
+            contents_before: keyspace.db0.contents(),
             saved: quota.map(|_| Box::new(keyspace.save())),
         }
     }
@@ -54,7 +54,7 @@ impl Guard {
     /// error is a refusal, and the write must then be undone.
     pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), String> {
         let usage = keyspace.usage_in(self.share);
-        let has_grown = keyspace.first.contents() > self.contents_before
+        let has_grown = keyspace.db0.contents() > self.contents_before
             || self
                 .quota
                 .is_some_and(|it| keyspace.exceeds_ceiling(self.share, it, self.usage_before));
@@ -65,12 +65,12 @@ impl Guard {
         if !keyspace.may_evict_in(self.share) {
             return refusal(keyspace);
         }
-        let write = Write::new(self.usage_before, &keyspace.first.notices);
+        let write = Write::new(self.usage_before, &keyspace.db0.notices);
         if !evict::make_room(keyspace, at, (self.share, quota), &write) || budget::check().is_err()
         {
             return refusal(keyspace);
         }
-        keyspace.first.trim(limits);
+        keyspace.db0.trim(limits);
         Ok(())
     }
 

@@ -36,7 +36,7 @@ use unstamped::{Kind, Unstamped};
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Keyspace {
     /// Database 0.
-    pub first: Store,
+    pub db0: Store,
     /// The databases 1 to 15 that have been written to.
     pub others: BTreeMap<u8, Store>,
     pub libraries: Libraries,
@@ -68,17 +68,17 @@ pub(in crate::kv) struct Keyspace {
 impl Keyspace {
     /// `None` if the database was never written to.
     pub fn database(&self, number: u8) -> Option<&Store> {
-        if number == 0 { Some(&self.first) } else { self.others.get(&number) }
+        if number == 0 { Some(&self.db0) } else { self.others.get(&number) }
     }
 
     pub fn database_mut(&mut self, number: u8) -> &mut Store {
         if number == 0 {
-            return &mut self.first;
+            return &mut self.db0;
         }
         self.others.entry(number).or_insert_with(|| {
-            let since = self.first.details().map_or(1, |details| details.since);
+            let since = self.db0.details().map_or(1, |details| details.since);
             let mut store = Store::default();
-            store.version = self.first.version;
+            store.version = self.db0.version;
             store.with_details(Details::new(since)).numbered(number)
         })
     }
@@ -110,11 +110,11 @@ impl Keyspace {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Store> {
-        [&self.first].into_iter().chain(self.others.values())
+        [&self.db0].into_iter().chain(self.others.values())
     }
 
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Store> {
-        [&mut self.first].into_iter().chain(self.others.values_mut())
+        [&mut self.db0].into_iter().chain(self.others.values_mut())
     }
 
     /// The bytes that count against the quota.
@@ -155,14 +155,14 @@ impl Keyspace {
     /// Runs the leader's expiry command. Writes wait for it, so from cluster version 8 the
     /// databases share half a step. The rest is for leases, so that no lock waits for a cache.
     pub fn run_expiry_step(&mut self, at: At, limits: &Limits) {
-        if self.first.version < ISOLATION {
+        if self.db0.version < ISOLATION {
             return self.expire(at, EXPIRED_AT_ONCE, limits);
         }
         let firsts = self.all().filter_map(|it| it.details()?.deadlines.first());
         let databases = firsts.filter(|first| *first <= at.time_ms).count();
         let share = EXPIRED_AT_ONCE / 2 / databases.max(1);
         self.expire(at, share, limits);
-        self.first.expire_leases(at, EXPIRED_AT_ONCE - share, limits);
+        self.db0.expire_leases(at, EXPIRED_AT_ONCE - share, limits);
     }
 
     fn age_uses(&mut self, at: At) {
@@ -223,7 +223,7 @@ impl Keyspace {
         let changed = self.all().filter(|it| !it.notices.is_empty()).map(Store::database);
         let counted = changed.filter(|it| self.eviction_of(*it).policy().is_lfu());
         let mut room = counted.map(|it| self.room_for_uses(it)).min().unwrap_or(0);
-        for store in [&mut self.first].into_iter().chain(self.others.values_mut()) {
+        for store in [&mut self.db0].into_iter().chain(self.others.values_mut()) {
             let mut has_lost_last_field = false;
             for notice in Notices(Reader(&store.notices)) {
                 match notice.effect {

@@ -16,7 +16,7 @@ use crate::kv::store::savepoint as store;
 /// Pass it to [`Keyspace::commit`] or [`Keyspace::roll_back`].
 #[must_use]
 pub(in crate::kv) struct Savepoint {
-    first: store::Savepoint,
+    db0: store::Savepoint,
     others: BTreeMap<u8, store::Savepoint>,
     libraries: Libraries,
     removals: Removals,
@@ -35,7 +35,7 @@ impl Keyspace {
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
         let Self {
-            first,
+            db0,
             others,
             libraries,
             removals,
@@ -56,7 +56,7 @@ impl Keyspace {
         }
         let others = others.iter_mut().map(|(number, it)| (*number, it.save()));
         Savepoint {
-            first: first.save(),
+            db0: db0.save(),
             others: others.collect(),
             libraries: libraries.clone(),
             removals: removals.clone(),
@@ -79,7 +79,7 @@ impl Keyspace {
     }
 
     pub fn roll_back(&mut self, mut saved: Savepoint) {
-        self.first.roll_back(saved.first);
+        self.db0.roll_back(saved.db0);
         // Each database's journal has moved with its keys.
         while let Some(pair) = self.swaps.pop() {
             self.renumber(pair);

@@ -160,7 +160,7 @@ impl Authorizer<'_> {
     /// Requires the right on all keys of a lease. Below cluster version 8, only the first `count`
     /// keys of an imported lease need it.
     fn lease_with_keys(&self, id: LeaseId, right: Right, count: usize) -> Verdict {
-        if !self.users.is_v8() {
+        if !self.users.is_v8_or_newer() {
             return self.owner(id, right, count);
         }
         self.lease(id)?;

@@ -608,13 +608,13 @@ impl Context<'_> {
         Ok(Some(value.collection().ok_or(WRONG_TYPE)?))
     }
 
-    pub fn is_v7(&self) -> bool {
+    pub fn is_v7_or_newer(&self) -> bool {
         self.version >= cluster_version::DATABASES
     }
 
     /// Whether sets of integers and stream entries get their compact forms.
     pub fn packs(&self) -> bool {
-        self.is_v7()
+        self.is_v7_or_newer()
     }
 
     /// See [`Store::update`].
@@ -625,14 +625,14 @@ impl Context<'_> {
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> Outcome<T>,
     ) -> Outcome<T> {
-        let (at, is_v6, packs) = (self.at, !self.is_v5(), self.packs());
+        let (at, is_v6_or_newer, packs) = (self.at, !self.is_v5_or_older(), self.packs());
         let change = |collection: &mut Collection| {
             let is_new = !collection.exists();
             let result = change(collection);
             if packs && is_new {
                 collection.pack_integers();
             }
-            if is_v6 {
+            if is_v6_or_newer {
                 collection.index_if_long();
             }
             result

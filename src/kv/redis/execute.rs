@@ -235,12 +235,12 @@ impl<'a> Executor<'a> {
         if !is_deferred {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
-        self.cx.keyspace.first.begin();
+        self.cx.keyspace.db0.begin();
         self.run(body);
         if is_deferred {
             self.settle_history();
         } else {
-            self.cx.keyspace.first.settle(self.cx.at, self.cx.limits);
+            self.cx.keyspace.db0.settle(self.cx.at, self.cx.limits);
         }
         self.keep_pace(pace);
         *audited = self.audited.into_vec();
@@ -269,7 +269,7 @@ impl<'a> Executor<'a> {
         self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
         self.cx.script_cursor = Some(Cell::new(None));
         let pace = self.expire(true);
-        self.cx.keyspace.first.begin();
+        self.cx.keyspace.db0.begin();
         self.begin(request.unix_us);
         self.notices.reserve(BUFFER);
         let changes = self.changes();
@@ -307,7 +307,7 @@ impl<'a> Executor<'a> {
         let unix_ms = self.cx.keyspace.clock.unix_ms(self.cx.at);
         self.cx.unix_ms = unix_ms.unwrap_or(unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
-        self.history_before = self.cx.keyspace.first.details().map_or(0, |it| it.history.bytes());
+        self.history_before = self.cx.keyspace.db0.details().map_or(0, |it| it.history.bytes());
     }
 
     /// Runs a body that is known to be well-formed.
@@ -328,9 +328,9 @@ impl<'a> Executor<'a> {
     fn prefetch(&self, jobs: &[Job<&[u8]>]) {
         let mut keys = KeyGroup::default();
         for job in jobs.iter().filter(|job| job.steps.len() < LONG_PIPELINE) {
-            keys.add(&job.steps, &self.cx.keyspace.first);
+            keys.add(&job.steps, &self.cx.keyspace.db0);
         }
-        keys.load(&self.cx.keyspace.first);
+        keys.load(&self.cx.keyspace.db0);
     }
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
@@ -403,8 +403,8 @@ impl<'a> Executor<'a> {
             if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
                 let (mut keys, end) =
                     (KeyGroup::default(), job.steps.len().min(place + PREFETCHED));
-                keys.add(&job.steps[place..end], &self.cx.keyspace.first);
-                keys.load(&self.cx.keyspace.first);
+                keys.add(&job.steps[place..end], &self.cx.keyspace.db0);
+                keys.load(&self.cx.keyspace.db0);
             }
             let (step, start) = (&mut job.steps[place], self.out.len());
             let is_script = self.is_script(step);
@@ -527,7 +527,7 @@ impl<'a> Executor<'a> {
     fn begin_unit(&mut self, is_budgeted: bool, only_database: Option<u8>) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
         if self.cx.version >= cluster_version::DATABASES {
-            self.cx.keyspace.first.begin();
+            self.cx.keyspace.db0.begin();
         }
         self.measure_shares(only_database);
         self.budgeted_since = budget.map(|_| self.contents());
@@ -571,7 +571,7 @@ impl<'a> Executor<'a> {
     /// copies of a large deletion would double their memory.
     fn settle_history(&mut self) {
         if self.cx.version >= cluster_version::DATABASES {
-            let history = &mut self.cx.keyspace.first.details_mut().history;
+            let history = &mut self.cx.keyspace.db0.details_mut().history;
             history.settle(self.cx.at.index);
             // The history keeps a whole revision whatever its weight, so a heavy one must end.
             self.is_full |= history.bytes().saturating_sub(self.history_before) > HEAVY;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::commands::read_only_form;
 use super::table::{self, Flags, GROW, SCRIPT, SINCE_V6, SINCE_V7, SLOW, WRITE};
-use crate::kv::{Numbers, Revision};
+use crate::kv::{Revision, SessionSeq};
 use crate::resp::binary::{Reader, put_number, put_string};
 pub(crate) use crate::users::DATABASES;
 use crate::users::Principal;
@@ -211,7 +211,7 @@ impl Traits {
 /// A command whose body is not decoded yet.
 pub struct Envelope<'a> {
     pub principal: Principal,
-    pub numbers: Numbers,
+    pub numbers: SessionSeq,
     pub traits: Traits,
     pub body: &'a [u8],
     /// See [`EVALUATED`].
@@ -233,7 +233,7 @@ impl<'a> Envelope<'a> {
         }
         let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
         let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
-        let numbers = Numbers { session, seq, lowest_unanswered };
+        let numbers = SessionSeq { session, seq, lowest_unanswered };
         Some(Self {
             principal,
             numbers,
@@ -245,7 +245,7 @@ impl<'a> Envelope<'a> {
     }
 }
 
-impl Numbers {
+impl SessionSeq {
     /// The command with this body.
     pub fn command(self, body: &[u8]) -> Bytes {
         self.command_after(Vec::new(), body)

@@ -132,16 +132,16 @@ impl Recorder<'_, '_> {
     fn call(&mut self, call: &Call<&[u8]>) -> Result<Value, String> {
         self.calls += 1;
         let flags = call.flags().unwrap_or(0);
-        if flags & SINCE_V7 == SINCE_V7 && !self.executor.cx.is_v7() {
+        if flags & SINCE_V7 == SINCE_V7 && !self.executor.cx.is_v7_or_newer() {
             return Ok(Value::error(NEEDS_V7));
         }
-        if flags & SINCE_V6 != 0 && self.executor.cx.is_v5() {
+        if flags & SINCE_V6 != 0 && self.executor.cx.is_v5_or_older() {
             return Ok(Value::error(NEEDS_V6));
         }
         let (is_write, room) = (flags & WRITE == WRITE, self.executor.cx.room);
         let shortened = without_missing_keys(&self.executor.cx, call);
         let changes = self.executor.changes();
-        if !is_write && !self.executor.cx.is_v5() {
+        if !is_write && !self.executor.cx.is_v5_or_older() {
             self.executor.cx.room = READ_ROOM;
         }
         self.executor.cx.caller = Caller::Script;
@@ -170,7 +170,7 @@ impl Recorder<'_, '_> {
     fn record(&mut self, call: &Call<&[u8]>) -> Result<(), String> {
         Effects::add(&mut self.writes, self.calls, call);
         self.words += call.words.len();
-        if self.words > MAX_WORDS && self.executor.cx.is_v5() {
+        if self.words > MAX_WORDS && self.executor.cx.is_v5_or_older() {
             return Err(format!("ERR the script's writes exceed {MAX_WORDS} arguments"));
         }
         if self.writes.len() > self.room {
@@ -205,7 +205,7 @@ impl Recorder<'_, '_> {
     fn renew(&mut self, name: &[u8], is_load: bool) -> Outcome<()> {
         let scripts = &self.executor.cx.state.scripts;
         let is_due = scripts.is_old(name) || is_load && !scripts.is_loaded(name);
-        if !is_due || self.executor.cx.is_v5() {
+        if !is_due || self.executor.cx.is_v5_or_older() {
             return Ok(());
         }
         let reason = if is_load { "LOAD" } else { "USE" };

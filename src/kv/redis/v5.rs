@@ -1,7 +1,7 @@
 //! The limits of cluster version 5, which are frozen. The [budget](crate::kv::policy::budget)
 //! replaces them from version 6, so new commands use none of this.
 //!
-//! Where a command's result differs between the versions, it asks [`Context::is_v5`].
+//! Where a command's result differs between the versions, it asks [`Context::is_v5_or_older`].
 
 use super::context::{Context, Outcome, Stop};
 use crate::kv::collection::Collection;
@@ -16,7 +16,7 @@ pub(super) const MAX_NOTICES: usize = 64 << 20;
 
 impl Context<'_> {
     /// Whether a command must do and reply exactly what it did in 0.3.0.
-    pub fn is_v5(&self) -> bool {
+    pub fn is_v5_or_older(&self) -> bool {
         self.version < cluster_version::BUDGET
     }
 

@@ -1,7 +1,7 @@
 //! How the state machine applies [`Administration`] commands.
 
 use super::{Kv, audit};
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::Reply;
 use crate::kv::keyspace::eviction::Policy;
@@ -36,7 +36,7 @@ impl Kv {
                 return self.import(at, principal, numbers, &body);
             }
             Administration::Execute { session, seq, lowest_unanswered, database, op } => {
-                let numbers = Numbers { session, seq, lowest_unanswered };
+                let numbers = SessionSeq { session, seq, lowest_unanswered };
                 (numbers, database, op)
             }
         };
@@ -61,7 +61,7 @@ impl Kv {
             self.local.audited.push(record);
             reply
         };
-        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }
@@ -70,7 +70,7 @@ impl Kv {
         &mut self,
         at: At,
         principal: Principal,
-        numbers: Numbers,
+        numbers: SessionSeq,
         change: &RoleChange,
     ) -> Reply {
         let execute = || {
@@ -85,7 +85,7 @@ impl Kv {
             self.local.audited.push(audit::role_change(change, principal, &before, &reply));
             reply
         };
-        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
     }

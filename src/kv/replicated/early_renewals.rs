@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Kv, renewals};
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply, SessionId};
 use crate::kv::api::logged::{Logged, user_command};
@@ -61,7 +61,7 @@ enum Effect {
 impl EarlyRenewals {
     /// `None` if there is nothing to renew, which spares the cost of writing beside a copy.
     pub fn of(kv: &Kv) -> Option<Self> {
-        let has_leases = kv.keyspace.first.details()?.deadlines.leases() > 0;
+        let has_leases = kv.keyspace.db0.details()?.deadlines.leases() > 0;
         (has_leases && kv.version >= cluster_version::DATABASES).then(|| Self {
             copy: Some(kv.clone()),
             since: kv.revision(),
@@ -110,7 +110,7 @@ impl EarlyRenewals {
     ///
     /// The copy must never execute a duplicate. That would extend the lease only on the copy, and a
     /// later early reply could confirm a lease that has expired.
-    fn admit(&mut self, at: At, sender: Principal, numbers: Numbers) -> bool {
+    fn admit(&mut self, at: At, sender: Principal, numbers: SessionSeq) -> bool {
         let Some(copy) = &mut self.copy else {
             return false;
         };
@@ -165,7 +165,7 @@ impl EarlyRenewals {
             return Some(lease.owner) != sender.user();
         }
         let authorizer =
-            Authorizer { users: &copy.users, principal: sender, store: &copy.keyspace.first };
+            Authorizer { users: &copy.users, principal: sender, store: &copy.keyspace.db0 };
         let revocation = OpOf::Transact(TransactionOf {
             then: vec![StepOf::Revoke { lease: id }],
             ..TransactionOf::default()
@@ -174,7 +174,7 @@ impl EarlyRenewals {
     }
 
     fn deadlines(&self) -> Option<&Deadlines> {
-        Some(&self.copy.as_ref()?.keyspace.first.details()?.deadlines)
+        Some(&self.copy.as_ref()?.keyspace.db0.details()?.deadlines)
     }
 
     fn will_exist(&self, id: LeaseId, at: At) -> bool {
@@ -196,7 +196,7 @@ impl EarlyRenewals {
 }
 
 fn effect(kv: &Kv, command: &Bytes) -> Effect {
-    let find = |id| lease_ids::find(&kv.keyspace.first.details()?.deadlines, id);
+    let find = |id| lease_ids::find(&kv.keyspace.db0.details()?.deadlines, id);
     match Logged::open(command) {
         Logged::Redis(_) | Logged::Reads(_) => Effect::Nothing,
         Logged::Maintenance(

@@ -46,9 +46,9 @@ fn continues_long_list(request: &Request) -> bool {
 impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let (quota, budget) = (self.quota_bytes(), self.budget());
-        let is_v7 = self.version >= cluster_version::DATABASES;
+        let is_v7_or_newer = self.version >= cluster_version::DATABASES;
         let allows_large = self.version >= cluster_version::ISOLATION;
-        let is_renewal = is_v7 && envelope.renews();
+        let is_renewal = is_v7_or_newer && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
@@ -76,7 +76,7 @@ impl Kv {
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
                 self.local.audited.push(audit::compaction(principal, users, *revision));
                 match principal.user() {
-                    Some(user) if is_v7 && users.allow_all(principal).is_err() => {
+                    Some(user) if is_v7_or_newer && users.allow_all(principal).is_err() => {
                         let all = Arc::make_mut(&mut self.compactions);
                         // Removed users must not make the table grow.
                         if all.insert(user, *revision).is_none() {
@@ -99,7 +99,7 @@ impl Kv {
         };
         let numbers = envelope.numbers;
         let reply = renewals::in_session(is_renewal, execute, |execute| {
-            self.sessions.once(at, principal, numbers, limits, execute)
+            self.sessions.execute_once(at, principal, numbers, limits, execute)
         });
         self.limit_replies();
         self.extend_history();
@@ -166,7 +166,7 @@ impl Kv {
         };
         let _running = budget::start(budget);
         executor.check(request)?;
-        let outcome = executor.read(&self.keyspace.first, request)?;
+        let outcome = executor.read(&self.keyspace.db0, request)?;
         if let Request::Op(Op::Range(range)) = request
             && range.keys.is_one()
         {
@@ -194,7 +194,7 @@ impl Write<'_> {
     ) -> Result<Outcome, Refusal> {
         let ops = request.ops();
         if self.may_expire {
-            self.keyspace.first.keep_pace_with(executor.at, ops, executor.limits);
+            self.keyspace.db0.keep_pace_with(executor.at, ops, executor.limits);
         }
         let _running = budget::start(budget);
         executor.check(request)?;
@@ -212,7 +212,7 @@ impl Write<'_> {
             fits.map(|()| outcome).map_err(|_| Refusal::NoSpace)
         });
         if let Some(before) = before.filter(|_| result.is_err()) {
-            self.keyspace.first = before;
+            self.keyspace.db0 = before;
         }
         guard.finish(self.keyspace, result.is_err());
         result
@@ -224,7 +224,7 @@ impl Write<'_> {
         saved: &mut Option<Store>,
         request: &Request,
     ) -> Result<Outcome, Refusal> {
-        let store = &mut self.keyspace.first;
+        let store = &mut self.keyspace.db0;
         match request {
             Request::Op(op) => executor.write(store, saved, op),
             Request::Compact(revision) => executor.check_compaction(*revision),

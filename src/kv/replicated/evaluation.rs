@@ -130,7 +130,7 @@ impl Kv {
 
     /// What a request changes by its time alone, although no deadline is due.
     fn age(&self) -> (Option<u64>, u64) {
-        let history = self.keyspace.first.details().map(|it| &it.history);
+        let history = self.keyspace.db0.details().map(|it| &it.history);
         let periods = self.keyspace.evictions().map(|it| u64::from(it.period()));
         (history.map(|it| it.forgotten()), periods.sum())
     }
@@ -140,14 +140,14 @@ impl Kv {
         let at = self.advance(at);
         self.settle_time(&Logged::open(command), command);
         let Envelope { principal, numbers, .. } = *envelope;
-        self.sessions.once(at, principal, numbers, &self.limits, || response(reply));
+        self.sessions.execute_once(at, principal, numbers, &self.limits, || response(reply));
         self.limit_replies();
         self.end_evaluated(command.len());
     }
 
     /// Precedes an evaluated request from cluster version 8. Changes no replicated state.
     pub(super) fn begin_evaluated(&mut self, time_ms: u64) {
-        self.keyspace.first.details_mut().history.set_time(time_ms);
+        self.keyspace.db0.details_mut().history.set_time(time_ms);
     }
 
     /// Follows an evaluated request from cluster version 8. Other requests begin with these steps,

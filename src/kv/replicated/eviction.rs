@@ -44,7 +44,7 @@ impl Kv {
             if let Some(quota) = self.keyspace.quota_of(share, self.quota_bytes()) {
                 let step = Write::step(self.keyspace.usage_in(share), at);
                 evict::make_room(&mut self.keyspace, at, (share, quota), &step);
-                self.keyspace.first.trim(&self.limits);
+                self.keyspace.db0.trim(&self.limits);
             }
         }
     }
@@ -75,7 +75,7 @@ impl Kv {
 
     /// Offers a key of database 0 to the sample, if it exists.
     pub(super) fn note_read(&self, key: &[u8]) {
-        let (store, eviction) = (&self.keyspace.first, self.keyspace.eviction_of(0));
+        let (store, eviction) = (&self.keyspace.db0, self.keyspace.eviction_of(0));
         // A missing key may have any length, so its name could make the sample too large to log.
         if eviction.is_on() && store.value(key).is_some() {
             eviction.note_read(0, key);

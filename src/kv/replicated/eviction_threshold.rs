@@ -95,7 +95,7 @@ impl Kv {
             // The excess counts as the step's growth, so that steps keep up with fast writers.
             let step = Write::step(target, at);
             evict::make_room(&mut self.keyspace, at, (share, target), &step);
-            self.keyspace.first.trim(&self.limits);
+            self.keyspace.db0.trim(&self.limits);
         }
     }
 

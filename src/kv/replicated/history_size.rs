@@ -31,7 +31,7 @@ impl Kv {
         if self.version < cluster_version::DATABASES {
             return Reply::NotYet;
         }
-        self.keyspace.first.details_mut().history.release(self.limits.history_bytes);
+        self.keyspace.db0.details_mut().history.release(self.limits.history_bytes);
         Reply::Done
     }
 
@@ -63,7 +63,7 @@ impl Kv {
         etcd.history_bytes = bytes;
         self.limits = self.limits_with(bytes);
         self.size_history(0);
-        self.keyspace.first.trim(&self.limits);
+        self.keyspace.db0.trim(&self.limits);
         self.empty_transaction()
     }
 
@@ -71,23 +71,23 @@ impl Kv {
     pub(super) fn size_history(&mut self, command_bytes: usize) {
         if self.version >= cluster_version::DATABASES {
             let (size, spare) = (self.limits.history_bytes, self.spare_for_history());
-            let history = &mut self.keyspace.first.details_mut().history;
+            let history = &mut self.keyspace.db0.details_mut().history;
             history.tick(self.last.time_ms, size, spare, command_bytes);
         }
     }
 
     /// Applies a command whose changes [earn the history room](crate::kv::history::earned).
     pub(super) fn earning_history(&mut self, apply: impl FnOnce(&mut Self) -> Reply) -> Reply {
-        self.keyspace.first.set_earning(true);
+        self.keyspace.db0.set_earning(true);
         let reply = apply(self);
-        self.keyspace.first.set_earning(false);
+        self.keyspace.db0.set_earning(false);
         reply
     }
 
     /// Notes a write of a native or an etcd client.
     pub(super) fn extend_history(&mut self) {
         if self.version >= cluster_version::DATABASES {
-            self.keyspace.first.details_mut().history.extend_retention();
+            self.keyspace.db0.details_mut().history.extend_retention();
         }
     }
 
@@ -109,7 +109,7 @@ impl Kv {
     }
 
     pub(super) fn add_history_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
-        let (size, details) = (self.limits.history_bytes, self.keyspace.first.details());
+        let (size, details) = (self.limits.history_bytes, self.keyspace.db0.details());
         let limit = details.map_or(size, |it| it.history.max_limit(size));
         gauges.push(("history_limit_bytes", limit as u64));
         if let Some(retention) = details.and_then(|it| it.history.retention.as_ref()) {

@@ -1,7 +1,7 @@
 //! How the state machine applies an [import from etcd](crate::kv::etcd::import).
 
 use super::{Kv, audit};
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::command::Reply;
 use crate::kv::etcd::import::Import;
 use crate::kv::keyspace::guard::Guard;
@@ -16,7 +16,7 @@ impl Kv {
         &mut self,
         first: At,
         principal: Principal,
-        numbers: Numbers,
+        numbers: SessionSeq,
         body: &[u8],
     ) -> Reply {
         let import = self
@@ -37,11 +37,11 @@ impl Kv {
             // A key's name is also in the index of a lease.
             let most = 2 * body.len() as u64 + import.len() as u64 * STEP_GROWTH;
             let guard = Guard::new(keyspace, quota, || Some(most));
-            let before = keyspace.first.clone();
-            let result = import.execute(&mut keyspace.first, first, limits);
+            let before = keyspace.db0.clone();
+            let result = import.execute(&mut keyspace.db0, first, limits);
             let result = result.and_then(|it| guard.fit(keyspace, at, limits).map(|()| it));
             if result.is_err() {
-                keyspace.first = before;
+                keyspace.db0 = before;
             }
             guard.finish(keyspace, result.is_err());
             if let (Ok(Some(revision)), Some(state)) = (&result, &mut self.etcd) {
@@ -50,7 +50,7 @@ impl Kv {
             }
             result.map_or_else(Reply::Refused, |_| Reply::Done)
         };
-        let reply = self.sessions.once(at, principal, numbers, &self.limits, execute);
+        let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         self.extend_history();
         reply
@@ -67,7 +67,7 @@ impl Kv {
     }
 
     pub(super) fn first_revision(&self, principal: Principal) -> Reply {
-        let details = self.keyspace.first.details();
+        let details = self.keyspace.db0.details();
         let details = details.filter(|_| self.version >= cluster_version::DATABASES);
         match (self.users.allow_all(principal), details) {
             (Err(why), _) => Reply::Denied(why),

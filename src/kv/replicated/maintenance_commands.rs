@@ -21,7 +21,7 @@ impl Kv {
             self.users.raise_to_v8();
         }
         if level >= cluster_version::DETAILED {
-            self.keyspace.first.raise(self.last);
+            self.keyspace.db0.raise(self.last);
         }
         if level >= cluster_version::MAINTENANCE {
             let state = self.maintenance.get_or_insert(MaintenanceState {
@@ -38,7 +38,7 @@ impl Kv {
         if level >= cluster_version::DATABASES {
             self.keyspace.raise(self.version);
             let (is_forked, etcd) = (self.index_offset() > 0, self.etcd.map_or(0, |it| it.since));
-            let details = self.keyspace.first.details_mut();
+            let details = self.keyspace.db0.details_mut();
             let known = details.history.forgotten().max(etcd);
             // No change has a revision before the history's first, so none of them can be missed.
             let is_whole = known == details.since && !is_forked;

@@ -230,7 +230,7 @@ impl Kv {
 
     /// Implements [`StateMachine::complete_events`].
     pub(crate) fn events_with_keys(&self) -> Events {
-        let (mut events, store) = (self.events(), &self.keyspace.first);
+        let (mut events, store) = (self.events(), &self.keyspace.db0);
         events.keys = store.details().map(|it| (store.map().clone(), it.since));
         events
     }
@@ -251,7 +251,7 @@ impl Kv {
     }
 
     pub(crate) fn usage_outside_database_0(&self) -> u64 {
-        self.keyspace.usage() - self.keyspace.first.usage()
+        self.keyspace.usage() - self.keyspace.db0.usage()
     }
 
     /// `None` below cluster version 4.
@@ -370,7 +370,7 @@ impl StateMachine for Kv {
         if self.version >= cluster_version::REDIS {
             self.keyspace.take_notices(&mut self.local.notices);
         } else {
-            self.keyspace.first.move_notices(&mut self.local.notices);
+            self.keyspace.db0.move_notices(&mut self.local.notices);
         }
         self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
         self.local.notices.clear();
@@ -435,7 +435,7 @@ impl StateMachine for Kv {
     }
 
     fn resources(&self) -> Option<Resources> {
-        let history = self.keyspace.first.details().map(|it| &it.history);
+        let history = self.keyspace.db0.details().map(|it| &it.history);
         let retained = history.map_or(0, |it| it.retained_bytes());
         let size = self.limits.history_bytes;
         let (history, limit) = history.map_or((0, size), |it| (it.bytes(), it.limit(size)));
@@ -499,7 +499,7 @@ impl StateMachine for Kv {
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
         let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
-        let details = self.keyspace.first.details().filter(|_| offset > 0);
+        let details = self.keyspace.db0.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
         let fork = match self.version {
             cluster_version::DATABASES.. => Maintenance::ShortFork { unix_ms },
@@ -612,12 +612,12 @@ impl StateMachine for Kv {
         Events::new(
             self.last.index,
             (self.index_offset(), self.local.offset_since),
-            self.keyspace.first.details(),
+            self.keyspace.db0.details(),
             &self.users,
             &self.local.feed,
         )
         .with_etcd(
-            self.etcd.zip(self.keyspace.first.details()).map(|(it, details)| it.view(details)),
+            self.etcd.zip(self.keyspace.db0.details()).map(|(it, details)| it.view(details)),
             &self.compactions,
         )
     }
@@ -691,11 +691,11 @@ impl StateMachine for Kv {
                 digest.number(bytes);
             }
         }
-        self.keyspace.first.digest(&mut digest);
+        self.keyspace.db0.digest(&mut digest);
         if self.version >= cluster_version::REDIS {
             self.redis.digest(&self.keyspace, self.version, &mut digest);
         }
-        if let Some((etcd, details)) = self.etcd.zip(self.keyspace.first.details()) {
+        if let Some((etcd, details)) = self.etcd.zip(self.keyspace.db0.details()) {
             etcd.digest(details, &mut digest);
         }
         if !self.users.is_empty() {
@@ -717,11 +717,11 @@ impl StateMachine for Kv {
     }
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
-        let (kept, details) = (self.sessions.kept(), self.keyspace.first.details());
+        let (kept, details) = (self.sessions.kept(), self.keyspace.db0.details());
         let quota = self.quota().unwrap_or_default();
         let mut gauges = vec![
-            ("keys", self.keyspace.first.len() as u64),
-            ("bytes", self.keyspace.first.bytes()),
+            ("keys", self.keyspace.db0.len() as u64),
+            ("bytes", self.keyspace.db0.bytes()),
             ("sessions", self.sessions.len() as u64),
             ("replies", kept.replies),
             ("reply_bytes", kept.bytes),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Kv, renewals};
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
 use crate::kv::api::maintenance::Maintenance;
@@ -59,9 +59,9 @@ impl Kv {
                     }
                     reply
                 };
-                let numbers = Numbers { session, seq, lowest_unanswered };
+                let numbers = SessionSeq { session, seq, lowest_unanswered };
                 let reply = renewals::in_session(is_renewal, execute, |execute| {
-                    self.sessions.once(at, principal, numbers, limits, execute)
+                    self.sessions.execute_once(at, principal, numbers, limits, execute)
                 });
                 self.limit_replies();
                 self.extend_history();
@@ -87,7 +87,7 @@ impl Kv {
         if self.version >= cluster_version::QUOTA {
             self.keyspace.run_expiry_step(at, &self.limits);
         } else {
-            self.keyspace.first.expire_keys_first(at, &self.limits);
+            self.keyspace.db0.expire_keys_first(at, &self.limits);
         }
         self.keyspace.restore_reservations();
         self.evict_excess(at);
@@ -111,11 +111,11 @@ impl Kv {
         {
             return Some(Reply::Refused(reason));
         }
-        let (users, store) = (&self.users, &self.keyspace.first);
+        let (users, store) = (&self.users, &self.keyspace.db0);
         if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
             return Some(Reply::Denied(why));
         }
-        if query.needs_level_2() && self.keyspace.first.details().is_none() {
+        if query.needs_level_2() && self.keyspace.db0.details().is_none() {
             return Some(Reply::NotYet);
         }
         self.note_reads(&query);
@@ -123,26 +123,26 @@ impl Kv {
             Query::Get { key } => match self.limits.check_key(&key) {
                 Ok(()) => self
                     .keyspace
-                    .first
+                    .db0
                     .refuse_key(&key)
-                    .or_else(|| self.keyspace.first.get_within(&key, room).map(Reply::Value)),
+                    .or_else(|| self.keyspace.db0.get_within(&key, room).map(Reply::Value)),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
             Query::Scan(scan) => {
-                self.keyspace.first.scan_within(&scan, &self.limits, room).map(Reply::Page)
+                self.keyspace.db0.scan_within(&scan, &self.limits, room).map(Reply::Page)
             }
             Query::Transact(transaction) => self.read(now_ms, &transaction, room),
             Query::Leases { from, limit } => {
-                Some(Reply::Leases(self.keyspace.first.leases(now_ms, from, limit)))
+                Some(Reply::Leases(self.keyspace.db0.leases(now_ms, from, limit)))
             }
             Query::Size => Some(Reply::Size {
-                keys: self.keyspace.first.len() as u64,
-                bytes: self.keyspace.first.bytes(),
+                keys: self.keyspace.db0.len() as u64,
+                bytes: self.keyspace.db0.bytes(),
             }),
             Query::Users => Some(Reply::Users(self.users.told(principal))),
             Query::LeaseKeys { lease, start } => {
                 let room = room.min(self.limits.max_scan_bytes);
-                let page = self.keyspace.first.lease_keys(lease, &start, room);
+                let page = self.keyspace.db0.lease_keys(lease, &start, room);
                 Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
             }
         }
@@ -151,7 +151,7 @@ impl Kv {
     /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
     fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
         let room = (room, &self.limits);
-        self.keyspace.first.read(self.last.index, now_ms, transaction, room)
+        self.keyspace.db0.read(self.last.index, now_ms, transaction, room)
     }
 }
 
@@ -190,7 +190,7 @@ fn execute(
     bounds: Bounds,
 ) -> Reply {
     let (limits, quota) = (bounds.limits, bounds.quota);
-    let authorizer = Authorizer { users, principal, store: &keyspace.first };
+    let authorizer = Authorizer { users, principal, store: &keyspace.db0 };
     match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
         (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, principal, &change) {
@@ -201,7 +201,7 @@ fn execute(
             let only_renews =
                 bounds.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
             if quota.is_some() && !only_renews {
-                keyspace.first.keep_pace(at, &op, limits);
+                keyspace.db0.keep_pace(at, &op, limits);
             }
             let may_add = || {
                 op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
@@ -214,7 +214,7 @@ fn execute(
             if running.is_some() {
                 guard.save(keyspace);
             }
-            let mut reply = keyspace.first.execute(at, command, op, limits);
+            let mut reply = keyspace.db0.execute(at, command, op, limits);
             let refusal = guard.fit(keyspace, at, limits).err();
             let exceeded = running.as_ref().and_then(|_| budget::check().err());
             guard.finish(keyspace, refusal.is_some() || exceeded.is_some());
@@ -226,7 +226,7 @@ fn execute(
             }
             if let Some(user) = principal.user() {
                 // A lease has the index of the command that made it.
-                keyspace.first.set_lease_owner(at.index, user);
+                keyspace.db0.set_lease_owner(at.index, user);
             }
             reply
         }

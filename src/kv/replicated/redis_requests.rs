@@ -147,7 +147,7 @@ impl Kv {
             response(bytes)
         };
         let numbers = envelope.numbers;
-        let reply = self.sessions.once(at, principal, numbers, limits, execute);
+        let reply = self.sessions.execute_once(at, principal, numbers, limits, execute);
         self.limit_replies();
         reply
     }

@@ -29,11 +29,11 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::command::{Reply, SessionId};
 use crate::kv::data::digest::Digest;
 use crate::kv::policy::limits::Limits;
-use crate::kv::sessions::session::{Admission, Kept, SessionState};
+use crate::kv::sessions::session::{Admission, ReplyUsage, SessionState};
 use crate::machine::At;
 use crate::users::Principal;
 
@@ -61,7 +61,7 @@ pub(crate) struct Sessions {
     by_use: OrdMap<u64, SessionId>,
     /// How many replies the sessions in `by_id` keep together, and how many bytes; expired sessions
     /// included.
-    kept: Kept,
+    kept: ReplyUsage,
     /// How many repeated operations were answered with their first reply, since the cluster began.
     duplicates: u64,
 }
@@ -82,7 +82,7 @@ impl Sessions {
     }
 
     /// How many replies all sessions in memory keep, and how many bytes; expired sessions included.
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> ReplyUsage {
         self.kept
     }
 
@@ -131,7 +131,7 @@ impl Sessions {
         lowest_unanswered: u64,
         limits: &Limits,
     ) -> Reply {
-        self.using(at, principal, id, limits, |session| {
+        self.with_session(at, principal, id, limits, |session| {
             session.forget_below(lowest_unanswered);
             Reply::Done
         })
@@ -152,17 +152,17 @@ impl Sessions {
     /// Answers an operation of a session: with the reply that it got before, with a refusal, or
     /// by calling `execute` and keeping the reply. An operation takes effect once because `execute`
     /// is called here only, and [`SessionState::admit`] allows it once for each number.
-    pub fn once(
+    pub fn execute_once(
         &mut self,
         at: At,
         principal: Principal,
-        numbers: Numbers,
+        numbers: SessionSeq,
         limits: &Limits,
         execute: impl FnOnce() -> Reply,
     ) -> Reply {
-        let Numbers { session: id, seq, lowest_unanswered } = numbers;
+        let SessionSeq { session: id, seq, lowest_unanswered } = numbers;
         let mut duplicate = false;
-        let reply = self.using(at, principal, id, limits, |session| {
+        let reply = self.with_session(at, principal, id, limits, |session| {
             // Drop the replies that the client no longer waits for before `admit` checks whether
             // the kept replies leave room.
             session.forget_below(lowest_unanswered);
@@ -186,12 +186,12 @@ impl Sessions {
         reply
     }
 
-    /// Whether [`once`](Self::once) would execute the operation.
+    /// Whether [`execute_once`](Self::execute_once) would execute the operation.
     pub fn would_execute(
         &self,
         now_ms: u64,
         principal: Principal,
-        numbers: Numbers,
+        numbers: SessionSeq,
         limits: &Limits,
     ) -> bool {
         self.is_open(now_ms, principal, numbers.session, limits)
@@ -204,7 +204,7 @@ impl Sessions {
         &self,
         now_ms: u64,
         principal: Principal,
-        numbers: Numbers,
+        numbers: SessionSeq,
         limits: &Limits,
     ) -> Admission {
         if self.is_open(now_ms, principal, numbers.session, limits) {
@@ -306,7 +306,7 @@ impl Sessions {
     ///
     /// The session of another user counts as missing. Otherwise a user could repeat the commands of
     /// others, whose numbers are easily guessed, and get the answers to them.
-    fn using(
+    fn with_session(
         &mut self,
         at: At,
         principal: Principal,

@@ -25,7 +25,7 @@ use std::ops::{AddAssign, SubAssign};
 
 use bytes::Bytes;
 
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::api::command::Reply;
 use crate::kv::data::digest::Digest;
 use crate::kv::policy::limits::Limits;
@@ -59,12 +59,12 @@ pub(crate) struct SessionState {
     lowest_unanswered: u64,
     /// The kept replies, each with the sequence number of its operation.
     replies: VecDeque<(u64, Reply)>,
-    kept: Kept,
+    kept: ReplyUsage,
 }
 
 /// How many replies are kept, and how many bytes they count for, with [`REPLY_OVERHEAD`] for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct ReplyUsage {
     pub replies: u64,
     pub bytes: u64,
 }
@@ -90,7 +90,7 @@ impl SessionState {
             listed: at,
             lowest_unanswered: 1,
             replies: VecDeque::new(),
-            kept: Kept::default(),
+            kept: ReplyUsage::default(),
         }
     }
 
@@ -141,7 +141,7 @@ impl SessionState {
                 return Err(format!("number {seq} has a reply that no operation returns"));
             }
         }
-        self.kept += Kept::of(&reply);
+        self.kept += ReplyUsage::of(&reply);
         self.replies.push_back((seq, reply));
         Ok(())
     }
@@ -157,12 +157,12 @@ impl SessionState {
     }
 
     /// How many replies this session keeps, and how many bytes they count for.
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> ReplyUsage {
         self.kept
     }
 
     /// Decides what to do with operation `seq`; the table at the top of this file gives the rules.
-    /// `Sessions::once` has already raised the bound to the command's own
+    /// `Sessions::execute_once` has already raised the bound to the command's own
     /// [`lowest_unanswered`](Self::forget_below).
     ///
     /// The number that equals the bound is executed however full the session is. Room comes free
@@ -185,7 +185,7 @@ impl SessionState {
     }
 
     /// Whether [`admit`](Self::admit) would execute the operation once the bound is raised.
-    pub fn would_execute(&self, numbers: Numbers, limits: &Limits) -> bool {
+    pub fn would_execute(&self, numbers: SessionSeq, limits: &Limits) -> bool {
         let executes = |session: &Self| session.admit(numbers.seq, limits) == Admission::Execute;
         // Raising the bound up to the operation's number only makes room, so most need no copy.
         if numbers.lowest_unanswered <= numbers.seq && executes(self) {
@@ -202,7 +202,7 @@ impl SessionState {
         let place = self
             .place(seq)
             .expect_err("an operation that has its reply must not be executed again");
-        self.kept += Kept::of(&reply);
+        self.kept += ReplyUsage::of(&reply);
         if self.replies.is_empty() {
             // Most clients wait for one answer at a time, so most sessions keep one reply. Without
             // this call the `VecDeque` would reserve room for four, a waste in each of 65,536
@@ -221,7 +221,7 @@ impl SessionState {
         while let Some((_, reply)) =
             self.replies.pop_front_if(|(seq, _)| *seq < self.lowest_unanswered)
         {
-            self.kept -= Kept::of(&reply);
+            self.kept -= ReplyUsage::of(&reply);
         }
     }
 
@@ -246,7 +246,7 @@ impl SessionState {
     }
 }
 
-impl Kept {
+impl ReplyUsage {
     fn of(reply: &Reply) -> Self {
         let bytes = match reply {
             Reply::Value(Some(value)) | Reply::Swapped(Err(Some(value))) => value.len(),
@@ -258,14 +258,14 @@ impl Kept {
     }
 }
 
-impl AddAssign for Kept {
+impl AddAssign for ReplyUsage {
     fn add_assign(&mut self, other: Self) {
         self.replies += other.replies;
         self.bytes += other.bytes;
     }
 }
 
-impl SubAssign for Kept {
+impl SubAssign for ReplyUsage {
     fn sub_assign(&mut self, other: Self) {
         self.replies -= other.replies;
         self.bytes -= other.bytes;
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(answer(&session, 3), Some(Reply::TooManyInFlight));
         assert_eq!(answer(&session, 1), None);
         session.forget_below(3);
-        assert_eq!(session.kept(), Kept::default());
+        assert_eq!(session.kept(), ReplyUsage::default());
         assert_eq!(answer(&session, 4), None);
     }
 

@@ -72,7 +72,7 @@ impl Writer<'_> {
 impl Reader<'_> {
     pub(super) fn collection(&mut self) -> io::Result<Collection> {
         let [kind] = self.array()?;
-        let has_ttls = kind == EXPIRING_HASH && self.is_v6();
+        let has_ttls = kind == EXPIRING_HASH && self.is_v6_or_newer();
         let kind = Kind::from_number(kind).or(has_ttls.then_some(Kind::Hash));
         let kind = kind.ok_or_else(|| invalid("a key has an unknown type"))?;
         let mut collection = Collection::of(kind, self.sequence()?, self.sequence()?);
@@ -143,13 +143,13 @@ impl Reader<'_> {
             keyspace.others.insert(number, self.detailed_store(last, false)?.numbered(number));
             former = number;
         }
-        let clock = self.is_v6().then(|| self.array()).transpose()?;
+        let clock = self.is_v6_or_newer().then(|| self.array()).transpose()?;
         let len = self.u64()?;
         let state = RedisState::decode(&self.long(len as usize)?, keyspace, self.cluster_version);
         let mut state =
             state.ok_or_else(|| invalid("the scripts or the subscribers are malformed"))?;
         keyspace.clock = clock.map(Clock::decode).unwrap_or_default();
-        if self.is_v6() {
+        if self.is_v6_or_newer() {
             state.uploads = self.uploads()?;
             let eviction = Eviction::from_numbers(|| self.u64())?;
             keyspace.eviction =

@@ -110,7 +110,7 @@ impl Reader<'_> {
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
             let owner = if have_owners { self.u64()? } else { 0 };
-            let is_chosen = self.is_v6() && id >= FIRST_CHOSEN_LEASE;
+            let is_chosen = self.is_v6_or_newer() && id >= FIRST_CHOSEN_LEASE;
             let granted = if is_chosen { self.u64()? } else { id };
             if id <= former || granted > last.index || ttl_ms == 0 {
                 return Err(invalid(format!("lease {id} is invalid")));

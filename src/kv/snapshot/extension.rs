@@ -51,7 +51,7 @@ impl Extension {
 impl Writer<'_> {
     pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
         let threshold = state.maintenance.and_then(|it| it.eviction_threshold);
-        let earned = state.keyspace.first.details().and_then(|it| it.history.earned.as_ref());
+        let earned = state.keyspace.db0.details().and_then(|it| it.history.earned.as_ref());
         let version = if state.version < CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()

@@ -197,7 +197,7 @@ impl Snapshot {
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
-        let mut keyspace = Keyspace { first: store, last_write: last.index, ..Keyspace::default() };
+        let mut keyspace = Keyspace { db0: store, last_write: last.index, ..Keyspace::default() };
         let redis = input.has_collections().then(|| input.redis_state(&mut keyspace, last));
         let redis = redis.transpose()?.unwrap_or_default();
         if input.etcd.is_some_and(|it| it.since.max(it.compacted) > last.index) {
@@ -260,7 +260,7 @@ impl Writer<'_> {
                 self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
             }
         }
-        let details = state.keyspace.first.details();
+        let details = state.keyspace.db0.details();
         let has_users = !state.users.is_empty();
         self.u32(match details {
             None => PLAIN,
@@ -275,9 +275,9 @@ impl Writer<'_> {
         }
         match details {
             Some(details) => {
-                self.detailed_store(&state.keyspace.first, details, has_users, state.etcd)?
+                self.detailed_store(&state.keyspace.db0, details, has_users, state.etcd)?
             }
-            None => self.store(&state.keyspace.first, |_, _| Ok(()))?,
+            None => self.store(&state.keyspace.db0, |_, _| Ok(()))?,
         }
         if state.version >= cluster_version::REDIS {
             self.redis_state(state)?;
@@ -394,7 +394,7 @@ impl<'a> Reader<'a> {
         self.cluster_version >= cluster_version::REDIS
     }
 
-    fn is_v6(&self) -> bool {
+    fn is_v6_or_newer(&self) -> bool {
         self.cluster_version >= cluster_version::BUDGET
     }
 
@@ -424,7 +424,7 @@ impl<'a> Reader<'a> {
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
-        if self.is_v6() {
+        if self.is_v6_or_newer() {
             self.etcd = Some(etcd::State {
                 since: self.u64()?,
                 compacted: self.u64()?,
@@ -541,8 +541,8 @@ impl<'a> Reader<'a> {
     /// The length of a key's value, and whether the value is paged.
     fn stored_len(&mut self) -> io::Result<(usize, bool)> {
         let len = self.u32()?;
-        let is_v7 = self.cluster_version >= cluster_version::DATABASES;
-        let is_paged = is_v7 && len != COLLECTION && len & PAGED != 0;
+        let is_v7_or_newer = self.cluster_version >= cluster_version::DATABASES;
+        let is_paged = is_v7_or_newer && len != COLLECTION && len & PAGED != 0;
         Ok((if is_paged { len - PAGED } else { len }, is_paged))
     }
 

@@ -37,7 +37,11 @@ impl Applier {
     }
 
     /// Executes the next entry. Returns the reply to its command.
-    pub fn execute<S: StateMachine>(&mut self, machine: &mut S, entry: &Entry) -> Option<S::Reply> {
+    pub fn apply_entry<S: StateMachine>(
+        &mut self,
+        machine: &mut S,
+        entry: &Entry,
+    ) -> Option<S::Reply> {
         (self.last, self.time_ms) = (entry.id, entry.time_ms);
         let Payload::Command(command) = &entry.payload else {
             return None;

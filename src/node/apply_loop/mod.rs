@@ -45,24 +45,24 @@ const SLOW_BATCH: Duration = Duration::from_millis(2);
 /// Implements [`Shared::begin_apply`].
 pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
     let mut machine = shared.execution.machine.lock();
-    begin(&mut machine, shared, shared.shares().own)
+    take_batch(&mut machine, shared, shared.apply_budgets().own)
 }
 
 /// Implements [`Shared::finish_apply`].
 pub fn finish_apply<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError> {
-    finish_own(shared.execution.machine.lock(), shared)
+    apply_with_large_reads(shared.execution.machine.lock(), shared)
 }
 
 /// Applies one batch. Returns false if there was none.
 fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
     let mut machine = shared.execution.machine.lock();
-    let has_begun = begin(&mut machine, shared, shared.shares().own);
-    finish_own(machine, shared)?;
+    let has_begun = take_batch(&mut machine, shared, shared.apply_budgets().own);
+    apply_with_large_reads(machine, shared)?;
     Ok(has_begun)
 }
 
 /// Finishes a batch of the `apply` thread, and answers its large reads after releasing the lock.
-fn finish_own<S: StateMachine>(
+fn apply_with_large_reads<S: StateMachine>(
     mut machine: impl DerefMut<Target = Machine<S>>,
     shared: &Shared<S>,
 ) -> Result<(), NodeError> {
@@ -74,7 +74,7 @@ fn finish_own<S: StateMachine>(
     {
         (large.large, now_ms) = (std::mem::take(&mut work.reads.large), work.now_ms);
     }
-    let has_moved = finish(&mut machine, shared)?;
+    let has_moved = apply_batch(&mut machine, shared)?;
     let copy = (!large.is_empty()).then(|| machine.state.copy());
     drop(machine);
     after_batch(shared, has_moved);
@@ -83,7 +83,7 @@ fn finish_own<S: StateMachine>(
     };
     if let Some(state) = copy {
         let (mut answers, now) = (Answers::new(), shared.clock().now);
-        let (began, started, budget) = (sync::now(), now(), shared.shares().own);
+        let (began, started, budget) = (sync::now(), now(), shared.apply_budgets().own);
         large.answer(
             &state,
             now_ms,
@@ -139,10 +139,10 @@ fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     if machine.slow || machine.taken.is_some() || shared.is_stopping() {
         return false;
     }
-    if !begin(&mut machine, shared, shared.shares().here) {
+    if !take_batch(&mut machine, shared, shared.apply_budgets().here) {
         return true;
     }
-    let finished = finish(&mut machine, shared);
+    let finished = apply_batch(&mut machine, shared);
     drop(machine);
     // If work remains, the report to the replica has woken the `apply` thread.
     match finished {
@@ -159,9 +159,9 @@ pub(super) fn update_and_apply<S: StateMachine>(
     shared: &Shared<S>,
     at: Instant,
     wanted: ReadyFilter,
-    put: impl FnOnce(&mut Replica<Waiter<S::Reply>>),
+    update: impl FnOnce(&mut Replica<Waiter<S::Reply>>),
 ) -> Option<Write> {
-    let ((), mut ready) = shared.collect_and_send(at, wanted, put);
+    let ((), mut ready) = shared.collect_and_send(at, wanted, update);
     let write = ready.write.take();
     let has_work = std::mem::take(&mut ready.left.work);
     shared.dispatch(ready);
@@ -172,7 +172,7 @@ pub(super) fn update_and_apply<S: StateMachine>(
 }
 
 /// Takes a batch from the replica. Returns false if there is none.
-fn begin<S: StateMachine>(
+fn take_batch<S: StateMachine>(
     machine: &mut Machine<S>,
     shared: &Shared<S>,
     budget: ApplyBudget,
@@ -183,7 +183,7 @@ fn begin<S: StateMachine>(
     if machine.taken.is_some() {
         return true;
     }
-    let Some(work) = shared.next_work(budget) else {
+    let Some(work) = shared.next_apply_batch(budget) else {
         return false;
     };
     machine.taken = Some((work, budget));
@@ -192,7 +192,7 @@ fn begin<S: StateMachine>(
 
 /// Applies the batch, answers its requests and reports to the replica. Returns whether the applied
 /// index has advanced.
-fn finish<S: StateMachine>(
+fn apply_batch<S: StateMachine>(
     machine: &mut Machine<S>,
     shared: &Shared<S>,
 ) -> Result<bool, NodeError> {
@@ -216,7 +216,7 @@ fn finish<S: StateMachine>(
         shared.verification.note_installed(meta.last.index);
     }
     let elapsed = || now() - started;
-    let unanswered = machine.execute(shared, work, &budget, elapsed);
+    let unanswered = machine.apply_and_read(shared, work, &budget, elapsed);
     if machine.taken.is_some() {
         shared.wake(Task::Apply);
     }
@@ -256,7 +256,7 @@ fn report<S: StateMachine>(
     }
     if let Some(meta) = snapshot {
         let state = machine.state.snapshot();
-        shared.write_snapshot(StateCopy { meta, state });
+        shared.queue_snapshot(StateCopy { meta, state });
     }
     moved
 }

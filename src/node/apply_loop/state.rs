@@ -151,7 +151,7 @@ impl<S: StateMachine> Machine<S> {
     /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. An
     /// inline batch leaves its rest in `taken` once too much time has `elapsed`, or at a slow
     /// command. An entry is audited before its client gets the reply.
-    pub(super) fn execute(
+    pub(super) fn apply_and_read(
         &mut self,
         shared: &Shared<S>,
         work: ApplyBatch<Waiter<S::Reply>>,
@@ -184,7 +184,7 @@ impl<S: StateMachine> Machine<S> {
                 // that has renewed a lease must not wait for any: it would send no further renewal.
                 self.answers.replies.flush();
             }
-            let mut apply = || self.applier.execute(&mut self.state, &entry);
+            let mut apply = || self.applier.apply_entry(&mut self.state, &entry);
             let result = match S::QUICK && !is_slow {
                 true => shared.execution.command_stall.track(apply),
                 false => apply(),

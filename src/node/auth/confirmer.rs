@@ -73,7 +73,8 @@ fn ask<S: StateMachine>(
     let query = read.query.clone();
     if read.leader == shared.config.id {
         let (waiter, outcome) = channel();
-        shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));
+        shared
+            .update_and_send(|replica| replica.query(query, shared.timeout_ticks(timeout), waiter));
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
     let address = shared.dial_address(read.leader).ok_or("its address is unknown")?;

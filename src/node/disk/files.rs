@@ -257,7 +257,7 @@ impl Files {
         self.may_write_again.swap(false, Ordering::SeqCst)
     }
 
-    /// Takes the index, inclusive, that [`cut_log`](Self::cut_log) has set.
+    /// Takes the inclusive index of [`request_compaction`](Self::request_compaction).
     pub fn take_cut(&self) -> Option<Index> {
         match self.cut_to.swap(0, Ordering::SeqCst) {
             0 => None,
@@ -279,7 +279,7 @@ impl Files {
     }
 
     /// Allows compaction up to the oldest snapshot that is kept.
-    pub fn cut_log(&self) {
+    pub fn request_compaction(&self) {
         let index = self.snapshots.log_needed_behind();
         self.cut_to.fetch_max(index, Ordering::SeqCst);
     }

@@ -7,7 +7,7 @@ use crate::machine::StateMachine;
 use crate::node::metrics::stages::Written;
 use crate::node::nudge::Task;
 use crate::node::replica::output::ReadyFilter;
-use crate::node::runtime::scheduling::Worker;
+use crate::node::runtime::scheduling::ThreadPolicy;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Shared;
 use crate::node::{NodeError, apply_loop};
@@ -148,9 +148,9 @@ impl LogWriter {
         shared: &Arc<Shared<S>>,
         nudged: &Nudged,
     ) -> Result<(), NodeError> {
-        let mut worker = Worker::new();
+        let mut thread_policy = ThreadPolicy::new();
         while !shared.is_stopping() {
-            worker.look(&shared.scheduling);
+            thread_policy.adjust(&shared.scheduling);
             if !self.step(shared)? {
                 nudged.wait();
             }

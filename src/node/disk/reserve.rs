@@ -94,14 +94,14 @@ fn give_up_fallback<S: StateMachine>(shared: &Shared<S>) -> bool {
         Ok(false) => false,
         Ok(true) => {
             log::warn!("disk space is low: keeping only the newest snapshot and the log after it");
-            shared.files.cut_log();
+            shared.files.request_compaction();
             shared.wake(Task::Replicate);
             true
         }
         Err(error) => {
             log::warn!("cannot free disk space: {error}");
             // Another thread may have removed the file first.
-            shared.files.cut_log();
+            shared.files.request_compaction();
             shared.wake(Task::Replicate);
             false
         }

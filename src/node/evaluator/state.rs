@@ -149,7 +149,7 @@ mod tests {
         let command = put.to_bytes();
         state.apply(0, &command);
         state.end_round(Duration::ZERO);
-        replica.enter(command).unwrap();
+        replica.propose_internal(command).unwrap();
         (replica, state)
     }
 
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_state_is_dropped_once_the_state_machine_has_passed_it() {
         let (mut replica, state) = ahead_by(1);
-        replica.enter(Command::Expire.to_bytes()).unwrap();
+        replica.propose_internal(Command::Expire.to_bytes()).unwrap();
         assert!(state.should_stay(&replica, IDLE));
         apply_all(&mut replica);
         assert!(!state.should_stay(&replica, IDLE));

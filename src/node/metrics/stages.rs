@@ -95,7 +95,7 @@ impl Stages {
 
     /// Records an input's arrival. Call under the replica lock, or the time could be attributed to
     /// a much later write.
-    pub fn put_in(&self, at: Instant) {
+    pub fn record_arrival(&self, at: Instant) {
         if self.waits_since.load(Ordering::Relaxed) == NONE {
             let ns = at.saturating_duration_since(self.started).as_nanos();
             self.waits_since.store(ns as u64, Ordering::Relaxed);
@@ -217,11 +217,11 @@ mod tests {
             stages.oldest_input()
         };
         assert_eq!(taken(), None);
-        stages.put_in(second(1));
-        stages.put_in(second(2));
+        stages.record_arrival(second(1));
+        stages.record_arrival(second(2));
         assert_eq!(taken(), Some(second(1)));
         assert_eq!(taken(), None);
-        stages.put_in(second(3));
+        stages.record_arrival(second(3));
         assert_eq!(stages.oldest_input(), None, "of the write before");
         assert_eq!(taken(), Some(second(3)));
     }

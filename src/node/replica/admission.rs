@@ -28,7 +28,7 @@ pub(super) enum Admission {
     /// The leader [evaluates](super::evaluation) the command first.
     Evaluate,
     /// A [retry](super::retries) waits for the entry of its first copy.
-    Join(EntryId),
+    Duplicate(EntryId),
     /// The command waits for its user's [slow commands](super::slow_commands).
     AwaitTurn,
     /// The command [waits](super::held), and gets this answer if it can wait no longer.
@@ -54,7 +54,7 @@ impl<W> Replica<W> {
             Admission::Refuse(self.not_leader())
         } else if is_client && let Some(id) = self.retries.find(&self.raft, self.applying, command)
         {
-            Admission::Join(id)
+            Admission::Duplicate(id)
         } else if self.disk_health.is_full() {
             Admission::Refuse(End::NoSpace)
         } else if let Err(end) = self.check_version(command) {

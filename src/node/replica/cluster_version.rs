@@ -231,7 +231,7 @@ impl<W> Replica<W> {
             return;
         };
         let command = (self.cluster_version.raise)(level);
-        let id = command.and_then(|command| self.enter(command));
+        let id = command.and_then(|command| self.propose_internal(command));
         self.cluster_version.raising = id.map(|id| (id, level));
     }
 }

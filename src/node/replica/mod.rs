@@ -267,7 +267,7 @@ impl<W> Replica<W> {
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
         self.slow_commands.tick(self.elapsed_ms());
-        self.settle();
+        self.fail_requests_if_deposed();
         self.expire_evaluations();
         self.release_held();
         self.propose_timed();
@@ -300,7 +300,7 @@ impl<W> Replica<W> {
             return;
         }
         self.raft.step(envelope);
-        self.settle();
+        self.fail_requests_if_deposed();
     }
 
     /// A peer's port is closed; see [`Raft::absent`].
@@ -378,7 +378,7 @@ impl<W> Replica<W> {
         if let Some(command) = self.timed.due(&self.raft)
             && !self.awaits_lineage()
             && !self.evaluations.is_reserved()
-            && let Some(id) = self.enter(command.clone())
+            && let Some(id) = self.propose_internal(command.clone())
         {
             self.timed.note_proposed(id, &self.raft);
         }
@@ -415,7 +415,7 @@ impl<W> Replica<W> {
     pub fn durable(&mut self, write: WriteId) {
         self.raft.durable(write);
         self.disk_health.note_durable();
-        self.settle();
+        self.fail_requests_if_deposed();
         self.release_held();
     }
 
@@ -575,7 +575,7 @@ impl<W> Replica<W> {
         if let Some(write) = &output.write {
             self.disk_health.note_write(write);
         }
-        self.decided(output.reads);
+        self.handle_read_states(output.reads);
         if output.wants_snapshot && !self.snapshot_policy.is_pending() {
             self.want_snapshot();
         }
@@ -584,7 +584,7 @@ impl<W> Replica<W> {
         // handing out are one step, so that no snapshot can arrive in between.
         let work = match wanted.work {
             Some(budget) if !left.install && !is_faulty => {
-                self.work(budget, output.install, output.entries)
+                self.build_apply_batch(budget, output.install, output.entries)
             }
             _ => ApplyBatch::default(),
         };
@@ -620,7 +620,7 @@ impl<W> Replica<W> {
     }
 
     /// Pairs entries with their waiters, and adds the reads that are ready after them.
-    fn work(
+    fn build_apply_batch(
         &mut self,
         budget: ApplyBudget,
         install: Option<SnapshotMeta>,
@@ -681,7 +681,7 @@ impl<W> Replica<W> {
     }
 
     /// After a loss of leadership, ends the requests that depend on uncommitted entries.
-    fn settle(&mut self) {
+    fn fail_requests_if_deposed(&mut self) {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {
             let lost = End::Unknown(Doubt::LeadershipLost);
@@ -693,7 +693,7 @@ impl<W> Replica<W> {
         self.led = leads;
     }
 
-    fn decided(&mut self, reads: DecidedReads) {
+    fn handle_read_states(&mut self, reads: DecidedReads) {
         self.index_request.note(&reads);
         if let Some((_, index)) = reads.ready.last() {
             self.note_read_index(*index);

@@ -33,14 +33,14 @@ impl<W> Replica<W> {
         let refusal = match self.admission(&command, Source::Client) {
             Admission::Log => {
                 let previous = self.raft.last();
-                if let Some(id) = self.log(&[], command.clone(), None, timeout, waiter) {
+                if let Some(id) = self.propose(&[], command.clone(), None, timeout, waiter) {
                     self.note_commuted(previous, id);
                     self.slow_commands.note_logged(id.index, &command);
                 }
                 return;
             }
             Admission::Evaluate => return self.queue_evaluation(command, timeout, waiter),
-            Admission::Join(id) => {
+            Admission::Duplicate(id) => {
                 if let Some(earlier) = self.writes.add(id, self.ticks + timeout, waiter) {
                     self.refuse(earlier, End::Unknown(Doubt::Timeout));
                 }
@@ -77,12 +77,12 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         match self.admission(&command, Source::Local) {
             Admission::Refuse(end) => self.refuse(waiter, end),
-            _ => self.log(parts, command, time_ms, timeout, waiter),
+            _ => self.propose(parts, command, time_ms, timeout, waiter),
         }
     }
 
     /// Proposes a command that has been admitted.
-    fn log(
+    fn propose(
         &mut self,
         parts: &[Bytes],
         command: Bytes,
@@ -107,7 +107,7 @@ impl<W> Replica<W> {
     }
 
     /// Proposes an internal command, which has no waiter.
-    pub(in crate::node) fn enter(&mut self, command: Bytes) -> Option<EntryId> {
+    pub(in crate::node) fn propose_internal(&mut self, command: Bytes) -> Option<EntryId> {
         let has_space = !self.stopped && !self.disk_health.is_full();
         has_space.then(|| self.raft.propose(command).ok()).flatten()
     }

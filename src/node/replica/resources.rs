@@ -374,7 +374,7 @@ impl<W> Replica<W> {
         } else {
             command(smallest)
         };
-        if let Some(id) = command.and_then(|command| self.enter(command)) {
+        if let Some(id) = command.and_then(|command| self.propose_internal(command)) {
             self.resources.proposed = id;
         }
     }

@@ -144,7 +144,7 @@ mod tests {
             node.execute();
             node.tick();
         }
-        node.replica.enter(Bytes::from("write")).unwrap();
+        node.replica.propose_internal(Bytes::from("write")).unwrap();
         // The time that a command takes does not count as a pause.
         node.tick();
         assert_eq!([(); 3].map(|()| node.execute()), [true, true, false]);

@@ -205,7 +205,8 @@ impl<W> Replica<W> {
             && !self.evaluations.is_reserved()
             && let Some((offset_ms, may_go_back)) = self.wanted_offset(ticks)
             && let Some(command) = self.unix_clock.command
-            && let Some(id) = command(offset_ms, may_go_back).and_then(|it| self.enter(it))
+            && let Some(id) =
+                command(offset_ms, may_go_back).and_then(|it| self.propose_internal(it))
         {
             self.unix_clock.proposed = id;
             if self.unix_clock.first.term != id.term {

@@ -38,7 +38,7 @@ pub fn snapshot<S: StateMachine>(shared: &Shared<S>) -> Answer {
 }
 
 /// Implements [`Shared::lend`].
-pub fn lend<S: StateMachine>(
+pub fn fetch_snapshot_chunk<S: StateMachine>(
     shared: &Shared<S>,
     snapshot: Index,
     offset: u64,

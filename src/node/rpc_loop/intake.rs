@@ -82,7 +82,7 @@ impl<S: StateMachine> Intake<S> {
     pub fn submit(&mut self, command: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
         match validation::in_request(self.shared.execution.gate(), &command) {
             Ok(()) => {
-                let ticks = self.shared.deadline(timeout);
+                let ticks = self.shared.timeout_ticks(timeout);
                 self.inputs.push(Input::Submit(command, ticks, waiter));
             }
             Err(reason) => {
@@ -111,9 +111,9 @@ impl<S: StateMachine> Intake<S> {
         let query = match self.queries.claim_unless_short(query.len()) {
             Ok(None) => query,
             Ok(Some(_claim)) => Bytes::from_owner(Counted { query, _claim }),
-            Err(_) => return self.shared.end_all(vec![(waiter, End::Busy)]),
+            Err(_) => return self.shared.fail_requests(vec![(waiter, End::Busy)]),
         };
-        let ticks = self.shared.deadline(timeout);
+        let ticks = self.shared.timeout_ticks(timeout);
         self.inputs.push(Input::Query(Routing::decode(known).0, query, ticks, waiter));
     }
 

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::auditor::Pending;
+use super::auditor::PendingAudit;
 use super::auth::login::Logins;
 use super::auth::{access, confirmer};
 use super::history::handshake::judge_hello;
@@ -20,7 +20,7 @@ use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
 use super::peers::handshake_rules::HelloVerdict;
 use super::peers::tcp::Tcp;
-use super::runtime::scheduling::Worker;
+use super::runtime::scheduling::ThreadPolicy;
 use super::runtime::sync;
 use super::runtime::threads::Threads;
 use super::shared::Shared;
@@ -53,7 +53,7 @@ pub(super) struct NodeService<S: StateMachine> {
     unconfirmed: Pool,
     /// When the first request of this wake-up of the loop came. The clock is read once for all.
     now: Option<Instant>,
-    worker: Worker,
+    thread_policy: ThreadPolicy,
 }
 
 impl<S: StateMachine> NodeService<S> {
@@ -80,7 +80,7 @@ impl<S: StateMachine> NodeService<S> {
             ask_for_status: Vec::new(),
             unconfirmed: shared.memory.pool(Purpose::UnconfirmedRequests),
             now: None,
-            worker: Worker::new(),
+            thread_policy: ThreadPolicy::new(),
         })
     }
 
@@ -174,10 +174,10 @@ impl<S: StateMachine> Service for NodeService<S> {
                 Err(_) => reply.send(Answer::Busy),
             };
         }
-        let audited = Pending::of(&self.shared, &request.ask, &reply);
+        let audited = PendingAudit::of(&self.shared, &request.ask, &reply);
         let ask = match access::check_rights(&self.shared, request.ask, reply.who()) {
             Ok(ask) => ask,
-            Err(denied) => return Pending::callback(audited, reply)(denied),
+            Err(denied) => return PendingAudit::callback(audited, reply)(denied),
         };
         match ask {
             Ask::Submit(command) => {
@@ -198,7 +198,7 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn flush(&mut self) {
         self.now = None;
-        self.worker.look(&self.shared.scheduling);
+        self.thread_policy.adjust(&self.shared.scheduling);
         self.intake.flush();
         self.answer_statuses();
     }
@@ -212,7 +212,7 @@ fn authorize_and_serve<S: StateMachine>(
     permit: Option<Claim>,
 ) {
     let (node, arrived) = (shared.clone(), shared.uptime());
-    let audited = Pending::of(shared, &ask, &reply);
+    let audited = PendingAudit::of(shared, &ask, &reply);
     access::authorize(shared, ask, reply.who(), timeout, move |authorized| {
         drop(permit);
         if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
@@ -222,7 +222,7 @@ fn authorize_and_serve<S: StateMachine>(
         match authorized.request {
             Ok(ask) => serve(&node, ask, left, reply, audited),
             Err(refusal) if authorized.who.is_none() => reply.send_last(refusal),
-            Err(denied @ Answer::Denied(_)) => Pending::callback(audited, reply)(denied),
+            Err(denied @ Answer::Denied(_)) => PendingAudit::callback(audited, reply)(denied),
             Err(refusal) => reply.send(refusal),
         }
     });
@@ -234,9 +234,9 @@ fn serve<S: StateMachine>(
     ask: Ask,
     timeout: Duration,
     reply: ReplyTo,
-    audited: Option<Pending>,
+    audited: Option<PendingAudit>,
 ) {
-    let respond = |reply: ReplyTo| Pending::callback(audited, reply);
+    let respond = |reply: ReplyTo| PendingAudit::callback(audited, reply);
     match ask {
         // Only the event loop takes these in.
         Ask::Submit(_) | Ask::Query(_) => reply.send(Answer::Busy),
@@ -254,6 +254,8 @@ fn serve<S: StateMachine>(
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
         Ask::Join(request) => change::join(shared, request, respond(reply)),
-        Ask::Fetch { snapshot, offset } => admin::lend(shared, snapshot, offset, respond(reply)),
+        Ask::Fetch { snapshot, offset } => {
+            admin::fetch_snapshot_chunk(shared, snapshot, offset, respond(reply))
+        }
     }
 }

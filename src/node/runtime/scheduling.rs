@@ -73,7 +73,7 @@ impl Turns {
 }
 
 /// One busy thread's policy and last measurement.
-pub(crate) struct Worker {
+pub(crate) struct ThreadPolicy {
     looked: Option<Instant>,
     before: Option<Turns>,
     is_batch: bool,
@@ -81,14 +81,14 @@ pub(crate) struct Worker {
     is_fixed: bool,
 }
 
-impl Worker {
+impl ThreadPolicy {
     /// For the calling thread.
     pub fn new() -> Self {
         Self { looked: None, before: None, is_batch: false, is_fixed: !system::takes_part() }
     }
 
     /// Measures the wait once an interval, and sets the policy. Call before each round of work.
-    pub fn look(&mut self, scheduling: &Scheduling) {
+    pub fn adjust(&mut self, scheduling: &Scheduling) {
         if self.is_fixed {
             return;
         }
@@ -234,14 +234,14 @@ mod tests {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let before = niceness();
         let scheduling = Scheduling::default();
-        let mut worker = Worker::new();
-        worker.look(&scheduling);
+        let mut thread_policy = ThreadPolicy::new();
+        thread_policy.adjust(&scheduling);
         // Where this test itself runs with another niceness, the policy is not changed.
         let batch = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
         assert_eq!(policy() == batch, before == 0);
         scheduling.0.lock().pause(sync::now());
-        worker.looked = None;
-        worker.look(&scheduling);
+        thread_policy.looked = None;
+        thread_policy.adjust(&scheduling);
         assert_ne!(policy(), batch);
         assert_eq!(niceness(), before);
     }

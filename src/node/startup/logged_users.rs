@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn imports_that_a_start_leaves_on_disk_still_decide_the_ids_of_users() {
-        let numbers = kv::Numbers { session: 1, seq: 1, lowest_unanswered: 1 };
+        let numbers = kv::SessionSeq { session: 1, seq: 1, lowest_unanswered: 1 };
         let entry = |index: Index| {
             let command = if index == 15 {
                 let name = "admin".into();

@@ -414,7 +414,7 @@ fn a_late_membership_update_does_not_replace_a_newer_one() {
         let contact = Contact { id: 2, folder: None, address: address.to_string() };
         let committed = node.shared.with_raft(|raft| raft.committed_configuration().clone());
         let contacts = vec![contact];
-        node.shared.announce(Some((number, MembershipUpdate { contacts, committed })));
+        node.shared.publish_membership(Some((number, MembershipUpdate { contacts, committed })));
     };
     news(1002, "new:1");
     news(1001, "old:1");

@@ -29,7 +29,7 @@ use super::auth::confirmation::Stale;
 use super::nudge::Task;
 use super::outcome::{Outcome, Waiter};
 use super::replica::output::End;
-use super::runtime::scheduling::Worker;
+use super::runtime::scheduling::ThreadPolicy;
 use super::runtime::sync::{Nudged, thread};
 use super::shared::Shared;
 use crate::machine::{Events, StateMachine};
@@ -68,7 +68,7 @@ pub fn watch<S: StateMachine>(
     waiter: Waiter<S::Reply>,
 ) {
     let Some(permit) = shared.watches.reserve(question.len()) else {
-        return shared.end_all(vec![(waiter, End::Busy)]);
+        return shared.fail_requests(vec![(waiter, End::Busy)]);
     };
     let timeout = timeout.min(shared.config.max_request_time);
     let arrival = Arrival {
@@ -80,7 +80,7 @@ pub fn watch<S: StateMachine>(
         None => shared.wake(Task::Watch),
         Some(late) => {
             let end = End::Unknown(Doubt::ShuttingDown);
-            shared.end_all(vec![(late.client.waiter, end)]);
+            shared.fail_requests(vec![(late.client.waiter, end)]);
         }
     }
 }
@@ -252,9 +252,9 @@ impl<S: StateMachine> Watcher<S> {
 
     /// Runs until the node stops.
     pub(super) fn run(mut self, shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
-        let mut worker = Worker::new();
+        let mut thread_policy = ThreadPolicy::new();
         while !shared.is_stopping() {
-            worker.look(&shared.scheduling);
+            thread_policy.adjust(&shared.scheduling);
             self.step(shared);
             nudged.wait();
         }

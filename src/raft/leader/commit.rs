@@ -59,7 +59,7 @@ impl Leader {
         let own = self.reads.number();
         let round_of = |m: &Member| self.reached(common, m, own, |p| p.round);
         let confirmed = common.configuration().quorum_value(round_of);
-        let ready = self.reads.confirmed(confirmed);
+        let ready = self.reads.take_confirmed(confirmed);
         common.reads_decided.ready.extend(ready);
         self.confirm_read_requests(common, confirmed);
     }
@@ -81,7 +81,7 @@ impl Leader {
         }
         common.log.commit_to(matched_by_quorum);
         // `uncommitted_bytes` counts only entries of this term.
-        let newly = self.first.max(committed + 1)..=matched_by_quorum;
+        let newly = self.term_start_index.max(committed + 1)..=matched_by_quorum;
         let done = newly.filter_map(|index| common.log.get(index));
         self.uncommitted_bytes -= done.map(|entry| entry.weight()).sum::<usize>();
     }

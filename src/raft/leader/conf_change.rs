@@ -78,7 +78,7 @@ impl Leader {
             return Ok(ChangePlan::Done);
         }
         let committed = common.log.committed();
-        if self.transfer.is_some() || committed < self.first {
+        if self.transfer.is_some() || committed < self.term_start_index {
             return Err(ChangeError::Busy);
         }
         let joint = newest.configuration.is_joint();
@@ -183,7 +183,7 @@ impl Leader {
     pub(crate) fn advance_configuration(&mut self, common: &mut Common) -> Option<Transition> {
         let newest = common.log.configurations().newest();
         // Wait until both the latest configuration and an entry of this term are committed.
-        if common.log.committed() < newest.index.max(self.first) {
+        if common.log.committed() < newest.index.max(self.term_start_index) {
             return None;
         }
         let configuration = &newest.configuration;

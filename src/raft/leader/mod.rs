@@ -45,7 +45,7 @@ pub(crate) struct Leader {
     /// The progress of every other member, including learners and departing members.
     progress: BTreeMap<NodeId, Progress>,
     /// The index of this term's first entry, the no-op; `first <= last`.
-    first: Index,
+    term_start_index: Index,
     /// Ticks since the last heartbeats; less than `heartbeat_ticks` between two inputs.
     heartbeat_elapsed: u32,
     /// Ticks since the last quorum check; less than `election_ticks` between two inputs.
@@ -81,7 +81,7 @@ impl Leader {
         let last = common.log.last().index;
         let mut leader = Self {
             progress: BTreeMap::new(),
-            first: last + 1,
+            term_start_index: last + 1,
             heartbeat_elapsed: 0,
             quorum_elapsed: 0,
             reads: ReadIndex::default(),
@@ -153,7 +153,7 @@ impl Leader {
             return Err(ProposeError::Busy);
         }
         let id = common.append_at(Payload::Command(arena::repack(command)), time_ms);
-        Ok(self.count(common, id))
+        Ok(self.add_uncommitted_size(common, id))
     }
 
     /// Appends a no-op, except during a transfer, whose target must have the whole log.
@@ -166,11 +166,11 @@ impl Leader {
     /// Appends an entry that holds no command.
     pub(crate) fn append(&mut self, common: &mut Common, payload: Payload) -> EntryId {
         let id = common.append(payload);
-        self.count(common, id)
+        self.add_uncommitted_size(common, id)
     }
 
     /// Counts the weight of a new entry. Every entry of this term passes here.
-    fn count(&mut self, common: &Common, id: EntryId) -> EntryId {
+    fn add_uncommitted_size(&mut self, common: &Common, id: EntryId) -> EntryId {
         self.uncommitted_bytes += common.log.get(id.index).map_or(0, |e| e.weight());
         id
     }
@@ -189,7 +189,7 @@ impl Leader {
     pub fn broadcast(&mut self, common: &mut Common) {
         // Until it commits in its own term, a leader's commit index may lag writes that its
         // predecessor acknowledged, and a read would miss them (paper 8).
-        let has_committed_in_term = common.log.committed() >= self.first;
+        let has_committed_in_term = common.log.committed() >= self.term_start_index;
         let followers_wait = has_committed_in_term && self.start_read_requests(common);
         let has_begun = has_committed_in_term && self.reads.begin_round(common.log.committed());
         if followers_wait && !has_begun {
@@ -237,9 +237,11 @@ impl Leader {
         }
         match message {
             // The leader's log only grows, so even a delayed acknowledgement is still true.
-            Message::Accepted { matched } => self.accepted(common, sender, matched),
+            Message::Accepted { matched } => self.handle_append_accepted(common, sender, matched),
             // The follower's log may have grown since: `Progress` filters stale rejections.
-            Message::Rejected { prev, conflict } => self.rejected(common, sender, prev, conflict),
+            Message::Rejected { prev, conflict } => {
+                self.handle_append_rejected(common, sender, prev, conflict)
+            }
             _ if let Some(Extension::ReadIndexRequest { id }) = Extension::of(&message) => {
                 if let Some(progress) = self.progress.get_mut(&sender)
                     && progress.read_request.is_none_or(|it| it.id != id)
@@ -300,6 +302,6 @@ impl Leader {
     }
 
     pub fn first(&self) -> Index {
-        self.first
+        self.term_start_index
     }
 }

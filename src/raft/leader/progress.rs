@@ -158,7 +158,7 @@ impl Progress {
     }
 
     /// Records an append of `next..=last` with `weight` bytes.
-    pub fn sent(&mut self, last: Index, weight: usize) {
+    pub fn record_sent(&mut self, last: Index, weight: usize) {
         if let ProgressState::Replicate { in_flight, bytes, .. } = &mut self.flow {
             in_flight.push_back((last, weight));
             *bytes += weight;
@@ -168,7 +168,7 @@ impl Progress {
 
     /// Records an acknowledgement of `index`, which must be within the leader's log. Returns
     /// whether `matched` advanced; stale and duplicate acknowledgements are harmless.
-    pub fn accepted(&mut self, index: Index) -> bool {
+    pub fn maybe_update(&mut self, index: Index) -> bool {
         let is_newer = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
@@ -178,7 +178,7 @@ impl Progress {
             // The follower still needs the snapshot.
             ProgressState::Snapshot(sending) if self.next <= sending.last().index => {}
             // The probe matched, or the snapshot is installed or obsolete.
-            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => self.replicate(),
+            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => self.become_replicate(),
             ProgressState::Replicate { in_flight, bytes, moved } => {
                 // Acknowledgements are cumulative.
                 *moved |= is_newer;
@@ -195,12 +195,12 @@ impl Progress {
     }
 
     /// Starts pipelining from `next`.
-    fn replicate(&mut self) {
+    fn become_replicate(&mut self) {
         self.flow = ProgressState::Replicate { in_flight: VecDeque::new(), bytes: 0, moved: true };
     }
 
     /// Handles a rejection at `prev` by backing up to `next`. Returns false if it was stale.
-    pub fn rejected(&mut self, prev: Index, next: Index) -> bool {
+    pub fn maybe_decrease_next(&mut self, prev: Index, next: Index) -> bool {
         let outstanding = match self.flow {
             // Only the current probe counts. `prev` is untrusted, so `prev + 1` might overflow.
             ProgressState::Probe { .. } => prev == self.next - 1,

@@ -67,7 +67,7 @@ impl ReadIndex {
     }
 
     /// Takes the reads of all rounds through `number`, each with the index to apply before serving.
-    pub fn confirmed(&mut self, number: u64) -> Vec<(ReadId, Index)> {
+    pub fn take_confirmed(&mut self, number: u64) -> Vec<(ReadId, Index)> {
         let mut ready = Vec::new();
         while let Some(round) = self.rounds.front() {
             if round.number > number {
@@ -100,11 +100,11 @@ mod tests {
         reads.add(2);
         assert!(reads.begin_round(10));
         reads.add(3);
-        assert_eq!(reads.confirmed(1), [(1, 10), (2, 10)]);
+        assert_eq!(reads.take_confirmed(1), [(1, 10), (2, 10)]);
         assert_eq!(reads.pending(), 1);
         assert!(reads.begin_round(12));
-        assert_eq!(reads.confirmed(1), []);
-        assert_eq!(reads.confirmed(2), [(3, 12)]);
+        assert_eq!(reads.take_confirmed(1), []);
+        assert_eq!(reads.take_confirmed(2), [(3, 12)]);
     }
 
     #[test]

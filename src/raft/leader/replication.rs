@@ -150,12 +150,17 @@ impl Leader {
     }
 
     /// Handles a successful append.
-    pub(crate) fn accepted(&mut self, common: &mut Common, from: NodeId, matched: Index) {
+    pub(crate) fn handle_append_accepted(
+        &mut self,
+        common: &mut Common,
+        from: NodeId,
+        matched: Index,
+    ) {
         let Some(progress) = self.progress.get_mut(&from) else {
             return;
         };
         // Ignore an index beyond the log: counting it would commit entries that do not exist yet.
-        if matched <= common.log.last().index && progress.accepted(matched) {
+        if matched <= common.log.last().index && progress.maybe_update(matched) {
             self.advance_commit(common);
             self.note_matched_by_all(common);
             self.finish_transfer(common);
@@ -163,7 +168,7 @@ impl Leader {
     }
 
     /// Handles a rejected append: chooses the next index to probe.
-    pub(crate) fn rejected(
+    pub(crate) fn handle_append_rejected(
         &mut self,
         common: &mut Common,
         from: NodeId,
@@ -188,7 +193,7 @@ impl Leader {
                 }
             }
         };
-        progress.rejected(prev, next);
+        progress.maybe_decrease_next(prev, next);
     }
 
     /// Aborts sending an unreadable snapshot. The next broadcast picks another.
@@ -237,7 +242,7 @@ fn is_ready_for_disk(common: &Common, progress: &Progress) -> bool {
 /// Sends a follower its next entries.
 fn send_entries(common: &mut Common, id: NodeId, progress: &mut Progress, entries: Vec<Entry>) {
     let (next, weight) = (progress.next(), entries.iter().map(Entry::weight).sum());
-    progress.sent(next - 1 + entries.len() as Index, weight);
+    progress.record_sent(next - 1 + entries.len() as Index, weight);
     send_append(common, receiver(id, progress), next, entries);
 }
 

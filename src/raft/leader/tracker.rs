@@ -123,7 +123,7 @@ impl Leader {
             && (seats.iter().any(cannot_read)
                 || !self.skip_absent_founders && seats.iter().any(is_awaited));
         let is_due = !folders.is_empty() && !waits;
-        is_due.then(|| Change::Settle { folders, lineage: common.lineage() })
+        is_due.then(|| Change::Settle { folders, lineage: common.generate_lineage() })
     }
 
     /// The members that run 0.1.0, which cannot read configuration entries.

@@ -114,7 +114,7 @@ impl Leader {
 
     /// Implements [`Raft::lagging_successor`](crate::raft::Raft::lagging_successor).
     pub fn lagging_successor(&self, common: &Common) -> Option<NodeId> {
-        if common.log.committed() >= self.first || !self.others_can_write(common) {
+        if common.log.committed() >= self.term_start_index || !self.others_can_write(common) {
             return None;
         }
         let voters = common.configuration().voters();

@@ -401,7 +401,7 @@ impl Log {
     }
 
     /// Marks all writes through `id` durable.
-    pub fn written(&mut self, id: WriteId) {
+    pub fn mark_durable(&mut self, id: WriteId) {
         while let Some((first, covers)) = self.in_flight.front().copied() {
             if first > id {
                 break;

@@ -185,7 +185,7 @@ impl Follower {
             }
             // Leadership transfer. Skip pre-vote, which the others would refuse while they hear the
             // leader (thesis 3.10). A delayed duplicate only causes an election, which is safe.
-            Message::TimeoutNow if common.may_campaign() && self.may_lead(from) => {
+            Message::TimeoutNow if common.may_campaign() && self.is_possible_leader(from) => {
                 return Some(Transition::Campaign {
                     reason: Reason::AskedToLead,
                     leader_is_absent: false,
@@ -199,7 +199,7 @@ impl Follower {
     }
 
     /// Whether this may be the leader of the term.
-    fn may_lead(&self, from: Sender) -> bool {
+    fn is_possible_leader(&self, from: Sender) -> bool {
         self.leader.is_none_or(|leader| leader.sender.member == from.member)
     }
 

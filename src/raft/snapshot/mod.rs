@@ -158,7 +158,7 @@ impl Snapshots {
     }
 
     /// Records a snapshot unless it is older: local and received ones may complete in any order.
-    pub fn stored(&mut self, snapshot: StoredSnapshot) {
+    pub fn record_stored(&mut self, snapshot: StoredSnapshot) {
         let index = |s: &StoredSnapshot| s.meta.last.index;
         if self.newest.as_ref().map(index) < Some(index(&snapshot)) {
             self.newest = Some(snapshot);
@@ -214,7 +214,7 @@ impl Snapshots {
     }
 
     /// The caller has finished with the oldest chunk.
-    pub fn reported(&mut self) {
+    pub fn finish_oldest_chunk(&mut self) {
         self.being_stored.pop_front();
     }
 }

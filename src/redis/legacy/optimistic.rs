@@ -20,7 +20,7 @@ use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::scripts::{NO_SCRIPT, SCRIPTS_OFF, intercept, keys_and_arguments};
 use crate::kv::redis::table;
 use crate::kv::{
-    Command, Expiry, Kv, Life, Limits, Numbers, Op, Outcome, Query, Reply, Revision, Step,
+    Command, Expiry, Kv, Life, Limits, Op, Outcome, Query, Reply, Revision, SessionSeq, Step,
     Transaction, Versioned,
 };
 use crate::lua::{Script, TimeBudget};
@@ -127,7 +127,7 @@ impl Sandbox<'_> {
         }
         let body = new_request(vec![Job::of(Mode::Pipeline, [call.clone()])]).encode();
         let reply =
-            self.apply(|seq| Numbers { session: 1, seq, lowest_unanswered: seq }.command(&body));
+            self.apply(|seq| SessionSeq { session: 1, seq, lowest_unanswered: seq }.command(&body));
         // `COPY` can name another database.
         let has_other_database = self.store.gauges().iter().any(|(name, _)| name.starts_with("db"));
         let reply = response::decode(&reply).and_then(|mut results| results.pop()?.replies.pop());

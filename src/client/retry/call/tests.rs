@@ -241,7 +241,7 @@ fn calls_that_have_time_for_one_removed_server_each_reach_them_all() {
 #[test]
 fn a_leader_is_asked_first_even_if_the_list_does_not_have_its_address() {
     let mut routes = half_gone();
-    routes.leads(2);
+    routes.record_leader(2);
     let done = [reply(Reply::Done)];
     assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "c|Done");
     let hinted = [not_sent(), not_leader(Some("a:1")), reply(Reply::Done)];

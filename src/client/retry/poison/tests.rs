@@ -207,7 +207,7 @@ fn a_suspect_is_not_redirected_to_a_new_leader() {
         routes.known_good.is_trusting = is_trusting;
         routes.set_leader(0);
         let mut call = crate::client::Call::new(Idempotency::Harmless, AT_ONCE, 10 * LONG, LONG);
-        call.watch(&expensive_read());
+        call.arm_poison_check(&expensive_read());
         let first = call.next(AT_ONCE, routes);
         call.heard(AT_ONCE, 0, closed(), routes);
         routes.set_leader(1);
@@ -245,7 +245,7 @@ fn a_withdrawn_script_has_an_unknown_outcome_unless_its_session_answers() {
     assert_eq!(bench.finish().unwrap_err().kind(), Kind::Unknown);
 
     // The number of a `ONCE` script belongs to its client.
-    let numbers = crate::kv::Numbers { session: 2, seq: 9, lowest_unanswered: 1 };
+    let numbers = crate::kv::SessionSeq { session: 2, seq: 9, lowest_unanswered: 1 };
     let once = RequestKind::Submit(numbers.command(&body(SCRIPT)));
     bench.dispatcher.begin(bench.now, once, ());
     bench.die(LONG);

@@ -20,7 +20,7 @@ use super::source::Purpose;
 use super::*;
 use crate::grpc::Status;
 use crate::kv::etcd::{request as store, response};
-use crate::kv::{Command, Kv, Life, Limits, Numbers, Op, Reply, Step, Transaction};
+use crate::kv::{Command, Kv, Life, Limits, Op, Reply, SessionSeq, Step, Transaction};
 use crate::machine::{At, StateMachine};
 
 /// A client, which reads at once unless it is stalled.
@@ -184,7 +184,7 @@ impl Node {
 
     fn etcd(&mut self, request: &store::Request) -> Revision {
         let numbers =
-            Numbers { session: self.session, seq: self.index, lowest_unanswered: self.index };
+            SessionSeq { session: self.session, seq: self.index, lowest_unanswered: self.index };
         let reply = self.apply(&store::command(numbers, &request.encode()));
         response::decode(&reply).unwrap().unwrap().revision
     }

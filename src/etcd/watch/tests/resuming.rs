@@ -86,7 +86,7 @@ fn each_redis_write_of_a_revision_is_an_event() {
     let peer = node.watch(key("n", 0));
     let set = |fill| Job::single(0, vec!["SET".into(), "n".into(), vec![fill; 1 << 20].into()]);
     let request = Request { unix_us: 0, seed: 0, jobs: Vec::from_iter((0..5).map(set)) };
-    let numbers = Numbers { session: node.session, seq: 1, lowest_unanswered: 1 };
+    let numbers = SessionSeq { session: node.session, seq: 1, lowest_unanswered: 1 };
     node.apply(&numbers.command(&request.encode()));
     node.settle();
     let events = peer.only().events.into_iter();

@@ -37,8 +37,8 @@ pub const MAX_DELETED: usize = 10_000;
 /// are removed atomically, and removing more at once would delay all other requests.
 pub const MAX_LEASE_KEYS: usize = 10_000;
 
-pub(in crate::kv) const fn max_lease_keys(is_v7: bool) -> usize {
-    if is_v7 { 100_000 } else { MAX_LEASE_KEYS }
+pub(in crate::kv) const fn max_lease_keys(is_v7_or_newer: bool) -> usize {
+    if is_v7_or_newer { 100_000 } else { MAX_LEASE_KEYS }
 }
 
 /// A transaction that owns its keys and values, as a client makes it.

@@ -27,8 +27,8 @@ fn limits() -> Limits {
 fn new_keyspace() -> Keyspace {
     let mut keyspace = Keyspace { unstamped: Some(Unstamped::default()), ..Keyspace::default() };
     let (index, time_ms) = (1, 0);
-    keyspace.first.raise(At { index, time_ms });
-    keyspace.first.details_mut().deadlines.grant(LEASE, 100, u64::MAX);
+    keyspace.db0.raise(At { index, time_ms });
+    keyspace.db0.details_mut().deadlines.grant(LEASE, 100, u64::MAX);
     keyspace.settings.entry(1).or_default();
     keyspace
 }
@@ -119,8 +119,8 @@ proptest! {
         for (index, (is_batch, units)) in (2..).zip(commands) {
             let at = At { index, time_ms: 20 * index };
             if is_batch {
-                keyspace.first.begin();
-                oracle.first.begin();
+                keyspace.db0.begin();
+                oracle.db0.begin();
             }
             for (is_undone, changes) in units {
                 let (saved, clone) = (keyspace.save(), oracle.clone());
@@ -136,8 +136,8 @@ proptest! {
                     keyspace.commit(saved);
                 }
             }
-            keyspace.first.settle(at, &limits());
-            oracle.first.settle(at, &limits());
+            keyspace.db0.settle(at, &limits());
+            oracle.db0.settle(at, &limits());
             (0..3).for_each(|_| _ = keyspace.defragment(&mut cursor));
             prop_assert_eq!(summary(&keyspace), summary(&oracle), "the rollback differs");
         }

@@ -56,7 +56,7 @@ pub(super) fn unknown_subcommand(cx: &Context, words: Words) -> Outcome {
     match spec.unknown_subcommand(words) {
         error @ Value::Error(_) => Err(error.into()),
         // At cluster version 5, the help has no heading.
-        Value::Array(mut help) if cx.is_v5() => Ok(Value::Array(help.split_off(1))),
+        Value::Array(mut help) if cx.is_v5_or_older() => Ok(Value::Array(help.split_off(1))),
         help => Ok(help),
     }
 }

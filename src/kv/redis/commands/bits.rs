@@ -124,7 +124,7 @@ fn check_count_range(words: Words) -> Outcome<()> {
 
 fn bitcount(cx: &mut Context, words: Words) -> Outcome {
     // At cluster version 5, the key's type and absence take precedence over the arguments.
-    if !cx.is_v5() {
+    if !cx.is_v5_or_older() {
         check_count_range(&words[2..])?;
     }
     let Some(string) = bitmap(cx, words[1])? else {
@@ -160,7 +160,7 @@ fn bitpos(cx: &mut Context, words: Words) -> Outcome {
         _ => return Err("ERR The bit argument must be 1 or 0.".into()),
     };
     // As in `bitcount`.
-    if !cx.is_v5() {
+    if !cx.is_v5_or_older() {
         search_bounds(&words[3..])?;
     }
     let Some(string) = bitmap(cx, words[1])? else {

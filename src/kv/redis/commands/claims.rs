@@ -163,7 +163,7 @@ impl<'a> Claim<'a> {
 
     /// Stores the copy. Returns the claimed entries and the ids of deleted ones.
     fn finish(mut self, cx: &mut Context, key: &[u8]) -> Outcome<[Value; 2]> {
-        if !cx.is_v5() {
+        if !cx.is_v5_or_older() {
             let now_ms = self.now_ms as u64;
             self.stream.see_consumer(self.group, self.consumer, now_ms);
             cx.check_growth(self.stream.size().saturating_sub(self.size_before))?;

@@ -69,7 +69,7 @@ impl<'a> Read<'a> {
         };
         while options.0.len() < 2 || !options.flag("streams") {
             if let Some(value) = options.value("block") {
-                if cx.caller == Caller::Script && cx.is_v5() {
+                if cx.caller == Caller::Script && cx.is_v5_or_older() {
                     let command = text(words[0]);
                     return Err(format!(
                         "ERR {command} command is not allowed with BLOCK option from scripts"
@@ -110,7 +110,7 @@ impl<'a> Read<'a> {
 }
 
 fn unbalanced(cx: &Context, in_group: bool) -> String {
-    let (command, ids) = if cx.is_v5() {
+    let (command, ids) = if cx.is_v5_or_older() {
         ("XREAD", "ID or '$'")
     } else if in_group {
         ("'xreadgroup'", "ID or '>'")
@@ -144,7 +144,7 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
         };
         let position = match *word {
             b"$" => stream.counters().last,
-            b"+" if !cx.is_v5() => before_last(&stream),
+            b"+" if !cx.is_v5_or_older() => before_last(&stream),
             b">" => {
                 return Err(
                     "ERR The > ID can be specified only when calling XREADGROUP using the \
@@ -192,14 +192,14 @@ struct Reader<'a> {
     consumer: &'a [u8],
     no_ack: bool,
     now_ms: u64,
-    is_v5: bool,
+    is_v5_or_older: bool,
 }
 
 impl Delivery {
     fn record(&self, stream: &mut Collection, reader: Reader) {
-        let Reader { group: name, consumer, no_ack, now_ms, is_v5 } = reader;
+        let Reader { group: name, consumer, no_ack, now_ms, is_v5_or_older } = reader;
         let mut group = stream.group(name).unwrap_or_default();
-        if is_v5 || !self.is_repeated && !no_ack && !self.ids.is_empty() {
+        if is_v5_or_older || !self.is_repeated && !no_ack && !self.ids.is_empty() {
             stream.touch_consumer(name, consumer, now_ms);
         } else {
             stream.see_consumer(name, consumer, now_ms);
@@ -212,7 +212,7 @@ impl Delivery {
                 };
                 deliveries = incremented(old.deliveries);
             } else {
-                group = advanced(stream, group, id, is_v5);
+                group = advanced(stream, group, id, is_v5_or_older);
             }
             if self.is_repeated || !no_ack {
                 let pending =
@@ -278,7 +278,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         cx.charge_v5((10 + pending_size / 64) * ids.len())?;
         let is_listed = is_repeated || !ids.is_empty();
         // From cluster version 6, a consumer is also recorded if it gets nothing.
-        let is_recorded = is_listed || !cx.is_v5();
+        let is_recorded = is_listed || !cx.is_v5_or_older();
         let is_new = !stream.has_consumer(name, consumer) && is_recorded;
         growth += pending_size * (usize::from(adds_pending) * ids.len() + usize::from(is_new));
         cx.check_growth(growth)?;
@@ -306,7 +306,13 @@ fn record_all(
     [group, consumer]: [&[u8]; 2],
     no_ack: bool,
 ) -> Outcome<()> {
-    let reader = Reader { group, consumer, no_ack, now_ms: cx.unix_ms as u64, is_v5: cx.is_v5() };
+    let reader = Reader {
+        group,
+        consumer,
+        no_ack,
+        now_ms: cx.unix_ms as u64,
+        is_v5_or_older: cx.is_v5_or_older(),
+    };
     for (key, delivery) in deliveries {
         let is_new = cx.update(key, Kind::Stream, "", |stream| {
             let is_new = !stream.has_consumer(group, consumer);
@@ -332,7 +338,7 @@ fn entry_or_nil(stream: &Collection, id: Id) -> Value {
 fn check_group_id(cx: &Context, word: &[u8]) -> Outcome<()> {
     let id = match word {
         b"$" => '$',
-        b"+" if !cx.is_v5() => '+',
+        b"+" if !cx.is_v5_or_older() => '+',
         _ => return Ok(()),
     };
     Err(format!(
@@ -386,7 +392,7 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
     let (creates, read) =
         if words.len() > 5 { group_options(words, is_new)? } else { (false, None) };
     words[3..].iter().try_for_each(|name| check_name(name))?;
-    let (now_ms, is_v5) = (cx.unix_ms as u64, cx.is_v5());
+    let (now_ms, is_v5_or_older) = (cx.unix_ms as u64, cx.is_v5_or_older());
     cx.update(key, Kind::Stream, event, |stream| {
         if !stream.exists() && !creates {
             return Err(NO_STREAM.into());
@@ -399,12 +405,12 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
             "xgroup-createconsumer" if stream.has_consumer(name, words[4]) => {
                 return Ok(Value::Int(0));
             }
-            "xgroup-createconsumer" if is_v5 => {
+            "xgroup-createconsumer" if is_v5_or_older => {
                 stream.touch_consumer(name, words[4], now_ms);
                 Value::Int(1)
             }
             "xgroup-createconsumer" => Value::flag(stream.see_consumer(name, words[4], now_ms)),
-            "xgroup-delconsumer" if !is_v5 && !stream.has_consumer(name, words[4]) => {
+            "xgroup-delconsumer" if !is_v5_or_older && !stream.has_consumer(name, words[4]) => {
                 return Ok(Value::Int(0));
             }
             "xgroup-delconsumer" => Value::count(stream.remove_consumer(name, words[4])),

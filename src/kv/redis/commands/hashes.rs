@@ -170,7 +170,7 @@ pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
         return Ok(Scan::reply(0, Vec::new()));
     }
     let mut options = words[3..].to_vec();
-    let has_values = kind == Kind::Hash && (cx.is_v5() || !take_novalues(&mut options));
+    let has_values = kind == Kind::Hash && (cx.is_v5_or_older() || !take_novalues(&mut options));
     let scan = Scan::parse(&options, false)?;
     let count = super::pages::Page::new(cx).count_scanned(&all, cursor, scan.count);
     let (page, next): (Vec<_>, _) = match all.scan_index(cursor, count) {

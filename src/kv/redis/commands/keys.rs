@@ -55,7 +55,7 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
             return Err("ERR a key with a lease cannot leave database 0".into());
         }
         let authorizer =
-            Authorizer { users: cx.users, principal: cx.principal, store: &cx.keyspace.first };
+            Authorizer { users: cx.users, principal: cx.principal, store: &cx.keyspace.db0 };
         if !cx.has_full_access {
             authorizer.attach(lease).map_err(denied)?;
         }
@@ -115,7 +115,7 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     // Copying is O(1), but a snapshot stores the copy in full, so its size counts as work.
     cx.charge_v5(value.size() / 64)?;
     budget::work(value.size() / 2);
-    if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.first.details()) {
+    if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.db0.details()) {
         let most = details.max_lease_keys();
         let full =
             |_| format!("ERR lease {lease} has {most} keys already, the limit for one lease");

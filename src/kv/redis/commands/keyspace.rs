@@ -244,7 +244,7 @@ fn flush_some(cx: &mut Context, words: Words) -> Outcome {
     let (databases, mut left) = (flushed(cx, words[1])?, MAX_DELETED);
     cx.charge_v5(10 * left)?;
     // The step must fit the smallest budget, or a flush could never finish.
-    let mut bytes_left = if !cx.is_v5() { FLUSH_BYTES } else { isize::MAX };
+    let mut bytes_left = if !cx.is_v5_or_older() { FLUSH_BYTES } else { isize::MAX };
     for database in databases.clone() {
         drain(cx, database, |key| {
             let is_admitted = left > 0 && bytes_left > 0;
@@ -276,7 +276,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     check_atomic(cx, keys, "use MOVE")?;
     let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
     if pair.contains(&0)
-        && keys_from(cx.keyspace.first.map(), 0)
+        && keys_from(cx.keyspace.db0.map(), 0)
             .any(|(_, value)| matches!(until(value), Until::Lease(_)))
     {
         return Err("ERR a key with a lease cannot leave database 0".into());

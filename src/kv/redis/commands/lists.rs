@@ -265,7 +265,7 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
     let (mut options, mut rank, mut count, mut within) = (Options(&words[3..]), 1, None, 0);
     while options.remain() {
         if let Some(value) = options.value("rank") {
-            rank = if cx.is_v5() { integer_arg(value)? } else { negatable(value)? };
+            rank = if cx.is_v5_or_older() { integer_arg(value)? } else { negatable(value)? };
             if rank == 0 {
                 return Err(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \

@@ -25,8 +25,11 @@ pub(super) struct Page {
 
 impl Page {
     pub fn new(cx: &Context) -> Self {
-        let (size, memory) =
-            if cx.is_v5() { (usize::MAX, usize::MAX) } else { (MAX_PAGE, budget::memory() / 3) };
+        let (size, memory) = if cx.is_v5_or_older() {
+            (usize::MAX, usize::MAX)
+        } else {
+            (MAX_PAGE, budget::memory() / 3)
+        };
         Self { size, memory, is_empty: true, begins_stream: false }
     }
 

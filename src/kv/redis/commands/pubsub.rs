@@ -74,7 +74,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
         let patterns = subscribers.name_count(Topic::Pattern, at.time_ms);
         cx.charge_v5(patterns * (1 + channel.len() / 64))?;
         let work = subscribers.matching_work(channel, at.time_ms);
-        if !cx.is_v5() && work > MAX_MATCHING_WORK {
+        if !cx.is_v5_or_older() && work > MAX_MATCHING_WORK {
             let error = format!("ERR the channel name is too long to match {patterns} patterns");
             return Err(Stop::Limit(error));
         }
@@ -82,7 +82,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
         receivers(cx, Topic::Channel, channel, true, origin)
     };
     let published = Published { text: message, is_sharded, origin };
-    cx.keyspace.first.notify(at, channel, Effect::Message(published));
+    cx.keyspace.db0.notify(at, channel, Effect::Message(published));
     Ok(count)
 }
 

@@ -230,7 +230,8 @@ fn zscan(cx: &mut Context, words: Words) -> Outcome {
     let found = page.into_iter().filter(|(member, _)| scan.matches(member));
     let words = found.flat_map(|(member, score)| {
         budget::work(FLOAT_WORK);
-        let score = if cx.is_v5() { format_float(score, 17) } else { format_shortest(score) };
+        let score =
+            if cx.is_v5_or_older() { format_float(score, 17) } else { format_shortest(score) };
         [Value::copied(member), Value::text(score)]
     });
     Ok(Scan::reply(next, cx.room.collect(words)?))

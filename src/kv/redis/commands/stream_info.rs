@@ -32,11 +32,11 @@ fn count_up_to(stream: &Collection, id: Id) -> Option<u64> {
 }
 
 /// The state of a group after it has delivered its next entry, which has this id.
-pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5: bool) -> Group {
+pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5_or_older: bool) -> Group {
     let last = group.last_delivered;
     // The group cannot count entries that were deleted or trimmed before it read them.
     let has_skipped = || {
-        if is_v5 {
+        if is_v5_or_older {
             return has_gap_from(stream, id);
         }
         last < first_id(stream) || has_gap_from(stream, last)
@@ -46,10 +46,10 @@ pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5: bool) -
 }
 
 /// The number of entries that a group has yet to deliver, if the counters determine it.
-fn lag(stream: &Collection, group: Group, is_v5: bool) -> Option<u64> {
+fn lag(stream: &Collection, group: Group, is_v5_or_older: bool) -> Option<u64> {
     let (counters, last) = (stream.counters(), group.last_delivered);
     let is_all_unread = || last.max(counters.max_deleted) < first_id(stream);
-    if !is_v5 && (stream.len() == 0 || is_all_unread()) {
+    if !is_v5_or_older && (stream.len() == 0 || is_all_unread()) {
         return Some(stream.len() as u64);
     }
     let is_counted = |_: &u64| counters.added > 0 && !has_gap_from(stream, last);
@@ -64,7 +64,7 @@ fn progress(cx: &Context, stream: &Collection, group: Group) -> [(&'static str, 
     [
         ("last-delivered-id", group.last_delivered.into()),
         ("entries-read", number(group.read.map(|read| read as i64))),
-        ("lag", number(lag(stream, group, cx.is_v5()).map(|lag| lag as i64))),
+        ("lag", number(lag(stream, group, cx.is_v5_or_older()).map(|lag| lag as i64))),
     ]
 }
 
@@ -118,7 +118,7 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
             let start =
                 [("name", Value::copied(name)), ("seen-time", Value::Int(times.seen_ms as i64))];
             let active_ms = times.active_ms.map_or(-1, |it| it as i64);
-            let active = (!cx.is_v5()).then_some(("active-time", Value::Int(active_ms)));
+            let active = (!cx.is_v5_or_older()).then_some(("active-time", Value::Int(active_ms)));
             consumers.push(Value::map(start.into_iter().chain(active).chain([
                 ("pel-count", pending_count(stream, group, Some(name))),
                 ("pending", pending(&mut room, stream, (group, Some(name)), count)?),
@@ -194,7 +194,7 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
             ("idle", Value::Int(since(times.seen_ms))),
         ];
         let inactive = ("inactive", Value::Int(times.active_ms.map_or(-1, since)));
-        Value::map(fields.into_iter().chain((!cx.is_v5()).then_some(inactive)))
+        Value::map(fields.into_iter().chain((!cx.is_v5_or_older()).then_some(inactive)))
     });
     cx.room.collect(consumers).map(Value::Array)
 }

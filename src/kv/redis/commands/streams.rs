@@ -151,7 +151,7 @@ impl Trim {
 
     /// Returns how many entries it has removed.
     fn apply(&self, stream: &mut Collection, version: u32) -> usize {
-        let is_v5 = version < BUDGET;
+        let is_v5_or_older = version < BUDGET;
         let mut count = match self.threshold {
             Some(Threshold::Length(len)) => stream.len().saturating_sub(len),
             Some(Threshold::Id(id)) => stream.ranks_of(id..=id).start,
@@ -163,9 +163,11 @@ impl Trim {
             count = count.min(limit);
             // As a node in Redis, a step begins at a fixed entry, whatever was trimmed before.
             let removed = || stream.counters().added.saturating_sub(stream.len() as u64);
-            let offset = if is_v5 { 0 } else { removed() % TRIM_STEP as u64 };
+            let offset = if is_v5_or_older { 0 } else { removed() % TRIM_STEP as u64 };
             let excess = count.saturating_sub((offset as usize + count) % TRIM_STEP)..count;
-            if count < stream.len() && (is_v5 || fits_a_node(stream, excess.clone(), version)) {
+            if count < stream.len()
+                && (is_v5_or_older || fits_a_node(stream, excess.clone(), version))
+            {
                 count = excess.start;
             }
         }
@@ -302,11 +304,11 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
             }
         }
     }
-    let is_v5 = cx.is_v5();
+    let is_v5_or_older = cx.is_v5_or_older();
     cx.update(words[1], Kind::Stream, "xsetid", |stream| {
         let old = stream.exists().then(|| stream.counters()).ok_or(NO_KEY)?;
         // `XADD` could otherwise use the id of a deleted entry again.
-        if last < old.max_deleted && !is_v5 {
+        if last < old.max_deleted && !is_v5_or_older {
             let error = "ERR The ID specified in XSETID is smaller than current";
             return Err(format!("{error} max_deleted_entry_id").into());
         }

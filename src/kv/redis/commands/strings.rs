@@ -64,7 +64,7 @@ impl<'a> SetOptions<'a> {
         while let Some(word) = rest.0.first() {
             let is_plain = is_set && options.condition.is_none();
             if is_set
-                && cx.is_v7()
+                && cx.is_v7_or_newer()
                 && let Some(condition) = Condition::take(&mut rest)
             {
                 let differs = |it: Condition| it.name != condition.name;

@@ -32,8 +32,8 @@ fn clock(cx: &mut Context, _: Words) -> Outcome {
 /// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
-    let (now_ms, is_v5, packs) = (cx.at.time_ms, cx.is_v5(), cx.packs());
-    let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5;
+    let (now_ms, is_v5_or_older, packs) = (cx.at.time_ms, cx.is_v5_or_older(), cx.packs());
+    let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5_or_older;
     let row_type = RowType::named(words[2]).filter(is_known);
     let row_type = row_type.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
     cx.update(words[1], row_type.kind(), "restore", |collection| {
@@ -42,7 +42,7 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
             let length = usize::try_from(integer_arg(length)?).ok();
             let split = length.and_then(|length| after.split_at_checked(length));
             let (row, after) = split.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
-            if is_v5 && row_type == RowType::Hash && row.len() == 3 {
+            if is_v5_or_older && row_type == RowType::Hash && row.len() == 3 {
                 return Err(refusal("expected [field, value]".into()));
             }
             let added = row_type.parse(row).and_then(|row| copy.add_row(row, now_ms, packs));

@@ -24,7 +24,7 @@ pub(super) struct Estimate {
     pub growth: u64,
     /// The same for its writes that only the quota's ceiling limits; 0 below cluster version 8.
     pub exempt_growth: u64,
-    is_v8: bool,
+    is_v8_or_newer: bool,
     /// The databases of its commands, one bit each.
     pub databases: u16,
     /// Whether it may move keys to another database, which adds to that database's usage only.
@@ -38,7 +38,8 @@ pub(super) struct Estimate {
 
 impl Estimate {
     pub fn of(step: &Step<&[u8]>, version: u32) -> Self {
-        let mut estimate = Self { is_v8: version >= cluster_version::ISOLATION, ..Self::default() };
+        let mut estimate =
+            Self { is_v8_or_newer: version >= cluster_version::ISOLATION, ..Self::default() };
         match step {
             Step::Call(call) => estimate.add(call),
             Step::Effects(effects) => {
@@ -76,9 +77,9 @@ impl Estimate {
             _ if flags & SLOW == SLOW => u64::MAX,
             _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
         });
-        if self.is_v8 && flags & GROW == GROW {
+        if self.is_v8_or_newer && flags & GROW == GROW {
             self.growth = self.growth.saturating_add(CONVERSION_GROWTH);
-        } else if self.is_v8 && flags & (WRITE | BLOCK) == WRITE {
+        } else if self.is_v8_or_newer && flags & (WRITE | BLOCK) == WRITE {
             // Blocking commands only remove data, except `XREADGROUP`, which limits itself.
             self.exempt_growth += WORD_GROWTH + EXEMPT_GROWTH * call.size() as u64;
         }

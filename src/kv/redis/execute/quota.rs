@@ -114,7 +114,7 @@ impl Executor<'_> {
             return Ok(());
         };
         let is_within_margin = || self.cx.growth_left_in(share) > 0;
-        if self.began_by_freeing == Some(true) && !self.cx.is_v5() && is_within_margin() {
+        if self.began_by_freeing == Some(true) && !self.cx.is_v5_or_older() && is_within_margin() {
             return Ok(());
         }
         let most = before.contents.saturating_add(allows(quota));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::redis::response::{self, JobResult};
 use crate::kv::store::EXPIRED_AT_ONCE;
-use crate::kv::{Command, Kv, Numbers};
+use crate::kv::{Command, Kv, SessionSeq};
 use crate::machine::StateMachine;
 
 /// Applies the jobs as one request, after two elements of almost 8 MiB were pushed to `jobs`.
@@ -17,7 +17,7 @@ fn apply(jobs: Vec<Job>) -> (Vec<JobResult>, Value) {
     apply(Command::Raise { level: 6 }.to_bytes());
     apply(Command::OpenSession.to_bytes());
     let mut submit = |seq, jobs| {
-        let numbers = Numbers { session: 2, seq, lowest_unanswered: seq };
+        let numbers = SessionSeq { session: 2, seq, lowest_unanswered: seq };
         let request = Request { unix_us: 0, seed: 0, jobs };
         response::decode(&apply(numbers.command(&request.encode()))).expect("the response is lost")
     };
@@ -73,7 +73,7 @@ fn overdue_fields_do_not_abort_a_transaction_that_watches_only_for_deletion() {
         kv.apply(at(1, 0), &Command::Raise { level: 6 }.to_bytes());
         kv.apply(at(2, 0), &Command::OpenSession.to_bytes());
         let mut submit = |seq: u64, time_ms, job| {
-            let numbers = Numbers { session: 2, seq, lowest_unanswered: seq };
+            let numbers = SessionSeq { session: 2, seq, lowest_unanswered: seq };
             let request: Request = Request { unix_us: 0, seed: 0, jobs: vec![job] };
             let reply = kv.apply(at(2 + seq, time_ms), &numbers.command(&request.encode()));
             response::decode(&reply).unwrap().remove(0).end

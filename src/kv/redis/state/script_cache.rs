@@ -115,16 +115,16 @@ impl ScriptCache {
         20 + self.evaluated.bytes + self.loaded.bytes
     }
 
-    pub(super) fn encode(&self, is_v6: bool, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, is_v6_or_newer: bool, out: &mut Vec<u8>) {
         self.evaluated.encode(out);
-        if is_v6 {
+        if is_v6_or_newer {
             self.loaded.encode(out);
         }
     }
 
-    pub(super) fn decode(input: &mut Reader, is_v6: bool) -> Option<Self> {
+    pub(super) fn decode(input: &mut Reader, is_v6_or_newer: bool) -> Option<Self> {
         let mut cache = Self::default();
-        for is_loaded in [false].into_iter().chain(is_v6.then_some(true)) {
+        for is_loaded in [false].into_iter().chain(is_v6_or_newer.then_some(true)) {
             for _ in 0..input.count()? {
                 cache.insert(input.string()?, is_loaded);
             }

@@ -2,7 +2,7 @@
 
 use super::client::*;
 use super::*;
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::etcd::request::{Keys, Request};
 use crate::kv::etcd::response::Refusal;
 use crate::kv::policy::budget;
@@ -162,7 +162,7 @@ fn the_unix_clock_goes_back_only_if_the_command_says_so() {
 
 #[test]
 fn commands_that_version_5_cannot_apply_need_version_6() {
-    let numbers = Numbers { session: 1, seq: 1, lowest_unanswered: 1 };
+    let numbers = SessionSeq { session: 1, seq: 1, lowest_unanswered: 1 };
     let old = body(job(0, "SET k v"));
     assert_eq!(Kv::level_of(&numbers.command(&old)), 5);
     let (name, mut costly) = (Name::of(1, &old), old.clone());

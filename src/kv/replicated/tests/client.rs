@@ -1,7 +1,7 @@
 //! Sends etcd and Redis requests to one replica from cluster version 6 on.
 
 use super::*;
-use crate::kv::Numbers;
+use crate::kv::SessionSeq;
 use crate::kv::etcd::request::{self, Keys, Op, Put, Range, Request, Txn};
 use crate::kv::etcd::response::{self, KeyValue, Outcome, Refusal, Response};
 use crate::kv::redis::request::{Call, Job, Mode};
@@ -41,9 +41,9 @@ impl Client {
         Self { replica, session, seq: 0, principal: Principal::Nobody }
     }
 
-    pub(super) fn numbers(&mut self) -> Numbers {
+    pub(super) fn numbers(&mut self) -> SessionSeq {
         self.seq += 1;
-        Numbers { session: self.session, seq: self.seq, lowest_unanswered: self.seq }
+        SessionSeq { session: self.session, seq: self.seq, lowest_unanswered: self.seq }
     }
 
     pub(super) fn command(&mut self, body: &[u8]) -> Bytes {

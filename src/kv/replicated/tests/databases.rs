@@ -423,7 +423,7 @@ fn a_small_write_removes_few_keys_of_a_mass_expiry() {
     client.redis(&Vec::from_iter(expiring).join(";"));
     client.replica.at.time_ms += 100;
     assert_eq!(client.redis("SET k v;EXISTS 999"), "+OK :0");
-    assert!(client.replica.kv.keyspace.first.len() > 2900);
+    assert!(client.replica.kv.keyspace.db0.len() > 2900);
 }
 
 #[test]

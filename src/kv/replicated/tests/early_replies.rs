@@ -9,7 +9,7 @@ use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::logged::user_command;
 use crate::kv::etcd::import;
 use crate::kv::etcd::request::Request;
-use crate::kv::{Condition, Numbers, Step, Transaction};
+use crate::kv::{Condition, SessionSeq, Step, Transaction};
 use crate::users::pending::{PendingChanges, UserCommand};
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Grant, Range, Right, Users};
@@ -212,7 +212,7 @@ fn with_lease(limits: Limits) -> (Replica, i64) {
 /// A native or an etcd renewal.
 fn renewal(is_etcd: bool, id: i64, (session, seq, lowest_unanswered): (u64, u64, u64)) -> Bytes {
     if is_etcd {
-        let numbers = Numbers { session, seq, lowest_unanswered };
+        let numbers = SessionSeq { session, seq, lowest_unanswered };
         return crate::kv::etcd::request::command(numbers, &Request::Renew(vec![id]).encode());
     }
     let transaction =
@@ -221,7 +221,7 @@ fn renewal(is_etcd: bool, id: i64, (session, seq, lowest_unanswered): (u64, u64,
 }
 
 fn after_expiry(replica: &Replica, id: i64) -> At {
-    let deadlines = &replica.kv.keyspace.first.details().unwrap().deadlines;
+    let deadlines = &replica.kv.keyspace.db0.details().unwrap().deadlines;
     At { index: replica.at.index + 1, time_ms: deadlines.lease(id as u64).unwrap().ends_ms + 1 }
 }
 

@@ -9,7 +9,7 @@ use crate::kv::history::{History, Now};
 use crate::raft::tests::dice::Dice;
 
 fn history(client: &Client) -> &History {
-    &client.replica.kv.keyspace.first.details().unwrap().history
+    &client.replica.kv.keyspace.db0.details().unwrap().history
 }
 
 /// The bytes in the distinct pieces of all values in the history.

@@ -59,7 +59,7 @@ fn strings_are_marked_as_paged_from_64_kib() {
     for len in [8192, 65_535, 65_536] {
         let mut client = Client::newest();
         client.redis(&format!("SETRANGE k {} x", len - 1));
-        let (_, value) = client.replica.kv.keyspace.first.iter().next().unwrap();
+        let (_, value) = client.replica.kv.keyspace.db0.iter().next().unwrap();
         assert_eq!(value.is_paged(), len == 65_536, "{len} bytes");
     }
 }

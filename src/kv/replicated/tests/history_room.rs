@@ -186,7 +186,7 @@ fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
     let mut expire_at = |time_ms| {
         client.replica.at.time_ms = time_ms;
         client.replica.apply(&Command::Expire);
-        let history = &client.replica.kv.keyspace.first.details().unwrap().history;
+        let history = &client.replica.kv.keyspace.db0.details().unwrap().history;
         (client.replica.gauge("keys"), history.limit(0))
     };
     let (keys, room) = expire_at(0);
@@ -206,7 +206,7 @@ fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
         client.replica.at.time_ms += 1000;
         client.replica.apply(&Command::Expire);
     }
-    let history = &client.replica.kv.keyspace.first.details().unwrap().history;
+    let history = &client.replica.kv.keyspace.db0.details().unwrap().history;
     assert!(history.bytes() > 50 * PAGE, "changes were dropped");
     assert!(history.limit(0) <= history.bytes(), "unearned room");
 }

@@ -27,7 +27,7 @@ impl Replica {
 
     fn store_digest(&self) -> u64 {
         let mut digest = Digest::new();
-        self.kv.keyspace.first.digest(&mut digest);
+        self.kv.keyspace.db0.digest(&mut digest);
         digest.finish()
     }
 

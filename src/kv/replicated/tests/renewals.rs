@@ -14,7 +14,7 @@ fn native(steps: Vec<Step>, client: &mut Client) -> bytes::Bytes {
 }
 
 fn etcd(request: &Request, client: &mut Client) -> bytes::Bytes {
-    let numbers = crate::kv::Numbers { lowest_unanswered: 1, ..client.numbers() };
+    let numbers = crate::kv::SessionSeq { lowest_unanswered: 1, ..client.numbers() };
     crate::kv::etcd::request::command(numbers, &request.encode())
 }
 

@@ -124,7 +124,7 @@ fn each_operation_and_query_requires_its_right() {
         let reply = guarded.by(ann, op);
         assert!(is_denied(&reply), "{shown}: {reply:?}");
     }
-    assert_eq!(guarded.replica.kv.keyspace.first.len(), 1, "nothing of it was done");
+    assert_eq!(guarded.replica.kv.keyspace.db0.len(), 1, "nothing of it was done");
     let swept = guarded.by(ann, transaction([range("a0")]));
     assert!(matches!(swept, Reply::Transacted(_)), "{swept:?}");
 

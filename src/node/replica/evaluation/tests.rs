@@ -196,7 +196,7 @@ fn reading_leader() -> (Leader, [Message; 2]) {
     hear(&mut replica, 1, Message::VoteReply { granted });
     let matched = replica.raft().last().index;
     hear(&mut replica, 1, Message::Accepted { matched });
-    let matched = replica.enter("write".into()).unwrap().index;
+    let matched = replica.propose_internal("write".into()).unwrap().index;
     submit(&mut replica, GUEST, "script");
     let round = begin(&mut replica).unwrap();
     let verdict = Verdict::Read { reply: Prepared::new(Box::new(()), None), after: None };

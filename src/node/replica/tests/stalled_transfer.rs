@@ -45,7 +45,7 @@ impl Leader {
 
     fn apply_a_command(&mut self) -> EntryId {
         // Larger than the snapshot, so that compaction does not keep it for node 3.
-        self.0.enter(vec![0; 2000].into()).unwrap();
+        self.0.propose_internal(vec![0; 2000].into()).unwrap();
         write(&mut self.0);
         let last = self.0.raft().last();
         let matched = last.index;

@@ -197,7 +197,7 @@ fn a_transaction_that_fails_at_a_later_step_is_rolled_back() {
     store.step(plain("text", "x"));
     let digest = |store: &Store| {
         let mut out = crate::kv::data::digest::Digest::new();
-        store.replica.kv.keyspace.first.digest(&mut out);
+        store.replica.kv.keyspace.db0.digest(&mut out);
         out.finish()
     };
     let before = digest(&store);
