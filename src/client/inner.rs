@@ -288,21 +288,24 @@ impl ClerkInner {
         // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
         // members.
         let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));
-        let overdue = self.probe.as_ref().filter(|_| may_leave).zip(call.patience());
-        let overdue = overdue.and_then(|(probe, patience)| probe.after(patience));
+        let overdue = match (&self.probe, call.patience()) {
+            (Some(probe), Some(patience)) if may_leave => probe.after(patience),
+            _ => None,
+        };
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
             }
-            if let Some(issued) = issued.as_deref_mut().filter(|_| call.found_session_full())
+            if let Some(issued) = issued.as_deref_mut()
+                && call.found_session_full()
                 && let Some(fresh) = state.sessions.refreshed(issued)
             {
                 *issued = fresh;
                 return Ok(AttemptOutcome::GoOn);
             }
-            let searching = overdue.as_ref().filter(|_| !call.is_backing_off());
+            let searching = if call.is_backing_off() { None } else { overdue.as_ref() };
             if let Some(overdue) = searching
                 && let Some((term, leader)) = overdue.new_leader()
             {
@@ -328,7 +331,8 @@ impl ClerkInner {
             let needs_election = state.routes.is_gone(server)
                 || call.can_be_in_doubt() && state.routes.leader() != Some(server);
             drop(state);
-            let ends = stop.or_new_leader(overdue.as_ref().map(|it| it.at(server, needs_election)));
+            let ends = stop
+                .or_new_leader(overdue.as_ref().map(|overdue| overdue.at(server, needs_election)));
             let left = call.deadline().saturating_sub(self.now());
             let ends = ends.with_slack(left.saturating_sub(timeout));
             let mut result = self.transport.call(&address, ask, known, timeout, &ends);

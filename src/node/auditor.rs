@@ -161,7 +161,8 @@ impl PendingAudit {
 }
 
 fn by_client<S: StateMachine>(shared: &Shared<S>, event: Event, reply: &ReplyTo) -> Record {
-    let (known, who) = (&shared.known_users, reply.who());
+    let known = &shared.known_users;
+    let who = reply.who();
     let users = known.all();
     let confirmed = who.is_provisional().then(|| known.resolve(who, &users));
     let principal = match confirmed.flatten().unwrap_or(who) {
@@ -203,7 +204,7 @@ fn fetched(
     all: &mut VecDeque<Download>,
     answer: &Answer,
 ) -> Option<Record> {
-    let place = all.iter().position(|it| *it == download);
+    let place = all.iter().position(|known| *known == download);
     match (answer, place) {
         (Answer::Piece { bytes, .. }, None) if !bytes.is_empty() => {
             all.truncate(MAX_DOWNLOADS - 1);

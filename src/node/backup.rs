@@ -110,7 +110,7 @@ impl ArchiveStatus {
 impl BackupStatus {
     /// The archive's status, unless its thread hangs and so will free no space.
     pub fn responsive_archive(self) -> Option<ArchiveStatus> {
-        self.archive.filter(|it| it.reported_at.elapsed() < ARCHIVER_TIMEOUT)
+        self.archive.filter(|archive| archive.reported_at.elapsed() < ARCHIVER_TIMEOUT)
     }
 
     pub(super) fn gauges(self) -> Vec<(&'static str, u64)> {
@@ -119,8 +119,8 @@ impl BackupStatus {
             (gauge::BACKUP_FAILURES, self.failures),
         ];
         gauges.extend((self.earlier > 0).then_some((gauge::EARLIER_BACKUPS, self.earlier)));
-        gauges.extend(self.age.map(|it| (gauge::BACKUP_AGE_MS, it.now().as_millis() as u64)));
-        if self.are_lost || self.archive.is_some_and(|it| it.needs_backup) {
+        gauges.extend(self.age.map(|age| (gauge::BACKUP_AGE_MS, age.now().as_millis() as u64)));
+        if self.are_lost || self.archive.is_some_and(|archive| archive.needs_backup) {
             gauges.push((gauge::BACKUP_NEEDED, 1));
         }
         if let Some(archive) = self.archive {
@@ -181,7 +181,8 @@ impl<S: StateMachine> Handle<S> {
             }
         };
         let (input, output) = pipe(|| pace() == Pace::GiveUp);
-        let (meta, state) = (copy.meta, copy.state);
+        let meta = copy.meta;
+        let state = copy.state;
         let encode = || {
             let mut input = Throttled::new(input, shared.clock(), |_| pace());
             let written = S::write_snapshot(&state, &mut input);

@@ -157,8 +157,10 @@ impl Config {
     /// # Errors
     /// There is a risk, and `allows_danger` is not set.
     pub fn danger_at(&self, listens: SocketAddr) -> Result<Option<&Danger>, String> {
-        let danger = self.danger.as_ref();
-        match danger.filter(|_| !listens.ip().is_loopback()) {
+        if listens.ip().is_loopback() {
+            return Ok(None);
+        }
+        match self.danger.as_ref() {
             Some(Danger { what, .. }) if !self.allows_danger => Err(format!(
                 "this node would listen at {listens}, and {what}. On a trusted network, --insecure \
                  allows it"

@@ -58,7 +58,7 @@ impl Evaluator {
 }
 
 fn copy<S: StateMachine>(machine: &S, factory: Option<Factory>) -> Option<Box<dyn Speculation>> {
-    match factory.and_then(|it| (it.0)(store::of(machine)?)) {
+    match factory.and_then(|factory| (factory.0)(store::of(machine)?)) {
         Some(own) => Some(own),
         None => Some(Box::new(Copied(machine.copy()?))),
     }
@@ -171,7 +171,7 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
 fn checked<S: StateMachine>(shared: &Shared<S>, result: Evaluation, command: &Bytes) -> Evaluation {
     let gate = shared.execution.gate();
     let is_empty = result.commands.is_empty() && result.reply.is_none();
-    if is_empty || result.commands.iter().any(|it| gate(it).is_err()) {
+    if is_empty || result.commands.iter().any(|command| gate(command).is_err()) {
         return Evaluation::logged(vec![command.clone()], Progress::Lost);
     }
     result
@@ -185,7 +185,12 @@ pub fn finish<S: StateMachine>(shared: &Shared<S>, evaluated: Evaluated) {
         replica.charge_round(&results.round, &results.times);
         replica.finish_round(&results.round, results.verdicts)
     });
-    *shared.evaluator.state.lock() = state.filter(|_| is_as_evaluated);
+    if is_as_evaluated {
+        *shared.evaluator.state.lock() = state;
+    } else {
+        drop(state);
+        *shared.evaluator.state.lock() = None;
+    }
 }
 
 /// Runs until the node stops.

@@ -42,7 +42,9 @@ pub struct Handle<S: StateMachine> {
 impl<S: StateMachine> Handle<S> {
     /// Starts a thread for each task.
     pub(super) fn start_threads(parts: Parts<S>, receivers: Receivers) -> Result<Self, StartError> {
-        let (shared, writer, worker) = (parts.hub, parts.replicator, parts.courier);
+        let shared = parts.hub;
+        let writer = parts.replicator;
+        let worker = parts.courier;
         // If a spawn fails, dropping the handle stops the threads that already run.
         let mut handle = Self {
             shared: shared.clone(),
@@ -52,14 +54,14 @@ impl<S: StateMachine> Handle<S> {
         };
         let threads = &mut handle.threads;
         let [apply, replicate, carry, snapshot, watch, tick, scrub] = receivers;
-        threads.start("apply", move |it| apply_loop::run(it, &apply))?;
-        threads.start("replicator", move |it| writer.run(it, &replicate))?;
-        threads.start("courier", move |it| worker.run(it, &carry))?;
-        threads.start("snapshot", move |it| parts.taker.run(it, &snapshot))?;
-        threads.start("watch", move |it| parts.watcher.run(it, &watch))?;
-        threads.start("scrub", move |it| parts.scrubber.run(it, &scrub))?;
-        threads.start("verify", |it| Verifier::default().run(it))?;
-        threads.start("ticker", move |it| parts.ticker.run(it, &tick))?;
+        threads.start("apply", move |shared| apply_loop::run(shared, &apply))?;
+        threads.start("replicator", move |shared| writer.run(shared, &replicate))?;
+        threads.start("courier", move |shared| worker.run(shared, &carry))?;
+        threads.start("snapshot", move |shared| parts.taker.run(shared, &snapshot))?;
+        threads.start("watch", move |shared| parts.watcher.run(shared, &watch))?;
+        threads.start("scrub", move |shared| parts.scrubber.run(shared, &scrub))?;
+        threads.start("verify", |shared| Verifier::default().run(shared))?;
+        threads.start("ticker", move |shared| parts.ticker.run(shared, &tick))?;
         Ok(handle)
     }
 

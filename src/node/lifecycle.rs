@@ -99,11 +99,11 @@ impl<S: StateMachine> super::Handle<S> {
 
 impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
     fn is_starting(&self) -> bool {
-        self.upgrade().is_some_and(|it| it.check_starting())
+        self.upgrade().is_some_and(|shared| shared.check_starting())
     }
 
     fn is_removed(&self) -> bool {
-        self.upgrade().is_some_and(|it| it.is_removed())
+        self.upgrade().is_some_and(|shared| shared.is_removed())
     }
 
     fn leaderless_time(&self) -> Duration {
@@ -114,6 +114,6 @@ impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
         let shared = self.upgrade()?;
         // A replica that has diverged is abandoned before the node stops.
         let is_abandoned = shared.replica().is_abandoned();
-        shared.read_floor().filter(|_| !is_abandoned)
+        if is_abandoned { None } else { shared.read_floor() }
     }
 }

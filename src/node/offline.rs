@@ -133,7 +133,7 @@ pub fn restore(file: impl AsRef<Path>, config: &Config) -> Result<Index, Error> 
             "Config::members lacks node {id}: list all founders of the restored cluster there"
         )));
     }
-    config.raft(0).map_err(|it| Error::Config(it.to_string()))?;
+    config.raft(0).map_err(|error| Error::Config(error.to_string()))?;
     let founders = Configuration::founding(config.members.clone());
     let restored = storage::restore(file.as_ref(), &config.data, &config.cluster, id, founders)?;
     Ok(restored.meta.last.index)
@@ -156,7 +156,7 @@ fn check_complete(
     options: &Options,
 ) -> Result<(), Error> {
     let mut problems = damage.to_vec();
-    problems.extend(quarantined.map(|it| format!("it is quarantined ({it})")));
+    problems.extend(quarantined.map(|cause| format!("cause is quarantined ({cause})")));
     if problems.is_empty() || options.allows_incomplete {
         return Ok(());
     }
@@ -199,11 +199,11 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
         Some(given) => parse_members(&format!("{id}={given}"))
             .map_err(|message| Error::Config(format!("{SETTING}: {message}")))?
             .remove(&id),
-        None => {
-            survivor.members().and_then(|it| Some(it.configuration.contact(id)?.address.clone()))
-        }
+        None => survivor
+            .members()
+            .and_then(|logged| Some(logged.configuration.contact(id)?.address.clone())),
     };
-    address.filter(|it| !it.is_empty()).ok_or_else(|| {
+    address.filter(|address| !address.is_empty()).ok_or_else(|| {
         Error::Config(format!("the directory has no address for node {id}: set one with {SETTING}"))
     })
 }

@@ -288,7 +288,8 @@ impl<S: StateMachine> Shared<S> {
         if ended.is_empty() {
             return;
         }
-        let (mut replies, now) = (Replies::new(), sync::now());
+        let mut replies = Replies::new();
+        let now = sync::now();
         for (waiter, end) in ended {
             self.counters.ended(&waiter, &end);
             self.slow_log.ended(&waiter, &end, now);
@@ -533,10 +534,16 @@ impl<S: StateMachine> Shared<S> {
         if raft.is_removed() {
             return Err(Stale::Removed);
         }
-        raft.leader().filter(|_| raft.hears_leader() && !raft.is_unknown_to_leader()).ok_or_else(
-            || {
-                if self.lifecycle.knows_of_removal(raft) { Stale::Removed } else { Stale::NoLeader }
-            },
-        )
+        if let Some(leader) = raft.leader()
+            && raft.hears_leader()
+            && !raft.is_unknown_to_leader()
+        {
+            return Ok(leader);
+        }
+        if self.lifecycle.knows_of_removal(raft) {
+            Err(Stale::Removed)
+        } else {
+            Err(Stale::NoLeader)
+        }
     }
 }

@@ -109,7 +109,8 @@ impl Ticker {
             shared.wake(Task::Watch);
         }
         if shared.confirmations.is_awaited() {
-            let (uptime, leader) = (shared.uptime(), shared.followed_leader());
+            let uptime = shared.uptime();
+            let leader = shared.followed_leader();
             shared.confirmations.expire(uptime, leader);
             confirmer::release_confirmed(shared);
             self.lookahead.tick(shared);

@@ -341,7 +341,7 @@ impl Common {
         let configurations = self.log.configurations();
         let both = [Some(configurations.newest()), configurations.former()];
         let mut contacts =
-            both.into_iter().flatten().filter_map(|it| it.configuration.contact(who.id));
+            both.into_iter().flatten().filter_map(|logged| logged.configuration.contact(who.id));
         contacts.any(|member| member.folder.is_none_or(|folder| folder == who.folder))
     }
 

@@ -32,7 +32,7 @@ struct Request {
 
 impl FollowerReads {
     fn pending(&self) -> usize {
-        self.waiting.len() + self.request.as_ref().map_or(0, |it| it.reads.len())
+        self.waiting.len() + self.request.as_ref().map_or(0, |request| request.reads.len())
     }
 
     pub fn tick(&mut self) {
@@ -61,8 +61,9 @@ impl Common {
         if self.follower_reads.pending() == 0 {
             return;
         }
-        let Some(leader) = leader.filter(|_| self.follower_reads.term == self.term()) else {
-            return self.fail_follower_reads();
+        let leader = match leader {
+            Some(leader) if self.follower_reads.term == self.term() => leader,
+            _ => return self.fail_follower_reads(),
         };
         let mut request = self.follower_reads.request.take().unwrap_or_else(|| Request {
             id: RequestId::new(self.random()),
@@ -80,7 +81,7 @@ impl Common {
     /// Handles the leader's response to a request.
     pub fn read_index_received(&mut self, id: RequestId, index: Index, time_ms: u64) {
         let reads = &mut self.follower_reads;
-        let Some(request) = reads.request.take_if(|it| it.id == id) else {
+        let Some(request) = reads.request.take_if(|request| request.id == id) else {
             return;
         };
         reads.time_ms = reads.time_ms.max(time_ms);
@@ -96,14 +97,14 @@ impl Common {
     /// The cluster time for reads. A follower's own stands still while entries are in flight.
     pub fn read_time_ms(&self) -> u64 {
         let reads = &self.follower_reads;
-        let leader_ms = Some(reads.time_ms).filter(|_| reads.term == self.term());
-        self.time.ms().max(leader_ms.unwrap_or(0))
+        let leader_ms = if reads.term == self.term() { reads.time_ms } else { 0 };
+        self.time.ms().max(leader_ms)
     }
 
     fn fail_follower_reads(&mut self) {
         let next = FollowerReads { term: self.term(), ..FollowerReads::default() };
         let old = std::mem::replace(&mut self.follower_reads, next);
-        let requested = old.request.into_iter().flat_map(|it| it.reads);
+        let requested = old.request.into_iter().flat_map(|request| request.reads);
         self.reads_decided.failed.extend(requested.chain(old.waiting));
     }
 }

@@ -136,7 +136,7 @@ impl Common {
         if met.is_empty() || are_few && met.get(&peer.id) == Some(&peer.folder) {
             return false;
         }
-        let logged = self.configuration().contact(peer.id).map(|it| it.folder);
+        let logged = self.configuration().contact(peer.id).map(|member| member.folder);
         let is_linked = match &envelope.message {
             _ if logged == Some(Some(peer.folder)) => true,
             poll if poll.is_poll() => self.answers_polls_of(peer, role),
@@ -144,7 +144,8 @@ impl Common {
             response if response.is_response() => logged != Some(None),
             _ => envelope.to_folder.is_some(),
         };
-        !is_linked && !self.founders.peers.get(&peer).is_some_and(|it| it.is_done)
+        !is_linked
+            && !self.founders.peers.get(&peer).is_some_and(|verification| verification.is_done)
     }
 
     /// Whether an unverified peer gets a response before a quorum has responded to this node. A
@@ -165,7 +166,8 @@ impl Common {
             let id = voter.id;
             self.known_folder(id).map(|folder| MemberId { id, folder })
         });
-        let unverified = self.founders.peers.iter().filter(|(_, it)| !it.is_done);
+        let unverified =
+            self.founders.peers.iter().filter(|(_, verification)| !verification.is_done);
         let polled: BTreeSet<_> = voters.chain(unverified.map(|(peer, _)| *peer)).collect();
         for MemberId { id, folder } in polled {
             let poll = Message::PreVote { next_term: 0, last: EntryId::ZERO };
@@ -182,7 +184,9 @@ impl Common {
         self.configuration().has_quorum(|voter| {
             let mut responders = verification.responders.iter();
             voter.id == self.id()
-                || responders.any(|it| it.id == voter.id && !self.knows_other_folder(*it))
+                || responders.any(|responder| {
+                    responder.id == voter.id && !self.knows_other_folder(*responder)
+                })
         })
     }
 
@@ -191,7 +195,7 @@ impl Common {
     }
 
     fn known_folder(&self, id: NodeId) -> Option<FolderId> {
-        let logged = self.configuration().contact(id).and_then(|it| it.folder);
+        let logged = self.configuration().contact(id).and_then(|member| member.folder);
         logged.or_else(|| self.founders.folders.get(&id).copied())
     }
 }

@@ -164,7 +164,7 @@ impl Raft {
 
     /// Records whether a member may still be replaying its log. Transfers prefer other targets.
     pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
-        let members = self.common.configuration().contacts().map(|it| it.id);
+        let members = self.common.configuration().contacts().map(|member| member.id);
         let replaying = members.filter(|id| {
             if *id == peer { is_replaying } else { self.common.replaying.contains(id) }
         });
@@ -436,7 +436,7 @@ impl Raft {
             entries.clear();
         } else if entries.is_empty() {
             // The newest snapshot will do if the entries after it may still be readable.
-            let newest = self.newest_snapshot().map(|it| it.meta.last.index);
+            let newest = self.newest_snapshot().map(|snapshot| snapshot.meta.last.index);
             let lost = newest.filter(|newest| *newest >= read.from);
             self.common.log.forget_on_disk(lost.unwrap_or(Index::MAX));
         }
@@ -568,7 +568,8 @@ impl Raft {
     fn take_membership_update(&mut self) -> Option<MembershipUpdate> {
         let common = &mut self.common;
         let configurations = common.log.configurations();
-        let (version, newest) = (configurations.version(), configurations.newest().index);
+        let version = configurations.version();
+        let newest = configurations.newest().index;
         let committed = common.committed_configuration().index;
         let reported = &common.reported;
         let in_force = version != reported.version;
@@ -590,7 +591,8 @@ impl Raft {
             common.configuration_events.push(event);
         }
         let is_member = common.is_member(common.committed_configuration());
-        let (was_member, was_removed) = (common.reported.was_member, common.reported.is_removed);
+        let was_member = common.reported.was_member;
+        let was_removed = common.reported.is_removed;
         common.reported = Reported {
             version,
             index: newest,

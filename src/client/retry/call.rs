@@ -291,7 +291,7 @@ impl Call {
     pub(crate) fn prolong(&mut self, until: Duration) {
         // A call retries an invalid request only to learn the outcome of an earlier attempt. Do not
         // extend such a call: the client would wait longer while servers repeat the rejection.
-        if !self.failures.values().any(|it| matches!(it, AttemptError::Invalid(_))) {
+        if !self.failures.values().any(|failure| matches!(failure, AttemptError::Invalid(_))) {
             self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
         }
     }
@@ -385,8 +385,11 @@ impl Call {
                 self.withdrawn_at = Some(server);
                 let why = AttemptError::Lost(LEADER_DIED.into());
                 self.failures.insert(server, why);
-                let error = self.withdrawal(routes).filter(|_| !self.doubt);
-                return AttemptOutcome::Failed(error.unwrap_or_else(|| self.give_up(now, routes)));
+                let error = match self.withdrawal(routes) {
+                    Some(error) if !self.doubt => error,
+                    _ => self.give_up(now, routes),
+                };
+                return AttemptOutcome::Failed(error);
             }
             _ => {}
         }
@@ -488,13 +491,12 @@ impl Call {
         let in_turn = (0..count).map(|step| (first + step) % count);
         let members = in_turn.filter(|server| !routes.is_gone(*server));
         let has_majority = self.answered > members.clone().count() / 2;
-        let others = routes.gone_in_turn().filter(|_| !has_majority);
-        self.hint
-            .into_iter()
-            .chain(routes.leader())
-            .chain(members)
-            .chain(others)
-            .find(|server| self.asked & (1 << server) == 0)
+        let is_untried = |server: &usize| self.asked & (1 << server) == 0;
+        let next = self.hint.into_iter().chain(routes.leader()).chain(members).find(is_untried);
+        if next.is_some() || has_majority {
+            return next;
+        }
+        routes.gone_in_turn().find(is_untried)
     }
 
     /// Ends the round. The jitter keeps clients that were refused together from returning together.

@@ -341,7 +341,8 @@ impl<T> Dispatcher<T> {
     /// Ends a request instead of making the attempt that [`step`](Self::step) has just returned.
     pub(crate) fn give_up(&mut self, now: Duration, id: usize) {
         if let Some(request) = self.in_flight.get(&id) {
-            let (client, error) = (request.client, request.call.give_up(now, &self.routes));
+            let client = request.client;
+            let error = request.call.give_up(now, &self.routes);
             self.end(now, id, Err(error));
             self.number_waiting(now, client);
         }
@@ -402,7 +403,7 @@ impl<T> Dispatcher<T> {
             call.allow_for(own, self.large_bytes - own);
         }
         let id = self.add(client, call, work, Some(context));
-        self.in_flight.entry(id).and_modify(|it| it.large_bytes = own);
+        self.in_flight.entry(id).and_modify(|request| request.large_bytes = own);
         self.advance(now, id);
     }
 
@@ -421,8 +422,10 @@ impl<T> Dispatcher<T> {
         let Some(request) = self.in_flight.get_mut(&id) else {
             return;
         };
-        let (client, result) = (request.client, result.map(Into::into));
-        let is_late = |it: &Answered| matches!(it.answer, Answer::Unknown(Doubt::Timeout));
+        let client = request.client;
+        let result = result.map(Into::into);
+        let is_late =
+            |answered: &Answered| matches!(answered.answer, Answer::Unknown(Doubt::Timeout));
         if self.reader == Some(server) && result.as_ref().ok().is_none_or(is_late) {
             self.reader_paused_until = now + READER_PAUSE;
         }
@@ -709,7 +712,7 @@ impl<T> Dispatcher<T> {
 
     /// Drops all requests without reporting them. Late answers are ignored.
     pub(crate) fn abandon(&mut self, now: Duration) {
-        self.clients.iter_mut().for_each(|it| it.unnumbered.clear());
+        self.clients.iter_mut().for_each(|client| client.unnumbered.clear());
         while let Some((&id, request)) = self.in_flight.first_key_value() {
             let maybe_executed = request.call.in_doubt();
             self.end(now, id, Err(Error::Cancelled { maybe_executed }));

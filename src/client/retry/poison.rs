@@ -75,7 +75,8 @@ impl PoisonCheck {
     pub fn of(ask: &Ask) -> Option<Self> {
         let fingerprints = match ask {
             Ask::Submit(command) => {
-                let envelope = Envelope::open(command).filter(|it| it.traits.are(SCRIPT))?;
+                let envelope =
+                    Envelope::open(command).filter(|envelope| envelope.traits.are(SCRIPT))?;
                 fingerprints(envelope.body, false)?
             }
             Ask::Query(query) => match Principal::read(query).ok()?.1 {
@@ -124,7 +125,7 @@ impl PoisonCheck {
                 };
             }
         }
-        let place = self.holders.iter().position(|(it, _)| *it == server);
+        let place = self.holders.iter().position(|(holder, _)| *holder == server);
         let since = place.map(|place| self.holders.swap_remove(place).1);
         let Some(since) = since.or(is_held.then_some(asked_at)) else {
             return Verdict::Proceed;
@@ -145,7 +146,7 @@ impl PoisonCheck {
         } else {
             self.first_death.replace(server).is_some()
                 || now.saturating_sub(since) >= LONG
-                || all.any(|it| !known_good.succeeded.contains(it))
+                || all.any(|fingerprint| !known_good.succeeded.contains(fingerprint))
         };
         if self.is_confirming { Verdict::Confirm } else { Verdict::Proceed }
     }
@@ -159,7 +160,7 @@ impl PoisonCheck {
     /// nothing.
     pub fn replied(&self, reply: &Reply, known_good: &mut KnownGood) {
         let mut all = self.fingerprints.iter().flatten().flatten();
-        if all.all(|it| known_good.succeeded.contains(it)) {
+        if all.all(|fingerprint| known_good.succeeded.contains(fingerprint)) {
             return;
         }
         let results = response::decode(reply).unwrap_or_default();
@@ -181,7 +182,7 @@ impl PoisonCheck {
 fn fingerprints(body: &[u8], is_read: bool) -> Option<Vec<Vec<Option<u64>>>> {
     let mut jobs = Vec::new();
     Body::open(body)?.for_each(&|_| Bytes::new(), |job| {
-        jobs.push(job.calls().map(|it| fingerprint(it, is_read)).collect());
+        jobs.push(job.calls().map(|call| fingerprint(call, is_read)).collect());
         Some(())
     })?;
     Some(jobs)
@@ -210,7 +211,7 @@ fn reads_many_ranges(query: &[u8]) -> bool {
         return false;
     };
     let steps = transaction.then.iter().chain(&transaction.otherwise);
-    steps.filter(|it| matches!(it, Step::Range { .. })).count() > 1
+    steps.filter(|step| matches!(step, Step::Range { .. })).count() > 1
 }
 
 fn is_disconnect(why: &str) -> bool {

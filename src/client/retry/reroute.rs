@@ -39,7 +39,8 @@ impl Rerouter {
         self.next_check = now + CHECK_INTERVAL;
         let is_new = std::mem::replace(&mut self.leader, leader) != self.leader;
         let leader = self.leader.as_deref();
-        let Some(leader) = leader.and_then(|it| dispatcher.follow(now, it, is_new)) else {
+        let Some(leader) = leader.and_then(|address| dispatcher.follow(now, address, is_new))
+        else {
             return Vec::new();
         };
         let servers = dispatcher.routes().servers().iter().enumerate();

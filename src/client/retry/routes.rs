@@ -229,8 +229,8 @@ impl Routes {
         let count = self.servers.len();
         let first = self.reader.unwrap_or_else(|| self.random_below(count as u64) as usize);
         let mut in_turn = (1..=count).map(|step| (first + step) % count);
-        self.reader =
-            in_turn.find(|it| !self.is_gone(*it) && !self.failed_readers.contains_key(it));
+        self.reader = in_turn
+            .find(|server| !self.is_gone(*server) && !self.failed_readers.contains_key(server));
         self.reader
     }
 

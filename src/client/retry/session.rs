@@ -118,7 +118,8 @@ impl Session {
         if !self.has_room() {
             return Issue::Full;
         }
-        let (seq, lowest_unanswered) = (self.last + 1, self.lowest_unanswered());
+        let seq = self.last + 1;
+        let lowest_unanswered = self.lowest_unanswered();
         self.last = seq;
         self.unanswered.insert(seq);
         Issue::Ticket(Ticket { session, seq, lowest_unanswered })
@@ -188,7 +189,7 @@ impl SessionPool {
     pub fn end_open(&mut self, id: Option<SessionId>) {
         self.is_opening = false;
         let Some(id) = id else { return };
-        let free = self.sessions.iter().position(|it| it.id().is_none());
+        let free = self.sessions.iter().position(|session| session.id().is_none());
         let slot = free.unwrap_or_else(|| {
             self.sessions.push(Session::new());
             self.sessions.len() - 1
@@ -202,7 +203,8 @@ impl SessionPool {
 
     /// The same ticket with the current bound, if that has risen.
     pub fn refreshed(&self, issued: &PoolTicket) -> Option<PoolTicket> {
-        let (session, mut fresh) = (&self.sessions[issued.slot], *issued);
+        let session = &self.sessions[issued.slot];
+        let mut fresh = *issued;
         fresh.ticket.lowest_unanswered = session.lowest_unanswered();
         let has_risen = fresh.ticket.lowest_unanswered > issued.ticket.lowest_unanswered;
         (session.id == Some(issued.ticket.session) && has_risen).then_some(fresh)

@@ -230,15 +230,16 @@ impl Kv {
 
     /// Implements [`StateMachine::complete_events`].
     pub(crate) fn events_with_keys(&self) -> Events {
-        let (mut events, store) = (self.events(), &self.keyspace.db0);
-        events.keys = store.details().map(|it| (store.map().clone(), it.since));
+        let mut events = self.events();
+        let store = &self.keyspace.db0;
+        events.keys = store.details().map(|details| (store.map().clone(), details.since));
         events
     }
 
     /// The limits with this size of the history, or with its default.
     fn limits_with(&self, history_bytes: Option<u64>) -> Limits {
         Limits {
-            history_bytes: history_bytes.map_or(self.default_history_bytes, |it| it as usize),
+            history_bytes: history_bytes.map_or(self.default_history_bytes, |bytes| bytes as usize),
             ..self.limits.clone()
         }
     }
@@ -435,10 +436,11 @@ impl StateMachine for Kv {
     }
 
     fn resources(&self) -> Option<Resources> {
-        let history = self.keyspace.db0.details().map(|it| &it.history);
-        let retained = history.map_or(0, |it| it.retained_bytes());
+        let history = self.keyspace.db0.details().map(|details| &details.history);
+        let retained = history.map_or(0, |history| history.retained_bytes());
         let size = self.limits.history_bytes;
-        let (history, limit) = history.map_or((0, size), |it| (it.bytes(), it.limit(size)));
+        let (history, limit) =
+            history.map_or((0, size), |history| (history.bytes(), history.limit(size)));
         // A key's overhead in memory exceeds its overhead in a snapshot.
         let redis = match self.version {
             ..cluster_version::REDIS => 0,
@@ -458,7 +460,7 @@ impl StateMachine for Kv {
                 .then_some(Decoder(user_command)),
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
-                && self.keyspace.evictions().all(|it| it.sample.is_none()),
+                && self.keyspace.evictions().all(|eviction| eviction.sample.is_none()),
             // The history keeps the values of a large deletion until a later write. If the node
             // counted those bytes near its limit, it would refuse the write that frees them.
             releasable_bytes: (history.saturating_sub(limit) + retained) as u64,
@@ -482,7 +484,7 @@ impl StateMachine for Kv {
     fn may_grow(command: &[u8]) -> bool {
         match Logged::open(command) {
             Logged::Native => {
-                let command = Principal::read(command).map(|(_, it)| CommandOf::decode(it));
+                let command = Principal::read(command).map(|(_, body)| CommandOf::decode(body));
                 matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
             }
             Logged::Redis(envelope) => envelope.traits.are(GROW),
@@ -499,8 +501,10 @@ impl StateMachine for Kv {
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
         let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
-        let details = self.keyspace.db0.details().filter(|_| offset > 0);
-        let last_fork = details.map_or(0, |details| details.since - offset);
+        let last_fork = match self.keyspace.db0.details() {
+            Some(details) if offset > 0 => details.since - offset,
+            _ => 0,
+        };
         let fork = match self.version {
             cluster_version::DATABASES.. => Maintenance::ShortFork { unix_ms },
             _ => Maintenance::Fork { unix_ms },
@@ -617,7 +621,7 @@ impl StateMachine for Kv {
             &self.local.feed,
         )
         .with_etcd(
-            self.etcd.zip(self.keyspace.db0.details()).map(|(it, details)| it.view(details)),
+            self.etcd.zip(self.keyspace.db0.details()).map(|(etcd, details)| etcd.view(details)),
             &self.compactions,
         )
     }
@@ -644,7 +648,7 @@ impl StateMachine for Kv {
             ..
         } = Snapshot::read(input, &self.limits_with(None))?;
         Ok(Self {
-            limits: self.limits_with(etcd.and_then(|it| it.history_bytes)),
+            limits: self.limits_with(etcd.and_then(|etcd| etcd.history_bytes)),
             default_history_bytes: self.default_history_bytes,
             version,
             keyspace,
@@ -656,7 +660,7 @@ impl StateMachine for Kv {
             etcd,
             compactions,
             local: Local {
-                offset_since: maintenance.map_or(0, |it| it.settled_index(last.index)),
+                offset_since: maintenance.map_or(0, |state| state.settled_index(last.index)),
                 feed: Feed::after(last.index),
                 ..self.local.settings_only()
             },
@@ -717,7 +721,8 @@ impl StateMachine for Kv {
     }
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
-        let (kept, details) = (self.sessions.kept(), self.keyspace.db0.details());
+        let kept = self.sessions.kept();
+        let details = self.keyspace.db0.details();
         let quota = self.quota().unwrap_or_default();
         let mut gauges = vec![
             ("keys", self.keyspace.db0.len() as u64),
@@ -726,10 +731,10 @@ impl StateMachine for Kv {
             ("replies", kept.replies),
             ("reply_bytes", kept.bytes),
             ("duplicates", self.sessions.duplicates()),
-            ("expiring_keys", details.map_or(0, |it| it.deadlines.keys() as u64)),
-            ("leases", details.map_or(0, |it| it.deadlines.leases() as u64)),
-            ("changes", details.map_or(0, |it| it.history.len() as u64)),
-            ("change_bytes", details.map_or(0, |it| it.history.bytes() as u64)),
+            ("expiring_keys", details.map_or(0, |details| details.deadlines.keys() as u64)),
+            ("leases", details.map_or(0, |details| details.deadlines.leases() as u64)),
+            ("changes", details.map_or(0, |details| details.history.len() as u64)),
+            ("change_bytes", details.map_or(0, |details| details.history.bytes() as u64)),
             ("used_bytes", self.keyspace.usage()),
             ("quota_bytes", quota.bytes(&self.limits, self.version).unwrap_or(0)),
             ("automatic_quota_bytes", quota.automatic(&self.limits, self.version).unwrap_or(0)),

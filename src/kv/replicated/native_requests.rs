@@ -22,7 +22,9 @@ use crate::users::{Principal, Users};
 
 impl Kv {
     pub(super) fn apply_native(&mut self, at: At, command: &Bytes) -> Reply {
-        let (limits, quota, budget) = (&self.limits, self.quota(), self.logged_budget());
+        let limits = &self.limits;
+        let quota = self.quota();
+        let budget = self.logged_budget();
         // The gate has admitted this command with the same function and the same limits on every
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
         // to skip the command might make this replica differ from the others.
@@ -45,7 +47,8 @@ impl Kv {
             CommandOf::Execute { session, seq, lowest_unanswered, op } => {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
-                let (keyspace, users) = (&mut self.keyspace, &mut self.users);
+                let keyspace = &mut self.keyspace;
+                let users = &mut self.users;
                 let bounds = Bounds { version: self.version, limits, quota, budget };
                 let audited = &mut self.local.audited;
                 let is_renewal =
@@ -111,7 +114,8 @@ impl Kv {
         {
             return Some(Reply::Refused(reason));
         }
-        let (users, store) = (&self.users, &self.keyspace.db0);
+        let users = &self.users;
+        let store = &self.keyspace.db0;
         if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
             return Some(Reply::Denied(why));
         }
@@ -160,7 +164,7 @@ pub(super) fn is_slow(command: &[u8]) -> bool {
     // A step takes more than a byte, so most commands need no decoding.
     command.len() > FEW_STEPS
         && matches!(
-            Principal::read(command).map(|(_, it)| CommandOf::decode(it)),
+            Principal::read(command).map(|(_, body)| CommandOf::decode(body)),
             Ok(Ok(CommandOf::Execute { op, .. })) if op.may_exceed_budget()
         )
 }
@@ -189,7 +193,8 @@ fn execute(
     op: OpOf<&[u8]>,
     bounds: Bounds,
 ) -> Reply {
-    let (limits, quota) = (bounds.limits, bounds.quota);
+    let limits = bounds.limits;
+    let quota = bounds.quota;
     let authorizer = Authorizer { users, principal, store: &keyspace.db0 };
     match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
@@ -207,10 +212,15 @@ fn execute(
                 op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
             };
             let growth = || may_add().then(|| most_growth(command, &op, limits));
-            let mut guard =
-                Guard::new(keyspace, quota.and_then(|it| it.bytes(limits, bounds.version)), growth);
-            let budget = bounds.budget.filter(|_| op.may_exceed_budget());
-            let running = budget.map(budget::start);
+            let mut guard = Guard::new(
+                keyspace,
+                quota.and_then(|quota| quota.bytes(limits, bounds.version)),
+                growth,
+            );
+            let running = match bounds.budget {
+                Some(budget) if op.may_exceed_budget() => Some(budget::start(budget)),
+                _ => None,
+            };
             if running.is_some() {
                 guard.save(keyspace);
             }

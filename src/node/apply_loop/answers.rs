@@ -31,9 +31,9 @@ impl Answers {
         (waiter, request): (Waiter<S::Reply>, Bytes),
         answer: S::Reply,
     ) {
-        self.asked.extend(waiter.asked().map(|it| (it, request)));
+        self.asked.extend(waiter.asked().map(|asked| (asked, request)));
         let native = native_request(&waiter);
-        self.native.extend(native.map(|it| (it, outcome_of(&answer))));
+        self.native.extend(native.map(|native| (native, outcome_of(&answer))));
         reply::<S>(waiter, answer, &mut self.replies);
     }
 

@@ -56,7 +56,7 @@ pub(super) fn begin<S: StateMachine>(
 /// Stops the early replies, and returns the unanswered waiters to the `rest` of the batch.
 pub(super) fn end<S: StateMachine>(shared: &Shared<S>, rest: &mut Entries<S::Reply>) {
     let running = shared.execution.early.0.lock().take();
-    for (index, waiter) in running.into_iter().flat_map(|it| it.waiters) {
+    for (index, waiter) in running.into_iter().flat_map(|running| running.waiters) {
         let place = index - rest[0].0.id.index;
         rest[place as usize].1 = Some(waiter);
     }
@@ -93,9 +93,10 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
     };
     let entries: Vec<Entry> = {
         let replica = shared.replica();
-        let (raft, first) = (replica.raft(), running.next);
+        let raft = replica.raft();
+        let first = running.next;
         let committed = first..=raft.commit().min(first + ENTRIES_PER_TICK);
-        committed.map_while(|it| raft.entry(it).cloned()).collect()
+        committed.map_while(|index| raft.entry(index).cloned()).collect()
     };
     let mut answers = Answers::new();
     for entry in entries {

@@ -66,7 +66,8 @@ fn apply_with_large_reads<S: StateMachine>(
     mut machine: impl DerefMut<Target = Machine<S>>,
     shared: &Shared<S>,
 ) -> Result<(), NodeError> {
-    let (mut large, mut now_ms) = (ReadyReads::default(), 0);
+    let mut large = ReadyReads::default();
+    let mut now_ms = 0;
     let Machine { taken, state, .. } = &mut *machine;
     if let Some((work, _)) = taken
         && !work.reads.large.is_empty()
@@ -82,8 +83,11 @@ fn apply_with_large_reads<S: StateMachine>(
         return Ok(());
     };
     if let Some(state) = copy {
-        let (mut answers, now) = (Answers::new(), shared.clock().now);
-        let (began, started, budget) = (sync::now(), now(), shared.apply_budgets().own);
+        let mut answers = Answers::new();
+        let now = shared.clock().now;
+        let began = sync::now();
+        let started = now();
+        let budget = shared.apply_budgets().own;
         large.answer(
             &state,
             now_ms,
@@ -200,7 +204,8 @@ fn apply_batch<S: StateMachine>(
         return Ok(false);
     };
     let now = shared.clock().now;
-    let (began, started) = (sync::now(), now());
+    let began = sync::now();
+    let started = now();
     // A snapshot install would distort the `apply` stage's latency.
     let is_batch = work.install.is_none() && !work.is_empty();
     let runs_machine = work.runs_machine();
@@ -239,7 +244,7 @@ fn report<S: StateMachine>(
     let files = &shared.files.snapshots;
     let fork = shared.history.pending_fork(&machine.state, files);
     let awaits_fork = fork.is_some();
-    let next = moved.then(|| machine.next_command(fork)).flatten();
+    let next = if moved { machine.next_command(fork) } else { None };
     let (snapshot, before, version) = shared.update(|replica| {
         let before = replica.level();
         replica.awaits_fork = awaits_fork;
@@ -263,7 +268,8 @@ fn report<S: StateMachine>(
 
 /// Copies what other threads read without the machine's lock.
 fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
-    let (state, last) = (&mut machine.state, machine.applier.last());
+    let state = &mut machine.state;
+    let last = machine.applier.last();
     let mut gauges = state.gauges();
     gauges.extend(state.counters());
     *shared.execution.gauges.lock() = gauges;

@@ -91,12 +91,12 @@ impl<S: StateMachine> ApplyState<S> {
         &self,
         members: impl FnOnce(Index) -> Option<LoggedConfiguration>,
     ) -> Option<StateCopy<S>> {
-        let machine = Some(self.machine.lock()).filter(|it| !it.is_invalid)?;
+        let machine = Some(self.machine.lock()).filter(|machine| !machine.is_invalid)?;
         let last = machine.applier.last();
         let meta = SnapshotMeta {
             last,
             time_ms: machine.applier.time_ms(),
-            configuration: members(last.index).filter(|it| !it.configuration.is_empty())?,
+            configuration: members(last.index).filter(|logged| !logged.configuration.is_empty())?,
         };
         let state = machine.state.snapshot();
         Some(StateCopy { meta, state })
@@ -162,7 +162,8 @@ impl<S: StateMachine> Machine<S> {
         let spent = || began.map_or(Duration::ZERO, |began| elapsed() - began);
         let mut entries = work.entries.into_iter();
         let is_inline = budget.takes == ApplyScope::Short;
-        let (mut is_first, tracked) = (true, shared.execution.tracker.batch());
+        let mut is_first = true;
+        let tracked = shared.execution.tracker.batch();
         while let Some((next, _)) = entries.as_slice().first() {
             let is_slow = matches!(&next.payload, Payload::Command(it) if S::is_slow(it));
             let has_begun = !std::mem::take(&mut is_first);

@@ -71,7 +71,7 @@ impl File {
     }
 
     fn marks(&self, index: Index) -> bool {
-        self.replay.as_ref().is_some_and(|it| index >= it.from)
+        self.replay.as_ref().is_some_and(|replay| index >= replay.from)
     }
 
     /// All entries up to `done` are applied, and `next` follows.
@@ -82,7 +82,7 @@ impl File {
             log::info!("this node is past entry {index}, during which it had stopped");
             (mark.suspect, mark.deaths) = (EntryId::ZERO, 0);
         }
-        if let Some(replay) = self.replay.as_mut().filter(|it| done >= it.last) {
+        if let Some(replay) = self.replay.as_mut().filter(|replay| done >= replay.last) {
             mark.is_replaying = false;
             let (entries, time) = MARKED_BEYOND;
             let since = *replay.ended.get_or_insert_with(sync::now);

@@ -91,7 +91,8 @@ impl LogWriter {
         write: &Write,
     ) -> Result<Option<Write>, NodeError> {
         let put_in = shared.stages.oldest_input();
-        let (began, mut written) = (sync::now(), None);
+        let began = sync::now();
+        let mut written = None;
         self.storage
             .write_and_tell(write, || written = Some(sync::now()))
             .map_err(NodeError::Storage)?;
@@ -135,7 +136,8 @@ impl LogWriter {
                 shared.wake(Task::Carry);
             }
         }
-        let (before, bytes) = (shared.files.log_bytes(), self.storage.log_bytes());
+        let before = shared.files.log_bytes();
+        let bytes = self.storage.log_bytes();
         shared.files.note_log_bytes(bytes);
         if bytes / SPACE_CHECK_BYTES > before / SPACE_CHECK_BYTES {
             shared.check_space();

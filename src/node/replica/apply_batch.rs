@@ -156,7 +156,8 @@ impl<W> ReadyReads<W> {
         if self.is_empty() {
             return;
         }
-        let (mut produced, mut began) = (0, clock());
+        let mut produced = 0;
+        let mut began = clock();
         let has_room = |produced, began: Duration| {
             produced == 0 || produced < budget.reply_bytes && clock() < began + READ_TIME
         };

@@ -150,7 +150,8 @@ impl<W> Replica<W> {
     /// for that, or they would ask for an upgrade. With other members or a full disk, the wait
     /// might not end.
     pub(super) fn awaits_own_version(&self) -> bool {
-        let (version, raft) = (&self.cluster_version, self.raft());
+        let version = &self.cluster_version;
+        let raft = self.raft();
         version.in_force < version.newest
             && raft.role() == RoleName::Leader
             && raft.configuration().configuration.contacts().count() == 1

@@ -90,7 +90,7 @@ impl Defragmentation {
         }
         let overhead =
             usage.resident.cast_signed() - (usage.state + usage.of_clients).cast_signed();
-        let lowest = self.lowest.map_or(overhead, |it| it.min(overhead));
+        let lowest = self.lowest.map_or(overhead, |lowest| lowest.min(overhead));
         self.lowest = Some(lowest);
         let room = usage.limit.saturating_sub(usage.state.saturating_add_signed(lowest));
         let near_limit = (room / 8).max(usage.limit / 64);

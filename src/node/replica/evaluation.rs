@@ -134,7 +134,7 @@ impl<W> Evaluations<W> {
 
     /// Takes the user's oldest command if it meets the condition.
     fn pop_if(&mut self, user: User, is_due: impl FnOnce(&Queued<W>) -> bool) -> Option<Queued<W>> {
-        self.queue.edit(user, |own| own.pop_front_if(|it| is_due(it)))
+        self.queue.edit(user, |own| own.pop_front_if(|request| is_due(request)))
     }
 
     /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
@@ -143,8 +143,9 @@ impl<W> Evaluations<W> {
         if !self.memory.is_exceeded() || self.queue.len() <= 1 {
             return None;
         }
-        let bytes =
-            |user: &User| self.queue.items(*user).map(|it| it.claim.amount()).sum::<usize>();
+        let bytes = |user: &User| {
+            self.queue.items(*user).map(|request| request.claim.amount()).sum::<usize>()
+        };
         let user = self.queue.users().into_iter().max_by_key(bytes)?;
         Some(self.queue.edit(user, VecDeque::pop_back)?.waiter)
     }
@@ -238,11 +239,11 @@ impl<W> Replica<W> {
         users.truncate(quick.max(1));
         let queue = &all.queue;
         let queued = || users.iter().flat_map(|user| queue.items(*user));
-        let deadline = queued().map(|it| it.deadline).min().unwrap_or(0);
+        let deadline = queued().map(|request| request.deadline).min().unwrap_or(0);
         let ticks_left = deadline.saturating_sub(self.ticks);
         Some(Round {
             unapplied,
-            commands: queued().map(|it| (it.number, it.command.clone())).collect(),
+            commands: queued().map(|request| (request.number, request.command.clone())).collect(),
             parts: Vec::new(),
             term: self.raft.term(),
             last,
@@ -270,7 +271,8 @@ impl<W> Replica<W> {
     /// whether all have entered the log at the index and the time of their evaluation.
     pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Verdict>) -> bool {
         self.evaluations.reserved_until = None;
-        let (mut last, mut left) = (self.evaluations.base, results.len());
+        let mut last = self.evaluations.base;
+        let mut left = results.len();
         let (time_ms, valid) = match last == round.last {
             true => (Some(round.time_ms), results.len()),
             false => (None, 1),
@@ -291,7 +293,7 @@ impl<W> Replica<W> {
                     self.submit_at(parts, command, time_ms, timeout, queued.waiter)
                 }
                 Verdict::Read { reply, after } => {
-                    let seen = after.map_or(Some(last), |it| self.log_for_read(it, time_ms));
+                    let seen = after.map_or(Some(last), |after| self.log_for_read(after, time_ms));
                     self.answer_after(seen, reply, timeout, queued);
                     seen
                 }
@@ -341,7 +343,8 @@ impl<W> Replica<W> {
 
     /// Refuses the queued commands that are overdue, or all if this node does not lead.
     pub(super) fn expire_evaluations(&mut self) {
-        let (now, leads) = (self.ticks, self.raft.role() == RoleName::Leader && !self.stopped);
+        let now = self.ticks;
+        let leads = self.raft.role() == RoleName::Leader && !self.stopped;
         self.evaluations.reserved_until.take_if(|until| !leads || *until <= now);
         let end = match leads {
             true => End::Busy,
@@ -359,7 +362,8 @@ impl<W> Replica<W> {
     /// Refuses the commands at the front of each queue whose deadline is no later than `tick`.
     fn refuse_due_by(&mut self, tick: u64, end: End) {
         for user in self.evaluations.queue.users() {
-            while let Some(late) = self.evaluations.pop_if(user, |it| it.deadline <= tick) {
+            while let Some(late) = self.evaluations.pop_if(user, |request| request.deadline <= tick)
+            {
                 self.refuse(late.waiter, end);
             }
         }

@@ -49,11 +49,12 @@ impl HeadroomMonitor {
             self.short_since_ms = now_ms;
         }
         let has_lasted = now_ms >= self.short_since_ms.max(self.copy_seen_ms) + RELEASE_MS;
-        let most = caches.threshold.map(|it| it.min(caches.quota.unwrap_or(u64::MAX)));
-        let unused = most.map(|it| it.saturating_sub(usage.state));
+        let most =
+            caches.threshold.map(|threshold| threshold.min(caches.quota.unwrap_or(u64::MAX)));
+        let unused = most.map(|most| most.saturating_sub(usage.state));
         self.headroom = if has_lasted && passes.ensure_pass_since(self.short_since_ms, now_ms) {
             Headroom::Short
-        } else if unused.is_some_and(|it| lasting.saturating_add(it) < AMPLE * percent) {
+        } else if unused.is_some_and(|unused| lasting.saturating_add(unused) < AMPLE * percent) {
             Headroom::Ample
         } else {
             Headroom::Adequate

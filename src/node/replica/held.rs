@@ -39,7 +39,7 @@ impl<W> Held<W> {
 
     /// Finds the place that an earlier attempt at `command` has kept for its retry.
     pub fn earlier_copy(&mut self, command: &Bytes) -> Option<&mut Waiting<W>> {
-        self.commands.iter_mut().find(|it| it.waiter.is_none() && it.command == command)
+        self.commands.iter_mut().find(|held| held.waiter.is_none() && held.command == command)
     }
 
     /// Holds a command. Returns the waiter if the command has no `claim` and the pool is full.

@@ -49,9 +49,12 @@ impl<W> Replica<W> {
         if std::mem::replace(&mut self.leader_waiters.checked, state) == state && !self.stopped {
             return;
         }
-        let (answer, now, stopped) = (self.not_leader(), self.ticks, self.stopped);
-        let is_due =
-            |it: &mut (Term, u64, W)| it.0 < state.0 || it.1 <= now + CHECK_TICKS || stopped;
+        let answer = self.not_leader();
+        let now = self.ticks;
+        let stopped = self.stopped;
+        let is_due = |(term, deadline, _): &mut (Term, u64, W)| {
+            *term < state.0 || *deadline <= now + CHECK_TICKS || stopped
+        };
         let due = self.leader_waiters.waiting.extract_if(.., is_due);
         self.ended.extend(due.map(|(.., waiter)| (waiter, answer)));
     }

@@ -93,7 +93,8 @@ fn names(ids: &[NodeId]) -> String {
 
 /// Why a joining member is not a voter yet.
 fn catches_up(its: &MemberProgress, last: Index) -> String {
-    let (id, entries) = (its.id, last.saturating_sub(its.matched));
+    let id = its.id;
+    let entries = last.saturating_sub(its.matched);
     match its.round {
         _ if its.silent_ms >= SILENT_MS => {
             format!("node {id} is joining and does not answer: is it running at its address?")

@@ -75,7 +75,8 @@ impl<W> Replica<W> {
         self.resident.committed = bytes.saturating_sub(held) + guaranteed;
         self.memory.note_resident(bytes);
         if let Some(usage) = self.usage() {
-            let (has_copy, now_ms) = (self.has_copy(), self.elapsed_ms());
+            let has_copy = self.has_copy();
+            let now_ms = self.elapsed_ms();
             let Resident { defragmentation, monitor, .. } = &mut self.resident;
             defragmentation.note(usage, has_copy, now_ms);
             if has_copy {
@@ -113,7 +114,8 @@ impl<W> Replica<W> {
 
     /// `None` unless the state machine should defragment now.
     pub(crate) fn defragmentation_effort(&self) -> Option<Effort> {
-        self.resident.defragmentation.effort().filter(|_| !self.has_copy())
+        let effort = self.resident.defragmentation.effort()?;
+        if self.has_copy() { None } else { Some(effort) }
     }
 
     pub(crate) fn end_defragmentation(&mut self) {
@@ -148,7 +150,7 @@ impl<W> Replica<W> {
 
     fn pressure_since(&self, before: u64) -> Pressure {
         let limit = self.plan().enforceable();
-        limit.map_or(Pressure::Low, |it| Pressure::of(it, before, self.resident.now))
+        limit.map_or(Pressure::Low, |limit| Pressure::of(limit, before, self.resident.now))
     }
 
     /// The pressure from a verification or a backup that began at `before` resident bytes.
@@ -194,7 +196,8 @@ impl<W> Replica<W> {
             self.resident.pacing_of_pass = None;
             return false;
         };
-        let (log, now_ms) = (self.snapshot_policy.total(), self.elapsed_ms());
+        let log = self.snapshot_policy.total();
+        let now_ms = self.elapsed_ms();
         let pacing = &mut self.resident.pacing_of_pass;
         pacing.take_if(|(_, began_ms)| now_ms >= *began_ms + PASS_PERIOD_MS);
         let (pacing, began_ms) =
@@ -206,10 +209,12 @@ impl<W> Replica<W> {
     /// Whether writes use up the memory faster than the current snapshot is written.
     fn outrun_snapshot(&mut self) -> bool {
         let is_enforced = |limit: &u64| self.resident.at_snapshot <= *limit;
-        let limit = self.plan().enforceable().filter(is_enforced);
-        let Some(limit) = limit.filter(|_| self.snapshot_policy.is_in_progress()) else {
+        let Some(limit) = self.plan().enforceable().filter(is_enforced) else {
             return false;
         };
+        if !self.snapshot_policy.is_in_progress() {
+            return false;
+        }
         let now_ms = self.elapsed_ms();
         let used = self.resident.committed;
         let pacing = self.resident.pacing.get_or_insert_with(|| {
@@ -225,7 +230,7 @@ impl<W> Replica<W> {
     /// Whether the leader's snapshot is about to replace the state, or is being read.
     pub(crate) fn is_installing(&self) -> bool {
         let newest = self.raft.newest_snapshot();
-        newest.is_some_and(|it| it.meta.last.index > self.raft.applied_index())
+        newest.is_some_and(|snapshot| snapshot.meta.last.index > self.raft.applied_index())
     }
 
     /// Whether a follower drops this message. The leader does not wait for a minority, and sends

@@ -346,7 +346,8 @@ impl<W> Replica<W> {
     /// A restored cluster serves nobody without a lineage, so it waits for an absent founder for
     /// one election timeout only.
     fn establish_lineage(&mut self) {
-        let is_decided = |it: &MemberProgress| it.level.is_some() || self.raft.is_silent(it);
+        let is_decided =
+            |member: &MemberProgress| member.level.is_some() || self.raft.is_silent(member);
         if self.awaits_lineage() && self.raft.member_progress().iter().all(is_decided) {
             self.raft.stop_awaiting_founders();
         }
@@ -579,7 +580,8 @@ impl<W> Replica<W> {
         if output.wants_snapshot && !self.snapshot_policy.is_pending() {
             self.want_snapshot();
         }
-        let (left, is_faulty) = (output.left, output.fault.is_some());
+        let left = output.left;
+        let is_faulty = output.fault.is_some();
         // A thread that does not install snapshots gets no batch while one is pending. Checking and
         // handing out are one step, so that no snapshot can arrive in between.
         let work = match wanted.work {

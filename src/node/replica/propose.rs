@@ -92,7 +92,7 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
         let mut propose = |command| self.raft.propose_at(command, time_ms);
-        let proposed = parts.iter().try_for_each(|it| propose(it.clone()).map(drop));
+        let proposed = parts.iter().try_for_each(|part| propose(part.clone()).map(drop));
         match proposed.and_then(|()| propose(command)) {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);
@@ -108,7 +108,9 @@ impl<W> Replica<W> {
 
     /// Proposes an internal command, which has no waiter.
     pub(in crate::node) fn propose_internal(&mut self, command: Bytes) -> Option<EntryId> {
-        let has_space = !self.stopped && !self.disk_health.is_full();
-        has_space.then(|| self.raft.propose(command).ok()).flatten()
+        if self.stopped || self.disk_health.is_full() {
+            return None;
+        }
+        self.raft.propose(command).ok()
     }
 }

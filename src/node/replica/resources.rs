@@ -258,7 +258,7 @@ impl<W> Replica<W> {
         let space = self.resources.cluster_space;
         let members = self.raft.configuration().configuration.contacts();
         let causes = members.filter(|member| self.space_of(member) == space);
-        (space, causes.map(|it| it.id).collect())
+        (space, causes.map(|member| member.id).collect())
     }
 
     fn space_of(&self, member: &Member) -> Space {
@@ -275,7 +275,7 @@ impl<W> Replica<W> {
         self.resources.headroom = self.headroom();
         let may_rise = self.resources.headroom == Headroom::Ample
             && self.raft.role() == RoleName::Leader
-            && self.headrooms().all(|it| it == Headroom::Ample);
+            && self.headrooms().all(|headroom| headroom == Headroom::Ample);
         if !may_rise {
             self.resources.ample_since = self.ticks;
         }
@@ -305,8 +305,10 @@ impl<W> Replica<W> {
         if self.own_space() != Space::Low {
             return None;
         }
-        let (members, heard) = (&self.raft.configuration().configuration, self.raft.heard());
-        let is_able = |it: &Member| self.space_of(it) == Space::Enough && heard.contains(&it.id);
+        let members = &self.raft.configuration().configuration;
+        let heard = self.raft.heard();
+        let is_able =
+            |member: &Member| self.space_of(member) == Space::Enough && heard.contains(&member.id);
         let able = members.voters().filter(|voter| is_able(voter));
         let best = self.raft.best_successor(able.map(|voter| voter.id))?;
         members.has_quorum(is_able).then_some(best)
@@ -330,7 +332,7 @@ impl<W> Replica<W> {
         let ms_since = |tick: u64| (self.ticks - tick) * self.raft.tick_ms();
         if caches.can_shrink
             && ms_since(self.resources.threshold_moved_at) >= LOWER_AFTER_MS
-            && self.headrooms().any(|it| it == Headroom::Short)
+            && self.headrooms().any(|headroom| headroom == Headroom::Short)
         {
             return Some(caches.lower);
         }
@@ -368,7 +370,7 @@ impl<W> Replica<W> {
             Space::Compacting => short_ms >= RELEASE_AFTER_MS,
             Space::NoMemory | Space::Low => true,
         };
-        let release = resources.own.and_then(|own| own.release.filter(|_| lacks_space));
+        let release = if lacks_space { resources.own.and_then(|own| own.release) } else { None };
         let command = if smallest == logged {
             release.or_else(|| self.threshold_command()).map(Bytes::from_static)
         } else {

@@ -83,8 +83,8 @@ impl SlowCommands {
 
     /// Returns whether a waiting command may have room now.
     pub fn note_applied(&mut self, applied: Index, now_ms: u64) -> bool {
-        let (before, was_slow) =
-            (self.unapplied.len(), now_ms > self.batch_began_ms + SLOW_BATCH_MS);
+        let before = self.unapplied.len();
+        let was_slow = now_ms > self.batch_began_ms + SLOW_BATCH_MS;
         while let Some((_, user)) = self.unapplied.pop_front_if(|(index, _)| *index <= applied) {
             let window = self.windows.entry(user).or_default();
             window.used -= 1;

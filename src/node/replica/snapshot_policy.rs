@@ -94,8 +94,8 @@ impl SnapshotPolicy {
 
     /// Records the resources of the state machine as it was restored.
     pub fn restored(&mut self, resources: Option<Resources>) {
-        self.memory = resources.and_then(|it| it.memory_limit);
-        self.mark(resources.map(|it| it.snapshot_bytes));
+        self.memory = resources.and_then(|resources| resources.memory_limit);
+        self.mark(resources.map(|resources| resources.snapshot_bytes));
         self.marks.1 = self.marks.0;
     }
 
@@ -154,7 +154,7 @@ impl SnapshotPolicy {
     }
 
     pub fn is_due(&self) -> bool {
-        let enough = self.enough().filter(|_| self.to_replay == 0);
+        let enough = if self.to_replay == 0 { self.enough() } else { None };
         let is_enough = |bytes| self.applied >= bytes || self.is_replay_slow();
         !self.in_progress && (self.wanted || enough.is_some_and(is_enough))
     }
@@ -202,7 +202,7 @@ impl SnapshotPolicy {
     /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
-        let memory = self.memory.filter(|_| self.loads_whole_log);
+        let memory = if self.loads_whole_log { self.memory } else { None };
         let most = Plan::new(memory).recovered_log() as u64;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
         Some(bytes.max(self.last_bytes).min(most).max(1))

@@ -52,8 +52,11 @@ impl TimedProposal {
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
         let has_writers = proposed.term == raft.term()
             && (raft.last().index > proposed.index || raft.time_ms() < self.pauses_until_ms);
-        let pause_ends_ms =
-            if has_writers { self.applied_ms.map_or(0, |it| it + PAUSE_MS) } else { 0 };
+        let pause_ends_ms = if has_writers {
+            self.applied_ms.map_or(0, |applied_ms| applied_ms + PAUSE_MS)
+        } else {
+            0
+        };
         (is_up_to_date && raft.time_ms() >= pause_ends_ms.max(*from_ms)).then_some(command)
     }
 }

@@ -100,11 +100,13 @@ impl<W> Replica<W> {
     /// Puts a report before the first heartbeat response, so that the leader has the report when
     /// that response confirms a read.
     pub(super) fn add_clock_report(&mut self, messages: &mut Vec<Envelope>) {
-        let is_response = |it: &Envelope| matches!(it.message, Message::HeartbeatReply { .. });
+        let is_response =
+            |envelope: &Envelope| matches!(envelope.message, Message::HeartbeatReply { .. });
         let Some(place) = messages.iter().position(is_response) else {
             return;
         };
-        let (term, now) = (messages[place].term, self.unix_clock.uptime_us);
+        let term = messages[place].term;
+        let now = self.unix_clock.uptime_us;
         let is_recent = |(of, at)| of == term && now - at < REPORT_INTERVAL_US;
         if !self.unix_clock.reported.is_some_and(is_recent)
             && let Some(unix_us) = self.own_unix_us()
@@ -147,7 +149,9 @@ impl<W> Replica<W> {
 
     /// For how many ticks this node has led and been able to log an offset.
     fn ticks_with_clock(&self) -> Option<u64> {
-        self.own_unix_us().filter(|_| self.raft.role() == RoleName::Leader)?;
+        if self.own_unix_us().is_none() || self.raft.role() != RoleName::Leader {
+            return None;
+        }
         let since = self.unix_clock.able_since;
         let since = since.filter(|(term, _)| *term == self.raft.term());
         Some(since.map_or(0, |(_, tick)| self.ticks - tick))
@@ -170,7 +174,7 @@ impl<W> Replica<W> {
     /// The latest time that a quorum has reached, in microseconds; `None` without their reports.
     fn quorum_unix_us(&self) -> Option<u64> {
         let members = &self.raft.configuration().configuration;
-        let time = members.quorum_value(|it| self.unix_clock.time_of(it.id).unwrap_or(0));
+        let time = members.quorum_value(|member| self.unix_clock.time_of(member.id).unwrap_or(0));
         let is_near = |own: &u64| (0..=MAX_DELAY_US).contains(&(*own as i64 - time as i64));
         (time > 0).then(|| self.own_unix_us().filter(is_near).unwrap_or(time))
     }
@@ -178,18 +182,22 @@ impl<W> Replica<W> {
     /// The offset to log now, and whether it may set the clock back.
     fn wanted_offset(&self, ticks: u64) -> Option<(i64, bool)> {
         let offset_of = |unix_us: u64| (unix_us / 1000) as i64 - self.raft.time_ms() as i64;
-        let (clock, reached) = (&self.unix_clock, offset_of(self.quorum_unix_us()?));
+        let clock = &self.unix_clock;
+        let reached = offset_of(self.quorum_unix_us()?);
         if clock.first.term != self.raft.term() {
             return Some((reached, false));
         }
         let is_applied = self.raft.applied_index() >= clock.proposed.index;
-        let logged = self.resources.unix_offset_ms().filter(|_| is_applied)?;
+        let logged = self.resources.unix_offset_ms()?;
+        if !is_applied {
+            return None;
+        }
         if reached > logged.saturating_add(MAX_BEHIND_MS) {
             return Some((reached, false));
         }
         // The earliest time that a quorum has not passed. The first reports may all be delayed.
         let members = &self.raft.configuration().configuration;
-        let inverted = |it: &Member| clock.time_of(it.id).map_or(0, |time| !time);
+        let inverted = |member: &Member| clock.time_of(member.id).map_or(0, |time| !time);
         let not_passed = offset_of(!members.quorum_value(inverted));
         let is_ahead = not_passed < logged.saturating_sub(MAX_AHEAD_MS);
         (is_ahead && ticks >= self.period_ticks()).then_some((not_passed, true))
@@ -206,7 +214,7 @@ impl<W> Replica<W> {
             && let Some((offset_ms, may_go_back)) = self.wanted_offset(ticks)
             && let Some(command) = self.unix_clock.command
             && let Some(id) =
-                command(offset_ms, may_go_back).and_then(|it| self.propose_internal(it))
+                command(offset_ms, may_go_back).and_then(|command| self.propose_internal(command))
         {
             self.unix_clock.proposed = id;
             if self.unix_clock.first.term != id.term {
@@ -219,10 +227,11 @@ impl<W> Replica<W> {
     /// At the leader, the largest distance of a clock from the majority's, and its member.
     pub(crate) fn clock_gauges(&self) -> [(&'static str, u64); 2] {
         let leads = self.raft.role() == RoleName::Leader;
-        let right = self.quorum_unix_us().filter(|_| leads);
+        let right = if leads { self.quorum_unix_us() } else { None };
         let members = self.raft.configuration().configuration.contacts();
         let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(right?) / 1000, id));
-        let (skew_ms, id) = members.filter_map(|it| skew_of(it.id)).max().unwrap_or_default();
+        let (skew_ms, id) =
+            members.filter_map(|member| skew_of(member.id)).max().unwrap_or_default();
         [(gauge::CLOCK_SKEW_MS, skew_ms), (gauge::CLOCK_SKEW_NODE, id)]
     }
 }

@@ -53,7 +53,7 @@ impl<W> Writes<W> {
 
     /// As [`take`](Self::take), but leaves the waiter of another entry.
     pub fn take_if_of(&mut self, id: EntryId) -> Option<W> {
-        self.waiting.get(&id.index).filter(|it| it.term == id.term)?;
+        self.waiting.get(&id.index).filter(|write| write.term == id.term)?;
         self.take(id)?.ok()
     }
 

@@ -125,7 +125,8 @@ impl<S: StateMachine> Intake<S> {
         let at = sync::now();
         self.shared.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
-        let (inputs, mut has_scripts) = (self.inputs.drain(..), false);
+        let inputs = self.inputs.drain(..);
+        let mut has_scripts = false;
         let feed = |replica: &mut Replica<Waiter<S::Reply>>| {
             for input in inputs {
                 match input {

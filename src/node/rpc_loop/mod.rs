@@ -211,7 +211,8 @@ fn authorize_and_serve<S: StateMachine>(
     reply: ReplyTo,
     permit: Option<Claim>,
 ) {
-    let (node, arrived) = (shared.clone(), shared.uptime());
+    let node = shared.clone();
+    let arrived = shared.uptime();
     let audited = PendingAudit::of(shared, &ask, &reply);
     access::authorize(shared, ask, reply.who(), timeout, move |authorized| {
         drop(permit);

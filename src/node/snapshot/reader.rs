@@ -44,7 +44,8 @@ impl ChunkReader {
         files: &Snapshots,
         request: ChunkRequest,
     ) -> Result<Envelope, Box<Gone>> {
-        let (to, last) = (request.to, request.snapshot.meta.last);
+        let to = request.to;
+        let last = request.snapshot.meta.last;
         let read = self.read(files, &request);
         let data = match read {
             Ok(data) => data,

@@ -60,7 +60,7 @@ impl<S: StateMachine> Snapshotter<S> {
                     // A late `snapshot_gone` may have made the core forget the snapshot on disk.
                     // Report it again, or the core would request superseded snapshots forever.
                     let newest = shared.files.snapshots.newest();
-                    let there = newest.filter(|_| is_superseded(&*error));
+                    let there = if is_superseded(&*error) { newest } else { None };
                     shared.update(|replica| match there {
                         Some(info) => replica.snapshot_taken(stored_as(info)),
                         None => replica.snapshot_failed(),

@@ -244,7 +244,7 @@ impl Leader {
             }
             _ if let Some(Extension::ReadIndexRequest { id }) = Extension::of(&message) => {
                 if let Some(progress) = self.progress.get_mut(&sender)
-                    && progress.read_request.is_none_or(|it| it.id != id)
+                    && progress.read_request.is_none_or(|request| request.id != id)
                 {
                     progress.read_request = Some(ReadRequest { id, round: None });
                 }

@@ -24,13 +24,16 @@ impl Leader {
     /// A request shows that its sender was in this term after its reads arrived. So if the sender
     /// and this node are a quorum, as in a cluster of three, no later leader existed by then.
     pub(super) fn start_read_requests(&mut self, common: &mut Common) -> bool {
-        let is_new = |it: &Progress| it.read_request.is_some_and(|it| it.round.is_none());
-        let (index, next_round) = (common.log.committed(), self.reads.number() + 1);
+        let is_new = |progress: &Progress| {
+            progress.read_request.is_some_and(|request| request.round.is_none())
+        };
+        let index = common.log.committed();
+        let next_round = self.reads.number() + 1;
         let mut needs_round = false;
         while !self.holds_read_requests
-            && let Some((&id, sender)) = self.progress.iter().find(|(_, it)| is_new(it))
+            && let Some((&id, sender)) = self.progress.iter().find(|(_, progress)| is_new(progress))
         {
-            let is_sender = |it: &Progress| Index::from(std::ptr::eq(it, sender));
+            let is_sender = |progress: &Progress| Index::from(std::ptr::eq(progress, sender));
             let confirms = |member: &Member| self.reached(common, member, 1, is_sender) == 1;
             if common.configuration().has_quorum(confirms) {
                 self.send_read_index(common, id, index);

@@ -43,7 +43,8 @@ impl Leader {
     }
 
     fn send_heartbeats_if(&mut self, common: &mut Common, is_due: fn(&Progress, Index) -> bool) {
-        let (round, committed) = (self.reads.number(), common.log.committed());
+        let round = self.reads.number();
+        let committed = common.log.committed();
         let matched_by_all = self.matched_by_all(common);
         for (id, progress) in &mut self.progress {
             // Past its match index the follower may have conflicting entries.
@@ -93,8 +94,8 @@ impl Leader {
         let needed = sending.map(|sending| (sending.last(), sending.received()));
         // Cancel queued disk reads for chunks that the follower no longer needs.
         common.snapshots.keep_requests(id, needed);
-        let (chunk_bytes, window) =
-            (common.config.snapshot_part_bytes, common.config.snapshot_window_bytes);
+        let chunk_bytes = common.config.snapshot_part_bytes;
+        let window = common.config.snapshot_window_bytes;
         while let Some((snapshot, chunk)) = progress.next_chunk(chunk_bytes, window) {
             common.request_chunk(to, snapshot, chunk);
         }
@@ -112,22 +113,22 @@ impl Leader {
 
     /// Whether a follower is ready for entries that must be read from disk.
     pub(crate) fn needs_log_read(&self, common: &Common) -> bool {
-        self.progress.values().any(|it| needs_disk(common, it))
+        self.progress.values().any(|progress| needs_disk(common, progress))
     }
 
     /// Whether a follower waits for entries from the leader's disk. A queued read counts too,
     /// because a hung disk may block the I/O thread before that read begins.
     pub(crate) fn awaits_log_read(&self, common: &Common) -> bool {
         // `active` would not do here, because every quorum check clears it.
-        let responds = |it: &Progress| it.silent_ticks < common.config.election_ticks;
+        let responds = |progress: &Progress| progress.silent_ticks < common.config.election_ticks;
         let mut followers = self.progress.values();
-        followers.any(|it| responds(it) && is_ready_for_disk(common, it))
+        followers.any(|progress| responds(progress) && is_ready_for_disk(common, progress))
     }
 
     /// Takes the next read. The follower that is nearest to catching up comes first.
     pub(crate) fn take_log_read(&mut self, common: &Common) -> Option<LogRead> {
-        let ready = self.progress.iter_mut().filter(|it| needs_disk(common, it.1));
-        let (id, progress) = ready.max_by_key(|it| it.1.next())?;
+        let ready = self.progress.iter_mut().filter(|(_, progress)| needs_disk(common, progress));
+        let (id, progress) = ready.max_by_key(|(_, progress)| progress.next())?;
         progress.awaits_disk = true;
         Some(LogRead {
             to: *id,
@@ -143,7 +144,7 @@ impl Leader {
             return;
         };
         progress.awaits_disk = false;
-        let is_next = entries.first().is_some_and(|it| it.id.index == progress.next());
+        let is_next = entries.first().is_some_and(|entry| entry.id.index == progress.next());
         if is_next && needs_disk(common, progress) {
             send_entries(common, id, progress, entries);
         }
@@ -241,13 +242,15 @@ fn is_ready_for_disk(common: &Common, progress: &Progress) -> bool {
 
 /// Sends a follower its next entries.
 fn send_entries(common: &mut Common, id: NodeId, progress: &mut Progress, entries: Vec<Entry>) {
-    let (next, weight) = (progress.next(), entries.iter().map(Entry::weight).sum());
+    let next = progress.next();
+    let weight = entries.iter().map(Entry::weight).sum();
     progress.record_sent(next - 1 + entries.len() as Index, weight);
     send_append(common, receiver(id, progress), next, entries);
 }
 
 fn send_append(common: &mut Common, to: Receiver, next: Index, entries: Vec<Entry>) {
-    let (log, index) = (&common.log, next - 1);
+    let log = &common.log;
+    let index = next - 1;
     let term = log.term_at(index).or_else(|| log.on_disk.term_at(index));
     let term = term.expect("next is in the log");
     let prev = EntryId { term, index };

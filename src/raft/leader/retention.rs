@@ -42,8 +42,8 @@ impl Leader {
     /// The first entry that each slow follower needs and can still get.
     pub fn first_needed(&self, common: &Common) -> impl Iterator<Item = Index> {
         let silence = SILENCE.saturating_mul(common.config.election_ticks);
-        let members = self.progress.values().filter(|it| it.departing.is_none());
-        let heard = members.filter(move |it| it.silent_ticks < silence);
+        let members = self.progress.values().filter(|progress| progress.departing.is_none());
+        let heard = members.filter(move |progress| progress.silent_ticks < silence);
         let firsts = heard.filter_map(Progress::lagging_from);
         firsts.filter(|first| *first > common.log.compacted())
     }

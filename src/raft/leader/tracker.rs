@@ -134,7 +134,8 @@ impl Leader {
 
     /// A joining member that has caught up, if there is one.
     pub(crate) fn caught_up(&mut self, common: &mut Common) -> Option<NodeId> {
-        let (last, election_ticks) = (common.log.last().index, common.config.election_ticks);
+        let last = common.log.last().index;
+        let election_ticks = common.config.election_ticks;
         let mut ready = None;
         for (id, progress) in &mut self.progress {
             let matched = progress.matched();

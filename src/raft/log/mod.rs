@@ -474,7 +474,8 @@ impl Log {
         // Up to `prev` the leader's log has no term above `prev`'s: entries of higher terms differ.
         let possible = self.last_index_up_to_term(prev.term).min(prev.index);
         let is_held = possible == prev.index && prev.index > self.start();
-        match self.term_at(prev.index).filter(|_| is_held) {
+        let own_term = if is_held { self.term_at(prev.index) } else { None };
+        match own_term {
             None => Conflict { term: None, first_index: possible + 1 },
             Some(term) => Conflict {
                 term: Some(term),

@@ -50,7 +50,7 @@ impl ReadAhead {
 
     /// Removes the entry `from` and all that follow it.
     pub fn split_off(&mut self, from: Index) -> VecDeque<Entry> {
-        let kept = self.entries.partition_point(|it| it.id.index < from);
+        let kept = self.entries.partition_point(|entry| entry.id.index < from);
         if kept == 0 {
             return std::mem::take(self).entries;
         }

@@ -90,7 +90,9 @@ impl Follower {
     /// Keeps this node active in the quorum check of a leader that it has heard recently. Safe,
     /// because it equals a delayed reply, and round 0 confirms no read.
     pub fn repeat_heartbeat_reply(&self, common: &mut Common) {
-        if let Some(leader) = self.leader().filter(|_| self.hears_leader(common)) {
+        if let Some(leader) = self.leader()
+            && self.hears_leader(common)
+        {
             let level = common.config.level;
             common.respond(leader, Message::HeartbeatReply { round: 0, level });
         }
