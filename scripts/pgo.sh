@@ -76,7 +76,7 @@ train_redis() { # OPTION...
 }
 
 train_etcd_and_http() { # PORT
-    local kind load=(curl -q --silent --show-error --fail --fail-early --noproxy '*' --parallel)
+    local kind load=(curl -q --no-progress-meter --fail --fail-early --noproxy '*' --parallel)
     for kind in put get txn; do
         "$WORK/release/etcd-load" "127.0.0.1:$1" clients=32 "kind=$kind" warm_up=0 seconds=2
     done
