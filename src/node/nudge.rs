@@ -2,6 +2,10 @@
 //!
 //! [`Handle::start`](super::Handle::start) nudges [`Task::Replicate`], so a new entry is replicated
 //! at once and not at the next tick.
+//!
+//! Any thread that leaves work for a task nudges it, after releasing the replica lock. Each channel
+//! holds one token, so a nudge never blocks, and many nudges cost one wake-up. None is lost: a task
+//! that is nudged during a step takes another.
 
 use super::runtime::sync::{Nudged, nudges};
 

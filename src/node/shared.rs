@@ -65,9 +65,9 @@ pub struct Environment {
 /// The state that a node's tasks share.
 ///
 /// Lock order: `sending`, the machine lock in `execution`, `replica`. No other of these locks is
-/// taken under those of `files`, `membership`, `copied`, `stop_error`, `scheduling` and `stages`, and
-/// those of `stages` are not taken under `replica`. Under `replica`, no system call is made and no
-/// waiter is answered.
+/// taken under those of `files`, `membership`, `copied`, `stop_error`, `scheduling` and `stages`,
+/// and those of `stages` are not taken under `replica`. Under `replica`, no system call is made and
+/// no waiter is answered.
 pub struct Shared<S: StateMachine> {
     pub(super) config: Config,
     replica: Mutex<Replica<Waiter<S::Reply>>>,
@@ -161,7 +161,8 @@ impl<S: StateMachine> Shared<S> {
         replica
     }
 
-    /// Locks the replica for reading. Use [`update`](Self::update) to change it.
+    /// Locks the replica without collecting its output. A change that may cause messages, work or
+    /// replies needs [`update`](Self::update) instead.
     pub(super) fn replica(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
         self.replica.lock()
     }

@@ -100,7 +100,7 @@ impl Raft {
         self.common.config.admitted = true;
     }
 
-    /// Reports the monotonic clock, whose origin is arbitrary. Call this before every other input:
+    /// Sets the monotonic clock, whose origin is arbitrary. Call this before every other input:
     /// cluster time follows the clock, while ticks only drive timeouts.
     pub fn clock_shows(&mut self, now: Duration) {
         let config = &self.common.config;

@@ -94,7 +94,7 @@ impl Raft {
         self.common.time.ms()
     }
 
-    /// The highest index known to be committed.
+    /// Returns the commit index: the highest index known to be committed.
     pub fn commit(&self) -> Index {
         self.common.log.committed()
     }

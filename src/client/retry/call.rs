@@ -703,7 +703,7 @@ impl Call {
         matches!(last, Some(AttemptError::TooManyInFlight))
     }
 
-    /// The last failure at each server that was tried, by server index.
+    /// Returns the last error at each server that was tried, by server index.
     pub fn last_words(&self, routes: &Routes) -> Vec<EndpointError> {
         let word = |(server, word): (&usize, &AttemptError)| EndpointError {
             server: routes.address(*server).to_string(),

@@ -1,8 +1,11 @@
-//! All sessions of the store: opens, finds and ends sessions, and bounds their number and the
-//! replies that they keep together.
+//! The duplicate table (paper section 8, thesis 6.3): each client's session keeps its replies by
+//! sequence number.
 //!
-//! A session is the memory that makes a repeated command recognisable (thesis 6.3; one session is
-//! in `session`). The memory for sessions must be bounded, so a session ends in one of three ways:
+//! The state machine calls [`Sessions::execute_once`] for each logged write. The table has no lock
+//! of its own: it is replicated state under the machine lock, and snapshots include it. A write runs
+//! at most once for each session and number, and its retry gets the saved reply on any replica.
+//!
+//! The memory for sessions must be bounded, so a session ends in one of three ways:
 //! - Its client closes it.
 //! - No command uses it for longer than `session_ttl_ms` of cluster time: it *expires*.
 //! - There are `max_sessions` and one more is opened, or all of them together keep more than

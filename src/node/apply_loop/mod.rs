@@ -1,5 +1,9 @@
 //! The apply loop: applies committed entries in log order and answers the waiting requests.
 //!
+//! A [nudge](super::nudge) wakes the `apply` thread when entries commit or reads are confirmed. A
+//! batch holds the machine lock throughout, and the replica lock only to take its work and report
+//! it. Each entry is applied once in a run, and a read is answered only after its read index.
+//!
 //! The thread that holds the machine lock ([`state`]) applies. For a [quick](StateMachine::QUICK)
 //! machine that is usually the RPC loop or the log writer, whose input committed the entries:
 //! waking the `apply` thread would cost more than the work. The `apply` thread ([`run`]) takes:
@@ -61,7 +65,7 @@ fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
     Ok(has_begun)
 }
 
-/// Finishes a batch of the `apply` thread, and answers its large reads after releasing the lock.
+/// Applies a batch of the `apply` thread, and answers its large reads after releasing the lock.
 fn apply_with_large_reads<S: StateMachine>(
     mut machine: impl DerefMut<Target = Machine<S>>,
     shared: &Shared<S>,

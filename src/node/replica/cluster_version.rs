@@ -116,7 +116,7 @@ impl<W> Replica<W> {
         self.cluster_version.in_force
     }
 
-    /// Records the cluster version at the applied index.
+    /// Sets the cluster version at the applied index.
     pub fn has_level(&mut self, level: u32) {
         self.cluster_version.in_force = level;
     }

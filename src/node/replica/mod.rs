@@ -99,7 +99,8 @@ pub struct Replica<W> {
     /// The term that this node led after the last input; `None` if it did not lead.
     led: Option<Term>,
     snapshot_policy: SnapshotPolicy,
-    /// How many have been handed out.
+    /// The number of the latest membership update. It keeps a delayed thread from publishing an
+    /// older one.
     membership_updates: u64,
     disk_health: DiskHealth,
     cluster_version: ClusterVersion,
@@ -303,7 +304,7 @@ impl<W> Replica<W> {
         self.fail_requests_if_deposed();
     }
 
-    /// A peer's port is closed; see [`Raft::absent`].
+    /// Reports that a peer refuses connections; see [`Raft::absent`].
     pub fn absent(&mut self, peer: NodeId) {
         self.raft.absent(peer);
     }
@@ -412,7 +413,7 @@ impl<W> Replica<W> {
         self.raft.change(change, force)
     }
 
-    /// All writes up to this one are durable.
+    /// Reports that all writes up to this one are persisted.
     pub fn durable(&mut self, write: WriteId) {
         self.raft.durable(write);
         self.disk_health.note_durable();
@@ -447,22 +448,22 @@ impl<W> Replica<W> {
         self.raft.log_read(read, entries);
     }
 
-    /// A snapshot chunk has been stored; see [`Raft::part_stored`].
+    /// Reports that a snapshot chunk is stored; see [`Raft::part_stored`].
     pub fn part_stored(&mut self, last: EntryId, received: u64) {
         self.raft.part_stored(last, received);
     }
 
-    /// A chunk to send cannot be read; see [`Raft::snapshot_gone`].
+    /// Reports that a chunk to send cannot be read; see [`Raft::snapshot_gone`].
     pub fn snapshot_gone(&mut self, to: NodeId, gone: &StoredSnapshot) {
         self.raft.snapshot_gone(to, gone);
     }
 
-    /// A snapshot on this node's disk was found damaged; see [`Raft::snapshot_lost`].
+    /// Reports that a snapshot on this node's disk is damaged; see [`Raft::snapshot_lost`].
     pub fn snapshot_lost(&mut self, lost: &StoredSnapshot) {
         self.raft.snapshot_lost(lost);
     }
 
-    /// A snapshot from the leader is durable; see [`Raft::install`].
+    /// Reports that a snapshot from the leader is durable; see [`Raft::install`].
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
         self.snapshot_policy.installed(snapshot.bytes);
         self.resident.mark_snapshot();
@@ -548,7 +549,7 @@ impl<W> Replica<W> {
         Some(SnapshotMeta { last: applied, time_ms, configuration })
     }
 
-    /// The snapshot that was being written is durable; see [`Raft::snapshot_taken`].
+    /// Reports that this node's new snapshot is durable; see [`Raft::snapshot_taken`].
     pub fn snapshot_taken(&mut self, snapshot: StoredSnapshot) {
         self.snapshot_policy.taken(snapshot.bytes);
         let most = self.snapshot_policy.most_retained();

@@ -10,7 +10,7 @@ use crate::raft::{
 };
 use crate::wire::client::Doubt;
 
-/// The kinds of work that a thread takes now; see [`Room`](crate::raft::Capacity).
+/// The kinds of work that a thread takes now; see [`Capacity`](crate::raft::Capacity).
 #[derive(Clone, Copy, Debug)]
 pub struct ReadyFilter {
     /// Messages to send.
@@ -92,7 +92,7 @@ pub struct Remaining {
     pub work: bool,
 }
 
-/// How a request ends without having been executed here.
+/// A request's error: a refusal, or an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// Refused, not executed: this node does not lead.
