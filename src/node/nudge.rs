@@ -1,7 +1,8 @@
 //! The nudge: how one task wakes another.
 //!
-//! [`Handle::start`](super::Handle::start) nudges [`Task::Replicate`], so a new entry is replicated
-//! at once and not at the next tick.
+//! [`Handle::start`](super::Handle::start) nudges [`Task::Replicate`], the log writer, which sends
+//! and syncs the new entry as soon as it is free. The RPC loop sends clients' entries itself, and
+//! nudges the log writer only to sync them.
 //!
 //! Any thread that leaves work for a task nudges it, after releasing the replica lock. Each channel
 //! holds one token, so a nudge never blocks, and many nudges cost one wake-up. None is lost: a task
@@ -14,7 +15,7 @@ use super::runtime::sync::{Nudged, nudges};
 pub enum Task {
     /// The apply loop.
     Apply,
-    /// The [`LogWriter`](super::steps::LogWriter).
+    /// The [`LogWriter`](super::steps::LogWriter), which syncs the local log on every node.
     Replicate,
     /// The [`IoWorker`](super::steps::IoWorker).
     Carry,

@@ -1,8 +1,10 @@
 //! The ticker: turns elapsed time into the ticks that drive elections, heartbeats and timeouts.
 //!
 //! A timer wakes the `ticker` thread for each tick, and a nudge only to stop it. A step locks
-//! `sending` and the replica, delivers the ticks, and sends the resulting messages. It never waits
-//! for a log write or a command, so a slow disk or state machine does not stop heartbeats.
+//! `sending` and the replica, delivers the ticks, and sends the resulting messages. It also ends
+//! overdue requests, and during a slow command it answers renewals and logins
+//! [early](super::apply_loop::early). It never waits for a log write or the machine lock, so a slow
+//! disk or state machine does not stop heartbeats.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

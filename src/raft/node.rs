@@ -123,8 +123,10 @@ impl Raft {
     /// member look dead.
     pub(crate) fn note_stall(&mut self, is_stalled: bool) {
         match &mut self.role {
-            Role::Follower(it) if is_stalled => it.repeat_heartbeat_reply(&mut self.common),
-            Role::Leader(it) if is_stalled => it.excuse_silence(),
+            Role::Follower(follower) if is_stalled => {
+                follower.repeat_heartbeat_reply(&mut self.common)
+            }
+            Role::Leader(leader) if is_stalled => leader.excuse_silence(),
             _ => {}
         }
     }

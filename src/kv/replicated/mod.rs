@@ -395,7 +395,7 @@ impl StateMachine for Kv {
     }
 
     fn needs_evaluation(command: &[u8]) -> bool {
-        matches!(Logged::open(command), Logged::Redis(it) if it.traits.are(SCRIPT))
+        matches!(Logged::open(command), Logged::Redis(request) if request.traits.are(SCRIPT))
     }
 
     fn evaluate(&self, at: At, command: &Bytes) -> Bytes {

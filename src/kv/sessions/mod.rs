@@ -1,17 +1,19 @@
 //! The duplicate table (paper section 8, thesis 6.3): each client's session keeps its replies by
 //! sequence number.
 //!
-//! The state machine calls [`Sessions::execute_once`] for each logged write. The table has no lock
-//! of its own: it is replicated state under the machine lock, and snapshots include it. A write runs
-//! at most once for each session and number, and its retry gets the saved reply on any replica.
+//! The state machine calls [`Sessions::execute_once`] for each logged command that has a session
+//! and a number. The table has no lock of its own: it is replicated state under the machine lock,
+//! and snapshots include it. Such a command runs at most once. Its retry gets the saved reply on
+//! any replica, or a refusal once the client has reported that it no longer waits for that reply.
+//! Only a lease renewal, which is safe to repeat, also runs if its session is full or gone.
 //!
-//! The memory for sessions must be bounded, so a session ends in one of three ways:
-//! - Its client closes it.
+//! The memory for sessions must be bounded, so a session ends in one of these ways:
+//! - Its client closes it, or the cluster is restored or recovered.
 //! - No command uses it for longer than `session_ttl_ms` of cluster time: it *expires*.
-//! - There are `max_sessions` and one more is opened, or all of them together keep more than
-//!   `max_reply_bytes` of replies. The least recently used session is removed first. Refusing new
-//!   sessions instead would let clients that were killed, and left their sessions behind, lock out
-//!   everybody else.
+//! - There are `max_sessions` and one more is opened, or all of them together keep more replies
+//!   than `max_reply_bytes` or the quota allows. The least recently used session is removed first.
+//!   Refusing new sessions instead would let clients that were killed, and left their sessions
+//!   behind, lock out everybody else.
 //!
 //! # An expired session is removed from memory later
 //! Whether a session has expired is decided by comparing its last use with the current cluster
@@ -51,7 +53,7 @@ pub(crate) struct Sessions {
     /// the map, changing a session copies only that session, and not all sessions in the same node
     /// of the map.
     by_id: OrdMap<SessionId, Arc<SessionState>>,
-    /// The sessions of `by_id`, in the order in which they expire. The key is the log index of a
+    /// The sessions of `by_id`, in the order in which they expire. The key is the revision of a
     /// command that used the session, [`SessionState::listed`]: the last such command, or an
     /// earlier one.
     ///
@@ -113,7 +115,7 @@ impl Sessions {
         }
     }
 
-    /// Opens a session, whose id is the index of the command. If there are `max_sessions` already,
+    /// Opens a session, whose id is the command's revision. If there are `max_sessions` already,
     /// the least recently used session is removed first, so opening a session never fails.
     pub fn open(&mut self, at: At, principal: Principal, limits: &Limits) -> Reply {
         while self.len() >= limits.max_sessions {
@@ -153,8 +155,8 @@ impl Sessions {
     }
 
     /// Answers an operation of a session: with the reply that it got before, with a refusal, or
-    /// by calling `execute` and keeping the reply. An operation takes effect once because `execute`
-    /// is called here only, and [`SessionState::admit`] allows it once for each number.
+    /// by calling `execute` and keeping the reply. [`SessionState::admit`] allows that call once
+    /// for each number.
     pub fn execute_once(
         &mut self,
         at: At,

@@ -45,7 +45,8 @@ pub(super) fn begin<S: StateMachine>(
         return false;
     };
     let waiters = rest.iter_mut().filter_map(|(entry, waiter)| {
-        let is_candidate = matches!(&entry.payload, Payload::Command(it) if !S::is_slow(it));
+        let is_candidate =
+            matches!(&entry.payload, Payload::Command(command) if !S::is_slow(command));
         Some((entry.id.index, waiter.take_if(|_| is_candidate)?))
     });
     *shared.execution.early.0.lock() =

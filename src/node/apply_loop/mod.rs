@@ -1,15 +1,17 @@
 //! The apply loop: applies committed entries in log order and answers the waiting requests.
 //!
-//! A [nudge](super::nudge) wakes the `apply` thread when entries commit or reads are confirmed. A
-//! batch holds the machine lock throughout, and the replica lock only to take its work and report
-//! it. Each entry is applied once in a run, and a read is answered only after its read index.
+//! A [nudge](super::nudge) wakes the `apply` thread for committed entries and confirmed reads that
+//! another thread leaves to it. A batch holds the machine lock throughout, and the replica lock
+//! only to take its work and report it. Each entry is applied once in a run, and a read is answered
+//! only after its read index.
 //!
 //! The thread that holds the machine lock ([`state`]) applies. For a [quick](StateMachine::QUICK)
 //! machine that is usually the RPC loop or the log writer, whose input committed the entries:
 //! waking the `apply` thread would cost more than the work. The `apply` thread ([`run`]) takes:
 //!
-//! - entries that commit while another thread applies;
-//! - snapshot installs and large reads, which would stall the other two threads;
+//! - entries that commit while another thread applies, or while the log writer has more to write;
+//! - snapshot installs, large reads, slow commands and the rest of a long batch, which would stall
+//!   the other two threads;
 //! - everything, if the machine is not quick or its last batch was slow.
 //!
 //! The `apply` thread answers large reads from a [copy](StateMachine::copy) if the machine has one,

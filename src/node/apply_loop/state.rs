@@ -165,7 +165,7 @@ impl<S: StateMachine> Machine<S> {
         let mut is_first = true;
         let tracked = shared.execution.tracker.batch();
         while let Some((next, _)) = entries.as_slice().first() {
-            let is_slow = matches!(&next.payload, Payload::Command(it) if S::is_slow(it));
+            let is_slow = matches!(&next.payload, Payload::Command(command) if S::is_slow(command));
             let has_begun = !std::mem::take(&mut is_first);
             let is_overdue = || has_begun && elapsed() > LONGEST_INLINE;
             if is_inline && (is_slow || is_overdue()) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::confirmation::Subject;
 use crate::machine::StateMachine;
-use crate::node::replica::read_index::ReadIndex;
+use crate::node::replica::login_index::LoginIndex;
 use crate::node::shared::Shared;
 use crate::raft::{Entry, Index, Payload};
 use crate::users::ConnectionIdentity;
@@ -28,7 +28,7 @@ pub(crate) struct Lookahead {
     applied: Index,
     scanned: Index,
     /// The read index that the scan has yet to reach.
-    target: Option<ReadIndex>,
+    target: Option<LoginIndex>,
 }
 
 impl Lookahead {
@@ -41,7 +41,7 @@ impl Lookahead {
             return;
         };
         if self.target.is_none() {
-            self.target = shared.update_and_send(|replica| replica.poll_read_index(ticket));
+            self.target = shared.update_and_send(|replica| replica.poll_login_index(ticket));
         }
         if let Some(target) = self.target
             && self.scan(shared, decoder, target.index)

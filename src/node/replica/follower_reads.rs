@@ -30,7 +30,7 @@ impl<W> Replica<W> {
         }
     }
 
-    pub(super) fn note_read_index(&mut self, index: Index) {
+    pub(super) fn track_lag(&mut self, index: Index) {
         if self.lag.0.is_none_or(|(awaited, _)| awaited <= self.applying) {
             self.lag.0 = Some((index, self.ticks));
         }

@@ -33,12 +33,12 @@ mod follower_reads;
 mod headroom;
 mod held;
 mod leader_waiters;
+pub(crate) mod login_index;
 pub(crate) mod members_report;
 pub(crate) mod memory_pressure;
 pub(crate) mod output;
 mod pacing;
 mod propose;
-pub(crate) mod read_index;
 pub(crate) mod resources;
 mod retries;
 mod slow_commands;
@@ -69,9 +69,9 @@ use evaluation::Evaluations;
 use follower_reads::Lag;
 use held::Held;
 use leader_waiters::LeaderWaiters;
+use login_index::IndexRequest;
 use memory_pressure::Resident;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
-use read_index::IndexRequest;
 use resources::MemberResources;
 use retries::Retries;
 use slow_commands::SlowCommands;
@@ -699,7 +699,7 @@ impl<W> Replica<W> {
     fn handle_read_states(&mut self, reads: DecidedReads) {
         self.index_request.note(&reads);
         if let Some((_, index)) = reads.ready.last() {
-            self.note_read_index(*index);
+            self.track_lag(*index);
         }
         for (id, index) in reads.ready {
             self.reads.confirm(id, index.max(self.unix_offset_index()));

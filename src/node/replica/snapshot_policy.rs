@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_snapshots_of_a_full_store_write_no_more_than_its_log_at_any_memory_size() {
-        for memory in (27..40).map(|it| 1_u64 << it) {
+        for memory in (27..40).map(|bits| 1_u64 << bits) {
             let store = memory / 10 * 6;
             let mut policy = SnapshotPolicy::new(Some(64 << 20)).after_restart(store, 0);
             policy.restored(Some(Resources { memory_limit: Some(memory), ..Resources::default() }));
@@ -333,7 +333,7 @@ mod tests {
             let mut policy = SnapshotPolicy::new(log_bytes);
             policy.note_bound(state_bytes);
             policy.note_apply_time(Duration::from_secs(replay_s));
-            (0..=now_ms).step_by(1000).for_each(|it| policy.tick(it));
+            (0..=now_ms).step_by(1000).for_each(|ms| policy.tick(ms));
             policy.is_due()
         };
         let (log, paused) = (Some(u64::MAX), 2 * PAUSE_MS);

@@ -100,7 +100,8 @@ impl<S: StateMachine> Intake<S> {
         self.route(0, query, timeout, waiter);
     }
 
-    /// As [`query`](Self::query), for a request whose `known` field may let a follower answer.
+    /// Queues a client's read, and forwards nothing. The request's `known` field says whether a
+    /// follower may answer it.
     pub fn route(
         &mut self,
         known: Index,

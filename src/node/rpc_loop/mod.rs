@@ -3,10 +3,10 @@
 //! It answers handshakes and authorizes requests. [`intake`] batches commands, reads and peer
 //! messages for the replica, and [`admin`] serves operators' requests.
 //!
-//! `mio` wakes the thread when a socket is ready, a timer is due or another thread signals it. All
-//! inputs of one wake-up reach the replica in their order, under one hold of the `sending` and
-//! replica locks. The thread never waits for a socket or a sync. It applies a short batch itself if
-//! the machine lock is free; see [`apply_loop`](super::apply_loop).
+//! `mio` wakes the thread when a socket is ready, a timer is due or another thread signals it. The
+//! commands, reads and peer messages of one wake-up reach the replica in their order, under one
+//! hold of the `sending` and replica locks. The thread never waits for a socket or a sync. It
+//! usually applies a short batch itself; see [`apply_loop`](super::apply_loop).
 
 pub(crate) mod admin;
 pub(crate) mod intake;

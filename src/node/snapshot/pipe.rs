@@ -99,6 +99,6 @@ mod tests {
         let (state, mut file) = (vec![1; 2 * CHUNK + 1], Vec::new());
         input.write_all(&state).unwrap();
         input.finish().unwrap();
-        assert!(output.copy_to(|it| file.write_all(it)).unwrap() && file == state);
+        assert!(output.copy_to(|piece| file.write_all(piece)).unwrap() && file == state);
     }
 }

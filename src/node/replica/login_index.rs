@@ -1,11 +1,11 @@
-//! Gets a read index for the node itself. Unlike a query, this does not wait for the state machine.
+//! Gets a read index to confirm logins. Unlike a query, this does not wait for the state machine.
 
 use super::Replica;
 use crate::raft::{DecidedReads, Index, ReadId, RoleName};
 
 /// An index that covers every entry that was committed before it was requested.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadIndex {
+pub(crate) struct LoginIndex {
     pub index: Index,
     /// The ticket of the call that requested the index.
     pub ticket: u64,
@@ -16,7 +16,7 @@ pub(crate) struct ReadIndex {
 pub(super) enum IndexRequest {
     Idle,
     Sent { id: ReadId, ticket: u64 },
-    Answered(ReadIndex),
+    Answered(LoginIndex),
 }
 
 impl IndexRequest {
@@ -25,7 +25,7 @@ impl IndexRequest {
             return;
         };
         if let Some(&(_, index)) = reads.ready.iter().find(|(ready, _)| *ready == id) {
-            *self = Self::Answered(ReadIndex { index, ticket });
+            *self = Self::Answered(LoginIndex { index, ticket });
         } else if reads.failed.contains(&id) {
             *self = Self::Idle;
         }
@@ -34,7 +34,7 @@ impl IndexRequest {
 
 impl<W> Replica<W> {
     /// Takes the answer to an earlier call, or requests a read index unless one is in flight.
-    pub(crate) fn poll_read_index(&mut self, ticket: u64) -> Option<ReadIndex> {
+    pub(crate) fn poll_login_index(&mut self, ticket: u64) -> Option<LoginIndex> {
         match self.index_request {
             IndexRequest::Answered(answer) => {
                 self.index_request = IndexRequest::Idle;
