@@ -146,6 +146,26 @@ fn a_waiter_whose_lease_has_ended_does_not_get_the_lock() {
 }
 
 #[test]
+fn a_waiter_that_loses_its_key_or_lease_does_not_share_the_lock_with_its_successor() {
+    for loses_lease in [false, true] {
+        let mut front = FrontEnd::with_leases();
+        let grant = pb::LeaseGrantRequest { id: 3, ttl: 60 };
+        front.call::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
+        let (_holder, loser, successor) = (front.lock(1), front.lock(2), front.lock(3));
+        let unlock = |key: &'static str| pb::UnlockRequest { key: key.into() };
+        let _loss = if loses_lease {
+            front.begin("/etcdserverpb.Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 2 })
+        } else {
+            front.begin("/v3lockpb.Lock/Unlock", &unlock("l/2"))
+        };
+        let _release = front.begin("/v3lockpb.Lock/Unlock", &unlock("l/1"));
+        front.run();
+        assert!(loser.1.try_recv().unwrap().is_err(), "the lock has two holders");
+        assert!(successor.1.try_recv().unwrap().is_ok());
+    }
+}
+
+#[test]
 fn only_the_current_leader_of_an_election_can_proclaim_and_resign() {
     let front = &mut FrontEnd::with_leases();
     let path = |method| format!("/v3electionpb.Election/{method}");
@@ -278,7 +298,7 @@ fn reads_wait_until_their_client_has_read_a_large_reply() {
         (call, answer)
     });
     // The large read of another client passes them.
-    (front.call::<()>("/etcdserverpb.KV/Range", &range_of("large"))).unwrap();
+    front.call::<()>("/etcdserverpb.KV/Range", &range_of("large")).unwrap();
     assert!(calls.iter().all(|(_, it)| it.is_empty()), "a read did not wait");
     unread.store(0, Ordering::SeqCst);
     for (_call, answer) in calls {

@@ -224,6 +224,44 @@ fn a_waiter_that_lost_its_queue_position_must_queue_again_for_the_lock() {
 }
 
 #[test]
+fn waiters_that_lose_their_keys_or_leases_never_share_the_lock() {
+    // Each bit of `losers` stands for one of three waiters.
+    for (losers, loses_lease) in (1..8).flat_map(|losers| [(losers, false), (losers, true)]) {
+        let cluster = Arc::<StoreCluster>::default();
+        let clerk = &clerk(&cluster);
+        // No renewal is due during the test, so only the queue can tell a waiter of its loss.
+        let ttl = Duration::from_secs(600);
+        let lock = |who: usize| clerk.lock("l", who.to_string(), ttl, ttl).unwrap().unwrap();
+        thread::scope(|scope| {
+            let first = lock(3);
+            let (acquired, holders) = crossbeam::channel::bounded(0);
+            let mut leases = Vec::new();
+            for who in 0..3 {
+                let acquired = acquired.clone();
+                scope.spawn(move || drop(acquired.send((who, lock(who)))));
+                wait_until(|| cluster.all().len() == who + 2);
+                leases.extend(clerk.leases().unwrap().iter().map(|lease| lease.id).max());
+            }
+            let (lost, kept): (Vec<usize>, _) = (0..3).partition(|who| losers >> who & 1 == 1);
+            for &who in lost.iter().rev() {
+                if loses_lease {
+                    clerk.revoke(leases[who]).unwrap();
+                } else {
+                    clerk.delete(&clerk.lease_keys(leases[who]).unwrap()[0]).unwrap();
+                }
+            }
+            drop(first);
+            let order = Vec::from_iter(holders.iter().take(3).map(|(who, held)| {
+                let expected = Some((who.to_string().into(), held.token()));
+                assert_eq!(clerk.lock_holder("l").unwrap(), expected, "the lock has two holders");
+                who
+            }));
+            assert_eq!(order[..kept.len()], kept, "waiters {lost:?} have not queued again");
+        });
+    }
+}
+
+#[test]
 fn a_program_is_terminated_when_its_lock_is_lost() {
     let cluster = Arc::<StoreCluster>::default();
     let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,6 @@
 //! Sessions and pipes over a store in memory.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -553,4 +554,24 @@ fn snapshot_write_failures_timeouts_and_unknown_nodes_are_reported() {
     let out = String::from_utf8(out).unwrap();
     assert!(out.starts_with("id=7 address=? error="), "{out}");
     assert_eq!(code(&result), exit::UNAVAILABLE);
+}
+
+#[test]
+fn a_quoted_value_of_several_lines_is_stored_whole_and_none_of_it_runs() {
+    let lines = ["", " ", "# note", "delete kept", "and", "it's", "say \"", "back\\"];
+    let pairs = lines.iter().flat_map(|second| lines.map(|third| format!("1\n{second}\n{third}")));
+    let mut script = "put kept 1\n".to_string();
+    let mut expected = BTreeMap::from([(Bytes::from("kept"), Bytes::from("1"))]);
+    for (number, value) in pairs.enumerate() {
+        let double = format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""));
+        let single = if value.contains('\'') { double.clone() } else { format!("'{value}'") };
+        script += &format!("put a{number} {single}\n");
+        script += &format!("txn\nput b{number} {double} and\n# it's\n\nput c{number} {single}\n");
+        let keys = ["a", "b", "c"].map(|name| Bytes::from(format!("{name}{number}")));
+        expected.extend(keys.map(|key| (key, value.clone().into())));
+    }
+    let cluster = Arc::default();
+    let (_, errors, code) = pipe(&cluster, script.as_bytes(), Format::Raw, false);
+    assert_eq!((errors.as_str(), code), ("", exit::DONE));
+    assert_eq!(cluster.all(), expected);
 }

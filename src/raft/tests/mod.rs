@@ -12,6 +12,7 @@ mod golden;
 mod harness;
 mod holding;
 mod hostile;
+mod late_replies;
 mod log_memory;
 mod paper;
 mod rejoining;

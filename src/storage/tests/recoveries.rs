@@ -102,6 +102,20 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
 }
 
 #[test]
+fn an_unexecuted_recovery_copies_a_log_of_several_records() {
+    let disk = lived();
+    let (mut storage, _) = open(&of(&disk, NAME));
+    // The copy begins a new record after each MiB.
+    storage.write(&crate::raft::Write { hard_state: None, ..write(4, 9, 7, 400 << 10) }).unwrap();
+    drop(storage);
+    let old = open(&of(&disk, NAME)).1;
+    find(&disk).unwrap().recover_unexecuted(ADDRESS).expect("the log cannot be copied");
+    let new = open(&of(&disk.crash(), NAME)).1;
+    assert_eq!((new.base, new.entries.len()), (old.base, old.entries.len() + 1));
+    assert!(new.entries.starts_with(&old.entries), "the entries have changed");
+}
+
+#[test]
 fn recovery_keeps_the_old_directory_if_any_one_operation_fails() {
     let original = lived();
     let former = number(&of(&original, NAME)).unwrap();

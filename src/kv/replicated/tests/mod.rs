@@ -17,6 +17,7 @@ mod field_expiry;
 mod history;
 mod history_room;
 mod imports;
+mod large_elements;
 mod maintenance;
 mod mass_expiry;
 mod model;

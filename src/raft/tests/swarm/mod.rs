@@ -149,7 +149,7 @@ fn run_all(test: &str, run: impl Fn(u64) -> Totals) -> Option<(u64, Totals)> {
 
 #[test]
 fn random_faults_keep_all_invariants_and_progress_resumes() {
-    if let Some((runs, totals)) = run_all("whatever_happens_nothing", |seed| run(seed, |_| {})) {
+    if let Some((runs, totals)) = run_all("random_faults_keep", |seed| run(seed, |_| {})) {
         let enough = totals.committed > 10 * runs && totals.crashes > runs && totals.reads > runs;
         assert!(enough, "{runs} runs saw too little: {totals:?}");
     }
@@ -157,7 +157,7 @@ fn random_faults_keep_all_invariants_and_progress_resumes() {
 
 #[test]
 fn random_faults_during_membership_changes_keep_invariants_and_all_nodes_rejoin() {
-    if let Some((runs, totals)) = run_all("whatever_happens_while", run_with_changes) {
+    if let Some((runs, totals)) = run_all("random_faults_during", run_with_changes) {
         let enough = totals.committed > 10 * runs && totals.changes > 3 * runs;
         let enough = enough && totals.wipes > runs / 10;
         assert!(enough, "{runs} runs saw too little: {totals:?}");

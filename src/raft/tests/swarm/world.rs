@@ -116,7 +116,9 @@ impl World {
             let read = self.next_read;
             self.next_read += 1;
             let mut accepted = false;
-            self.input(id, |raft| accepted = raft.read(read).is_ok());
+            self.input(id, |raft| {
+                accepted = raft.read(read).is_ok() || raft.read_at_follower(read).is_ok();
+            });
             if accepted {
                 self.checker.read_asked(read, id);
             }

@@ -113,6 +113,44 @@ fn a_small_collection_is_paged_only_if_its_dump_is_refused_or_undecodable() {
 }
 
 #[test]
+fn a_collection_of_several_pages_and_batches_is_copied_whole() {
+    // `#` stands for the number of an element, and `@` for a long text that begins with it.
+    let cases = [
+        ("RPUSH k @", "LRANGE k 0 -1"),
+        ("SADD k @", "SORT k ALPHA"),
+        ("ZADD k # @", "ZRANGE k 0 -1 WITHSCORES"),
+        ("HSET k # @", "HLEN k; HGET k #"),
+        ("HSET k # @; HPEXPIRE k #000 FIELDS 1 #", "HGET k #; HPTTL k FIELDS 1 #"),
+        ("XADD k #-1 f @", "XRANGE k - +"),
+        ("XADD k #-1 f @; XREADGROUP GROUP g c# STREAMS k >", "XPENDING k g"),
+    ];
+    let for_each_element = |commands: &str| {
+        let count = if commands.contains(['#', '@']) { 200 } else { 1 };
+        let commands = commands.replace('@', &format!("#{}", "x".repeat(4000)));
+        let all = Vec::from_iter((1..=count).map(|at: u32| commands.replace('#', &at.to_string())));
+        all.join("; ")
+    };
+    for (write, read) in cases {
+        let redis = Redis::with("");
+        if write.contains("GROUP") {
+            run(&redis.keys, "XGROUP CREATE k g 0 MKSTREAM");
+        }
+        run(&redis.keys, &for_each_element(write));
+        let read = for_each_element(read);
+        let expected = run(&redis.keys, &read);
+        let (target, pages) = (store(""), Arc::new(Mutex::new(0_usize)));
+        let counted = pages.clone();
+        redis.copy_observed(&target, move |_, command| {
+            let is_page = command.contains("RANGE k") || command.contains("SCAN k");
+            *counted.lock() += usize::from(is_page);
+            command.starts_with("MEMORY").then_some(":800000")
+        });
+        assert!(*pages.lock() > 2, "{write}");
+        assert!(run(&target, &read) == expected, "the copy differs: {write}");
+    }
+}
+
+#[test]
 fn a_value_that_changes_between_its_parts_is_skipped() {
     let versions = [
         ("SETRANGE k 20000 x", "SETRANGE k 0 y; SETRANGE k 20000 y"),
