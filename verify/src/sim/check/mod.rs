@@ -12,6 +12,7 @@ mod members;
 mod model;
 mod promises;
 pub(crate) mod quota;
+mod reads;
 pub(crate) mod redis;
 mod replay;
 pub(crate) mod script_coverage;
@@ -20,6 +21,7 @@ pub(super) use cluster::{Checks, RENEWS_EARLY};
 pub(super) use decisions::{Directories, NodeView, member};
 pub(super) use model::MAX_LATE_MS;
 pub(super) use promises::Promises;
+pub(super) use reads::PendingReads;
 pub(super) use replay::Replay;
 
 use super::Failure;

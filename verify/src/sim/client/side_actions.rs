@@ -1,16 +1,29 @@
-//! Other client actions: crashing, and requesting snapshots, quotas and leadership transfers.
+//! Other client actions: crashing, steady reads, and requesting snapshots, quotas and leadership
+//! transfers.
 
 use std::time::Duration;
 
 use super::Client;
 use crate::sim::check::quota::used_bytes;
-use crate::sim::node::Waiter;
+use crate::sim::node::{Packet, Waiter};
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
-use raftkv::kv::{Command, Maintenance, Quota};
+use raftkv::kv::{Command, Maintenance, Query, Quota};
 use raftkv::wire::client::Ask;
 
+/// The `known` field of a query that a follower may answer.
+const ANY_NODE: u64 = 0xa0 << 56;
+
 impl World {
+    /// Gives a node a read whose reply is ignored. The node's [check](crate::sim::check::PendingReads)
+    /// still sees whether it is stale.
+    pub(in crate::sim) fn read_at(&mut self, server: usize) {
+        self.last_id += 1;
+        let from = Waiter { client: 0, attempt: self.last_id };
+        let ask = Ask::Query(Query::Get { key: "unwritten".into() }.to_bytes());
+        self.arrive(server, Packet::Request { from, timeout: 1_000_000, ask, known: ANY_NODE });
+    }
+
     /// Crashes a client, and starts a new one with its own session. Requests in flight may still be
     /// executed.
     pub(in crate::sim) fn client_dies(&mut self, c: usize) {

@@ -19,7 +19,7 @@ use raftkv::node::steps::{
     Evaluated, Intake, IoWorker, LogWriter, Parts, Scrubber, Shared, Snapshotter, Task, Ticker,
     Verifier, Watcher,
 };
-use raftkv::node::{NodeError, steps};
+use raftkv::node::{NodeError, Outcome, steps};
 use raftkv::raft::{
     Envelope, FolderId, Index, LoggedConfiguration, MemberRole, NodeId, RoleName, Term,
 };
@@ -27,8 +27,8 @@ use raftkv::storage::SimDisk;
 use raftkv::wire::client::Ask;
 use raftkv::wire::codec;
 
-use super::check::Promises;
 use super::check::durable::Durable;
+use super::check::{PendingReads, Promises};
 use super::faults::bit_rot::SentParts;
 use super::faults::self_repair::SelfRepair;
 use super::membership::{Joining, MembershipPacket};
@@ -44,7 +44,7 @@ use environment::{Outbox, Recorded, State};
 const MAX_INBOX: usize = 2000;
 
 /// The client attempt that waits for a reply. Attempt 0 marks a request whose reply is ignored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Waiter {
     pub client: usize,
     pub attempt: u64,
@@ -152,6 +152,7 @@ pub(super) struct Running {
     pub outbox: Arc<Outbox>,
     node_clock: NodeClock,
     inbox: Vec<Packet>,
+    reads: PendingReads,
     /// Whether the event loop has been woken up.
     rpc_woken: bool,
     /// The tasks that have a step scheduled.
@@ -212,6 +213,7 @@ impl Running {
             outbox,
             node_clock,
             inbox: Vec::new(),
+            reads: PendingReads::default(),
             rpc_woken: false,
             awake: Vec::new(),
             applying: false,
@@ -353,6 +355,9 @@ impl World {
         }
         self.dial(n);
         self.ask_to_join(n);
+        if self.plan.has_steady_reads && self.in_fault_phase {
+            self.read_at(n);
+        }
         self.later(n, wait, Step::Run(Task::Tick));
     }
 
@@ -381,6 +386,7 @@ impl World {
     /// One step of the event loop: processes every packet that has arrived.
     fn rpc(&mut self, n: usize) {
         let is_machine_locked = self.has_slow_commands() && self.random.chance(0.2);
+        let committed = self.checks.last().index;
         let running = self.running(n);
         running.rpc_woken = false;
         let mut transfers = Vec::new();
@@ -406,7 +412,10 @@ impl World {
                     let waiter = running.outbox.reply_handle(from);
                     match ask {
                         Ask::Submit(command) => running.intake.submit(command, timeout, waiter),
-                        Ask::Query(query) => running.intake.route(known, query, timeout, waiter),
+                        Ask::Query(query) => {
+                            running.reads.add(from, committed);
+                            running.intake.route(known, query, timeout, waiter);
+                        }
                         Ask::Watch(question) => running.shared.watch(question, timeout, waiter),
                         Ask::Transfer(to) => transfers.push(to),
                         Ask::Snapshot => drop(steps::snapshot(&running.shared)),
@@ -507,7 +516,10 @@ impl World {
             }
         }
         for (waiter, outcome) in outbox.take_answers() {
-            let answer = self.running(n).shared.answer(outcome);
+            let running = self.running(n);
+            let is_reply = matches!(outcome, Outcome::Reply(_));
+            running.reads.check(waiter, is_reply.then(|| running.shared.executed().index))?;
+            let answer = running.shared.answer(outcome);
             self.send_answer(n, waiter, Ok(answer));
         }
         for answer in outbox.take_admin_answers() {

@@ -37,6 +37,8 @@ use trace::Tracer;
 const MEMBERS: u64 = 0x6d65_6d62_6572;
 /// The same for transactions and watches.
 const TRANSACTIONS: u64 = 0x7472_616e_7361;
+/// The same for steady reads.
+const READS: u64 = 0x7265_6164;
 /// The nominal length of a tick.
 pub(super) const TICK: Time = 10_000;
 
@@ -229,6 +231,7 @@ impl World {
             plan.draw_members(&mut apart);
         }
         plan.draw_transactions(&mut Random::new(options.seed ^ TRANSACTIONS));
+        plan.has_steady_reads = Random::new(options.seed ^ READS).chance(0.25);
         if options.scenario == Scenario::Etcd {
             plan.focus_on_etcd();
         }

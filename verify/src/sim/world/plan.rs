@@ -127,6 +127,9 @@ pub(crate) struct Plan {
     pub newest_level: u32,
     /// Whether half of the clients forward as the front ends of a node do.
     pub has_front_ends: bool,
+    /// Whether every node gets a read at each tick of the fault phase. The clients' own reads are
+    /// too rare to overlap with a follower's resent request for a read index.
+    pub has_steady_reads: bool,
     /// Whether some commands take long to apply while leases exist.
     pub has_slow_commands: bool,
     /// Whether clients send etcd requests in place of all others.
@@ -234,6 +237,7 @@ impl Plan {
             mixed_keys: random.between(1, 4),
             newest_level: 1,
             has_front_ends: false,
+            has_steady_reads: false,
             has_slow_commands: false,
             is_etcd: false,
             max_blocked: 0,
@@ -301,6 +305,7 @@ impl Plan {
             newest_level: if clients > 0 { 5 } else { 1 },
             is_etcd: false,
             has_front_ends: false,
+            has_steady_reads: false,
             has_slow_commands: false,
             max_blocked: 0,
             verify_interval: None,
