@@ -35,11 +35,17 @@ def commit() -> str:
         return "unknown"
 
 
-def cargo(tree: Path, target: Path, *args: str) -> Path:
+def cargo(tree: Path, target: Path, *args: str, command: str = "build") -> Path:
     paths = ["--manifest-path", tree / "Cargo.toml", "--target-dir", target]
-    with spawn(["cargo", "build", "--release", "--locked", *paths, *args], None) as child:
+    with spawn(["cargo", command, "--release", "--locked", *paths, *args], None) as child:
         finish(child)
     return target / "release"
+
+
+def programs(tree: Path, target: Path) -> Path:
+    """Keeps the symbols of kvnode for Callgrind. Unlike a changed profile, this only relinks."""
+    cargo(tree, target, "--bin", "kvcli")
+    return cargo(tree, target, "--bin", "kvnode", "--", "-Cstrip=none", command="rustc")
 
 
 def checked(directory: Path) -> Path:
@@ -52,7 +58,7 @@ def checked(directory: Path) -> Path:
 @cache
 def current() -> Path:
     """Returns the directory with the kvnode and kvcli under test."""
-    return checked(Path(PREBUILT) if PREBUILT else cargo(ROOT, TARGET, "--bins"))
+    return checked(Path(PREBUILT) if PREBUILT else programs(ROOT, TARGET))
 
 
 @cache
@@ -101,7 +107,7 @@ def build(revision: str, disabled: str = "") -> Path:
         if disabled:
             file, expression = source_of(disabled, tree), OPTIMISATIONS[disabled]
             file.write_text(file.read_text().replace(expression, f"false && {expression}"))
-        built = cargo(tree, scratch / "build", "--bins")
+        built = programs(tree, scratch / "build")
         for name in PROGRAMS:
             shutil.copy(built / name, destination / "partial")
             (destination / "partial").replace(destination / name)

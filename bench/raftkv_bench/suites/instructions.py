@@ -5,7 +5,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-from testbed.processes import Command, call
+from testbed.processes import Command, RunError, call
 
 from .. import builds
 from ..load import VALUE_BYTES
@@ -16,6 +16,8 @@ from ..systems.raftkv import Raftkv
 REQUESTS = 10_240
 KEYS = 2000
 ROWS = {"put": "Put", "append": "Append", "get": "Get", "SETx16": "SET, pipelines of 16"}
+# These run on timers, so their share of a request's instructions grows on a busy machine.
+TIMERS = ("raftkv::node::ticker::Ticker::step", "raftkv::node::metrics::status::status")
 
 
 class Counted(Raftkv):
@@ -26,7 +28,9 @@ class Counted(Raftkv):
 
     def server_command(self, node: int) -> Command:
         callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={self.profile(node)}"]
-        callgrind.append(f"--vgdb-prefix={self.data}/vgdb")
+        callgrind += [f"--toggle-collect={name}" for name in TIMERS]
+        # A toggle turns collection off at the start, unless this option follows it.
+        callgrind += ["--collect-atstart=yes", f"--vgdb-prefix={self.data}/vgdb"]
         return [builds.c_program("without_auxv"), *callgrind, *super().server_command(node)]
 
     def control(self, command: str) -> None:
@@ -55,6 +59,17 @@ class Counted(Raftkv):
         return {"instructions": sum(counts.values()), "leader_instructions": counts[self.leader()]}
 
 
+def check_symbols(program: Path) -> None:
+    """Callgrind ignores a toggle whose function it cannot find, and would count that timer."""
+    symbols = call("nm", "--demangle", "--quiet", program)
+    for name in TIMERS:
+        if name not in symbols:
+            raise RunError(
+                f"{program} lacks the symbol {name}: build it with "
+                "CARGO_PROFILE_RELEASE_STRIP=false, or delete it if it is a cached build"
+            )
+
+
 def total(dump: str) -> int:
     (count,) = re.findall(r"^totals: (\d+)$", dump, re.MULTILINE)
     return int(count)
@@ -62,15 +77,17 @@ def total(dump: str) -> int:
 
 def instructions(run: Run) -> None:
     """Instructions per request in three nodes, counted by Callgrind: 10,240 requests of 64 clients
-    on 2,000 keys, after as many writes. The kernel's work and snapshots are not counted. Batches
-    are larger than at full speed, and periodic work weighs more.
+    on 2,000 keys, after as many writes. The kernel's work, snapshots, ticks and status reports are
+    not counted. Batches are larger than at full speed.
     """
     table = run.table("instructions", "leader_instructions")
-    if not all(map(run.has, ("valgrind", "redis-benchmark"))):
+    if not all(map(run.has, ("valgrind", "nm", "redis-benchmark"))):
         return
     # Callgrind slows a node enough to cause elections, and snapshots for a slow replay.
     flags = ("--election-ms=3000", "--snapshot-log-bytes=-1", "--memory-limit=2GiB")
     clusters = run.builds(partial(Counted, *flags))
+    for cluster in clusters:
+        check_symbols(cluster.binaries / "kvnode")
     for row, label in run.select(ROWS).items():
         for cluster in run.turns(clusters):
             with run.started(cluster):
