@@ -14,7 +14,8 @@
 #   add [ID]     start one more node, and wait until it votes; by default the first free id
 #   remove ID    take a node out of the cluster, stop it and delete its data
 #   replace ID   stop a node and delete its data, as if its machine were lost; start it with an
-#                empty folder, and wait until it votes again. The others must be a running majority
+#                empty folder, and wait until it votes again. The other voters must be a running
+#                majority
 #   running      print the ids of the nodes whose processes run, frozen ones included
 #   addresses    print the list that kvcli takes as --cluster
 #   wipe         delete the data folder; only when all nodes are stopped
@@ -32,7 +33,8 @@
 #
 # Several clusters run side by side if they have folders and ports of their own. The programs are
 # built first; RAFTKV_BIN_DIR names a folder with kvnode and kvcli to use instead. RUST_LOG sets
-# what the nodes log. RAFTKV_REDIS_OUTAGE_ERRORS is standalone unless it is set.
+# what the nodes log. RAFTKV_REDIS_OUTAGE_ERRORS is standalone unless it is set. Once the cluster
+# has users, set RAFTKV_USER and RAFTKV_PASSWORD.
 #
 # The nodes divide the memory of the machine or cgroup equally, unless their data needs more.
 # RAFTKV_MEMORY_LIMIT, or memory-limit in the file RAFTKV_CONFIG, sets each node's limit instead.
@@ -109,13 +111,19 @@ choose_data() {
         return
     fi
     read -r run_base _ <"$run/cluster"
-    [[ $command != start || ${BASE:-7001} == "$run_base" ]] || return 0
+    # A start on other ports makes a second cluster, which by default needs port 7001.
+    local base=${BASE:-7001}
+    if [[ -z $BASE ]] && ! port_is_free 7001; then base=$run_base; fi
+    [[ $command != start || $base == "$run_base" ]] || return 0
     note "using the cluster of run.sh"
     DATA=$run
     [[ -n ${RAFTKV_BIN_DIR:-}${RAFTKV_PROFILE:-} ]] || RAFTKV_BIN_DIR=$(<"$run/run.lock")
 }
 
-has_leader() { LEADER=$(find_leader "$(command_addresses)") && LEADER=${LEADER% *}; }
+has_leader() {
+    leader_answers_this_user "$(command_addresses)" &&
+        LEADER=$(find_leader "$(command_addresses)") && LEADER=${LEADER% *}
+}
 
 # Sets LEADER to the leader's id, after an election if one is under way.
 await_leader() {
@@ -359,7 +367,7 @@ start_nodes() { # IDS...
     declare -gA PIDS=()
     for id in "$@"; do launch "$id"; done
     for id in "$@"; do await_node "$id"; done
-    wait_until 60 leader_answers "$(command_addresses)" ||
+    wait_until 60 leader_answers_this_user "$(command_addresses)" ||
         die "no leader after 60 s; the logs are $DATA/node-*.log"
 }
 
@@ -394,7 +402,7 @@ command_start() { # [N]
         QUIET=1 command_stop
         start_nodes "${IDS[@]}"
     fi
-    note "${#stopped[@]} of ${#IDS[@]} nodes started: $(kvcli_command)"
+    note "${#IDS[@]} of ${#IDS[@]} nodes run: $(kvcli_command)"
 }
 
 # Signals a node and waits until it has ended.
@@ -541,14 +549,17 @@ command_remove() { # ID
 command_replace() { # ID
     need_node "$1"
     ((${#IDS[@]} > 1)) || die "node $1 is the only one: without its data nothing is left"
-    local id pid others=0
-    for id in $(without "$1" "${IDS[@]}"); do
+    find_binaries
+    local id pid voters others=0
+    # Learners run too, but cannot elect a leader.
+    mapfile -t voters < <("$KVCLI" --cluster "$(command_addresses)" -o raw member list |
+        sed -n 's/^id=\([0-9]*\) role=voter .*/\1/p')
+    for id in $(without "$1" "${voters[@]}"); do
         if pid=$(pid_of "$id") && [[ $(state_of "$pid") != T ]]; then others=$((others + 1)); fi
     done
-    ((2 * others > ${#IDS[@]})) ||
-        die "node $1 keeps its data: without it, $others of ${#IDS[@]} nodes run, which is no" \
-            "majority. First start or resume the others; to a cluster of two, add a third"
-    find_binaries
+    ((2 * others > ${#voters[@]})) ||
+        die "node $1 keeps its data: without it, $others voters are known to run, which is no" \
+            "majority. First start or resume the others; to fewer than three voters, add more"
     end_node "$1" TERM 15 || end_node "$1" KILL 15 ||
         die "node $1 does not end; its log is $DATA/node-$1.log"
     need_port "$1"

@@ -22,6 +22,8 @@
 #
 # The nodes divide the machine's memory equally. RAFTKV_MEMORY_LIMIT sets each node's limit instead.
 #
+# Once you have added a user, set RAFTKV_USER and RAFTKV_PASSWORD.
+#
 # The build is quick and unoptimised. Set RAFTKV_PROFILE=release before you measure speed.
 #
 # If the cluster of the folder runs already, this joins it; it ends with what started it.
@@ -104,6 +106,9 @@ fi
 addresses=$(cluster addresses)
 if [[ -t 0 && -t 1 && $# == 0 ]]; then
     say "cluster of $DATA: $addresses. Ctrl-D leaves and stops it; the data stays."
+    scheme=http
+    if [[ -d $DATA/certs ]]; then scheme=https; fi
+    say "web UI: $scheme://${addresses%%,*}/"
 fi
 code=0
 "$KVCLI" --cluster "$addresses" "$@" || code=$?

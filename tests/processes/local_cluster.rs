@@ -24,7 +24,7 @@ fn checkout() -> TempDir {
 fn script(root: &TempDir, line: &str) -> Command {
     let mut words = line.split(' ');
     let mut script = program(root.path().join("scripts").join(words.next().unwrap()));
-    script.args(words).env("RAFTKV_BIN_DIR", root.path());
+    script.args(words).current_dir(root).env("RAFTKV_BIN_DIR", root.path());
     script
 }
 
@@ -54,8 +54,7 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     let id = killed.rsplit(' ').nth(1).unwrap();
     assert!(!cluster("running", 0).contains(id));
     assert_eq!(ask("get k"), "v");
-    let restart = format!("restart {id}");
-    cluster(&restart, 0);
+    assert!(cluster("--data data/run start", 0).contains("3 of 3 nodes run"));
     assert_eq!(cluster("--quiet running", 0), "1\n2\n3\n");
 
     let data = root.path().canonicalize().unwrap().join("data/run/node-1");
@@ -102,6 +101,34 @@ fn the_nodes_of_the_run_script_share_the_memory_unless_the_user_sets_a_limit() {
 }
 
 #[test]
+fn the_scripts_ask_for_a_login_once_there_is_a_user_and_work_with_it() {
+    let root = checkout();
+    let with_login = |line, login: &[&str]| {
+        let mut script = script(&root, line);
+        script.envs(["RAFTKV_USER", "RAFTKV_PASSWORD"].into_iter().zip(login));
+        script
+    };
+    let right = ["root", "a long password"];
+    let mut add = script(&root, "run.sh --ports 7651 -- --timeout 120s user add root --admin");
+    expect_exit(add.env("RAFTKV_NEW_PASSWORD", right[1]), 0);
+    let assert_refused = |line| {
+        for login in [&[][..], &["root"], &["root", "wrong"]] {
+            let said = expect_exit(&mut with_login(line, login), 1);
+            assert!(said.contains("set RAFTKV_USER and RAFTKV_PASSWORD"), "{line}: {said}");
+        }
+    };
+    assert_refused("run.sh --ports 7651 count");
+    expect_exit(&mut with_login("run.sh --ports 7651 -- --timeout 120s count", &right), 0);
+
+    let _stop = scopeguard::guard((), |()| {
+        drop(script(&root, "cluster.sh --data data/run stop").output());
+    });
+    expect_exit(&mut with_login("cluster.sh --data data/run start", &right), 0);
+    assert_refused("cluster.sh --data data/run kill leader");
+    expect_exit(&mut with_login("cluster.sh --data data/run kill leader", &right), 0);
+}
+
+#[test]
 fn replace_deletes_nothing_unless_the_other_nodes_are_a_running_majority() {
     let root = checkout();
     let cluster = |line, code| expect_exit(&mut script(&root, &format!("cluster.sh {line}")), code);
@@ -109,6 +136,15 @@ fn replace_deletes_nothing_unless_the_other_nodes_are_a_running_majority() {
     cluster("--ports 7601 start", 0);
     let identity = || fs::read(root.path().join("data/cluster/node-1/identity")).unwrap();
     let before = identity();
+    let addresses = cluster("addresses", 0);
+    let change = |verb: &str| {
+        let mut kvcli = program(root.path().join("kvcli"));
+        kvcli.args(["--cluster", addresses.trim(), "--timeout", "120s", "member", verb, "3"]);
+        expect_exit(&mut kvcli, 0);
+    };
+    change("demote");
+    assert!(cluster("replace 1", 1).contains("no majority"), "a learner counts as a voter");
+    change("promote");
     for fault in ["pause 2", "kill 2", "stop"] {
         cluster(fault, 0);
         assert!(cluster("replace 1", 1).contains("no majority"), "{fault}");
