@@ -258,33 +258,14 @@ pub(crate) fn nearest<'a>(
     typed: &str,
     candidates: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let typed: Vec<char> = typed.to_lowercase().chars().take(32).collect();
+    let typed: String = typed.to_lowercase().chars().take(32).collect();
     candidates
-        .map(|candidate| (distance(&typed, candidate), candidate))
+        .map(|candidate| (strsim::osa_distance(&typed, candidate), candidate))
         .filter(|(distance, candidate)| {
             // Without its dashes, or any short option would resemble `--db`.
             let length = candidate.trim_start_matches('-').len();
-            *distance <= 1 + length / 4 && *distance < typed.len()
+            *distance <= 1 + length / 4 && *distance < typed.chars().count()
         })
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
-}
-
-/// The Damerau-Levenshtein distance: insertions, deletions, substitutions and transpositions.
-fn distance(typed: &[char], candidate: &str) -> usize {
-    let candidate: Vec<char> = candidate.chars().collect();
-    let mut rows: Vec<Vec<usize>> = vec![(0..=typed.len()).collect()];
-    for (i, c) in candidate.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, t) in typed.iter().enumerate() {
-            let mut best = rows[i][j] + usize::from(t != c);
-            best = best.min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *t == candidate[i - 1] && typed[j - 1] == *c {
-                best = best.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(best);
-        }
-        rows.push(row);
-    }
-    rows[candidate.len()][typed.len()]
 }
