@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds the release files: an archive, a Debian package, and SHA256SUMS for both. Each has kvnode
 # and kvcli, a unit for systemd, a commented file of settings, manual pages, completion for shells,
-# the alerts for Prometheus and the dashboard for Grafana. Prints the path of the package.
+# the alerts for Prometheus, the dashboard for Grafana, and the licence notices. Prints the path of
+# the package.
 #
 # usage: scripts/package.sh [--pgo] [FOLDER]
 #
@@ -51,6 +52,7 @@ main() {
         "$ROOT"/packaging/prometheus/raftkv.{rules.yml,dashboard.json}
     install -Dm644 -t "$TREE/usr/share/doc/raftkv" -- "$ROOT/README.md" "$ROOT/CHANGELOG.md" \
         "$ROOT/LICENSE-MIT" "$ROOT/LICENSE-APACHE"
+    "$ROOT/packaging/notices.sh" "$TREE/usr/share/doc/raftkv"
     (cd "$ROOT" && cargo run --quiet --locked --example manuals -- "$TREE/manuals")
     install -Dm644 -t "$TREE/usr/share/man/man1" -- "$TREE"/manuals/man/*.1
     gzip -9n -- "$TREE"/usr/share/man/man1/*.1

@@ -3,6 +3,7 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release --bin kvnode --bin kvcli
+RUN packaging/notices.sh /licences && cp LICENSE-MIT LICENSE-APACHE /licences
 
 FROM debian:bookworm-slim
 # curl is for health checks.
@@ -12,6 +13,7 @@ RUN apt-get update \
     && useradd --uid 65532 --user-group --no-create-home raftkv \
     && install -d -o raftkv -g raftkv /var/lib/raftkv /var/backups/raftkv
 COPY --from=build /src/target/release/kvnode /src/target/release/kvcli /usr/local/bin/
+COPY --from=build /licences /usr/share/doc/raftkv
 USER 65532:65532
 ENV RAFTKV_DATA=/var/lib/raftkv/node
 ENV RAFTKV_LISTEN=0.0.0.0:7000

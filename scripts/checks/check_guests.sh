@@ -44,7 +44,7 @@ fi
 # xz would take minutes to compress the programs, and the guests long to unpack them.
 export DPKG_DEB_COMPRESSOR_TYPE=zstd DPKG_DEB_COMPRESSOR_LEVEL=1
 scripts/package.sh "$WORK" >/dev/null
-tar -xzf "$WORK"/raftkv-*.tar.gz -C "$WORK" --strip-components 1 --wildcards '*/bin/*'
+tar -xzf "$WORK"/raftkv-*.tar.gz -C "$WORK" --strip-components 1 --wildcards '*/bin/*' '*/doc/*'
 if [[ $PART == systemd ]]; then
     extract_release "$(last_release)"
     build_release "$(last_release)"

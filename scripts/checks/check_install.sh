@@ -30,6 +30,8 @@ installs() { # NAME SOURCE...
 
 from_crate() {
     cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$WORK"
+    (($(stat --format %s "$WORK"/package/raftkv-*.crate) < 10000000)) ||
+        die "the crate exceeds the 10 MB that a registry takes"
     tar -xzmf "$WORK"/package/raftkv-*.crate -C "$WORK"
     installs crate --path "$WORK"/raftkv-*
 }
@@ -45,7 +47,7 @@ from_git() {
 }
 
 from_release() {
-    local way
+    local way author
     scripts/package.sh "$WORK/files" >/dev/null
     (cd "$WORK/files" && sha256sum --quiet --check SHA256SUMS)
     mkdir "$WORK/archive"
@@ -53,6 +55,11 @@ from_release() {
     dpkg-deb --extract "$WORK"/files/*.deb "$WORK/package"
     for way in archive package/usr; do
         PATH=/usr/bin:/bin RAFTKV_BIN_DIR=$WORK/$way/bin serves "$way"
+        # The vendored Luau and mimalloc have these authors.
+        for author in Roblox 'Daan Leijen'; do
+            grep -q "$author" "$WORK/$way/share/doc/raftkv/THIRD-PARTY-NOTICES" ||
+                die "$way: the licence notices lack $author"
+        done
     done
     PATH=/usr/bin:/bin RAFTKV_BIN_DIR=$WORK/archive/bin scripts/kill_restart.sh 5
 }

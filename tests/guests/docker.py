@@ -24,9 +24,10 @@ def await_health(guest: Guest) -> None:
 
 
 def boot_with_the_release_files(guest: Guest) -> None:
-    # scripts/checks/check_guests.sh has unpacked the archive's programs.
+    # scripts/checks/check_guests.sh has unpacked the archive's programs and notices.
     for name in ("bin/kvnode", "bin/kvcli"):
         guest.preload(Path(name), "/usr/local/bin")
+    guest.preload(Path("share/doc/raftkv/THIRD-PARTY-NOTICES"))
     guest.preload(Path("docker-compose"))
     for name in ("Dockerfile", "compose.yaml"):
         guest.preload(ROOT / "packaging/docker" / name)
@@ -42,7 +43,9 @@ def build_the_final_stage(guest: Guest) -> None:
     dockerfile = (ROOT / "packaging/docker/Dockerfile").read_text()
     base = re.findall(r"^FROM (\S+)", dockerfile, re.MULTILINE)[-1]
     guest.run(f"""docker import --change 'ENV {" ".join(SLOW_NODE)}' /srv/base.tar {base}
-        tar -c -C /usr/local --transform s,^bin,src/target/release, bin | docker import - build
+        mkdir licences && mv THIRD-PARTY-NOTICES licences
+        tar -c licences -C /usr/local --transform s,^bin,src/target/release, bin |
+            docker import - build
         mkdir -p context/packaging/docker
         sed -n '/^FROM {base}/,$p' packaging/docker/Dockerfile >context/packaging/docker/Dockerfile
         cd context
@@ -53,6 +56,7 @@ def one_container_serves_and_stops_cleanly(guest: Guest) -> None:
     container = guest.run(commands("Docker image")[1].replace("docker run", "docker run --detach"))
     expect(guest.run(f"kvcli --timeout {PATIENCE}s put greeting hello"), "ok")
     expect(guest.run("stat --format %u /var/lib/docker/volumes/raftkv/_data/dev"), "65532")
+    guest.run(f"docker exec {container} grep -q Roblox /usr/share/doc/raftkv/THIRD-PARTY-NOTICES")
     guest.run(f"docker stop --time {PATIENCE} {container}")
     expect(guest.run(f"docker wait {container}"), "0")
 
