@@ -52,6 +52,10 @@ def nodes(kvcli: list[str]) -> list[dict[str, Any]]:
     return json.loads(call(*kvcli, "--output", "json", "status"))["nodes"]
 
 
+def has_newest_version(node: dict[str, Any]) -> bool:
+    return "level" in node and node["level"] == node["newest_level"]
+
+
 def deb(directory: str = ".") -> Path:
     [path] = Path(directory).glob("raftkv_*.deb")
     return path
@@ -80,9 +84,12 @@ def upgrade_during_writes(guest: Guest, *_: Guest) -> None:
         cat {SETTINGS}""")
     with Writer(kvcli) as writer:
         writer.await_progress()
-        before = nodes(kvcli)[0]["level"]
+        process = guest.run(MAIN_PROCESS)
         guest.run(f"dpkg --install /srv/{deb().name}")
-        eventually("a higher cluster version", lambda: nodes(kvcli)[0].get("level", 0) > before)
+        await_restart(guest, process)
+        version = guest.run(f"/proc/{guest.run(MAIN_PROCESS)}/exe --version").split()[1]
+        expect(version, deb().name.split("_")[1])
+        eventually("the newest cluster version", lambda: has_newest_version(nodes(kvcli)[0]))
         writer.await_progress()
     writer.verify()
     expect(guest.run(f"test -L {ENABLED}; cat {SETTINGS}"), settings)
