@@ -195,8 +195,10 @@ class Reporting(unittest.TestCase):
             ("leader_cpu_us", REDIS["SET64"].redis_label, "Redis"),
         ):
             table = report.Table([column])
-            table.add(case, "raftkv", {column: 40})
-            table.add(case, peer, {column: 10})
+            # The median of these rounds' ratios is 5, but the chart must agree with the medians.
+            for ours, theirs in ((4000, 800), (5000, 1000), (3000, 1500)):
+                table.add(case, "raftkv", {column: ours})
+                table.add(case, peer, {column: theirs})
             page += table.render() + "\n\n"
         self.assertEqual(dict(chart.bars(page, "etcd")), {"puts/s, 64 clients": 4})
         self.assertEqual(dict(chart.bars(page, "Redis")), {"leader's CPU time per SET": 0.25})

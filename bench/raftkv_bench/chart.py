@@ -32,11 +32,17 @@ WIDTH, LEFT, RIGHT, LINE = 760, 360, 700, 22
 
 
 def ratios(page: str) -> Iterator[tuple[str, str, str, float]]:
-    """Yields the case, the system, the compared column and the ratio of each row that has one."""
+    """Yields the case, the peer, the compared column, and raftkv's figure divided by the peer's.
+
+    The README shows these figures beside the chart, so the ratios of single rounds would not do.
+    """
     for table in re.findall(r"(?:^\|.*\n)+", page, re.MULTILINE):
         head, _, *rows = ([c.strip() for c in line.split("|")[1:-1]] for line in table.splitlines())
         if head[3:4] == ["raftkv ÷ this"]:
-            yield from ((r[0], r[1], head[2], float(r[3].split()[0])) for r in rows if r[3])
+            figures = {(r[0], r[1]): float(r[2].split()[0].replace(",", "")) for r in rows if r[2]}
+            for (case, system), figure in figures.items():
+                if figure and (case, "raftkv") in figures:
+                    yield case, system, head[2], figures[case, "raftkv"] / figure
 
 
 def bars(page: str, peer: str) -> Iterator[tuple[str, float]]:

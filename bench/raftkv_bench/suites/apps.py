@@ -53,8 +53,7 @@ def apps(run: Run) -> None:
     leader without a delay. Between nodes, a relay adds the stated delay in each direction.
 
     32 producers add 600 times `--seconds` jobs of 300 bytes, which are then processed 32 at a time.
-    Ten times as many SETs come from 64 connections. A job counts as one request. See the
-    [method](../docs/internals/benchmarking.md#applications).
+    A job counts as one request. See the [method](../docs/internals/benchmarking.md#applications).
     """
     contest = Contest(run)
     for suffix, delay_us in (("", 0), ("-delayed", run.options.delay_us)):
