@@ -55,7 +55,10 @@ class Terminals:
 
 def examples(page: str) -> list[Example]:
     found: list[Example] = []
-    for block in re.findall(r"^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
+    for kind, block in re.findall(r"^```(console|bash)\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
+        if kind == "bash":
+            found.append(Example(block))
+            continue
         if not block.startswith(("$ ", PROMPT)):
             raise RunError(f"a block must begin with a command:\n{block}")
         for line in block.splitlines(keepends=True):
@@ -68,8 +71,8 @@ def examples(page: str) -> list[Example]:
                 else:
                     next(it for it in reversed(found) if it.is_typed).closes = False
                 found.append(Example(line.removeprefix(PROMPT), is_typed=True, closes=True))
-            elif line.startswith(">"):
-                found[-1].command += line[1:].removeprefix(" ")
+            elif found[-1].command.endswith("\\\n"):
+                found[-1].command += line
             else:
                 found[-1].shown += line
     if not found:
@@ -171,7 +174,7 @@ def follow(shell: Process, terminals: Terminals, page: Path) -> None:
             print(f"  not run: {example.command}", end="", file=sys.stderr)
         elif example.opens or example.is_typed:
             use_kvcli(shell, terminals, example)
-        elif example.command.startswith("scripts/cluster.sh"):
+        elif example.command.startswith(("scripts/cluster.sh", "cluster.sh")):
             # It reports on standard error.
             execute(shell, terminals.bash, Example(f"2>&1 {example.command}", example.shown))
         else:

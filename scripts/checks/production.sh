@@ -16,7 +16,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # Prints the lines of a page that begin with the pattern, without their prompts.
 lines() { # PAGE PATTERN
-    sed 's/^[$>] //' "$ROOT/docs/$1" | grep -E "^($2)" ||
+    sed 's/^[$] //' "$ROOT/docs/$1" | grep -E "^($2)" ||
         die "docs/$1 has no line that begins with '$2'"
 }
 

@@ -85,6 +85,8 @@ follow() { # PAGE...
     if ((EUID != 0)); then isolated+=(--map-current-user --keep-caps); fi
     "${isolated[@]}" true || die "this needs user namespaces, or root"
     install -D -t "$WORK/home/scripts" "$ROOT"/scripts/{run,cluster,lib}.sh
+    mkdir "$WORK/home/target"
+    ln -s "$WORK/bin" "$WORK/home/target/debug"
     RAFTKV_BIN_DIR=$WORK/bin PYTHONPATH=$ROOT/scripts "${isolated[@]}" \
         sh -ec 'ip link set lo up; ip address add 10.0.0.1/24 dev lo; exec "$@"' sh \
         python3 -B "$ROOT/tests/tutorials.py" "$WORK/home" "$@"
@@ -102,7 +104,6 @@ main() {
     done
     need ip iproute2
     need python3 python3
-    need jq jq
     find_binaries
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-tutorials.XXXXXX")
     trap 'rm -rf -- "$WORK" "$MACHINES"' EXIT

@@ -115,8 +115,9 @@ used as your shell passes them; kvcli's own quoting and \\xNN apply only in its 
 For binary values, use kvcli put KEY --file PATH, where - is standard input.
 
 In a pipe, each command prints one line. A failed command prints (error), and writes the reason and
-line number to standard error. Later commands still run, except with --stop-on-error or after a
-mistake in select or in a txn that may continue. Blank lines and # comment lines are skipped.
+line number to standard error. Later commands still run, except with --stop-on-error, after an
+unmatched quote, or after a mistake in select or in a txn that may continue. Blank lines and #
+comment lines are skipped.
 
 Exit codes: 0 success; 1 negative result (missing key, failed comparison, limit exceeded, permission
 denied); 2 usage error; 3 not executed (no connection, quorum or capacity); 4 outcome unknown; 130

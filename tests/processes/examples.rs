@@ -18,24 +18,30 @@ pub struct Example {
     pub shown: String,
 }
 
-/// The examples of each block: a line with `$` begins a command, one with `>` goes on with it.
+/// The examples of each block. A `bash` block is one command that prints nothing. In a `console`
+/// block, `$` begins a command, which continues after a backslash.
 pub fn blocks(page: &str) -> Vec<Vec<Example>> {
-    let blocks = page.split("```console\n").skip(1);
-    let blocks = blocks.map(|rest| rest.split("```").next().unwrap());
-    blocks.map(examples).collect()
+    let blocks = page.split("```").skip(1).step_by(2);
+    let blocks = blocks.filter_map(|block| match block.split_once('\n')? {
+        ("bash", script) => Some(vec![Example { command: script.into(), shown: String::new() }]),
+        ("console", lines) => Some(examples(lines)),
+        _ => None,
+    });
+    blocks.collect()
 }
 
 fn examples(block: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
-    for line in block.lines() {
+    for line in block.split_inclusive('\n') {
         if let Some(command) = line.strip_prefix("$ ") {
-            examples.push(Example { command: format!("{command}\n"), shown: String::new() });
+            examples.push(Example { command: command.into(), shown: String::new() });
             continue;
         }
         let last = examples.last_mut().expect("a block begins with a command");
-        match line.strip_prefix("> ").or(line.strip_prefix('>')) {
-            Some(more) => last.command += &format!("{more}\n"),
-            None => last.shown += &format!("{line}\n"),
+        if last.command.ends_with("\\\n") {
+            last.command += line;
+        } else {
+            last.shown += line;
         }
     }
     examples
@@ -117,9 +123,13 @@ fn large_numbers_in_documented_output_are_wildcards_and_small_ones_are_literal()
     assert!(!fits("", "error"));
     assert!(fits("a\n...\nd\n...\n", "a\nb\nc\nd\n"));
     assert!(!fits("a\n...\nd\n", "a\nb\n"));
-    let examples = examples("$ one\n> two\n1\n2\n$ three\n");
-    assert_eq!(examples.len(), 2);
-    assert_eq!((&*examples[0].command, &*examples[0].shown), ("one\ntwo\n", "1\n2\n"));
+}
+
+#[test]
+fn console_and_bash_blocks_are_run_and_others_are_not() {
+    let page = "```console\n$ one \\\ntwo\n1\n2\n$ three\n```\n```sh\nno\n```\n```bash\na\nb\n```";
+    let all = blocks(page).into_iter().flatten().map(|it| [it.command, it.shown]);
+    assert_eq!(Vec::from_iter(all), [["one \\\ntwo\n", "1\n2\n"], ["three\n", ""], ["a\nb\n", ""]]);
 }
 
 #[test]

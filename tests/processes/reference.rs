@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use raftkv::kv::{Limits, MAX_DELETED, MAX_STEPS};
 
-use crate::common::processes::{kvcli, text};
+use crate::common::processes::{Cluster, kvcli, text};
 
 fn page(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/reference/{name}.md"))
@@ -43,6 +43,7 @@ fn the_configuration_page_lists_every_option() {
             let names = values.iter().map(|it| format!("`{}`", it.get_name()));
             write!(help, " One of {}.", Vec::from_iter(names).join(", ")).unwrap();
         }
+        let help = help.replace('|', "\\|");
         writeln!(text, "| `{flag}` | {variable} | {default} | {help} |").unwrap();
     }
     assert_generated("configuration", &text);
@@ -187,5 +188,32 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
             false => words.replace('#', &count(value)),
         };
         assert!(text.contains(&words), "{file}: the page lacks {words:?}");
+    }
+}
+
+#[test]
+fn the_sizing_table_counts_keys_as_the_quota_of_a_node_does() {
+    let page = include_str!("../../docs/operate/sizing.md");
+    let (_, table) = page.split_once("| key | value | counts |").unwrap();
+    let rows = Vec::from_iter(table.lines().skip(2).take_while(|line| line.starts_with('|')));
+    assert!(!rows.is_empty());
+    let cluster = Cluster::start_newest(1, &["--memory-limit", "512MiB"]);
+    let quota = |name: &str| -> Option<usize> {
+        let output = cluster.run(&["-o", "raw", "quota"]);
+        let mut words = text(&output.stdout).split_whitespace();
+        words.find_map(|word| word.strip_prefix(name)?.parse().ok())
+    };
+    cluster.await_that("the automatic quota", || quota("quota=").is_some());
+    let mut client = cluster.redis(1);
+    for row in rows {
+        let cells = row.split('|').filter_map(|cell| cell.trim().replace(',', "").parse().ok());
+        let cells: [usize; 6] = Vec::from_iter(cells).try_into().unwrap();
+        let [key, value, bytes, bytes_with_ttl, keys, keys_with_ttl] = cells;
+        for (ttl, bytes, keys) in [("", bytes, keys), (" EX 9000", bytes_with_ttl, keys_with_ttl)] {
+            client.ask("FLUSHALL");
+            client.ask(&format!("SET {} {}{ttl}", "k".repeat(key), "v".repeat(value)));
+            assert_eq!(quota("used="), Some(bytes), "{row}{ttl}");
+            assert!(Some(keys * bytes) <= quota("quota="), "{row}{ttl}");
+        }
     }
 }

@@ -24,7 +24,7 @@ pub struct Manual {
 
 /// The page's first command that contains this text.
 fn command(text: &str) -> &'static str {
-    let mut commands = PAGE.lines().filter_map(|line| line.strip_prefix("$ "));
+    let mut commands = PAGE.lines().map(|line| line.trim_start_matches("$ "));
     commands.find(|it| it.contains(text)).expect(text)
 }
 
@@ -76,10 +76,9 @@ impl Manual {
     /// Gives the nodes the page's settings file, except for their addresses and directories.
     pub fn configure(&self, cluster: &mut Cluster) {
         let (_, rest) = PAGE.split_once("<<END\n").unwrap();
-        let (lines, _) = rest.split_once("> END").unwrap();
+        let (lines, _) = rest.split_once("\nEND").unwrap();
         let own = ["id ", "cluster ", "data ", "backup-dir "];
-        let lines = lines.lines().map(|line| line.trim_start_matches("> "));
-        let lines = lines.filter(|line| !own.iter().any(|key| line.starts_with(*key)));
+        let lines = lines.lines().filter(|line| !own.iter().any(|key| line.starts_with(*key)));
         let settings = Vec::from_iter(lines).join("\n");
         let directory = self.directory.path().to_str().unwrap();
         let file = self.file("kvnode.toml");

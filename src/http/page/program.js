@@ -204,7 +204,8 @@ function summary(known) {
   } else {
     const { state: name, spare_voters: spare, leader } = known.health;
     const voters = known.health.nodes.filter((it) => it.votes).length;
-    const fail = ["no spare voter", "1 spare voter"][spare] ?? `${spare} spare voters`;
+    const fail = ["tolerates no failure", "tolerates 1 failure"][spare] ??
+      `tolerates ${spare} failures`;
     const isAvailable = name === "available";
     const rest = isAvailable ? voters > 2 && fail : name !== "no_leader" && name.replace("_", " ");
     const who = leader ? `node ${leader} leads` : "no leader";

@@ -176,7 +176,7 @@ fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String,
 fn undo(cluster: &Cluster, index: u64, row: &str, (databases, prefix): (&str, &str)) -> Command {
     let row = PAGE.lines().find(|it| it.starts_with(&format!("| {row} |"))).unwrap();
     let mut script = format!(
-        "prefix={prefix}; rm -f earlier.backup; kvnode backup \"$DATA\" earlier.backup --before-index {index}"
+        "prefix={prefix} file=earlier.backup; rm -f $file; kvnode backup \"$DATA\" $file --before-index {index}"
     );
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
         if step.contains("$key") {

@@ -1,5 +1,5 @@
-//! docs/operate/recovery.md, command by command, on the cluster that docs/operate/day-one.md sets
-//! up.
+//! The manual's procedures for backups, recovery and upgrades, command by command, on the cluster
+//! that docs/operate/day-one.md sets up. Each starts with the variables of a new terminal.
 //!
 //! The nodes run with the packaged settings file, under a supervisor that has the unit's command
 //! line and restart policy. If the test runs as root, so do the operator's commands, and the nodes
@@ -10,7 +10,11 @@ use raftkv::testkit::free_addresses;
 
 use crate::processes::examples::{Example, blocks, check};
 
-const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
+const PAGES: [&str; 3] = [
+    include_str!("../../../docs/operate/backup.md"),
+    include_str!("../../../docs/operate/recovery.md"),
+    include_str!("../../../docs/operate/upgrading.md"),
+];
 
 /// Three machines as directories, with `scp`, `ssh`, `apt-get` and `systemctl` for them.
 const MACHINES: &str = r#"
@@ -42,6 +46,7 @@ scp() {
 configure() { cat "$PACKAGING/kvnode.toml" kvnode.toml | sort -u | rooted >"$1"; }
 chown() { command chown "$service" "${@:2}"; }
 apt-get() {
+    if [ -e "$machine/active" ]; then systemctl restart; return; fi
     mkdir -p "$machine"/{etc/raftkv,var/backups/raftkv}
     chown raftkv: "$machine/var/backups/raftkv"
     eval "$(grep ' /var/lib/raftkv$' "$PACKAGING/debian/postinst" | rooted)"
@@ -83,6 +88,14 @@ eventually() {
     local end=$((SECONDS + 60))
     until "$@"; do [ $SECONDS -lt $end ]; sleep 0.2; done
 }
+new_terminal() {
+    unset "${!RAFTKV_@}"
+    export RAFTKV_TIMEOUT=60s
+    source raftkv.env
+    sleep 1 # The names of files have the time in seconds.
+}
+listed() { on 3 kvnode inspect /var/lib/raftkv/node --tail 100 | grep "$1"; }
+archived() { on 3 kvnode inspect /var/backups/raftkv --key "$1" | grep "$1"; }
 on() { ssh "root@10.0.0.$1" "${@:2}"; }
 lose() { on "$1" 'systemctl stop; find /var/lib/raftkv/node -maxdepth 1 -type f -delete'; }
 lose_running() {
@@ -112,30 +125,44 @@ finish() {
 trap finish EXIT
 "#;
 
-/// A section of the page, what has happened before it, and what must hold after it.
-const PROCEDURES: [[&str; 3]; 9] = [
-    ["Backups", "kvcli put config/colour green; healthy green", "test -s monday.backup"],
-    ["Restoring keys", "kvcli put config/colour red", "healthy green"],
+/// The procedures that must also work when they are pasted again, after another incident.
+const REPEATED: [&str; 5] = [
+    "Backups",
+    "Rolling upgrade",
+    "Point-in-time recovery",
+    "Recovery from the log archive",
+    "A backup without a quorum",
+];
+
+/// A section of a page, what has happened before it, and what must hold after it. `$round` counts
+/// the repetitions, and `@` stands for the first row of the table of last steps.
+const PROCEDURES: [[&str; 3]; 10] = [
+    [
+        "Backups",
+        "kvcli put config/colour green; kvcli put round $round; healthy green",
+        "[ $(kvcli --backup $backup get round) = $round ]; first=$backup",
+    ],
+    ["Rolling upgrade", "host=10.0.0.$round", "healthy green"],
+    ["Restoring keys", "file=$first; kvcli put config/colour red", "healthy green"],
     [
         "Point-in-time recovery",
-        "listed() { on 3 kvnode inspect /var/lib/raftkv/node --tail 100 | grep \"$1\"; }
-         kvcli put mistake yes; kvcli delete config/colour
-         eventually listed 'Z .*delete .config/colour'
-         db=0 prefix=config/ index=$(listed mistake | cut -d ' ' -f 1)",
-        "healthy green",
+        "kvcli put config/colour shade$round
+         kvcli put mistake$round yes; kvcli delete config/colour; kvcli put later$round yes
+         eventually listed later$round
+         db=0 prefix=config/ index=$(listed mistake$round | cut -d ' ' -f 1)",
+        "@; healthy shade$round",
     ],
     [
         "Recovery from the log archive",
-        "archived() { on 3 kvnode inspect /var/backups/raftkv --key accident | grep accident; }
-         kvcli put config/colour yellow; sleep 0.2; kvcli put accident yes
+        "kvcli put config/colour yellow$round; sleep 0.2; kvcli put accident$round yes
          kvcli put config/colour red
-         eventually archived
-         time=$(archived | awk '{ print $3 }')",
-        "[ $(kvcli --backup archived.backup get config/colour) = yellow ]",
+         eventually archived accident$round
+         time=$(archived accident$round | awk '{ print $3 }')",
+        "[ $(kvcli --backup $file get config/colour) = yellow$round ]",
     ],
     [
         "Restoring a cluster",
-        "kvcli put config/colour red; lose 3
+        "file=$first; kvcli put config/colour red; lose 3
          if [ $LAYOUT = plain ]; then on 3 rmdir /var/lib/raftkv/node; fi",
         "healthy green",
     ],
@@ -148,9 +175,9 @@ const PROCEDURES: [[&str; 3]; 9] = [
     ],
     [
         "A backup without a quorum",
-        "lose 1; kvcli put config/colour blue; lose 2",
-        "[ $(kvcli --backup last.backup get config/colour) = blue ]
-         on 3 $as_service test -r /var/backups/last.backup",
+        "if [ $round = 1 ]; then lose 1; kvcli put config/colour blue; lose 2; fi",
+        "[ $(kvcli --backup $backup get config/colour) = blue ]
+         on 3 $as_service test -r /var/backups/$backup",
     ],
     [
         "A lost majority",
@@ -167,16 +194,21 @@ fn follow_the_page(layout: &str) {
     let setup = super::PAGE.split("$ kvcli doctor").next().unwrap();
     let setup = blocks(setup).into_iter().flatten();
     let mut steps: Vec<_> = setup.map(|step| hidden(&step.command)).collect();
-    let mut sections: Vec<_> = PAGE.split("\n## ").collect();
-    sections.retain(|section| section.contains("```console"));
+    let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
+    let sections = Vec::from_iter(sections.filter(|section| !blocks(section).is_empty()));
     assert_eq!(sections.len(), PROCEDURES.len(), "a procedure is not run");
+    let (_, last_step) = PAGES[1].split_once("| keys were deleted | `").unwrap();
+    let (last_step, _) = last_step.split_once('`').unwrap();
     for [title, before, after] in PROCEDURES {
-        let section = sections.iter().find(|it| it.lines().next() == Some(title));
-        steps.push(hidden(&format!("echo == {title}; {before}")));
-        for step in blocks(section.expect(title)).into_iter().flatten() {
-            steps.push(if step.shown.is_empty() { hidden(&step.command) } else { step });
+        let has_title = |section: &&&str| section.trim_start_matches("# ").starts_with(title);
+        let section = sections.iter().find(has_title).expect(title);
+        for round in 1..=if REPEATED.contains(&title) { 2 } else { 1 } {
+            steps.push(hidden(&format!("echo == {title}; new_terminal; round={round}; {before}")));
+            for step in blocks(section).into_iter().flatten() {
+                steps.push(if step.shown.is_empty() { hidden(&step.command) } else { step });
+            }
+            steps.push(hidden(&after.replace('@', last_step)));
         }
-        steps.push(hidden(after));
     }
     let address = free_addresses(1).unwrap()[0];
     let (host, port) = (address.ip().to_string(), address.port().to_string());
@@ -193,12 +225,14 @@ fn follow_the_page(layout: &str) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn every_recovery_procedure_works_as_written() {
     follow_the_page("plain");
 }
 
 /// The data directory has an unreadable `lost+found`, and its parent is not writable.
 #[test]
+#[ignore = "needs curl"]
 fn every_recovery_procedure_works_on_a_volume() {
     follow_the_page("volume");
 }
