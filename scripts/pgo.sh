@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a profile-guided kvnode: builds an instrumented one, trains it on a local cluster, and
-# builds it again with that profile. Prints the directory with kvnode and kvcli.
+# builds it again with that profile and LTO. Prints the directory with kvnode and kvcli.
 #
 # usage: scripts/pgo.sh
 #
@@ -34,12 +34,18 @@ check_tools() {
 }
 
 # --target keeps the flag away from build scripts. The encoded form allows spaces in its path.
-build() { # DIRECTORY FLAG
+cargo_with() { # FLAG COMMAND ARGUMENT...
     local flags
     read -ra flags <<<"${RUSTFLAGS:-}"
-    flags+=("$2")
+    flags+=(-Cembed-bitcode=yes "$1")
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${flags[*]}") \
-        cargo build --release --locked --bins --target "$HOST" --target-dir "$WORK"
+        cargo "$2" --release --locked --target "$HOST" --target-dir "$WORK" "${@:3}"
+}
+
+# LTO takes minutes for each program, so only kvnode gets it, from the embedded bitcode.
+build() { # DIRECTORY FLAG LTO
+    cargo_with "$2" build --bin kvcli
+    cargo_with "$2" rustc --bin kvnode -- "-Clto=$3"
     install -D -t "$1" -- "$WORK/$HOST"/release/{kvnode,kvcli}
 }
 
@@ -130,10 +136,10 @@ esac
 cd "$ROOT"
 check_tools
 cargo build --release --locked --manifest-path bench/etcd-load/Cargo.toml --target-dir "$WORK"
-build "$WORK/instrumented" -Cprofile-generate
+build "$WORK/instrumented" -Cprofile-generate off
 say "training; the output of the loads is in $WORK/training.log"
 train >"$WORK/training.log"
 merge_profile
 rm -rf -- "$WORK/cluster"
-build "$WORK/bin" "-Cprofile-use=$PROFILE"
+build "$WORK/bin" "-Cprofile-use=$PROFILE" fat
 printf '%s\n' "$WORK/bin"
