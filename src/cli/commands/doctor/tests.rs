@@ -147,7 +147,9 @@ fn a_lost_quorum_is_the_first_finding() {
     answers[2] = Err("no route".into());
     let findings = found(answers);
     assert_eq!(findings.code(), exit::UNAVAILABLE);
-    let summary = "1 of 3 voters answers, no leader; a quorum needs 2: start the others";
+    // Node 1 still hears the leader.
+    let summary =
+        "1 of 3 voters answers, no status from the leader; a quorum needs 2: start the others";
     let unreachable_node = |id| format!("node {id} at 127.0.0.1:700{id} does not answer: no route");
     check(
         &findings,
@@ -163,6 +165,7 @@ fn a_lost_quorum_is_the_first_finding() {
 fn a_majority_without_a_leader_cannot_write() {
     let mut answers = sound();
     answers[1] = Ok(status(2, RoleName::Candidate, 5));
+    answers.iter_mut().flatten().for_each(|status| status.leader = None);
     let findings = found(answers);
     check(&findings, &[(Severity::Bad, "3 of 3 voters answer, no leader")]);
 }

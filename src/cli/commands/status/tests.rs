@@ -88,17 +88,15 @@ fn the_tables_fit_80_columns_after_a_restore() {
 
 #[test]
 fn without_a_quorum_the_summary_says_what_to_do() {
-    let report = asked([Err("timed out"), Err("timed out"), Ok(status(3, RoleName::Candidate, 9))]);
+    let unled = |id, role, term| Ok(Status { leader: None, ..status(id, role, term) });
+    let report = asked([Err("timed out"), Err("timed out"), unled(3, RoleName::Candidate, 9)]);
     assert!(!report.has_quorum());
     assert_eq!(
         report.summary(),
         "1 of 3 voters answers, no leader; a quorum needs 2: start the others"
     );
-    let report = asked([
-        Ok(status(1, RoleName::Follower, 0)),
-        Ok(status(2, RoleName::Follower, 0)),
-        Err("refused"),
-    ]);
+    let report =
+        asked([unled(1, RoleName::Follower, 0), unled(2, RoleName::Follower, 0), Err("refused")]);
     let summary = report.summary();
     assert!(summary.starts_with("2 of 3 voters answer, no leader;"), "{summary}");
     assert!(summary.contains("a new cluster needs all"), "{summary}");

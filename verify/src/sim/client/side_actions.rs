@@ -15,8 +15,8 @@ use raftkv::wire::client::Ask;
 const ANY_NODE: u64 = 0xa0 << 56;
 
 impl World {
-    /// Gives a node a read whose reply is ignored. The node's [check](crate::sim::check::PendingReads)
-    /// still sees whether it is stale.
+    /// Gives a node a read whose reply is ignored. The node's
+    /// [check](crate::sim::check::PendingReads) still sees whether it is stale.
     pub(in crate::sim) fn read_at(&mut self, server: usize) {
         self.last_id += 1;
         let from = Waiter { client: 0, attempt: self.last_id };
