@@ -120,9 +120,15 @@ choose_data() {
     [[ -n ${RAFTKV_BIN_DIR:-}${RAFTKV_PROFILE:-} ]] || RAFTKV_BIN_DIR=$(<"$run/run.lock")
 }
 
+# Sets LEADER. Fails the script if the nodes refuse the login, since waiting cannot help then.
 has_leader() {
-    leader_answers_this_user "$(command_addresses)" &&
-        LEADER=$(find_leader "$(command_addresses)") && LEADER=${LEADER% *}
+    local addresses errors
+    addresses=$(command_addresses)
+    LEADER=$(find_leader "$addresses") && LEADER=${LEADER% *} && return
+    errors=$("$KVCLI" --cluster "$addresses" --timeout 2s status 2>&1 >/dev/null </dev/null) || true
+    [[ $errors == *'denied access'* || $errors == *password* ]] || return 1
+    say "$errors"
+    die "set RAFTKV_USER and RAFTKV_PASSWORD if the cluster has users, and unset them if not"
 }
 
 # Sets LEADER to the leader's id, after an election if one is under way.
@@ -367,8 +373,7 @@ start_nodes() { # IDS...
     declare -gA PIDS=()
     for id in "$@"; do launch "$id"; done
     for id in "$@"; do await_node "$id"; done
-    wait_until 60 leader_answers_this_user "$(command_addresses)" ||
-        die "no leader after 60 s; the logs are $DATA/node-*.log"
+    wait_until 60 has_leader || die "no leader after 60 s; the logs are $DATA/node-*.log"
 }
 
 command_start() { # [N]

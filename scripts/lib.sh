@@ -238,16 +238,6 @@ leader_answers() { # ADDRESSES
     find_leader "$1" >/dev/null
 }
 
-# As leader_answers, but fails the script if the nodes refuse the login, since waiting cannot help.
-leader_answers_this_user() { # ADDRESSES
-    local errors
-    if leader_answers "$1"; then return; fi
-    errors=$("$KVCLI" --cluster "$1" --timeout 2s status 2>&1 >/dev/null </dev/null) || true
-    [[ $errors == *'denied access'* || $errors == *password* ]] || return 1
-    say "$errors"
-    die "set RAFTKV_USER and RAFTKV_PASSWORD if the cluster has users, and unset them if not"
-}
-
 # Prints the product and version of a program that tests compare with. Fails if it is missing, or if
 # the tests do not know how that version differs. Valkey may take the place of Redis.
 known_version() { # redis-server | etcd | etcdctl

@@ -17,8 +17,8 @@ impl PendingReads {
         self.0.insert(read, committed);
     }
 
-    /// Forgets a request that has ended, and checks it if it was a read. `answered_at` is the
-    /// node's applied index, or `None` for a refusal.
+    /// Fails if the node has answered a read before it applied the read's commit index. Requests
+    /// other than reads pass. `answered_at` is the node's applied index, or `None` for a refusal.
     pub fn check(&mut self, request: Waiter, answered_at: Option<Index>) -> Result<(), Failure> {
         match self.0.remove(&request).zip(answered_at) {
             Some((committed, applied)) if applied < committed => Err(Failure::new(
