@@ -22,8 +22,8 @@ MAIN_PROCESS = "pgrep --parent 1 --exact kvnode"
 
 
 def execute(example: Example) -> bool:
-    """Runs a command on a terminal, with the variables that the earlier ones have exported."""
-    script = f"set -e; . ./exports; {{ {example.command}}} </dev/null 2>errors; export >exports"
+    """Runs a command on a terminal, with the variables that the earlier ones have set."""
+    script = f"set -ae; . ./exports; {{ {example.command}}} </dev/null 2>errors; export >exports"
     with spawn(["script", "-qec", script, "/dev/null"], variables={"SHELL": "/bin/bash"}) as shell:
         answer = shell.communicate(timeout=PATIENCE)[0]
     # The page omits the progress that scp and apt print.
