@@ -135,7 +135,8 @@ const REPEATED: [&str; 5] = [
 ];
 
 /// A section of a page, what has happened before it, and what must hold after it. `$round` counts
-/// the repetitions, and `@` stands for the first row of the table of last steps.
+/// the repetitions. `@1` and `@2` stand for rows of the table of last steps, and `@refused` checks
+/// that the section's first command fails.
 const PROCEDURES: [[&str; 3]; 10] = [
     [
         "Backups",
@@ -150,7 +151,8 @@ const PROCEDURES: [[&str; 3]; 10] = [
          kvcli put mistake$round yes; kvcli delete config/colour; kvcli put later$round yes
          eventually listed later$round
          db=0 prefix=config/ index=$(listed mistake$round | cut -d ' ' -f 1)",
-        "@; healthy shade$round",
+        "@1; healthy shade$round
+         kvcli put config/colour red; @2; healthy shade$round",
     ],
     [
         "Recovery from the log archive",
@@ -162,9 +164,11 @@ const PROCEDURES: [[&str; 3]; 10] = [
     ],
     [
         "Restoring a cluster",
-        "file=$first; kvcli put config/colour red; lose 3
+        "kvcli put config/colour red; echo damage >damaged.backup
+         for file in '' missing.backup damaged.backup; do @refused; healthy red; done
+         file=$first; lose 3
          if [ $LAYOUT = plain ]; then on 3 rmdir /var/lib/raftkv/node; fi",
-        "healthy green",
+        "healthy green; kvcli put later yes; @refused; healthy green; kvcli get later",
     ],
     ["A lost data directory", "lose_running 2", "healthy green"],
     [
@@ -190,6 +194,11 @@ fn hidden(command: &str) -> Example {
     Example { command: format!("{{\n{command}\n}} >&2\n"), shown: String::new() }
 }
 
+fn last_step(mistake: &str) -> &'static str {
+    let (_, row) = PAGES[1].split_once(&format!("| {mistake} | `")).expect(mistake);
+    row.split_once('`').unwrap().0
+}
+
 fn follow_the_page(layout: &str) {
     let setup = super::PAGE.split("$ kvcli doctor").next().unwrap();
     let setup = blocks(setup).into_iter().flatten();
@@ -197,17 +206,23 @@ fn follow_the_page(layout: &str) {
     let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
     let sections = Vec::from_iter(sections.filter(|section| !blocks(section).is_empty()));
     assert_eq!(sections.len(), PROCEDURES.len(), "a procedure is not run");
-    let (_, last_step) = PAGES[1].split_once("| keys were deleted | `").unwrap();
-    let (last_step, _) = last_step.split_once('`').unwrap();
     for [title, before, after] in PROCEDURES {
         let has_title = |section: &&&str| section.trim_start_matches("# ").starts_with(title);
         let section = sections.iter().find(has_title).expect(title);
+        let first = &blocks(section)[0][0].command;
+        let expand = |text: &str| {
+            text.replace("@1", last_step("keys were deleted"))
+                .replace("@2", last_step("keys were swapped or overwritten"))
+                // Under `!`, bash would ignore a `set -e` within the command.
+                .replace("@refused", &format!("set +e\n{first}code=$?; set -e; [ $code != 0 ]"))
+        };
+        let (before, after) = (expand(before), expand(after));
         for round in 1..=if REPEATED.contains(&title) { 2 } else { 1 } {
             steps.push(hidden(&format!("echo == {title}; new_terminal; round={round}; {before}")));
             for step in blocks(section).into_iter().flatten() {
                 steps.push(if step.shown.is_empty() { hidden(&step.command) } else { step });
             }
-            steps.push(hidden(&after.replace('@', last_step)));
+            steps.push(hidden(&after));
         }
     }
     let address = free_addresses(1).unwrap()[0];
