@@ -154,6 +154,10 @@ class Kubernetes:
             repeated = True
             self.repeats += 1
             time.sleep(0.1)
+            if method == "DELETE":
+                # Without the cache, a deletion is three calls, which go to the three nodes in turn.
+                # Unless another call comes between, each attempt ends at the same partitioned node.
+                self.send("GET", url)
 
     def pages(self, path: str, size: int) -> Iterator[Any]:
         page = self.call("GET", path, limit=size, labelSelector="load")
