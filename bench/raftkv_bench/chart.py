@@ -18,7 +18,6 @@ HEADLINES = {
         (r"put, 1 client", "throughput", "puts/s, 1 client"),
         (r"watch, 1,000 watchers.*", "throughput", "events/s, 1,000 watchers"),
         (r"frozen leader, default timeouts", "gap_ms", "pause after a lost machine, defaults"),
-        (r"frozen leader, short timeouts", "gap_ms", "pause after a lost machine, equal timeouts"),
         *STORE,
     ],
     "Redis": [
@@ -82,7 +81,7 @@ def draw(page: str) -> str | None:
                 f'<rect {box} fill="{"#0072b2" if better else "#d55e00"}"/>',
                 text(tip + 6, y, times) if better else text(tip - 6, y, times, "end"),
             ]
-    note = "Three nodes of raftkv. All servers and the load share one machine. Logarithmic scale."
+    note = "Ratios of medians, on a logarithmic scale. All servers and the load share one machine."
     size = f'width="{WIDTH}" height="{y + 52}"'
     font = 'font-family="Helvetica, Arial, sans-serif" font-size="13" fill="#1f2328"'
     lines = [
