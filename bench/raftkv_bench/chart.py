@@ -81,7 +81,7 @@ def draw(page: str) -> str | None:
                 f'<rect {box} fill="{"#0072b2" if better else "#d55e00"}"/>',
                 text(tip + 6, y, times) if better else text(tip - 6, y, times, "end"),
             ]
-    note = "Ratios of medians, on a logarithmic scale. All servers and the load share one machine."
+    note = "Three raftkv nodes. Servers and load share one machine. Ratios of medians, log scale."
     size = f'width="{WIDTH}" height="{y + 52}"'
     font = 'font-family="Helvetica, Arial, sans-serif" font-size="13" fill="#1f2328"'
     lines = [

@@ -135,8 +135,9 @@ const REPEATED: [&str; 5] = [
 ];
 
 /// A section of a page, what has happened before it, and what must hold after it. `$round` counts
-/// the repetitions. `@1` and `@2` stand for rows of the table of last steps, and `@refused` checks
-/// that the section's first command fails.
+/// the repetitions. `@1` and `@2` run the first and second command of recovery.md's table of
+/// mistakes, which is outside any code block. `@refused` runs the section's first block and
+/// requires a failure, because that block must not discard data after an operator's error.
 const PROCEDURES: [[&str; 3]; 10] = [
     [
         "Backups",

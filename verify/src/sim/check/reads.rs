@@ -17,8 +17,9 @@ impl PendingReads {
         self.0.insert(read, committed);
     }
 
-    /// Fails if the node has answered a read before it applied the read's commit index. Requests
-    /// other than reads pass. `answered_at` is the node's applied index, or `None` for a refusal.
+    /// Fails if the node answered a read without having applied every entry that was committed when
+    /// the read arrived, because the reply could then miss an acknowledged write. `answered_at` is
+    /// the node's applied index at the reply, or `None` for a refusal. Other requests always pass.
     pub fn check(&mut self, request: Waiter, answered_at: Option<Index>) -> Result<(), Failure> {
         match self.0.remove(&request).zip(answered_at) {
             Some((committed, applied)) if applied < committed => Err(Failure::new(

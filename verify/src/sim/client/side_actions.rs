@@ -15,8 +15,9 @@ use raftkv::wire::client::Ask;
 const ANY_NODE: u64 = 0xa0 << 56;
 
 impl World {
-    /// Gives a node a read whose reply is ignored. The node's
-    /// [check](crate::sim::check::PendingReads) still sees whether it is stale.
+    /// Sends a node an extra read, because the clients read too rarely at a slow follower to expose
+    /// a stale reply. No client receives the reply; only
+    /// [`PendingReads`](crate::sim::check::PendingReads) checks it.
     pub(in crate::sim) fn read_at(&mut self, server: usize) {
         self.last_id += 1;
         let from = Waiter { client: 0, attempt: self.last_id };
