@@ -117,8 +117,6 @@ impl Leader {
             self.heartbeat_elapsed = 0;
             self.send_heartbeats(common);
             self.resend_probes(common);
-        } else {
-            self.announce_commit(common);
         }
         self.advance_configuration(common)
     }
@@ -184,8 +182,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Sends pending entries and starts a heartbeat round for pending reads. Called once per output
-    /// rather than per request, so that requests are batched.
+    /// Sends pending entries and a new commit index, and starts a heartbeat round for pending
+    /// reads. Called once per output rather than per request, so that requests are batched.
     pub fn broadcast(&mut self, common: &mut Common) {
         // Until it commits in its own term, a leader's commit index may lag writes that its
         // predecessor acknowledged, and a read would miss them (paper 8).
@@ -204,9 +202,7 @@ impl Leader {
         for id in followers {
             self.send_appends(common, id);
         }
-        if replication::writes_are_rare(common) {
-            self.announce_commit(common);
-        }
+        self.announce_commit(common);
     }
 
     /// Handles a message of the current term.

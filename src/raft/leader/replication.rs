@@ -13,9 +13,6 @@ use crate::raft::message::{Conflict, Message, Receiver};
 use crate::raft::snapshot::sender::StoredSnapshot;
 use crate::raft::types::{EntryId, Index, NodeId};
 
-/// A commit is announced at once if its entry follows the previous one by at least this time.
-const RARE_WRITE_MS: u64 = 3;
-
 impl Leader {
     /// Probes followers that have stalled since the last heartbeat. This is the only loss
     /// detection: messages have no timers of their own.
@@ -35,7 +32,8 @@ impl Leader {
         self.send_heartbeats_if(common, |_, _| true);
     }
 
-    /// Tells followers a commit index that no pending append will carry. Their watches wait for it.
+    /// Sends followers a new commit index, which their watchers and subscribers wait for. While
+    /// entries are uncommitted, a later append or announcement carries it instead.
     pub(crate) fn announce_commit(&mut self, common: &mut Common) {
         if common.log.committed() == common.log.last().index {
             self.send_heartbeats_if(common, |progress, commit| commit > progress.announced);
@@ -203,15 +201,6 @@ impl Leader {
             progress.abandon_snapshot(gone);
         }
     }
-}
-
-/// Whether the last entry came after a pause. If not, its commit is left to the next append or
-/// tick: announcing each would cost a sequential writer two more messages per write and follower.
-pub(crate) fn writes_are_rare(common: &Common) -> bool {
-    let last = common.log.last().index;
-    let time_of = |index| common.log.get(index).map(|entry| entry.time_ms);
-    let times = time_of(last.saturating_sub(1)).zip(time_of(last));
-    times.is_some_and(|(previous, last)| last >= previous + RARE_WRITE_MS)
 }
 
 /// The address of a follower.

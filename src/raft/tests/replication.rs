@@ -1,5 +1,6 @@
 //! How entries get from the leader to everybody.
 
+use super::dice::Dice;
 use super::harness::{Cluster, take_messages};
 use crate::raft::{Message, NodeId};
 
@@ -13,6 +14,34 @@ fn three_nodes_elect_one_leader_and_execute_the_same_commands() {
     cluster.until("all have executed all", |cluster| {
         (1..=3).all(|id| cluster.executed(id) == ["a", "b", "c"])
     });
+}
+
+/// Watchers and subscribers at a follower wait for its commit index.
+#[test]
+fn once_the_leader_is_idle_every_follower_has_the_commit_index_without_a_tick() {
+    for seed in 0..100 {
+        let mut dice = Dice::new(seed);
+        let size = 2 + dice.below(4);
+        let mut cluster = Cluster::new(size);
+        let leader = cluster.elect();
+
+        // Writes overlap with deliveries and with slow syncs, at the leader too.
+        for _ in 0..dice.below(40) {
+            match dice.below(4) {
+                0 => _ = cluster.propose(leader, "write"),
+                1 => cluster.hold(1 + dice.below(size), dice.chance(500)),
+                _ => _ = cluster.deliver(),
+            }
+            cluster.collect();
+        }
+        (1..=size).for_each(|id| cluster.hold(id, false));
+        cluster.settle();
+
+        let last = cluster.node(leader).last().index;
+        for id in 1..=size {
+            assert_eq!(cluster.node(id).commit(), last, "node {id} waits for a tick, seed {seed}");
+        }
+    }
 }
 
 #[test]

@@ -50,9 +50,8 @@ fn heartbeats_carry_a_commit_index_no_higher_than_the_followers_match_index() {
     let mut raft = established(&[1], 1);
     give(&mut raft, 2, 2, accepted(2));
     assert_eq!(raft.commit(), 2);
-    said(&mut raft);
-    assert_eq!(commits_told(&mut raft, 1), [(2, 2), (3, 1)]);
-    assert_eq!(commits_told(&mut raft, 3), [], "they know it");
+    assert_eq!(commits_told(&mut raft, 0), [(2, 2), (3, 1)]);
+    assert_eq!(commits_told(&mut raft, 4), [], "they know it");
     assert_eq!(commits_told(&mut raft, 1), [(2, 2), (3, 1)]);
 }
 
@@ -62,22 +61,20 @@ fn no_extra_heartbeat_is_sent_if_the_next_append_carries_the_commit_index() {
     raft.propose("next".into()).expect("it leads");
     give(&mut raft, 2, 2, accepted(2));
     assert_eq!(raft.commit(), 2);
-    said(&mut raft);
     assert_eq!(commits_told(&mut raft, 4), []);
 }
 
 #[test]
-fn a_commit_is_announced_at_once_only_if_writes_are_rare() {
+fn each_follower_is_told_a_commit_once_as_soon_as_it_has_the_entry() {
     let mut raft = established(&[1], 2);
-    for (index, now_ms, is_rare) in [(3, 10, true), (4, 11, false), (5, 20, true)] {
+    for (index, now_ms) in [(3, 10), (4, 10), (5, 20)] {
         raft.clock_shows(std::time::Duration::from_millis(now_ms));
         raft.propose("next".into()).expect("it leads");
         sync(&mut raft);
         said(&mut raft);
         for follower in [2, 3] {
             give(&mut raft, follower, 2, accepted(index));
-            let told = commits_told(&mut raft, 0);
-            assert_eq!(told.contains(&(follower, index)), is_rare, "{index}");
+            assert_eq!(commits_told(&mut raft, 0), [(follower, index)]);
         }
         assert_eq!(commits_told(&mut raft, 0), []);
     }
