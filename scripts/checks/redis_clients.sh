@@ -2,7 +2,9 @@
 # Has clients of Redis in several languages work on a cluster, at a node that does not lead, while
 # the leader is killed. They notice nothing: a counter that a client counts up has every number.
 # redis-py and ioredis then lose their own node again and again, go on by themselves, and miss no
-# write; and what redis-py repeats at another node under the same number counts once.
+# write; and what redis-py repeats at another node under the same number counts once. Last, the
+# subscribers of redis-py, ioredis and node-redis must hear messages again after their node has had
+# no leader for 20 seconds, because its peers were dead or silent.
 #
 # usage: scripts/checks/redis_clients.sh [all | CLIENT...]
 #
@@ -28,6 +30,7 @@ LOSSES=${RAFTKV_CLIENT_LOSSES:-10}
 CLIENTS=()
 WORK=
 DOOR=
+LISTENERS=()
 
 at_door() { redis-cli -h "${DOOR%:*}" -p "${DOOR##*:}" "$@"; }
 
@@ -37,6 +40,7 @@ cluster() { "$ROOT/scripts/cluster.sh" --quiet --data "$WORK/cluster" "$@"; }
 clean_up() {
     local code=$?
     trap - EXIT
+    ((${#LISTENERS[@]} == 0)) || kill "${LISTENERS[@]}" || true
     cluster stop >&2 || true
     rm -rf -- "$WORK"
     exit "$code"
@@ -194,6 +198,47 @@ lose_nodes() { # CLIENT
     esac
 }
 
+# Starts a listener for each client that has one. It prints to WORK/heard/CLIENT.
+start_listeners() {
+    local client program
+    mkdir "$WORK/heard"
+    for client in "${CLIENTS[@]}"; do
+        case $client in
+        python) program=("$WORK/python/bin/python" "$PROGRAMS/listener.py") ;;
+        ioredis | node-redis) program=(node "$PROGRAMS/listener.js" "$client") ;;
+        *) continue ;;
+        esac
+        NODE_PATH=$WORK/node/node_modules "${program[@]}" "${DOOR##*:}" >"$WORK/heard/$client" &
+        LISTENERS+=("$!")
+    done
+}
+
+# Publishes and stores a text. Succeeds if all listeners have printed it.
+all_hear() { # TEXT
+    local cache=$WORK/heard/node-redis
+    at_door PUBLISH news "$1" >/dev/null
+    at_door SET news "$1" >/dev/null
+    [[ -z $(grep -Lx "message $1" "$WORK"/heard/*) ]] &&
+        { [[ ! -e $cache ]] || grep -qx "value $1" "$cache"; }
+}
+
+# Leaves the listeners' node without a leader. To that node, frozen peers look like a partition.
+listen_through_outages() {
+    local outage fault cure
+    start_listeners
+    ((${#LISTENERS[@]})) || return 0
+    wait_until 20 all_hear start || die "a listener hears nothing"
+    for outage in 'kill restart' 'pause resume'; do
+        read -r fault cure <<<"$outage"
+        cluster "$fault" 2 && cluster "$fault" 3
+        sleep 20
+        cluster "$cure" 2 && cluster "$cure" 3
+        wait_until 30 all_hear "$cure" ||
+            die "a listener hears nothing after $fault and $cure: $(tail -n 1 "$WORK"/heard/*)"
+    done
+    say "listeners: ok"
+}
+
 # Prints the id of the leader. If the clients' node leads, it is told to hand over.
 leader_elsewhere() {
     if [[ $(at_door ROLE | head -n 1) == master ]]; then
@@ -246,6 +291,7 @@ main() {
         fi
     done
     ((${#failed[@]} == 0)) || die "failed: ${failed[*]}"
+    listen_through_outages
 }
 
 main "$@"

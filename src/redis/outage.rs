@@ -9,6 +9,9 @@ use crate::resp::{Failure, Value};
 
 /// The errors that plain clients get while the cluster has no leader or is overloaded. Clients in
 /// Cluster mode and `ONCE` always get those of [`Cluster`](Self::Cluster).
+///
+/// Outside a transaction, a subscription or `CLIENT TRACKING ON` gets neither kind. Its connection
+/// is closed instead, so that the client's library sends the command again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OutageErrors {

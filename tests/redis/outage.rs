@@ -107,7 +107,7 @@ fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
         (&["SCAN 0"], &["-LOADING"]),
         (&["EVAL return 0"], &["-LOADING"]),
         (&["XREAD STREAMS s 0"], &["-LOADING"]),
-        (&["SUBSCRIBE news"], &["-LOADING"]),
+        (&["PUBLISH news text"], &["-LOADING"]),
         (&["SLOWLOG LEN"], &["-LOADING"]),
         (&["ONCE OPEN"], &["-CLUSTERDOWN"]),
         (&[&once], &["-CLUSTERDOWN"]),
@@ -117,6 +117,62 @@ fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
         assert_eq!(codes(&mut client, expected.len()), expected, "{lines:?}");
     }
     assert_eq!(codes(&mut cluster_aware, 1), ["-CLUSTERDOWN"]);
+}
+
+/// Libraries send these commands once for each connection, and do not repeat them after an error.
+const LISTENING: [&str; 5] = [
+    "SUBSCRIBE news",
+    "PSUBSCRIBE n*",
+    "ssubscribe news",
+    "CLIENT TRACKING ON",
+    "client tracking on bcast",
+];
+
+fn assert_outage_closes_only_new_listeners(host: ServerFactory, error: &str) {
+    let cluster = start(host);
+    lose_quorum(&cluster);
+
+    // Each pipeline, its replies, and whether the connection is closed after them.
+    let mut cases: Vec<(Vec<&str>, Vec<&str>, bool)> = vec![
+        (vec!["MONITOR"], vec![error], false),
+        (vec!["CONFIG SET maxmemory 0"], vec![error], false),
+        (vec!["CLIENT LIST"], vec![error], false),
+        (vec!["CLIENT TRACKING OFF"], vec!["+OK"], false),
+        (vec!["MULTI", "CLIENT TRACKING ON", "EXEC"], vec!["+OK", "+QUEUED", error], false),
+    ];
+    for line in LISTENING {
+        cases.push((vec![line], vec![], true));
+        cases.push((vec!["PING", line, "PING"], vec!["+PONG"], true));
+        cases.push((vec!["SLOWLOG LEN", line], vec![error], true));
+    }
+
+    let clients = Vec::from_iter(cases.iter().map(|(lines, ..)| send(&cluster, lines)));
+    for (mut client, (lines, replies, closes)) in clients.into_iter().zip(cases) {
+        assert_eq!(codes(&mut client, replies.len()), replies, "{lines:?}");
+        if closes {
+            assert!(is_closed(&mut client), "a listener got a reply in an outage: {lines:?}");
+        } else {
+            assert_eq!(client.ask("PING"), "+PONG\r\n", "{lines:?}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_starts_to_listen_in_an_outage_is_closed_instead_of_getting_an_error() {
+    thread::scope(|scope| {
+        scope.spawn(|| assert_outage_closes_only_new_listeners(STANDALONE, "-LOADING"));
+        assert_outage_closes_only_new_listeners(host, "-CLUSTERDOWN");
+    });
+}
+
+#[test]
+fn a_listener_without_a_login_gets_noauth_in_an_outage_too() {
+    let cluster = start(host);
+    drop(add_users(cluster.address(0)));
+    lose_quorum(&cluster);
+    for line in LISTENING {
+        assert_eq!(codes(&mut send(&cluster, &[line]), 1), ["-NOAUTH"], "{line}");
+    }
 }
 
 #[test]

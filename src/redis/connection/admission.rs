@@ -85,6 +85,12 @@ pub fn admit(
         Clearance::Unavailable(_) if blocking::may_wait(args) => {
             Verdict::Disconnect("it would block, and its login cannot be confirmed")
         }
+        // Redis never fails these commands, so libraries repeat them only on a new connection.
+        Clearance::Unavailable(_) if guards::starts_listening(command, args) => {
+            Verdict::Disconnect(
+                "it would subscribe or track keys, and no leader confirms that this node is current",
+            )
+        }
         Clearance::Unavailable(error) => reject(client, error),
         // Client libraries log in only when they connect.
         Clearance::Revoked(error) => Verdict::Close(error),

@@ -42,6 +42,15 @@ pub fn administers_clients(command: Command, args: &[Bytes]) -> bool {
         && has_subcommand(args, &["KILL", "LIST", "PAUSE", "UNBLOCK", "UNPAUSE"])
 }
 
+/// Whether the command subscribes to messages, or turns on invalidations.
+pub fn starts_listening(command: Command, args: &[Bytes]) -> bool {
+    match command.spec.name {
+        "psubscribe" | "ssubscribe" | "subscribe" => true,
+        "client" => has_subcommand(args, &["TRACKING"]) && has_subcommand(&args[1..], &["ON"]),
+        _ => false,
+    }
+}
+
 /// Whether `CLIENT PAUSE WRITE` holds the command back, judging by its arguments alone.
 pub fn may_write(command: Command, args: &[Bytes]) -> bool {
     match command.spec.name {
@@ -71,10 +80,10 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
     };
     // These are authorized against this node's users, or served from its state.
     match spec.name {
-        "psubscribe" | "slowlog" | "ssubscribe" | "subscribe" => true,
+        _ if starts_listening(command, args) => true,
         "acl" => !is(1, "WHOAMI") || client.info.who().is_provisional(),
-        "client" => administers_clients(command, args) || is(1, "TRACKING") && is(2, "ON"),
-        "monitor" => true,
+        "client" => administers_clients(command, args),
+        "monitor" | "slowlog" => true,
         "config" => is(1, "SET") || is(1, "RESETSTAT"),
         "latency" => is(1, "RESET"),
         "exec" => client.queue.as_ref().is_some_and(|queue| {
