@@ -1,5 +1,8 @@
 //! Client-side caching: which invalidations a client gets, and where.
 
+use raftkv::testkit::RedisNode;
+use raftkv::testkit::resp::{Version, read_reply};
+
 use crate::common;
 use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
@@ -132,7 +135,7 @@ fn noloop_hides_only_the_own_changes_at_every_node() {
 /// In a shared entry, the change of another client would look like the client's own.
 #[test]
 fn the_writes_of_a_noloop_client_share_no_log_entry() {
-    let mut node = raftkv::testkit::RedisNode::new(Default::default()).unwrap();
+    let mut node = RedisNode::new(Default::default()).unwrap();
     let [before, cache, after] = [(); 3].map(|()| node.connect().unwrap());
     node.send(cache, b"SET a 0\r\nCLIENT TRACKING ON NOLOOP\r\n");
     node.run();
@@ -296,4 +299,113 @@ fn the_reply_to_a_write_invalidates_the_tracked_keys_that_it_changes_and_no_othe
             assert_eq!(pushes.replace(&invalidation(&["a"]), ""), "", "{lines:?}");
         }
     }
+}
+
+/// A step of a pipeline: its commands, and whether they read and write the key `a`.
+#[derive(Clone, Copy, Debug)]
+struct Step {
+    lines: &'static str,
+    reads: bool,
+    writes: bool,
+}
+
+const STEPS: [Step; 8] = [
+    Step { lines: "GET a", reads: true, writes: false },
+    Step { lines: "INCR a", reads: false, writes: true },
+    Step { lines: "GET b", reads: false, writes: false },
+    Step { lines: "INCR b", reads: false, writes: false },
+    Step { lines: "PING", reads: false, writes: false },
+    Step { lines: "MSET b 0 a 0", reads: false, writes: true },
+    Step { lines: "MULTI\nINCR a\nEXEC", reads: false, writes: true },
+    Step { lines: "MULTI\nGET a\nINCR a\nEXEC", reads: true, writes: true },
+];
+
+/// Sends a pipeline on a connection that has cached `a` and `b`. Returns how many replies precede
+/// each invalidation of `a`.
+fn replies_before_invalidations(node: &mut RedisNode, client: usize, steps: &[Step]) -> Vec<usize> {
+    node.send(client, b"MGET a b\n");
+    node.run();
+    node.receive(client).unwrap();
+
+    let pipeline: String = steps.iter().map(|step| format!("{}\n", step.lines)).collect();
+    node.send(client, pipeline.as_bytes());
+    node.run();
+
+    let received = node.receive(client).unwrap();
+    let mut unread = &received[..];
+    let mut replies = 0;
+    let mut positions = Vec::new();
+    while !unread.is_empty() {
+        let message = read_reply(&mut unread, Version::Three).unwrap();
+        if message == invalidation(&["a"]).as_bytes() {
+            positions.push(replies);
+        }
+        replies += usize::from(message[0] != b'>');
+    }
+    assert_eq!(replies, pipeline.lines().count(), "{steps:?}");
+    positions
+}
+
+/// Tasks that share a connection read their cache as soon as their own write has its reply.
+#[test]
+fn the_invalidation_for_an_own_write_waits_for_later_replies_only_behind_a_read_of_its_key() {
+    let mut node = RedisNode::new(Default::default()).unwrap();
+    let client = node.connect().unwrap();
+    node.send(client, b"HELLO 3\nCLIENT TRACKING ON\n");
+
+    let mut pipelines = vec![Vec::new()];
+    for _ in 0..3 {
+        let longer =
+            pipelines.iter().flat_map(|steps| STEPS.map(|step| [steps, &[step][..]].concat()));
+        pipelines = longer.chain([Vec::new()]).collect();
+    }
+    for steps in pipelines {
+        let positions = replies_before_invalidations(&mut node, client, &steps);
+        let replies: usize = steps.iter().map(|step| step.lines.lines().count()).sum();
+        let Some(write) = steps.iter().position(|step| step.writes) else {
+            assert!(positions.is_empty(), "{steps:?}");
+            continue;
+        };
+
+        let has_read = steps[..=write].iter().any(|step| step.reads);
+        let is_last = write == steps.len() - 1;
+        if has_read || is_last {
+            assert_eq!(positions.first(), Some(&replies), "it overtook a reply: {steps:?}");
+        } else {
+            assert_eq!(positions.first(), Some(&0), "it follows later replies: {steps:?}");
+        }
+
+        // Each write that ends a cached value causes one, and the last follows the old value.
+        let mut is_cached = true;
+        let mut outdated = 0;
+        for step in &steps {
+            is_cached |= step.reads;
+            outdated += usize::from(step.writes && is_cached);
+            is_cached &= !step.writes;
+        }
+        assert_eq!(positions.len(), outdated, "{steps:?}");
+        assert!(positions[1..].iter().all(|position| *position == replies), "{steps:?}");
+    }
+}
+
+/// A waiter that retries at each invalidation would otherwise never rest.
+#[test]
+#[cfg(feature = "lua")]
+fn a_monitor_does_not_make_a_script_invalidate_a_key_that_the_client_has_not_cached() {
+    let nodes = Nodes::start(1);
+    let mut holder = nodes.client(0);
+    // The counter separates the revisions of the lock and of a script's reads.
+    for line in ["SET lock holder", "INCR counter"] {
+        holder.ask(line);
+    }
+    let attempt = "EVAL redis.call('SET',KEYS[1],'me','NX');redis.call('GET',KEYS[1]) 1 lock";
+    let attempts = || {
+        let mut waiter = tracking(&nodes, 0, "");
+        [(); 3].map(|()| invalidations_with(&mut waiter, &[attempt]))
+    };
+
+    let expected = [String::new(), invalidation(&["lock"]), String::new()];
+    assert_eq!(attempts(), expected);
+    assert_eq!(holder.ask("MONITOR"), OK);
+    assert_eq!(attempts(), expected, "with a monitor");
 }

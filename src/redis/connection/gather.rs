@@ -22,8 +22,9 @@ use crate::redis::handlers::traced_scripts;
 use crate::redis::pipeline::{Batch, Size, detached};
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
+use crate::redis::pubsub::invalidations;
 use crate::redis::pubsub::notifier::Change;
-use crate::resp::Value;
+use crate::resp::{Value, Version};
 use crate::time_slice;
 use crate::wire::handshake::Login;
 
@@ -139,6 +140,9 @@ impl Connection {
         let size = batching::size(client, command, args);
         if !(gathered.batch.is_empty() || is_independent && gathered.batch.has_room_for(size)) {
             return Break(Next::Batch);
+        }
+        if !gathered.batch.is_empty() {
+            send_early_invalidations(client);
         }
         self.may_block = !is_independent && command.spec.is(BLOCK);
         // A blocked command would keep the buffer that it shares. A large one has its own.
@@ -291,5 +295,17 @@ impl Connection {
             let label = Command::named(&args[0]).map(|it| it.label(args));
             account.records.refused(label, reply);
         }
+    }
+}
+
+/// Invalidates the keys of a batch's writes before another command joins it. A task that shares the
+/// connection reads its cache as soon as its write has a reply, without waiting for later replies.
+fn send_early_invalidations(client: &ClientState) {
+    let Some(tracking) = &client.tracking else {
+        return;
+    };
+    let messages = tracking.take_early_invalidations();
+    if !messages.is_empty() && client.version == Version::Three {
+        client.info.conn.say(|out| invalidations::write(messages, Version::Three, out));
     }
 }

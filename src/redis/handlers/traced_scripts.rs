@@ -47,7 +47,9 @@ pub fn plan(client: &ClientState, args: &[Bytes], mut wanted: Wanted) -> Plan {
     let is_monitored = wanted.calls;
     // The calls enlarge the log entry, so they are traced only if the client caches a declared key.
     let tracking = client.tracking.as_ref();
-    wanted.calls |= tracking.is_some_and(|tracking| tracking.would_invalidate(&written_keys(args)));
+    let has_cached_key =
+        tracking.is_some_and(|tracking| tracking.would_invalidate(&written_keys(args)));
+    wanted.calls |= has_cached_key;
     let run = Run {
         server: client.server.clone(),
         client: client.info.clone(),
@@ -55,6 +57,7 @@ pub fn plan(client: &ClientState, args: &[Bytes], mut wanted: Wanted) -> Plan {
         call: client.call(args.to_vec()),
         wanted,
         is_monitored,
+        has_cached_key,
     };
     Plan::handoff(move |responder| run.send(responder))
 }
@@ -66,6 +69,8 @@ struct Run {
     call: Call<Bytes>,
     wanted: Wanted,
     is_monitored: bool,
+    /// Whether the client had cached a declared key before the script ran.
+    has_cached_key: bool,
 }
 
 impl Run {
@@ -100,7 +105,7 @@ impl Run {
             tracking.has_read(traced.reads.as_deref(), seen);
         }
         if let Some(tracking) = &self.tracking
-            && self.wanted.calls
+            && self.has_cached_key
         {
             let calls = if traced.has_all_calls() {
                 &traced.calls[..]

@@ -48,6 +48,10 @@ impl Outbox {
         }
     }
 
+    pub fn add_untracked(&mut self, keys: Vec<Bytes>) {
+        keys.into_iter().for_each(|key| self.add(Invalidation::untracked(key)));
+    }
+
     pub fn add_everything(&mut self) {
         *self = Self { is_everything: true, ..Self::default() };
     }

@@ -5,7 +5,8 @@
 //!
 //! An invalidation must not overtake the reply to an earlier read, or the client would cache the
 //! stale value permanently. So invalidations wait in an [`Outbox`] from the moment that a read is
-//! recorded until its reply is written.
+//! recorded until its reply is written. Only those for the client's own writes can
+//! [go earlier](Tracking::take_early_invalidations).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -97,6 +98,11 @@ struct State {
 #[derive(Default)]
 struct Request {
     reads: usize,
+    /// The hashes of the keys that the commands read.
+    read_keys: BTreeSet<u32>,
+    /// The cached keys that the commands may change, and that no earlier one of them reads. They
+    /// are no longer tracked, and their invalidations are yet to be sent.
+    overwritten: Vec<Bytes>,
     /// For `NOLOOP`: the hashes of the keys that the commands may change.
     writes: BTreeSet<u32>,
 }
@@ -242,16 +248,31 @@ impl Tracking {
         if !state.would_invalidate(keys) {
             return;
         }
-        state.request.get_or_insert_default();
+        let request = state.request.get_or_insert_default();
         if keys.len() > MAX_REQUEST_READS {
             return state.outbox.add_everything();
         }
         for key in keys {
             if let Some(read) = state.keys.as_mut().filter(|read| read.contains(key)) {
                 read.remove(key);
-                state.outbox.add(Invalidation::untracked(Bytes::copy_from_slice(key)));
+                let key = Bytes::copy_from_slice(key);
+                if request.read_keys.contains(&crc32c::crc32c(&key)) {
+                    state.outbox.add(Invalidation::untracked(key));
+                } else {
+                    request.overwritten.push(key);
+                }
             }
         }
+    }
+
+    /// The invalidations for the pending writes that may precede all pending replies, because none
+    /// of those replies has the old value.
+    pub fn take_early_invalidations(&self) -> Vec<Value> {
+        let mut early = Outbox::default();
+        if let Some(request) = &mut self.state.lock().request {
+            early.add_untracked(mem::take(&mut request.overwritten));
+        }
+        early.into_messages(|_| true)
     }
 
     /// Whether [`Self::invalidate_with_reply`] would invalidate anything.
@@ -296,7 +317,9 @@ impl Tracking {
     /// As [`Self::answered`], between the attempts of a blocking command.
     pub fn resume(&self, out: &mut Vec<u8>) {
         let mut state = self.state.lock();
-        state.request = None;
+        if let Some(request) = state.request.take() {
+            state.outbox.add_untracked(request.overwritten);
+        }
         let (messages, is_redirected) = (state.take_messages(), state.options.redirect.is_some());
         drop(state);
         if messages.is_empty() {
@@ -454,6 +477,7 @@ impl State {
             self.outbox.add_everything();
             return false;
         }
+        request.read_keys.insert(crc32c::crc32c(key));
         let insert = |state: &mut Self| state.keys.as_mut().is_none_or(|it| it.insert(key, seen));
         let is_tracked = insert(self) || self.evict() && insert(self);
         if !is_tracked {
