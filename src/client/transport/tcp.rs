@@ -62,7 +62,8 @@ pub struct Tcp {
     is_operator: bool,
     /// The connection to each server, by the server's address, host:port.
     links: Mutex<Links>,
-    /// The servers that were last reached directly, the latest first.
+    /// Servers that are reached directly. The one that was last dialled, or that last named an
+    /// unreachable leader, comes first.
     gateways: Mutex<Vec<String>>,
 }
 
@@ -290,10 +291,7 @@ impl Tcp {
         let mut direct = self.dial_via(server, None, wait);
         if is_reached(&direct) {
             *route = Route::Direct;
-            let mut gateways = self.gateways.lock();
-            gateways.retain(|it| it != server);
-            gateways.insert(0, server.to_string());
-            gateways.truncate(MAX_GATEWAYS);
+            self.prefer_gateway(server);
             return direct;
         }
         if first == Route::DirectFirst {
@@ -335,14 +333,29 @@ impl Tcp {
             return link.check_direct_route(server);
         };
         let leader = refusal.leader.as_ref().map(|(_, address)| address.as_str());
+        let is_direct = link.state.lock().route == Route::Direct;
         // A leader names itself to a leader probe.
         if leader != Some(server) {
             link.state.lock().end_temporary_tunnel();
         }
-        if let Some((_, leader)) = leader.and_then(|at| self.links.lock().all.get(at).cloned()) {
-            let mut state = leader.state.lock();
-            state.is_named_leader = matches!(state.route, Route::Unreachable(_));
+
+        let Some((_, leader)) = leader.and_then(|at| self.links.lock().all.get(at).cloned()) else {
+            return;
+        };
+        let mut state = leader.state.lock();
+        state.is_named_leader = matches!(state.route, Route::Unreachable(_));
+        // This server is alive and hears the leader. Another gateway may be the frozen old leader.
+        if state.is_named_leader && is_direct {
+            self.prefer_gateway(server);
         }
+    }
+
+    /// Makes a server the first to be asked for a tunnel. It must be reachable directly.
+    fn prefer_gateway(&self, server: &str) {
+        let mut gateways = self.gateways.lock();
+        gateways.retain(|gateway| gateway != server);
+        gateways.insert(0, server.to_string());
+        gateways.truncate(MAX_GATEWAYS);
     }
 
     /// Tries the gateways in turn. `None` if none has a connection to the server either. An error
@@ -536,4 +549,46 @@ fn open(server: &str, gateway: Option<&str>, until: Instant) -> io::Result<TcpSt
         socket.write_all(&tunnel_request(server))?;
     }
     Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::RoleName;
+    use crate::wire::client::NotLeader;
+
+    /// The gateways after the server "follower" has named "leader", given the routes to both.
+    fn gateways_after_redirect(before: &[&str], follower: Route, leader: Route) -> Vec<String> {
+        let tcp = Tcp::new("");
+        before.iter().rev().for_each(|gateway| tcp.prefer_gateway(gateway));
+        tcp.link("follower").state.lock().route = follower;
+        tcp.link("leader").state.lock().route = leader;
+
+        let leader = Some((1, "leader".into()));
+        let refusal = NotLeader { id: 2, role: RoleName::Follower, term: 1, leader };
+        tcp.update_routes("follower", &tcp.link("follower"), &Answer::NotLeader(refusal));
+        tcp.gateways.into_inner()
+    }
+
+    #[test]
+    fn the_server_that_names_an_unreachable_leader_is_asked_first_for_a_tunnel() {
+        let unreachable = Route::Unreachable(Instant::now());
+        for (before, after) in [
+            (["frozen", "follower", "leader"], ["follower", "frozen", "leader"]),
+            (["frozen", "other", "leader"], ["follower", "frozen", "other"]),
+        ] {
+            assert_eq!(gateways_after_redirect(&before, Route::Direct, unreachable), after);
+            assert_eq!(gateways_after_redirect(&before, Route::Direct, Route::Direct), before);
+        }
+    }
+
+    #[test]
+    fn a_server_that_answers_through_a_tunnel_does_not_become_a_gateway() {
+        let now = Instant::now();
+        let relayed = Route::Relayed { check_direct_at: now };
+        for route in [Route::DirectFirst, Route::TunnelFirst, relayed] {
+            let after = gateways_after_redirect(&["mapped"], route, Route::Unreachable(now));
+            assert_eq!(after, ["mapped"]);
+        }
+    }
 }
