@@ -13,7 +13,7 @@
 
 pub(crate) mod gauges;
 pub(crate) mod settings;
-mod text;
+pub(crate) mod text;
 mod verdict;
 
 use std::collections::BTreeMap;

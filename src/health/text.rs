@@ -179,7 +179,7 @@ impl Health {
 }
 
 /// "node 1", or "nodes 1, 2 and 3".
-fn names(ids: &[NodeId]) -> String {
+pub(crate) fn names(ids: &[NodeId]) -> String {
     match ids {
         [] => "no node".into(),
         [id] => format!("node {id}"),

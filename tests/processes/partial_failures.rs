@@ -130,6 +130,10 @@ fn a_follower_that_loses_large_packets_is_reported_and_completes_a_quorum() {
     let network = Network::start();
     network.drop_large_packets(2, &[2]);
     network.await_finding("node 2 answers small requests, but none of");
+    // On that machine, only its own node answers large requests.
+    let local = network.ask(2, &["doctor"]);
+    assert!(text(&local.stdout).contains("reaches nodes 1 and 3"), "{local:?}");
+    assert!(!text(&local.stdout).contains("answers small requests"), "{local:?}");
     network.nodes[2].signal("KILL").unwrap();
     network.put(CLIENT, 100_000);
 }

@@ -11,7 +11,9 @@ use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::cli::resp::{Client, Reply};
 use crate::client::Options;
+use crate::health::text::names;
 use crate::latency::MAX_ROUND_TRIP;
+use crate::raft::NodeId;
 
 /// Longer than an election, and than the five round trips of a read at a busy, distant follower.
 const TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(6);
@@ -64,12 +66,33 @@ fn large_packets(report: &Report, options: &Options) -> Vec<Finding> {
         // Twice, because the node may only have paused.
         Some((id, ping()? || ping()?))
     });
-    // If no node passes, the fault is more likely on this machine.
-    if !results.iter().any(|(_, passes)| *passes) {
+    lost_packet_findings(&results)
+}
+
+/// `results` says for each node whether it answers a large request.
+fn lost_packet_findings(results: &[(NodeId, bool)]) -> Vec<Finding> {
+    let failed: Vec<NodeId> =
+        results.iter().filter(|(_, passes)| !passes).map(|(id, _)| *id).collect();
+    // If no node passes, the fault is more likely on this machine's path, such as a VPN.
+    if failed.len() == results.len() {
         return Vec::new();
     }
-    let failed = results.iter().filter(|(_, passes)| !passes);
-    let findings = failed.map(|(id, _)| {
+
+    // A node on this machine passes over loopback, even if this machine's link is at fault.
+    if 2 * failed.len() >= results.len() {
+        let nodes = names(&failed);
+        return vec![finding(
+            Severity::Danger,
+            format!("from this machine, no request of {LARGE_PING_BYTES} bytes reaches {nodes}"),
+            format!(
+                "large packets are lost on the link of this machine, or on that of {nodes}. Larger \
+                 writes over such a link time out"
+            ),
+            "run kvcli doctor on another machine to tell which, and correct that link's MTU",
+        )];
+    }
+
+    let findings = failed.iter().map(|id| {
         finding(
             Severity::Danger,
             format!("node {id} answers small requests, but none of {LARGE_PING_BYTES} bytes"),
@@ -121,6 +144,33 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn a_node_is_blamed_for_lost_packets_only_if_most_nodes_pass() {
+        for size in 1..=5 {
+            // Each bit stands for a node that fails.
+            for failures in 0..1_u32 << size {
+                let results =
+                    Vec::from_iter((1..=size).map(|id| (id, failures >> (id - 1) & 1 == 0)));
+                let findings = lost_packet_findings(&results);
+                let failed = failures.count_ones() as usize;
+                let passed = results.len() - failed;
+
+                if passed == 0 {
+                    assert_eq!(findings, [], "{results:?}");
+                } else if passed > failed {
+                    let failed = results.iter().filter(|(_, passes)| !passes);
+                    let expected = failed.map(|(id, _)| format!("node {id} answers"));
+                    let blamed = findings.iter().map(|finding| &finding.what[..14]);
+                    assert!(blamed.eq(expected), "{results:?}: {findings:?}");
+                } else {
+                    let [finding] = &findings[..] else { panic!("{results:?}: {findings:?}") };
+                    assert!(finding.meaning.contains("of this machine, or"), "{finding:?}");
+                    assert!(!finding.advice.contains("transfer"), "{finding:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_a_node_that_answers_pings_but_no_reads_fails() {
