@@ -156,7 +156,7 @@ fn check_complete(
     options: &Options,
 ) -> Result<(), Error> {
     let mut problems = damage.to_vec();
-    problems.extend(quarantined.map(|cause| format!("cause is quarantined ({cause})")));
+    problems.extend(quarantined.map(|cause| format!("it is quarantined ({cause})")));
     if problems.is_empty() || options.allows_incomplete {
         return Ok(());
     }

@@ -303,7 +303,8 @@ fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
         offline::back_up(&data, file, BankMachine::default(), &options),
         offline::recover(&data, BankMachine::default(), &options),
     ] {
-        assert!(matches!(result, Err(offline::Error::Incomplete(_))), "{result:?}");
+        let Err(offline::Error::Incomplete(why)) = result else { panic!("{result:?}") };
+        assert!(why.starts_with("it is quarantined ("), "{why}");
     }
     options.allows_incomplete = true;
     offline::recover(&data, BankMachine::default(), &options).unwrap();
