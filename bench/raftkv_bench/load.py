@@ -37,6 +37,8 @@ class Load:
     failover: bool = False
     # Makes etcd-load use its minimal HTTP/2 client instead of tonic.
     minimal: bool = False
+    # Makes etcd-load connect to all nodes instead of the leader. Watchers always do.
+    spread: bool = False
 
     @property
     def connections(self) -> int:
@@ -56,7 +58,10 @@ class Load:
 
     @property
     def grpc_label(self) -> str:
-        return self.label if self.minimal else f"{self.label} (tonic)"
+        if self.kind == "event":
+            return "two puts and a watch event, 1 client at a follower (tonic)"
+        label = f"{self.label} at all nodes" if self.spread else self.label
+        return label if self.minimal else f"{label} (tonic)"
 
 
 BASIC = {
@@ -83,6 +88,8 @@ GRPC = {
     **{row: replace(load, minimal=True) for row, load in BASIC.items() if not load.threads},
     **{f"txn{clients}": Load("txn", clients, minimal=True) for clients in (64, 256)},
     "leased64": Load("expiring", minimal=True),
+    **{f"spread-{kind}64": Load(kind, minimal=True, spread=True) for kind in ("put", "get")},
+    "event": Load("event", 1),
     **{f"tonic-{row}": BASIC[row] for row in ("put64", "get64")},
     **{row: COORDINATION[row] for row in ("renew64", "watch1000")},
 }

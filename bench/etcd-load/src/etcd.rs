@@ -75,7 +75,7 @@ impl Request {
                 all.lease = 0;
                 ("/etcdserverpb.KV/Range", all)
             }
-            Kind::Put | Kind::Fill | Kind::Renew | Kind::Watch => {
+            Kind::Put | Kind::Fill | Kind::Renew | Kind::Watch | Kind::Event => {
                 ("/etcdserverpb.KV/Put", put(key))
             }
             Kind::Txn => {

@@ -6,10 +6,10 @@
 //!
 //! Debian has etcd, but no tool that loads it. This one is a client of etcd's gRPC interface, with
 //! one thread, so that it takes no more of a small machine than what it is compared with. Each
-//! client has one request in flight. Clients share connections; a connection leads to the first
-//! address and is opened to the next one when it breaks or when an answer is later than
-//! `timeout_ms`. Options are `name=value` words, see `Plan::parse`. The result is one line of such
-//! words, named as by `kvcli -o raw bench`.
+//! client has one request in flight. Clients share connections; a connection leads to the
+//! address that `Plan::first_address` chooses, and is opened to the next one when it breaks or when
+//! an answer is later than `timeout_ms`. Options are `name=value` words, see `Plan::parse`. The
+//! result is one line of such words, named as by `kvcli -o raw bench`.
 
 mod etcd;
 mod minimal;
@@ -64,15 +64,16 @@ fn run() -> Result<String, Failure> {
 async fn load(plan: Rc<Plan>) -> Result<String, Failure> {
     let mut lines = Vec::new();
     for number in 0..plan.connections {
-        // Watchers are spread over all servers.
-        let first = if plan.kind == Kind::Watch { number } else { 0 };
-        lines.push(Rc::new(Line::open(Rc::clone(&plan), first).await?));
+        lines.push(Rc::new(Line::open(Rc::clone(&plan), plan.first_address(number)).await?));
     }
     if plan.kind == Kind::Renew {
         streams::grant(&lines[0], plan.clients as i64).await?;
     }
     if plan.kind == Kind::Watch {
         return streams::watch(&plan, &lines).await;
+    }
+    if plan.kind == Kind::Event {
+        return streams::await_events(&plan, &lines[0]).await;
     }
     // The time that the connections took does not count.
     let tally = Rc::new(RefCell::new(Tally::new(Rc::clone(&plan), Instant::now())?));

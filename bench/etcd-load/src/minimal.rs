@@ -53,7 +53,7 @@ struct Connection {
 
 impl Connection {
     fn open(plan: &Plan, number: usize) -> Result<Self, Failure> {
-        let socket = std::net::TcpStream::connect(plan.addresses[0])?;
+        let socket = std::net::TcpStream::connect(plan.addresses[plan.first_address(number)])?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
         let mut connection = Self {

@@ -34,6 +34,8 @@ pub enum Kind {
     Renew,
     /// All clients watch one key, which is put again once all have been notified.
     Watch,
+    /// One client at the second address puts two keys, and waits for the event of the second.
+    Event,
 }
 
 /// The load, as its options describe it.
@@ -65,6 +67,8 @@ pub struct Plan {
     pub timeout: Duration,
     /// Whether the [minimal client](crate::minimal) sends the requests, instead of tonic.
     pub is_minimal: bool,
+    /// Whether the connections are spread over all addresses, instead of going to the first.
+    pub is_spread: bool,
 }
 
 impl Plan {
@@ -85,6 +89,7 @@ impl Plan {
             warm_up: 1.0,
             timeout: PATIENCE,
             is_minimal: false,
+            is_spread: false,
         };
         for word in words {
             let (name, value) = word.split_once('=').ok_or("options are name=value words")?;
@@ -110,6 +115,16 @@ impl Plan {
         Ok(plan)
     }
 
+    /// The index of the address that the connection with this number tries first.
+    pub fn first_address(&self, connection: usize) -> usize {
+        let index = match self.kind {
+            Kind::Event => 1,
+            _ if self.is_spread => connection,
+            _ => 0,
+        };
+        index % self.addresses.len()
+    }
+
     fn set(&mut self, name: &str, value: &str) -> Result<(), Failure> {
         match name {
             "clients" => self.clients = value.parse()?,
@@ -117,6 +132,7 @@ impl Plan {
             "client" if ["minimal", "tonic"].contains(&value) => {
                 self.is_minimal = value == "minimal";
             }
+            "spread" => self.is_spread = value.parse()?,
             "kind" => self.kind = kind(value)?,
             "keys" => self.keys = value.parse()?,
             "leases" => self.leases = value.parse()?,
@@ -147,7 +163,11 @@ fn kind(word: &str) -> Result<Kind, Failure> {
         "txn" => Ok(Kind::Txn),
         "renew" => Ok(Kind::Renew),
         "watch" => Ok(Kind::Watch),
-        _ => Err(format!("{word} is none of get, list, put, fill, txn, renew and watch").into()),
+        "event" => Ok(Kind::Event),
+        _ => {
+            let kinds = "get, list, put, fill, txn, renew, watch and event";
+            Err(format!("{word} is none of {kinds}").into())
+        }
     }
 }
 
@@ -171,6 +191,17 @@ mod tests {
     #[test]
     fn each_client_has_a_connection_unless_told_otherwise() {
         assert_eq!(parse("127.0.0.1:1 clients=8").expect("a command line").connections, 8);
+    }
+
+    #[test]
+    fn connections_go_to_the_first_address_unless_the_load_names_others() {
+        for (options, expected) in
+            [("kind=put", [0, 0, 0, 0]), ("spread=true", [0, 1, 2, 0]), ("kind=event", [1; 4])]
+        {
+            let plan = parse(&format!("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3 {options}"));
+            let plan = plan.expect("a command line");
+            assert_eq!([0, 1, 2, 3].map(|number| plan.first_address(number)), expected);
+        }
     }
 
     #[test]

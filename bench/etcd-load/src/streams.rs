@@ -80,6 +80,37 @@ pub async fn renew(client: usize, line: &Line, tally: &RefCell<Tally>) -> Result
     }
 }
 
+/// Watches the key [`WATCHED`]. Each answer of the returned stream is the event of one put.
+async fn open_watch(line: &Line) -> Result<(Sender<Message>, Streaming<Answer>), Failure> {
+    let key = format!("b{WATCHED:015}").into();
+    let create = Message { key, ..Message::default() };
+    let create = Message { key: create.encode_to_vec().into(), ..Message::default() };
+    let (sender, mut answers) = open(line, "/etcdserverpb.Watch/Watch", create).await?;
+    // The first answer confirms the watch.
+    answer(&mut answers).await?;
+    Ok((sender, answers))
+}
+
+async fn put(plan: &Plan, line: &Line, key: u64) -> Result<(), Failure> {
+    let (channel, _) = line.channel().await;
+    let put = line.call(channel, etcd::Request::new(plan, key));
+    put.await.map_err(|_| "etcd does not take a put".into())
+}
+
+/// Puts two keys in a row and waits for the event of the second, until the time is up. Measures
+/// the time from sending the first put.
+pub async fn await_events(plan: &Rc<Plan>, line: &Line) -> Result<String, Failure> {
+    let (_sender, mut events) = open_watch(line).await?;
+    let mut tally = Tally::new(Rc::clone(plan), Instant::now())?;
+    while let Some((_, begun)) = tally.next(Instant::now()) {
+        put(plan, line, WATCHED + 1).await?;
+        put(plan, line, WATCHED).await?;
+        answer(&mut events).await?;
+        tally.ended(0, begun, Instant::now(), true);
+    }
+    Ok(tally.report(Instant::now()))
+}
+
 /// Has all clients watch one key, and puts it again once all have been notified. Measures
 /// the time from sending the put to each notification. Counting from its reply would favour a
 /// server that replies late.
@@ -87,13 +118,7 @@ pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failur
     let (tell, mut told) = channel(plan.clients);
     let mut open_streams = Vec::new();
     for client in 0..plan.clients {
-        let key = format!("b{WATCHED:015}").into();
-        let create = Message { key, ..Message::default() };
-        let create = Message { key: create.encode_to_vec().into(), ..Message::default() };
-        let line = &lines[client % lines.len()];
-        let (sender, mut answers) = open(line, "/etcdserverpb.Watch/Watch", create).await?;
-        // The first answer says that the watch is there, each further one that the key was put.
-        answer(&mut answers).await?;
+        let (sender, mut answers) = open_watch(&lines[client % lines.len()]).await?;
         open_streams.push(sender);
         let tell = tell.clone();
         tokio::task::spawn_local(async move {
@@ -105,10 +130,8 @@ pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failur
     let mut tally = Tally::new(Rc::clone(plan), Instant::now())?;
     while tally.next(Instant::now()).is_some() {
         tokio::time::sleep(PAUSE).await;
-        let (channel, _) = lines[0].channel().await;
         let sent = Instant::now();
-        let put = lines[0].call(channel, etcd::Request::new(plan, WATCHED));
-        put.await.map_err(|_| "etcd does not take a put")?;
+        put(plan, &lines[0], WATCHED).await?;
         for _ in 0..plan.clients {
             let (client, at) = told.recv().await.ok_or("nobody watches any more")?;
             tally.ended(client, sent, at, true);

@@ -68,9 +68,11 @@ def against_redis(run: Run, rows: Sequence[str]) -> None:
 
 def grpc(run: Run) -> None:
     """etcd-load over gRPC against three nodes of raftkv and three of etcd. It uses a minimal HTTP/2
-    client or, where stated, tonic, which needs more of the shared CPUs. A transaction has four
-    puts. Leased keys share 100 leases. For watches, notifications are counted, and latency runs
-    from sending the put. A list reads all keys and values in one response.
+    client or, where stated, tonic, which needs more of the shared CPUs. Clients connect to the
+    leader, unless the row names other nodes. A transaction has four puts. Leased keys share 100
+    leases. The 1,000 watchers are at all nodes; their notifications are counted, and latency runs
+    from sending the put. Two puts in a row and the event of the second count as one request. A
+    list reads all keys and values in one response.
     """
     if not run.has("etcd-load"):
         return

@@ -23,6 +23,7 @@ def grpc_load(cluster: Cluster, load: Load, seconds: float) -> Command:
         *([f"rate={load.rate}"] if load.rate else []),
         *(["timeout_ms=50"] if load.failover else []),
         *(["client=minimal"] if load.minimal else []),
+        *(["spread=true"] if load.spread or load.kind == "watch" else []),
     ]
 
 
