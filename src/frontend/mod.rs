@@ -92,7 +92,6 @@ impl Frontend {
     }
 
     /// Whether the node knows that it is no longer a member.
-    #[cfg(feature = "cli")]
     pub fn is_removed(&self) -> bool {
         self.forwarder.node().is_some_and(|node| node.lifecycle.is_removed())
     }

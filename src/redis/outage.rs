@@ -25,6 +25,11 @@ pub enum OutageErrors {
 /// The reason for closing a connection instead of replying `-UNKNOWN`.
 pub const UNKNOWN_OUTCOME: &str = "the outcome of its last command is unknown";
 
+/// The reason for closing a connection instead of failing its subscription or `CLIENT TRACKING ON`.
+/// Redis never fails them, so libraries repeat them only on a new connection.
+pub const CANNOT_LISTEN: &str =
+    "it would subscribe or track keys, and no leader confirms that this node is current";
+
 impl OutageErrors {
     /// The error for a command that was not executed and may be retried. `code` is that for Cluster
     /// mode.

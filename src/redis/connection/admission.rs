@@ -11,6 +11,7 @@ use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
 use crate::redis::failover::host_and_port;
 use crate::redis::handlers::{guards, pubsub, traced_scripts, transactions};
+use crate::redis::outage::CANNOT_LISTEN;
 use crate::resp::Value;
 use crate::resp::hash_slot::slot;
 
@@ -85,11 +86,11 @@ pub fn admit(
         Clearance::Unavailable(_) if blocking::may_wait(args) => {
             Verdict::Disconnect("it would block, and its login cannot be confirmed")
         }
-        // Redis never fails these commands, so libraries repeat them only on a new connection.
-        Clearance::Unavailable(_) if guards::starts_listening(command, args) => {
-            Verdict::Disconnect(
-                "it would subscribe or track keys, and no leader confirms that this node is current",
-            )
+        // A removed node fails at once and permanently, so its clients would reconnect in a loop.
+        Clearance::Unavailable(_)
+            if guards::starts_listening(command, args) && !client.server.frontend.is_removed() =>
+        {
+            Verdict::Disconnect(CANNOT_LISTEN)
         }
         Clearance::Unavailable(error) => reject(client, error),
         // Client libraries log in only when they connect.

@@ -4,13 +4,14 @@ use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::client::cause::LEADER_DIED;
 use crate::frontend::Frontend;
 use crate::kv::Limits;
 use crate::net::{ConnectionHandle, NodeContext, ProtocolServer, TestConnection};
 use crate::raft::{Envelope, NodeId};
 use crate::redis::acceptor::new_server;
 use crate::redis::pubsub::notifier::Notifier;
-use crate::testkit::RedisNode;
+use crate::testkit::{FakeNode, RedisNode};
 use crate::users::Users;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
@@ -30,6 +31,27 @@ impl Service for IdleNode {
     fn peer(&mut self, _: Envelope) {}
 
     fn request(&mut self, _: Request, _: ReplyTo) {}
+
+    fn flush(&mut self) {}
+}
+
+/// A node that confirms logins, but loses its leader with every request.
+struct FailingNode;
+
+impl Service for FailingNode {
+    fn hello(&mut self, _: &Hello, _: SocketAddr) -> Option<Welcome> {
+        None
+    }
+
+    fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
+
+    fn absent(&mut self, _: NodeId) {}
+
+    fn peer(&mut self, _: Envelope) {}
+
+    fn request(&mut self, _: Request, reply: ReplyTo) {
+        reply.send(Answer::Invalid(LEADER_DIED.into()));
+    }
 
     fn flush(&mut self) {}
 }
@@ -98,6 +120,20 @@ fn a_command_after_any_number_of_empty_lines_is_answered() {
     let refused = "-ERR Protocol error: invalid multibulk length\r\n";
     assert_eq!(told("\r\n*x\r\n"), refused);
     assert_eq!(told("PING\r\n\r\n*x\r\n"), format!("+PONG\r\n{refused}"));
+}
+
+/// These commands read the leader's revision besides, and that read can fail alone.
+#[test]
+fn a_listener_is_closed_if_its_login_is_confirmed_but_its_read_fails() {
+    for line in ["SUBSCRIBE news", "CLIENT TRACKING ON"] {
+        let host = crate::redis::host_alone(FakeNode::new().context()).unwrap();
+        let mut client = TestConnection::new(&*host, &mut FailingNode).unwrap();
+        client.send(format!("PING\r\n{line}\r\n").as_bytes());
+        while client.hear(&mut FailingNode) | host.flush(&mut FailingNode) {}
+
+        assert_eq!(String::from_utf8(client.receive().unwrap()).unwrap(), "+PONG\r\n", "{line}");
+        assert!(!client.is_open(), "{line}");
+    }
 }
 
 /// Each extra entry would cost the client a replication round.

@@ -11,6 +11,7 @@ use crate::kv::redis::request::{Job, Mode};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::listing::base_of;
 use crate::redis::client::state::ClientState;
+use crate::redis::outage::CANNOT_LISTEN;
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::tracking::{Options, Redirect, Selection, Tracking, shrink_if_needed};
 use crate::redis::router::Task;
@@ -86,6 +87,10 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
                 if !server.is_connected(info.id) {
                     return;
                 }
+                if result.as_ref().is_err_and(|error| error.failure().is_some()) {
+                    return responder.close(CANNOT_LISTEN);
+                }
+
                 // Tracking is on even after an error, so the client must get invalidations.
                 let known = server.router.last_revision();
                 let after = result.as_ref().map_or(known, |it| it.revision);
