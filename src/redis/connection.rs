@@ -259,9 +259,14 @@ impl Connection {
         let mut responder = self.client.responder(timer);
         responder.set_order(gathered.order);
         // The replies up to `EXEC` wait for its result, which saves a write to the socket.
-        if !is_transaction(&first.job) {
+        let invalidations = gathered.early_invalidations;
+        if !is_transaction(&first.job) || !invalidations.is_empty() {
             responder.send_partial(&[]);
         }
+        if !invalidations.is_empty() {
+            self.client.info.conn.say(|out| out.extend(invalidations));
+        }
+
         let task = Task::for_batch(self.client.info.principal(), gathered.batch, responder);
         let task = task.tracked_by(self.client.tracking.clone());
         self.client.server.router.run(task);

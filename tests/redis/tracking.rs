@@ -372,7 +372,14 @@ fn the_invalidation_for_an_own_write_waits_for_later_replies_only_behind_a_read_
         if has_read || is_last {
             assert_eq!(positions.first(), Some(&replies), "it overtook a reply: {steps:?}");
         } else {
-            assert_eq!(positions.first(), Some(&0), "it follows later replies: {steps:?}");
+            // Only the node's own first replies, which have no value, may go ahead of it.
+            let lines = steps.iter().flat_map(|step| step.lines.lines());
+            let mut is_queued = false;
+            let local = lines.take_while(|line| {
+                is_queued |= *line == "MULTI";
+                *line == "PING" || is_queued && *line != "EXEC"
+            });
+            assert_eq!(positions.first(), Some(&local.count()), "it is late: {steps:?}");
         }
 
         // Each write that ends a cached value causes one, and the last follows the old value.

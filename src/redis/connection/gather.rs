@@ -22,9 +22,8 @@ use crate::redis::handlers::traced_scripts;
 use crate::redis::pipeline::{Batch, Size, detached};
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
-use crate::redis::pubsub::invalidations;
 use crate::redis::pubsub::notifier::Change;
-use crate::resp::{Value, Version};
+use crate::resp::Value;
 use crate::time_slice;
 use crate::wire::handshake::Login;
 
@@ -52,6 +51,8 @@ pub struct Gathered {
     pub since: Instant,
     pub batch: Batch,
     pub order: ReplyOrder,
+    /// The encoded invalidations that precede the batch's replies.
+    pub early_invalidations: Vec<u8>,
     /// The batch's first command, for the slow log.
     pub first_args: Vec<Bytes>,
     /// The memory of the local replies within the batch's transactions.
@@ -64,6 +65,7 @@ impl Gathered {
             since,
             batch: Batch::default(),
             order: ReplyOrder::default(),
+            early_invalidations: Vec::new(),
             first_args: Vec::new(),
             known_bytes: 0,
         }
@@ -141,8 +143,10 @@ impl Connection {
         if !(gathered.batch.is_empty() || is_independent && gathered.batch.has_room_for(size)) {
             return Break(Next::Batch);
         }
-        if !gathered.batch.is_empty() {
-            send_early_invalidations(client);
+        // Tasks that share the connection read their cache as soon as their own write has its
+        // reply. Only the invalidations of the last command can follow the replies, as in Redis.
+        if let Some(tracking) = client.tracking.as_ref().filter(|_| !gathered.batch.is_empty()) {
+            tracking.write_early_invalidations(client.version, &mut gathered.early_invalidations);
         }
         self.may_block = !is_independent && command.spec.is(BLOCK);
         // A blocked command would keep the buffer that it shares. A large one has its own.
@@ -295,17 +299,5 @@ impl Connection {
             let label = Command::named(&args[0]).map(|it| it.label(args));
             account.records.refused(label, reply);
         }
-    }
-}
-
-/// Invalidates the keys of a batch's writes before another command joins it. A task that shares the
-/// connection reads its cache as soon as its write has a reply, without waiting for later replies.
-fn send_early_invalidations(client: &ClientState) {
-    let Some(tracking) = &client.tracking else {
-        return;
-    };
-    let messages = tracking.take_early_invalidations();
-    if !messages.is_empty() && client.version == Version::Three {
-        client.info.conn.say(|out| invalidations::write(messages, Version::Three, out));
     }
 }

@@ -6,7 +6,7 @@
 //! An invalidation must not overtake the reply to an earlier read, or the client would cache the
 //! stale value permanently. So invalidations wait in an [`Outbox`] from the moment that a read is
 //! recorded until its reply is written. Only those for the client's own writes can
-//! [go earlier](Tracking::take_early_invalidations).
+//! [go earlier](Tracking::write_early_invalidations).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -265,14 +265,16 @@ impl Tracking {
         }
     }
 
-    /// The invalidations for the pending writes that may precede all pending replies, because none
-    /// of those replies has the old value.
-    pub fn take_early_invalidations(&self) -> Vec<Value> {
+    /// Writes the invalidations that may precede the pending replies: those for written keys that
+    /// no earlier command reads. A later read tracks its key again.
+    pub fn write_early_invalidations(&self, version: Version, out: &mut Vec<u8>) {
         let mut early = Outbox::default();
         if let Some(request) = &mut self.state.lock().request {
             early.add_untracked(mem::take(&mut request.overwritten));
         }
-        early.into_messages(|_| true)
+        if version == Version::Three {
+            invalidations::write(early.into_messages(|_| true), version, out);
+        }
     }
 
     /// Whether [`Self::invalidate_with_reply`] would invalidate anything.
