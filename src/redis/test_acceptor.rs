@@ -28,10 +28,14 @@ struct TestAcceptor {
 /// # Errors
 /// If a file descriptor cannot be created.
 pub fn host_alone(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
+    let origin = Instant::now();
+    host_for(Frontend::without_thread(context, Box::new(move || origin.elapsed()))?)
+}
+
+/// As [`host_alone`], for a front end with a clock of the caller's choice.
+pub(super) fn host_for(frontend: Arc<Frontend>) -> io::Result<Box<dyn ProtocolServer>> {
     // Nothing waits on this waker: the caller polls.
     let waker = Waker::new(Poll::new()?.registry(), Token(0))?;
-    let origin = Instant::now();
-    let frontend = Frontend::without_thread(context, Box::new(move || origin.elapsed()))?;
     let server = Arc::new(new_server(frontend, Arc::new(Notifier::new(waker))));
     let listeners = Mutex::new(Listeners::new(&server.notifier, &server.router));
     let threads = Vec::new();

@@ -1,16 +1,17 @@
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::client::cause::LEADER_DIED;
 use crate::frontend::Frontend;
 use crate::kv::Limits;
 use crate::net::{ConnectionHandle, NodeContext, ProtocolServer, TestConnection};
 use crate::raft::{Envelope, NodeId};
 use crate::redis::acceptor::new_server;
 use crate::redis::pubsub::notifier::Notifier;
+use crate::redis::test_acceptor::host_for;
 use crate::testkit::{FakeNode, RedisNode};
 use crate::users::Users;
 use crate::wire::client::Request;
@@ -35,7 +36,7 @@ impl Service for IdleNode {
     fn flush(&mut self) {}
 }
 
-/// A node that confirms logins, but loses its leader with every request.
+/// A node that confirms logins, but whose leader refuses every request.
 struct FailingNode;
 
 impl Service for FailingNode {
@@ -50,7 +51,7 @@ impl Service for FailingNode {
     fn peer(&mut self, _: Envelope) {}
 
     fn request(&mut self, _: Request, reply: ReplyTo) {
-        reply.send(Answer::Invalid(LEADER_DIED.into()));
+        reply.send(Answer::Busy);
     }
 
     fn flush(&mut self) {}
@@ -126,10 +127,18 @@ fn a_command_after_any_number_of_empty_lines_is_answered() {
 #[test]
 fn a_listener_is_closed_if_its_login_is_confirmed_but_its_read_fails() {
     for line in ["SUBSCRIBE news", "CLIENT TRACKING ON"] {
-        let host = crate::redis::host_alone(FakeNode::new().context()).unwrap();
+        let now = Arc::new(Mutex::new(Duration::ZERO));
+        let clock = now.clone();
+        let context = FakeNode::new().context();
+        let frontend = Frontend::without_thread(context, Box::new(move || *clock.lock()));
+        let host = host_for(frontend.unwrap()).unwrap();
         let mut client = TestConnection::new(&*host, &mut FailingNode).unwrap();
         client.send(format!("PING\r\n{line}\r\n").as_bytes());
-        while client.hear(&mut FailingNode) | host.flush(&mut FailingNode) {}
+        for _ in 0..100 {
+            client.hear(&mut FailingNode);
+            host.flush(&mut FailingNode);
+            *now.lock() += Duration::from_secs(1);
+        }
 
         assert_eq!(String::from_utf8(client.receive().unwrap()).unwrap(), "+PONG\r\n", "{line}");
         assert!(!client.is_open(), "{line}");
