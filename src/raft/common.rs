@@ -395,3 +395,27 @@ impl Common {
         committed.expect("one is committed")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seeded(seed: u64) -> Common {
+        let config = Config::new(1, Configuration::of_voters(1..=3), seed);
+        Common::new(config, HardState::default(), None, Vec::new())
+    }
+
+    #[test]
+    fn short_timeouts_spread_over_one_heartbeat_interval() {
+        let mut common = seeded(7);
+
+        let delays: BTreeSet<u32> = (0..100).map(|_| common.short_timeout()).collect();
+
+        assert_eq!(delays, (1..=common.config.heartbeat_ticks).collect());
+    }
+
+    #[test]
+    fn two_bootstraps_get_different_lineages() {
+        assert_ne!(seeded(1).generate_lineage(), seeded(2).generate_lineage());
+    }
+}

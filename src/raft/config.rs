@@ -120,3 +120,47 @@ impl Config {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn validated(adjust: impl FnOnce(&mut Config)) -> Result<(), String> {
+        let mut config = Config::new(1, Configuration::of_voters(1..=3), 7);
+        adjust(&mut config);
+        config.validate()
+    }
+
+    #[test]
+    fn an_invalid_setting_is_refused_by_name() {
+        let assert_refused = |name: &str, adjust: fn(&mut Config)| {
+            let problem = validated(adjust).expect_err(name);
+            assert!(problem.contains(name), "{problem}");
+        };
+
+        assert_refused("member list", |c| c.founding = Configuration::of_voters([1, 1]));
+        assert_refused("node id", |c| c.id = 0);
+        assert_refused("own id", |c| c.id = 4);
+        assert_refused("heartbeat_ticks", |c| c.heartbeat_ticks = 0);
+        assert_refused("tick_ms", |c| c.tick_ms = 0);
+        assert_refused("max_append_bytes", |c| c.max_append_bytes = 0);
+        assert_refused("max_inflight_bytes", |c| c.max_inflight_bytes = 0);
+        assert_refused("max_inflight_messages", |c| c.max_inflight_messages = 0);
+        assert_refused("max_uncommitted_bytes", |c| c.max_uncommitted_bytes = 0);
+        assert_refused("snapshot_part_bytes", |c| c.snapshot_part_bytes = 0);
+        assert_refused("snapshot_window_bytes", |c| c.snapshot_window_bytes = 0);
+    }
+
+    #[test]
+    fn the_election_timeout_must_outlast_one_lost_heartbeat() {
+        for (heartbeat_ticks, election_ticks, is_valid) in
+            [(1, 2, false), (1, 3, true), (5, 10, false), (5, 11, true)]
+        {
+            let result = validated(|config| {
+                config.heartbeat_ticks = heartbeat_ticks;
+                config.election_ticks = election_ticks;
+            });
+            assert_eq!(result.is_ok(), is_valid, "{heartbeat_ticks} and {election_ticks} ticks");
+        }
+    }
+}

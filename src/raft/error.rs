@@ -140,3 +140,16 @@ pub enum ChangeError {
         live: usize,
     },
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_nodes_to_upgrade() {
+        for (ids, advice) in [(vec![3], "upgrade node 3"), (vec![1, 2], "upgrade nodes 1, 2")] {
+            let text = ChangeError::OlderMembers(ids).to_string();
+            assert!(text.ends_with(advice), "{text}");
+        }
+    }
+}

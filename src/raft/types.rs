@@ -103,3 +103,15 @@ impl fmt::Display for RoleName {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_shown_with_the_first_digits_of_its_directory_id() {
+        let member = MemberId { id: 3, folder: 0x0123_abcd_1111_2222_3333_4444_5555_6666 };
+
+        assert_eq!(member.to_string(), "node 3 (directory 0123abcd)");
+    }
+}

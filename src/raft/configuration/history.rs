@@ -184,6 +184,42 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_that_ends_with_a_configuration_does_not_duplicate_it() {
+        let mut history = some();
+
+        history.installed(&meta(5, 5), true);
+
+        assert_eq!(indexes(&history), [5, 9]);
+    }
+
+    /// A caller that saw a version again would miss the changes in between.
+    #[test]
+    fn the_version_grows_with_each_change_and_only_then() {
+        let mut history = some();
+        let mut versions = vec![history.version()];
+
+        history.truncated(10);
+        assert_eq!(history.version(), versions[0], "no configuration was removed");
+
+        history.truncated(9);
+        versions.push(history.version());
+        history.pushed(&entry(10));
+        versions.push(history.version());
+        history.installed(&meta(12, 11), false);
+        versions.push(history.version());
+        assert!(versions.is_sorted_by(|a, b| a < b), "{versions:?}");
+    }
+
+    #[test]
+    #[should_panic(expected = "configurations out of order")]
+    fn two_configurations_at_one_index_violate_the_invariants() {
+        let mut history = some();
+        history.pushed(&entry(9));
+
+        history.check(0, 9);
+    }
+
+    #[test]
     fn the_configured_founders_override_a_bootstrap_configuration_in_a_snapshot() {
         let reported = Configuration::founding([(1, "here:1".into())]);
         let found = ConfigurationHistory::found(reported.clone(), Some(&meta(7, 0)));

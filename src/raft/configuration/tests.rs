@@ -88,6 +88,33 @@ fn an_empty_seat_does_not_count_towards_a_quorum() {
 }
 
 #[test]
+fn a_member_counts_only_with_the_id_and_the_directory_of_a_voter_of_either_half() {
+    let configuration = joint(&[1, 2], &[2, 3], &[4]);
+    let counts = |id, folder| configuration.counts(&member(id, Some(folder), MemberRole::Voter));
+
+    assert!(counts(1, 1) && counts(2, 2) && counts(3, 3));
+    assert!(!counts(4, 4), "a learner");
+    assert!(!counts(1, 7), "another directory");
+    assert!(!counts(7, 1), "another node");
+}
+
+#[test]
+fn a_lineage_tells_a_recovered_cluster_from_a_bootstrapped_one() {
+    for random in [0, 1, 2, 3, 1000, 1001, u64::MAX - 1, u64::MAX] {
+        let founded = Configuration::of(Configuration::lineage_founded(random), vec![], vec![]);
+        assert!(!founded.is_founding() && !founded.is_made_anew(), "{random}");
+
+        let recovered = Configuration::of(Configuration::lineage_made_anew(random), vec![], vec![]);
+        assert!(!recovered.is_founding() && recovered.is_made_anew(), "{random}");
+    }
+}
+
+#[test]
+fn two_recoveries_get_different_lineages() {
+    assert_ne!(Configuration::lineage_made_anew(1000), Configuration::lineage_made_anew(2000));
+}
+
+#[test]
 fn an_invalid_configuration_is_reported() {
     assert_eq!(Configuration::of_voters(1..=25).validate(), Ok(()));
     let voter = |id| plain(id, MemberRole::Voter);

@@ -110,6 +110,16 @@ mod tests {
     }
 
     #[test]
+    fn a_member_stays_ready_while_its_next_round_is_short_enough() {
+        let mut member = CatchUp::new(100);
+        member.update(100, 120, ELECTION);
+
+        wait(&mut member, ELECTION, 120);
+
+        assert!(member.is_ready());
+    }
+
+    #[test]
     fn a_member_that_falls_behind_again_is_no_longer_ready() {
         let mut member = CatchUp::new(100);
         member.update(100, 120, ELECTION);

@@ -2,6 +2,7 @@
 
 mod admission;
 mod changes;
+mod compat;
 mod describe;
 pub(crate) mod dice;
 mod durable_commit;
@@ -28,3 +29,4 @@ mod swarm;
 mod time;
 mod together;
 mod transfers;
+mod verification;

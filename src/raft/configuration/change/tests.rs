@@ -74,6 +74,17 @@ fn settling_fills_empty_seats_only_and_changes_no_quorum() {
 }
 
 #[test]
+fn settling_gives_a_lineage_only_to_a_cluster_without_one() {
+    let settle = |lineage| Change::Settle { folders: BTreeMap::new(), lineage };
+    let founding = Configuration::of(0, three().members().to_vec(), Vec::new());
+
+    let first = settle(8).applied_to(&founding).expect("it may");
+    let second = settle(10).applied_to(&first).expect("it may");
+
+    assert_eq!((first.lineage(), second.lineage()), (8, 8));
+}
+
+#[test]
 fn an_invalid_change_is_refused_with_its_reason() {
     let now = three();
     let there = |id, address: &str| Change::Move {

@@ -130,6 +130,19 @@ fn a_leader_outside_c_new_leads_uncounted_until_it_is_committed() {
 }
 
 #[test]
+fn a_leader_outside_c_new_hands_over_before_it_steps_down() {
+    let mut raft = node(1, 1, vec![empty(1, 1), change(2, 1, &members([2], [], []))]);
+    ask_for_votes(&mut raft, &[2]);
+    yes(&mut raft, 2);
+    sync(&mut raft);
+
+    let term = raft.term();
+    give(&mut raft, 2, term, accepted(3));
+
+    assert!(said(&mut raft).contains(&(2, Message::TimeoutNow)));
+}
+
+#[test]
 fn campaigns_of_removed_nodes_do_not_disrupt_the_cluster() {
     let mut cluster = Cluster::new(5);
     let leader = cluster.elect();

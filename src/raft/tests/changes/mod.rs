@@ -10,6 +10,7 @@ mod leaving;
 mod non_members;
 mod restarts;
 mod stepwise;
+mod tracking;
 
 use super::harness::{Cluster, envelope, members, take_messages, take_write};
 use crate::raft::{
