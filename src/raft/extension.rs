@@ -94,4 +94,13 @@ mod tests {
         }
         assert_eq!(Extension::of(&response((1 << 62) - 1)), None);
     }
+
+    /// An unmarked round could confirm reads.
+    #[test]
+    fn a_clock_report_is_marked_whatever_the_clock_shows() {
+        for unix_us in [0, READ_INDEX, CLOCK, u64::MAX] {
+            let message = Extension::ClockReport { unix_us }.into_message(1);
+            assert!(matches!(Extension::of(&message), Some(Extension::ClockReport { .. })));
+        }
+    }
 }

@@ -634,3 +634,21 @@ impl Raft {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Configuration;
+
+    #[test]
+    fn every_term_up_to_the_limit_is_adopted_and_no_higher_one() {
+        let config = Config::new(1, Configuration::of_voters(1..=3), 7);
+        let mut raft = Raft::new(config, HardState::default(), Vec::new());
+
+        for term in [MAX_TERM, MAX_TERM + 1] {
+            let message = Message::Outdated;
+            raft.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: None, term, message });
+            assert_eq!(raft.term(), MAX_TERM);
+        }
+    }
+}

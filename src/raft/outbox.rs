@@ -70,3 +70,51 @@ fn absorb(waiting: &mut Envelope, new: &Envelope) -> bool {
         _ => waiting == new,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::NodeId;
+
+    /// The responses in which a higher number implies all lower ones.
+    const CUMULATIVE: [fn(u64) -> Message; 2] = [
+        |matched| Message::Accepted { matched },
+        |round| Message::HeartbeatReply { round, level: 1 },
+    ];
+
+    fn envelope(to: NodeId, term: Term, message: Message) -> Envelope {
+        Envelope { from: 1, from_folder: 1, to, to_folder: None, term, message }
+    }
+
+    /// What is sent in `term` if all these messages wait for the same write.
+    fn released(held: &[Envelope], term: Term) -> Vec<Envelope> {
+        let mut outbox = Outbox::default();
+        held.iter().for_each(|envelope| outbox.send_after(1, envelope.clone()));
+        outbox.release(1, term);
+        outbox.take()
+    }
+
+    #[test]
+    fn responses_to_one_node_in_one_term_are_merged_into_the_highest() {
+        for response in CUMULATIVE {
+            let held = [4, 9, 6].map(|number| envelope(2, 1, response(number)));
+            assert_eq!(released(&held, 1), [envelope(2, 1, response(9))]);
+        }
+    }
+
+    #[test]
+    fn responses_to_different_nodes_are_not_merged() {
+        for response in CUMULATIVE {
+            let held = [envelope(2, 1, response(4)), envelope(3, 1, response(9))];
+            assert_eq!(released(&held, 1), held);
+        }
+    }
+
+    #[test]
+    fn a_response_of_a_past_term_neither_replaces_nor_raises_a_current_one() {
+        for response in CUMULATIVE {
+            let held = [envelope(2, 1, response(9)), envelope(2, 2, response(4))];
+            assert_eq!(released(&held, 2), held[1..]);
+        }
+    }
+}

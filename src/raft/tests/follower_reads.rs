@@ -1,7 +1,10 @@
 //! Reads at followers.
 
-use super::harness::{Cluster, take_messages};
-use crate::raft::{Index, NodeId, ReadId};
+use super::harness::{Cluster, envelope, take_messages};
+use crate::raft::{
+    Capacity, Change, Config, Configuration, Envelope, Extension, HardState, Index, Message,
+    NodeId, Raft, ReadError, ReadId,
+};
 
 /// A cluster with a committed command, its leader, a follower, and the command's index.
 fn settled(size: u64) -> (Cluster, NodeId, NodeId, Index) {
@@ -80,4 +83,74 @@ fn reads_fail_when_the_follower_stops_hearing_its_leader() {
     cluster.until("the failure", |it| it.nodes[&follower].decided.failed == [1]);
     assert!(cluster.node(follower).read_at_follower(2).is_err());
     assert_eq!(ready(&cluster, follower), []);
+}
+
+fn heartbeat(time_ms: u64) -> Message {
+    Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms }
+}
+
+/// Node 1 of three, which follows node 2 in term 1. Its cluster time is 100 ms.
+fn lone_follower() -> Raft {
+    let config = Config::new(1, Configuration::of_voters(1..=3), 7);
+    let mut raft = Raft::new(config, HardState { term: 1, vote: None }, Vec::new());
+    raft.step(envelope(2, 1, 1, heartbeat(100)));
+    raft
+}
+
+#[test]
+fn reads_fail_when_the_leader_is_reported_absent() {
+    let mut raft = lone_follower();
+    raft.read_at_follower(1).unwrap();
+    raft.absent(2);
+
+    assert_eq!(raft.output(Capacity::MESSAGES).reads.failed, [1]);
+    assert_eq!(raft.read_at_follower(2), Err(ReadError::NotLeader));
+}
+
+#[test]
+fn reads_fail_when_their_term_ends_even_if_the_next_leader_is_heard() {
+    let mut raft = lone_follower();
+    raft.read_at_follower(1).unwrap();
+    raft.step(envelope(3, 1, 2, heartbeat(100)));
+
+    assert_eq!(raft.output(Capacity::MESSAGES).reads.failed, [1]);
+}
+
+#[test]
+fn a_follower_that_may_not_respond_to_its_leader_refuses_reads() {
+    let config = Config { admitted: false, ..Config::new(1, Configuration::of_voters(1..=3), 7) };
+    let mut raft = Raft::new(config, HardState::default(), Vec::new());
+    raft.step(Envelope { to_folder: None, ..envelope(2, 1, 1, heartbeat(0)) });
+
+    assert!(raft.hears_leader());
+    assert_eq!(raft.read_at_follower(1), Err(ReadError::NotLeader));
+}
+
+#[test]
+fn a_removed_follower_refuses_reads_although_it_still_hears_the_leader() {
+    let (mut cluster, _, follower, _) = settled(3);
+    cluster.change(&Change::Remove(follower));
+    cluster.until("the removal", |cluster| cluster.node(follower).is_removed());
+
+    assert!(cluster.node(follower).hears_leader());
+    assert_eq!(cluster.node(follower).read_at_follower(1), Err(ReadError::NotLeader));
+}
+
+#[test]
+fn reads_use_the_time_of_the_leaders_response_until_its_term_ends() {
+    let mut raft = lone_follower();
+    assert_eq!(raft.read_time_ms(), 100);
+
+    raft.read_at_follower(1).unwrap();
+    let request = take_messages(&mut raft).iter().find_map(|sent| Extension::of(&sent.message));
+    let Some(Extension::ReadIndexRequest { id }) = request else {
+        panic!("no read index was requested");
+    };
+    let response = Extension::ReadIndexReply { id, index: 0, commit: 0, time_ms: 9000 };
+    raft.step(envelope(2, 1, 1, response.into_message(1)));
+    assert_eq!((raft.time_ms(), raft.read_time_ms()), (100, 9000));
+
+    // The next leader may resume from an earlier time.
+    raft.step(envelope(3, 1, 2, heartbeat(200)));
+    assert_eq!(raft.read_time_ms(), 200);
 }

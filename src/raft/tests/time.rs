@@ -117,3 +117,19 @@ fn a_pause_counts_for_no_more_than_an_election_timeout() {
     cluster.tick();
     assert_eq!(time_ms(&mut cluster, leader) - begun, 25 * TICK_MS);
 }
+
+#[test]
+fn each_period_in_which_renewals_wait_counts_for_no_more_than_an_election_timeout() {
+    let mut cluster = Cluster::new(1);
+    let leader = cluster.elect();
+    let timeout = u64::from(cluster.node(leader).election_ticks());
+
+    for (do_renewals_wait, counted) in [(true, timeout), (false, 3 * timeout), (true, timeout)] {
+        let begun = cluster.node(leader).time_ms();
+        for _ in 0..3 * timeout {
+            cluster.node(leader).limit_time(do_renewals_wait);
+            cluster.tick();
+        }
+        assert_eq!(cluster.node(leader).time_ms() - begun, counted * TICK_MS);
+    }
+}

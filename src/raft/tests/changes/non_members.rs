@@ -56,6 +56,31 @@ fn a_non_members_term_deposes_no_leader() {
 }
 
 #[test]
+fn a_departing_member_may_report_its_progress_but_deposes_no_leader() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let departing = leader % 3 + 1;
+    cluster.isolate(departing);
+    cluster.change(&Change::Remove(departing));
+    cluster.settle();
+    // After one more change, the previous configuration does not have the member either.
+    cluster.add(4);
+    cluster.change(&newcomer(&cluster, 4, MemberRole::Learner));
+
+    let raft = cluster.node(leader);
+    let term = raft.term();
+    let last = raft.last().index;
+    give(raft, departing, term, accepted(last));
+    let progress = raft.member_progress().into_iter().find(|member| member.id == departing);
+    assert_eq!(progress.map(|member| member.matched), Some(last));
+
+    for message in [accepted(last), Message::Outdated] {
+        give(raft, departing, term + 1, message);
+        assert_eq!((raft.role(), raft.term()), (RoleName::Leader, term));
+    }
+}
+
+#[test]
 fn a_leader_that_this_node_does_not_know_is_followed() {
     let mut raft = node(1, 1, vec![empty(1, 1)]);
     give(&mut raft, 9, 4, append(id(1, 1), vec![empty(2, 4)], 2));

@@ -3,11 +3,15 @@
 
 mod disk;
 mod elections;
+mod invariants;
 mod leaders;
 mod logs;
+mod outputs;
+mod pre_votes;
 mod rejoining;
 mod snapshots;
 mod terms;
+mod timers;
 
 use super::harness::{members, take_entries, take_messages, take_write};
 use crate::raft::{
