@@ -105,6 +105,7 @@ mod tests {
         assert!(reads.begin_round(12));
         assert_eq!(reads.take_confirmed(1), []);
         assert_eq!(reads.take_confirmed(2), [(3, 12)]);
+        assert_eq!(reads.pending(), 0);
     }
 
     #[test]

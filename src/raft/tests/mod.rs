@@ -15,6 +15,7 @@ mod holding;
 mod hostile;
 mod late_replies;
 mod log_memory;
+mod lone_leader;
 mod paper;
 mod rejoining;
 mod removed;

@@ -7,6 +7,28 @@ fn replicating(last: Index) -> Progress {
     progress
 }
 
+/// A snapshot of ten bytes that ends at `index`.
+fn snapshot(index: Index) -> StoredSnapshot {
+    let meta = SnapshotMeta {
+        last: EntryId { term: 1, index },
+        time_ms: 0,
+        configuration: LoggedConfiguration::founding(Configuration::of_voters([1])),
+    };
+    StoredSnapshot { meta, bytes: 10 }
+}
+
+/// Another data directory does not have the entries that this one acknowledged.
+#[test]
+fn progress_applies_only_to_the_data_directory_that_made_it() {
+    // The first is configured. The second is a founder's, and known only from its response.
+    for configured in [Some(7), None] {
+        let mut progress = Progress::new(configured, 5);
+        assert!(progress.accepts_folder(7));
+        assert!(progress.is_of(Some(7)));
+        assert!(!progress.is_of(Some(8)));
+    }
+}
+
 #[test]
 fn a_probe_is_sent_once_and_repeated_with_each_heartbeat() {
     let mut progress = Progress::new(None, 5);
@@ -14,6 +36,16 @@ fn a_probe_is_sent_once_and_repeated_with_each_heartbeat() {
     progress.probe_sent();
     assert!(!progress.may_probe());
     assert!(progress.heartbeat_due());
+}
+
+#[test]
+fn an_acknowledgement_before_the_probed_entry_does_not_end_the_probing() {
+    let mut progress = Progress::new(None, 5);
+    progress.maybe_update(4);
+    assert!(!progress.may_send(9, 100), "entry 5 may still differ");
+
+    progress.maybe_update(5);
+    assert!(progress.may_send(9, 100));
 }
 
 #[test]
@@ -66,6 +98,32 @@ fn appends_in_flight_are_bounded_and_acknowledged_in_order() {
 }
 
 #[test]
+fn the_window_has_room_while_fewer_bytes_than_its_limit_are_unacknowledged() {
+    let mut progress = replicating(0);
+    progress.record_sent(1, 60);
+    progress.record_sent(2, 40);
+    for (matched, unacknowledged) in [(0, 100), (1, 40)] {
+        progress.maybe_update(matched);
+        assert!(!progress.may_send(9, unacknowledged));
+        assert!(progress.may_send(9, unacknowledged + 1));
+    }
+}
+
+#[test]
+fn only_a_new_acknowledgement_postpones_the_probe_for_lost_appends() {
+    let mut progress = replicating(0);
+    progress.record_sent(1, 10);
+    progress.record_sent(2, 10);
+    progress.heartbeat_due();
+
+    progress.maybe_update(1);
+    assert!(!progress.heartbeat_due());
+
+    progress.maybe_update(1);
+    assert!(progress.heartbeat_due());
+}
+
+#[test]
 fn a_follower_is_probed_only_if_it_made_no_progress_between_heartbeats() {
     let mut progress = replicating(0);
     progress.record_sent(1, 10);
@@ -80,17 +138,24 @@ fn a_follower_behind_the_compacted_log_gets_a_snapshot_until_it_catches_up() {
     let mut progress = replicating(3);
     assert!(!progress.needs_snapshot(3));
     assert!(progress.needs_snapshot(4));
-    let last = EntryId { term: 1, index: 9 };
-    let meta = SnapshotMeta {
-        last,
-        time_ms: 0,
-        configuration: LoggedConfiguration::founding(Configuration::of_voters([1])),
-    };
-    progress.send_snapshot(StoredSnapshot { meta, bytes: 10 });
+    progress.send_snapshot(snapshot(9));
     assert!(!progress.needs_snapshot(4), "it is on its way");
     assert!(!progress.may_send(9, 100) && !progress.may_probe());
     progress.maybe_update(8);
     assert!(progress.sending().is_some(), "it has not all of it yet");
     progress.maybe_update(9);
     assert!(progress.sending().is_none() && progress.next() == 10);
+}
+
+#[test]
+fn no_chunk_counts_as_lost_while_the_follower_is_inactive() {
+    let mut progress = replicating(3);
+    progress.send_snapshot(snapshot(9));
+    progress.active = false;
+    for _ in 0..10 {
+        assert!(!progress.heartbeat_due());
+    }
+
+    progress.active = true;
+    assert_eq!(progress.next_chunk(4, 100), Some((snapshot(9), 0..4)), "not a probe");
 }
