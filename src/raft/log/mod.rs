@@ -412,11 +412,9 @@ impl Log {
     }
 
     /// Raises the commit index; it never goes back.
-    pub fn commit_to(&mut self, index: Index) -> bool {
+    pub fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last().index, "a commit beyond the log");
-        let rises = index > self.committed;
         self.committed = self.committed.max(index);
-        rises
     }
 
     /// Takes the next committed entries to apply.
