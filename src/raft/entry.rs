@@ -66,3 +66,20 @@ pub struct SnapshotMeta {
     /// The configuration as of `last`, which is always committed.
     pub configuration: LoggedConfiguration,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_of_a_command_or_an_address_adds_one_to_the_weight() {
+        let command = |text: &str| Payload::Command(text.to_owned().into());
+        let members = |address: &str| {
+            Payload::Configuration(Box::new(Configuration::founding([(1, address.to_owned())])))
+        };
+        let weight = |payload| Entry { id: EntryId::ZERO, time_ms: 0, payload }.weight();
+
+        assert_eq!(weight(command("abc")), weight(Payload::Empty) + 3);
+        assert_eq!(weight(members("host:7000")), weight(members("host:7")) + 3);
+    }
+}

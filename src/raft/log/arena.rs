@@ -65,6 +65,8 @@ impl Visitor<'_> for Packer {
 
 #[cfg(test)]
 mod tests {
+    use serde::de::value::{self, BytesDeserializer, U8Deserializer};
+
     use super::*;
 
     #[test]
@@ -77,5 +79,25 @@ mod tests {
         assert!(packed.windows(2).all(follows));
         let long = pack(&[7; SHORT + 1]);
         assert!(long.try_into_mut().is_ok(), "nobody shares it");
+    }
+
+    #[test]
+    fn accepted_commands_fill_a_block_and_long_ones_are_not_copied() {
+        let short = Bytes::from(vec![1; SHORT]);
+        let packed: Vec<Bytes> = (0..BLOCK / SHORT).map(|_| repack(short.clone())).collect();
+        assert!(packed.iter().all(|command| *command == short));
+        assert!(packed.windows(2).all(|pair| pair[0].as_ptr_range().end == pair[1].as_ptr()));
+
+        let long = Bytes::from(vec![2; SHORT + 1]);
+        assert_eq!(repack(long.clone()).as_ptr(), long.as_ptr());
+    }
+
+    #[test]
+    fn a_command_is_decoded_only_from_bytes() {
+        let decoded = deserialize(BytesDeserializer::<value::Error>::new(b"command"));
+        assert_eq!(decoded.unwrap(), "command");
+
+        let error = deserialize(U8Deserializer::<value::Error>::new(7)).unwrap_err();
+        assert!(error.to_string().ends_with("expected bytes"), "{error}");
     }
 }

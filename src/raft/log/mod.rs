@@ -514,3 +514,6 @@ impl Removed {
         self.0.iter().flatten()
     }
 }
+
+#[cfg(test)]
+mod tests;

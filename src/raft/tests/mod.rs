@@ -20,6 +20,7 @@ mod paper;
 mod rejoining;
 mod removed;
 mod repair;
+mod replay;
 mod replication;
 mod second_bootstrap;
 mod silent_followers;
