@@ -218,3 +218,38 @@ impl Snapshots {
         self.being_stored.pop_front();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::LoggedConfiguration;
+
+    fn stored(index: Index, bytes: u64) -> StoredSnapshot {
+        let last = EntryId { term: 1, index };
+        let meta = SnapshotMeta { last, time_ms: 0, configuration: LoggedConfiguration::default() };
+        StoredSnapshot { meta, bytes }
+    }
+
+    /// The disk keeps the first file too, and chunks are cut by its size.
+    #[test]
+    fn only_a_snapshot_of_more_entries_replaces_the_newest() {
+        for (index, expected) in [(4, stored(5, 100)), (5, stored(5, 100)), (6, stored(6, 200))] {
+            let mut snapshots = Snapshots::new(Some(stored(5, 100)));
+            snapshots.record_stored(stored(index, 200));
+            assert_eq!(snapshots.newest(), Some(&expected));
+        }
+    }
+
+    #[test]
+    fn a_bounded_number_of_received_chunks_waits_for_the_disk() {
+        let mut snapshots = Snapshots::new(None);
+        let StoredSnapshot { meta, bytes } = stored(5, 1000);
+        for offset in 0..2 * MAX_WAITING as u64 {
+            let data = Bytes::from_static(b"x");
+            snapshots.receive(SnapshotChunk { meta: meta.clone(), bytes, offset, data });
+        }
+
+        let waiting = snapshots.take_received();
+        assert!(waiting.iter().map(|chunk| chunk.offset).eq(0..MAX_WAITING as u64));
+    }
+}

@@ -293,4 +293,72 @@ mod tests {
         sending.answered(LAST, 31);
         assert_eq!(sending, self::sending(30), "an answer was believed");
     }
+
+    #[test]
+    fn a_transfer_stalls_unless_the_follower_stores_more() {
+        let mut sending = sending(30);
+        while sending.next_chunk(10, 30).is_some() {}
+
+        for received in [0, 10, 20] {
+            sending.answered(LAST, received);
+            sending.tick();
+            assert!(!sending.is_stalled(2), "at {received}");
+
+            // The same offset again is no progress.
+            sending.answered(LAST, received);
+            sending.tick();
+            assert!(sending.is_stalled(2), "at {received}");
+        }
+    }
+
+    #[test]
+    fn a_transfer_stalls_at_once_if_the_follower_starts_over() {
+        let mut sending = sending(30);
+        sending.answered(LAST, 20);
+        sending.answered(LAST, 10);
+        assert!(!sending.is_stalled(1000), "the reply may be a delayed one");
+
+        sending.answered(LAST, 0);
+        assert!(sending.is_stalled(1000));
+    }
+
+    #[test]
+    fn what_the_follower_has_from_an_earlier_transfer_is_skipped() {
+        let mut sending = sending(100);
+        assert_eq!(sending.next_chunk(10, 10), chunk(0, 10));
+        sending.answered(LAST, 70);
+        assert_eq!(sending.received(), 70);
+        assert_eq!(sending.next_chunk(10, 10), chunk(70, 10));
+    }
+
+    #[test]
+    fn one_more_byte_proves_no_loss_without_a_probe() {
+        let mut sending = sending(100);
+        while sending.next_chunk(1, 3).is_some() {}
+        sending.answered(LAST, 1);
+        assert_eq!(sending.next_chunk(1, 3), chunk(3, 1));
+    }
+
+    #[test]
+    fn after_a_backoff_the_follower_gets_twice_its_last_round_trip_to_reply() {
+        // Returns the length of the silence, in heartbeats.
+        let await_probe = |sending: &mut SnapshotSender| {
+            (0..=MAX_TIMEOUT).find(|_| {
+                sending.heartbeat_due();
+                sending.next_chunk(10, 10).is_some()
+            })
+        };
+        for round_trip in [1, 3, 10] {
+            let mut sending = sending(100);
+            sending.next_chunk(10, 10);
+            for _ in 0..10 {
+                await_probe(&mut sending);
+            }
+
+            (0..round_trip).for_each(|_| sending.heartbeat_due());
+            sending.answered(LAST, 10);
+            assert_eq!(sending.next_chunk(10, 10), chunk(10, 10));
+            assert_eq!(await_probe(&mut sending), Some(2 * round_trip));
+        }
+    }
 }

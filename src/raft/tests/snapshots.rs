@@ -1,7 +1,7 @@
 //! Snapshots (paper section 7): a follower that needs entries which are gone.
 
 use super::harness::{
-    Cluster, EXECUTION, PARTS, SNAPSHOT_BYTES, take_entries, take_messages, take_write,
+    Cluster, EXECUTION, PARTS, SNAPSHOT_BYTES, envelope, take_entries, take_messages, take_write,
 };
 use crate::raft::{
     Capacity, Config, EntryId, Envelope, Message, NodeId, Raft, SnapshotMeta, StoredSnapshot,
@@ -129,6 +129,40 @@ fn an_outdated_snapshot_is_refused_before_its_data_is_stored() {
     assert!(output.to_store.is_empty());
     let answers: Vec<Message> = output.messages.into_iter().map(|e| e.message).collect();
     assert_eq!(answers, [Message::Accepted { matched: last }]);
+}
+
+#[test]
+fn a_leader_asks_for_a_new_snapshot_in_place_of_a_lost_one() {
+    let mut cluster = cluster();
+    let (leader, _) = fall_behind(&mut cluster);
+    let lost = cluster.node(leader).newest_snapshot().cloned().expect("it was taken");
+    cluster.node(leader).snapshot_lost(&lost);
+    assert_eq!(cluster.node(leader).newest_snapshot(), None);
+
+    cluster.heal();
+    cluster.until("the request", |cluster| cluster.nodes[&leader].wants_snapshot);
+    cluster.take_snapshot(leader);
+    cluster.until("all have it", |cluster| all_have(cluster, &["a", "b", "c", "d"]));
+}
+
+#[test]
+fn a_snapshot_that_a_campaigning_node_refused_is_stored_when_it_comes_again() {
+    let mut cluster = cluster();
+    let (leader, behind) = fall_behind(&mut cluster);
+    let snapshot = cluster.node(leader).newest_snapshot().cloned().expect("it was taken");
+    let StoredSnapshot { meta, bytes } = snapshot.clone();
+    let whole = Message::Snapshot { meta, bytes, offset: 0, data: vec![0; bytes as usize].into() };
+    let raft = cluster.node(behind);
+    let whole = envelope(leader, behind, raft.term(), whole);
+
+    raft.step(whole.clone());
+    assert_eq!(raft.output(PARTS).to_store.len(), 1);
+    (0..2 * raft.election_ticks()).for_each(|_| raft.tick());
+    assert!(!raft.install(snapshot.clone()));
+
+    raft.step(whole);
+    assert_eq!(raft.output(PARTS).to_store.len(), 1);
+    assert!(raft.install(snapshot));
 }
 
 #[test]
@@ -428,6 +462,7 @@ fn chunk_reads_for_a_slow_disk_are_queued_once_and_dropped_when_obsolete() {
     let received = 100;
     hear(raft, Message::SnapshotReply { last, received });
     take_messages(raft);
+    assert!(raft.output(Capacity::NOTHING).left.parts);
     let mut waiting = Vec::new();
     while let Some(request) = raft.output(PARTS).to_send {
         waiting.push(request.offset);
