@@ -22,6 +22,7 @@ mod removed;
 mod repair;
 mod replay;
 mod replication;
+mod restored;
 mod second_bootstrap;
 mod silent_followers;
 mod slow_links;
