@@ -93,9 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_decoded_only_from_bytes() {
-        let decoded = deserialize(BytesDeserializer::<value::Error>::new(b"command"));
-        assert_eq!(decoded.unwrap(), "command");
+    fn commands_are_decoded_only_from_bytes_and_into_a_shared_block() {
+        let decode = |bytes| deserialize(BytesDeserializer::<value::Error>::new(bytes)).unwrap();
+        let decoded = [decode(b"first"), decode(b"second")];
+        assert_eq!(decoded, ["first", "second"]);
+        assert_eq!(decoded[0].as_ptr_range().end, decoded[1].as_ptr());
 
         let error = deserialize(U8Deserializer::<value::Error>::new(7)).unwrap_err();
         assert!(error.to_string().ends_with("expected bytes"), "{error}");

@@ -292,7 +292,7 @@ impl Pair {
     }
 
     fn evict(&mut self) {
-        let matched_by_all = self.dice.below(self.plain.committed + 1);
+        let matched_by_all = self.plain.committed.saturating_sub(self.dice.below(6));
         self.log.set_matched_by_all(matched_by_all);
         self.log.evict_replicated();
 
@@ -378,7 +378,7 @@ impl Pair {
 
 #[test]
 fn the_log_behaves_like_a_plain_vector_wherever_its_entries_are() {
-    for seed in 0..200 {
+    for seed in 0..300 {
         let mut pair = Pair::recovered(seed);
         for _ in 0..40 {
             pair.step();
@@ -416,6 +416,13 @@ fn a_replay_reads_only_a_bounded_amount_ahead_of_the_state_machine() {
 
     log.take_committed(1);
     assert!(log.needs_read());
+}
+
+#[test]
+fn a_replay_reads_many_entries_at_once_however_small_an_append_is() {
+    let weight = empty_entry(1).weight();
+    let read = replaying().take_read(NODE, weight).unwrap();
+    assert!(read.max_bytes >= 10 * weight);
 }
 
 #[test]
