@@ -11,7 +11,7 @@ mod members;
 mod multiplexer;
 mod replaced;
 pub(crate) mod rerouting;
-mod server;
+pub(super) mod server;
 mod sockets;
 mod watches;
 

@@ -13,15 +13,15 @@ use crate::wire::handshake::{Hello, MAGIC, TUNNEL, Welcome};
 use crate::wire::{codec, frame};
 
 /// A server on its own TCP port. Each connection runs a script of the test in its own thread.
-pub(super) struct Server {
-    pub(super) address: String,
+pub(crate) struct Server {
+    pub(crate) address: String,
     pub(super) accepted: Arc<AtomicUsize>,
 }
 
 impl Server {
     /// A server that does not greet. The script gets the number of the connection, from 1, and the
     /// stream as it was accepted.
-    pub(super) fn raw(script: impl Fn(usize, Peer) + Send + Sync + 'static) -> Self {
+    pub(crate) fn raw(script: impl Fn(usize, Peer) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accepted = Arc::new(AtomicUsize::new(0));
@@ -59,7 +59,7 @@ impl Server {
         })
     }
 
-    pub(super) fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.accepted.load(Ordering::SeqCst)
     }
 }
@@ -72,8 +72,8 @@ pub(super) fn echo_of(ask: &Ask) -> Answer {
 }
 
 /// The server's end of a connection.
-pub(super) struct Peer {
-    pub(super) stream: TcpStream,
+pub(crate) struct Peer {
+    pub(crate) stream: TcpStream,
     pub(super) unread: Vec<u8>,
 }
 
@@ -83,13 +83,13 @@ impl Peer {
         Peer { stream, unread: Vec::new() }
     }
 
-    pub(super) fn handshake(&mut self, cluster: &str) {
+    pub(crate) fn handshake(&mut self, cluster: &str) {
         self.hear_hello();
         let cluster = cluster.to_string();
         self.send(&Welcome::Accepted { cluster, id: 1 });
     }
 
-    pub(super) fn hear_hello(&mut self) -> Hello {
+    pub(crate) fn hear_hello(&mut self) -> Hello {
         let mut magic = [0; MAGIC.len()];
         self.stream.read_exact(&mut magic).unwrap();
         assert_eq!(magic, MAGIC);
@@ -102,7 +102,7 @@ impl Peer {
         self.try_receive().expect("the client closed the connection")
     }
 
-    pub(super) fn try_receive<T: DeserializeOwned>(&mut self) -> Option<T> {
+    pub(crate) fn try_receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         loop {
             if let Some((payload, used)) = frame::split(&self.unread, frame::MAX_PAYLOAD).unwrap() {
                 let value = codec::decode(payload).unwrap();
@@ -118,21 +118,21 @@ impl Peer {
         }
     }
 
-    pub(super) fn send<T: serde::Serialize>(&mut self, value: &T) {
+    pub(crate) fn send<T: serde::Serialize>(&mut self, value: &T) {
         let mut bytes = Vec::new();
         frame::put(value, &mut bytes);
         // An error is ignored: the client may have closed the connection already.
         let _ = self.stream.write_all(&bytes);
     }
 
-    pub(super) fn answer(&mut self, id: u64, answer: Answer) {
+    pub(crate) fn answer(&mut self, id: u64, answer: Answer) {
         self.send(&Response { id, answer, members: None });
     }
 }
 
 /// An address that refuses connections. An accepted socket holds the port until the process ends,
 /// so that no other test can listen on it.
-pub(super) fn dead_address() -> String {
+pub(crate) fn dead_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let client = TcpStream::connect(address).unwrap();

@@ -552,43 +552,4 @@ fn open(server: &str, gateway: Option<&str>, until: Instant) -> io::Result<TcpSt
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::RoleName;
-    use crate::wire::client::NotLeader;
-
-    /// The gateways after the server "follower" has named "leader", given the routes to both.
-    fn gateways_after_redirect(before: &[&str], follower: Route, leader: Route) -> Vec<String> {
-        let tcp = Tcp::new("");
-        before.iter().rev().for_each(|gateway| tcp.prefer_gateway(gateway));
-        tcp.link("follower").state.lock().route = follower;
-        tcp.link("leader").state.lock().route = leader;
-
-        let leader = Some((1, "leader".into()));
-        let refusal = NotLeader { id: 2, role: RoleName::Follower, term: 1, leader };
-        tcp.update_routes("follower", &tcp.link("follower"), &Answer::NotLeader(refusal));
-        tcp.gateways.into_inner()
-    }
-
-    #[test]
-    fn the_server_that_names_an_unreachable_leader_is_asked_first_for_a_tunnel() {
-        let unreachable = Route::Unreachable(Instant::now());
-        for (before, after) in [
-            (["frozen", "follower", "leader"], ["follower", "frozen", "leader"]),
-            (["frozen", "other", "leader"], ["follower", "frozen", "other"]),
-        ] {
-            assert_eq!(gateways_after_redirect(&before, Route::Direct, unreachable), after);
-            assert_eq!(gateways_after_redirect(&before, Route::Direct, Route::Direct), before);
-        }
-    }
-
-    #[test]
-    fn a_server_that_answers_through_a_tunnel_does_not_become_a_gateway() {
-        let now = Instant::now();
-        let relayed = Route::Relayed { check_direct_at: now };
-        for route in [Route::DirectFirst, Route::TunnelFirst, relayed] {
-            let after = gateways_after_redirect(&["mapped"], route, Route::Unreachable(now));
-            assert_eq!(after, ["mapped"]);
-        }
-    }
-}
+mod tests;
