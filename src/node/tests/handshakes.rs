@@ -33,11 +33,16 @@ impl Raw {
         Self(socket)
     }
 
-    /// Reads the hello of a node that has opened the connection.
-    pub fn called(&mut self) -> PeerHello {
+    /// Reads the hello of whoever has opened the connection.
+    pub fn caller(&mut self) -> Caller {
         let mut magic = [0; MAGIC.len()];
         self.0.read_exact(&mut magic).unwrap();
-        match self.receive::<Hello>().caller {
+        self.receive::<Hello>().caller
+    }
+
+    /// Reads the hello of a node that has opened the connection.
+    pub fn called(&mut self) -> PeerHello {
+        match self.caller() {
             Caller::Peer(peer) => peer,
             other => panic!("{other:?}"),
         }

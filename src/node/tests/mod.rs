@@ -9,6 +9,7 @@ mod handshakes;
 mod members;
 mod memory_pressure;
 mod peer_handshakes;
+mod relocation;
 mod shutdown;
 mod snapshots;
 mod successors;

@@ -1,12 +1,16 @@
 //! Peer handshakes with a running node.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::sync_channel;
 use std::time::Instant;
+
+use socket2::{Domain, Socket, Type};
 
 use super::disk::WatchedDisk;
 use super::handshakes::{Raw, node, node_among, peer, peer_hello, standing};
 use super::*;
+use crate::health::gauges;
+use crate::node::peers::tcp::call;
 use crate::raft::{FolderId, Index, NodeId};
 use crate::wire::client::Ask;
 use crate::wire::handshake::{Caller, PeerHello, PeerWelcome, Standing, Welcome};
@@ -183,4 +187,30 @@ fn a_node_moved_at_runtime_advertises_its_new_address() {
     };
     let _caller = Raw::open(&node, Caller::Peer(caller));
     assert_eq!(other.welcomes(Standing::Member).1.address, moved);
+}
+
+#[test]
+fn the_status_names_unconnected_peers_and_has_a_process_number_for_each_start() {
+    // It refuses connections, because it does not listen.
+    let third = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    third.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let third_port = third.local_addr().unwrap().as_socket().unwrap().port();
+    let disk = WatchedDisk::new();
+
+    let processes = [(); 2].map(|()| {
+        let second = Other::new(2);
+        let node = node_among(&disk, [second.port(), third_port]);
+        let _connection = second.welcomes(Standing::Witness);
+        let address = node.address().unwrap().to_string();
+        let ask = || call("raftkv", None, Caller::Client, &address, &Ask::Status, PATIENCE);
+        let (Ok(Answer::Status(status)), Ok(Answer::Status(again))) = (ask(), ask()) else {
+            panic!("no status");
+        };
+
+        let unconnected = [1, 2, 3].map(|id| status.gauge(&gauges::unconnected(id)));
+        assert_eq!(unconnected, [None, None, Some(1)]);
+        assert_eq!(again.gauge(gauges::PROCESS), status.gauge(gauges::PROCESS));
+        status.gauge(gauges::PROCESS).expect("a process number")
+    });
+    assert_ne!(processes[0], processes[1], "a copy would pass for its original");
 }
