@@ -276,3 +276,59 @@ pub(in crate::net) fn client_bounds(limits: &Limits) -> Bounds {
         keep: CLIENT_KEEPS,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use socket2::SockRef;
+
+    use super::*;
+
+    /// The smallest MTU of IPv6, without the headers of IPv6 and TCP.
+    const SAFE_SEGMENT_BYTES: u32 = 1280 - 40 - 20;
+
+    fn dial(listener: &TcpListener, is_bulk: bool, needs_small_segments: bool) -> TcpStream {
+        let address = listener.local_addr().unwrap();
+        let writer = Arc::new(Writer::new(client_bounds(&Limits::default())));
+        let mut dialer = Dialer::new(1, (2, None), &address.to_string(), writer).unwrap();
+        dialer.is_bulk = is_bulk;
+        dialer.needs_small_segments = needs_small_segments;
+        connect(&dialer, address, &Limits::default()).unwrap()
+    }
+
+    #[test]
+    fn both_sides_send_small_segments_only_if_the_dialer_needs_them() {
+        // A machine may lack IPv6.
+        let ipv6 = TcpListener::bind("[::1]:0");
+        for listener in [TcpListener::bind("127.0.0.1:0").unwrap()].into_iter().chain(ipv6) {
+            for is_needed in [false, true] {
+                let dialled = dial(&listener, true, is_needed);
+                let (accepted, _) = listener.accept().unwrap();
+
+                for socket in [SockRef::from(&dialled), SockRef::from(&accepted)] {
+                    assert_eq!(socket.tcp_mss().unwrap() <= SAFE_SEGMENT_BYTES, is_needed);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_peer_connection_times_out_and_only_the_first_one_is_probed_while_idle() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let timeout = Limits::default().peer_stall;
+
+        for (is_bulk, needs_small_segments) in [(false, false), (true, false), (true, true)] {
+            let dialled = dial(&listener, is_bulk, needs_small_segments);
+            let socket = SockRef::from(&dialled);
+            assert!(socket.nonblocking().unwrap(), "it would block the event loop");
+            assert_eq!(socket.tcp_user_timeout().unwrap(), Some(timeout));
+
+            assert_eq!(socket.keepalive().unwrap(), !is_bulk);
+            if !is_bulk {
+                assert!(socket.tcp_keepalive_time().unwrap() < timeout);
+                assert!(socket.tcp_keepalive_interval().unwrap() < timeout);
+            }
+        }
+    }
+}

@@ -268,6 +268,8 @@ fn jittered(pause: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use super::*;
     use crate::net::conn::writer::{Bounds, WhenFull};
 
@@ -295,7 +297,7 @@ mod tests {
     #[test]
     fn a_call_from_a_restarted_peer_ends_the_backoff() {
         let (mut dialer, now) = (dialer(), Instant::now());
-        let refused = Close::Io(std::io::ErrorKind::ConnectionRefused.into());
+        let refused = Close::Io(ErrorKind::ConnectionRefused.into());
         for _ in 0..2 {
             (0..10).for_each(|_| dialer.lost(&refused, now));
             dialer.peer_called(now);
@@ -321,14 +323,40 @@ mod tests {
     }
 
     #[test]
+    fn calls_from_a_peer_that_never_refuses_end_the_backoff_once_in_each_longest_pause() {
+        let mut dialer = dialer();
+        let mut now = Instant::now();
+        for _ in 0..3 {
+            for (after, ends_backoff) in [(Duration::ZERO, true), (LONGEST_PAUSE / 2, false)] {
+                dialer.lost(&Close::ConnectTimeout(LONGEST_PAUSE), now + after);
+                dialer.peer_called(now + after);
+                assert_eq!(pause(&dialer, now + after).is_zero(), ends_backoff);
+            }
+            now += LONGEST_PAUSE;
+        }
+    }
+
+    #[test]
     fn only_a_stalled_connection_for_entries_is_redialled_with_small_segments() {
-        let stalled = Close::Io(std::io::ErrorKind::TimedOut.into());
+        let stalled = Close::Io(ErrorKind::TimedOut.into());
+        let others = [
+            Close::Ended,
+            Close::ConnectTimeout(LONGEST_PAUSE),
+            Close::Io(ErrorKind::ConnectionRefused.into()),
+            Close::Io(ErrorKind::ConnectionReset.into()),
+            Close::Io(ErrorKind::HostUnreachable.into()),
+        ];
         for is_bulk in [false, true] {
-            for other in [Close::Ended, Close::ConnectTimeout(LONGEST_PAUSE)] {
-                let mut dialer = Dialer { is_bulk, ..dialer() };
-                dialer.lost(&stalled, Instant::now());
-                assert_eq!(dialer.needs_small_segments, is_bulk);
-                dialer.lost(&other, Instant::now());
+            let mut dialer = Dialer { is_bulk, ..dialer() };
+            assert!(!dialer.needs_small_segments);
+
+            for other in &others {
+                // Small segments may stall too.
+                for _ in 0..2 {
+                    dialer.lost(&stalled, Instant::now());
+                    assert_eq!(dialer.needs_small_segments, is_bulk);
+                }
+                dialer.lost(other, Instant::now());
                 assert!(!dialer.needs_small_segments, "{other}");
             }
         }

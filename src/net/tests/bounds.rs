@@ -239,6 +239,7 @@ fn a_stalled_full_writer_is_disconnected_and_reports_it() {
     let impatient = outlet_of(WhenFull::Drop(Duration::ZERO));
     fill(&impatient);
     assert!(!impatient.is_open());
-    let why = impatient.close().expect("a reason").to_string();
-    assert!(why.contains("it took none of the"), "{why}");
+    let why = impatient.close().expect("a reason");
+    assert!(why.to_string().contains("it took none of the"), "{why}");
+    assert!(why.is_stall(), "the peer would not be redialled with small segments");
 }
