@@ -117,3 +117,20 @@ pub struct MemberReport {
     /// Whether it was removed and is only being notified.
     pub is_departing: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_locates_a_majority_if_more_members_have_an_address_than_lack_one() {
+        for located in 0..5 {
+            for withheld in 0..5 {
+                let addresses = [vec![""; withheld], vec!["host:1"; located]].concat();
+                let members = (1..).zip(addresses.into_iter().map(String::from)).collect();
+                let list = MemberList { index: 1, lineage: 1, members };
+                assert_eq!(list.locates_majority(), located > withheld, "{list:?}");
+            }
+        }
+    }
+}

@@ -110,3 +110,17 @@ pub(super) fn with_addresses(
         configuration: Configuration::of(configuration.lineage(), members, outgoing),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_names_the_setting_with_which_the_node_was_started() {
+        let founder = Config::new(1, [(1, "own:1".to_string())], "data");
+        assert_eq!(how_to_name(&founder, 2, "peer:2"), "2=peer:2 in its --cluster list");
+
+        let joiner = Config::new(1, [], "data");
+        assert_eq!(how_to_name(&joiner, 2, "peer:2"), "peer:2 in --join");
+    }
+}

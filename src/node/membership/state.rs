@@ -353,4 +353,42 @@ mod tests {
             assert_eq!(is_dialled, recorded == "found:2", "wrong route to {recorded}");
         }
     }
+
+    /// Node 1 of three, with a committed configuration at index 5. Its allowlist has no peer.
+    fn restricted(until: Option<Until>) -> Membership {
+        let config = Config::new(1, [1, 2, 3].map(|id| (id, format!("old:{id}"))), "data");
+        let raft = Raft::new(config.raft(0).unwrap(), HardState::default(), Vec::new());
+        let membership = Membership::new(&raft, &config, None);
+        membership.known.lock().committed.index = 5;
+
+        let settings = Config::new(1, [], "data");
+        membership.set_allowlist(until.map(|until| Allowlist::of(&settings, "new:1", until)));
+        membership
+    }
+
+    #[test]
+    fn a_client_gets_a_newer_member_list_once_that_locates_a_majority() {
+        let membership = restricted(Some(Until::Relocated));
+        assert_eq!(membership.members_after(4), None);
+
+        membership.allow_owner(2, "old:2", &Nowhere);
+        let members = membership.members_after(4).expect("two of three are located").members;
+        assert_eq!(members, [(1, "new:1".into()), (2, "old:2".into()), (3, String::new())]);
+        assert_eq!(membership.members_after(5), None);
+    }
+
+    #[test]
+    fn the_status_shows_each_fallback_and_an_unfinished_move_but_not_a_join() {
+        for until in [None, Some(Until::Joined), Some(Until::Relocated)] {
+            let membership = restricted(until);
+            let peer = membership.known.lock().contacts[0].clone();
+            membership.set_fallback(&peer, Some("found:2".into()), &Nowhere);
+
+            let mut expected = vec![(gauges::fallback(peer.id), 1)];
+            if until == Some(Until::Relocated) {
+                expected.push((gauges::MOVING.into(), 1));
+            }
+            assert_eq!(membership.address_gauges(), expected);
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use super::{Machine, PATIENCE};
+use crate::node::membership::allowlist::{Allowlist, Until};
 use crate::node::peers::handshake_rules::Exclusion;
 use crate::node::startup::data_dir::open;
 use crate::node::startup::launch;
@@ -227,6 +228,27 @@ fn an_address_with_the_wrong_node_or_no_node_is_refused() {
     }
     let report = cluster.wait_for("a leader", leader_report);
     assert_eq!(report.configuration.configuration.members().len(), 3);
+}
+
+#[test]
+fn a_moved_leader_adds_no_member_and_says_whose_address_is_unconfirmed() {
+    let cluster = Cluster::of_stores(3);
+    settled(&cluster);
+    // Any node may lead, so all get such an allowlist.
+    let refusal_with = |named: &[NodeId], own: fn(NodeId) -> String| {
+        for id in cluster.ids() {
+            let settings = Config::new(id, list(named), "in memory");
+            let allowlist = Allowlist::of(&settings, &own(id), Until::Relocated);
+            cluster.node(id).shared.membership.set_allowlist(Some(allowlist));
+        }
+        refusal(&cluster, add(4, &address(4)))
+    };
+
+    let own = refusal_with(&[1, 2, 3], |_| "moved:1".into());
+    assert!(own.contains("kvcli member move") && own.ends_with("=moved:1"), "{own}");
+
+    let of_peer = refusal_with(&[], address);
+    assert!(of_peer.contains("in its --cluster list"), "{of_peer}");
 }
 
 #[test]
