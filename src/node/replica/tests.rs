@@ -189,3 +189,32 @@ fn a_follower_with_unapplied_entries_campaigns_after_all_others() {
     let earliest_behind = (0..50).map(|seed| ticks_to_campaign(seed, true)).min();
     assert!(latest < earliest_behind, "it can campaign first");
 }
+
+#[test]
+fn the_time_without_a_leader_starts_from_zero_whenever_a_leader_falls_silent() {
+    let config = Config::new(1, Configuration::of_voters(1..=3), 1);
+    let mut replica = Replica::new(Raft::new(config, HardState::default(), Vec::new()), 10, None);
+    let tick = Duration::from_millis(replica.raft().tick_ms());
+    assert_eq!(replica.leaderless_time(), Duration::ZERO);
+    replica.tick();
+
+    for _ in 0..3 {
+        // Long enough for several campaigns.
+        for ticks in 1..200 {
+            assert_eq!(replica.leaderless_time(), tick * ticks);
+            replica.tick();
+        }
+
+        replica.step(append(EntryId::ZERO));
+        write(&mut replica);
+        replica.tick();
+        while replica.raft().hears_leader() {
+            assert_eq!(replica.leaderless_time(), Duration::ZERO);
+            replica.tick();
+        }
+    }
+
+    let mut leader = leader();
+    leader.tick();
+    assert_eq!(leader.leaderless_time(), Duration::ZERO);
+}

@@ -1,7 +1,7 @@
 //! A leader whose followers say what the test wants.
 
 use super::*;
-use crate::node::{ApplyBudget, ReadyFilter};
+use crate::node::{ApplyBudget, DiskState, ReadyFilter};
 use crate::raft::{
     Config, Configuration, Envelope, HardState, Index, Member, MemberId, MemberRole, Message,
     Payload, Raft, Term,
@@ -55,6 +55,22 @@ impl Leader {
         leader
     }
 
+    /// The only voter among these members. It has applied its first entry, and proposed no other.
+    fn sole_voter(ids: &[NodeId], version: ClusterVersion) -> Self {
+        let mut members = members().members().to_vec();
+        members.retain(|member| ids.contains(&member.id));
+        let config = Config::new(1, Configuration::of(1, members, Vec::new()), 1);
+        let raft = Raft::new(config, HardState::default(), Vec::new());
+        let mut leader = Self(Replica::new(raft, 10, None).with_levels(version));
+        while leader.0.raft().role() != RoleName::Leader {
+            assert!(!leader.0.awaits_own_version(), "only a leader raises it");
+            leader.0.tick();
+            leader.write();
+        }
+        leader.apply();
+        leader
+    }
+
     fn says(&mut self, from: NodeId, term: Term, message: Message) {
         self.0.step(Envelope {
             from,
@@ -86,6 +102,11 @@ impl Leader {
         for id in OTHERS {
             self.says(id, 1, Message::Accepted { matched });
         }
+        self.apply();
+    }
+
+    /// Executes what is committed, and returns the number of reads that are answered with it.
+    fn apply(&mut self) -> usize {
         let work = self.0.output(ReadyFilter::work(ApplyBudget::EVERYTHING)).work;
         for (entry, _) in work.entries {
             if let Payload::Command(command) = &entry.payload
@@ -95,6 +116,19 @@ impl Leader {
             }
             self.0.applied(entry.id.index, None);
         }
+        work.reads.into_waiters().count()
+    }
+
+    /// Begins a query and the confirmation of a login, and returns whether they are answered now.
+    fn answers_reads(&mut self) -> bool {
+        self.0.query(Bytes::new(), 1000, "reader");
+        self.0.poll_login_index(1);
+        let has_work = self.0.output(ReadyFilter::MESSAGES).left.work;
+
+        let is_answered = self.apply() > 0;
+        assert_eq!(has_work, is_answered, "the apply loop would spin, or sleep");
+        assert_eq!(self.0.poll_login_index(1).is_some(), is_answered, "the login differs");
+        is_answered
     }
 
     /// The indexes and levels of the commands that raise the cluster version.
@@ -196,4 +230,37 @@ fn a_node_that_cannot_execute_the_log_may_not_join() {
     assert_eq!(leader.0.check_new_member(1), refused, "it is being raised");
     leader.commit();
     assert_eq!(leader.0.check_new_member(1), refused);
+}
+
+#[test]
+fn the_reads_of_a_sole_member_wait_until_it_has_applied_its_cluster_version() {
+    let mut leader = Leader::sole_voter(&[1], levels(2));
+    assert!(!leader.answers_reads(), "the version is not proposed yet");
+
+    leader.0.tick();
+    assert_eq!(leader.raises(), [(2, 2)]);
+    assert!(!leader.answers_reads(), "the version is not committed yet");
+
+    leader.write();
+    assert_eq!(leader.apply() + leader.apply(), 2, "both queries have waited");
+    assert!(leader.answers_reads());
+}
+
+#[test]
+fn reads_do_not_wait_for_a_cluster_version_that_may_never_come() {
+    assert!(Leader::sole_voter(&[1], levels(1)).answers_reads(), "it is the newest");
+    assert!(Leader::sole_voter(&[1, 4], levels(2)).answers_reads(), "the learner may be older");
+
+    let fixed = ClusterVersion { raise: |_| None, ..levels(2) };
+    assert!(Leader::sole_voter(&[1], fixed).answers_reads(), "no command raises it");
+
+    let mut full = Leader::sole_voter(&[1], levels(2));
+    full.0.note_disk(DiskState { is_full: true, write: None });
+    assert!(full.answers_reads(), "the disk is full");
+
+    let ineffective = ClusterVersion { raise: |_| Some("ignored".into()), ..levels(2) };
+    let mut ignored = Leader::sole_voter(&[1], ineffective);
+    ignored.0.tick();
+    ignored.commit();
+    assert!(ignored.answers_reads(), "the command has had no effect");
 }
