@@ -279,13 +279,16 @@ impl Sessions {
 
     /// Called when all sessions of a snapshot are restored. Checks that in the order of their last
     /// uses cluster time does not go back, and that the sessions together keep no more than
-    /// `max_reply_bytes`.
+    /// `max_reply_bytes`, unless one session keeps all replies.
     pub fn check_restored(&self, limits: &Limits) -> Result<(), String> {
         let times = self.by_use.values().map(|id| self.by_id[id].last_used.time_ms);
         if !times.is_sorted() {
             return Err("time goes back from one use of a session to the next".into());
         }
-        if self.kept.bytes > limits.max_reply_bytes && self.len() > 1 {
+        // The last session stays whatever it keeps (`limit_replies`). Others may be opened beside
+        // it, and have no replies until the next operation enforces the limit again.
+        let with_replies = self.by_id.values().filter(|session| session.kept().replies > 0);
+        if self.kept.bytes > limits.max_reply_bytes && with_replies.count() > 1 {
             return Err(format!(
                 "the sessions keep {} bytes of replies; the limit is {} (max_reply_bytes)",
                 self.kept.bytes, limits.max_reply_bytes

@@ -327,6 +327,21 @@ fn stored_replies_beyond_the_byte_limit_are_refused() {
     assert!(reason.contains("128 bytes of replies"), "{reason}");
 }
 
+#[test]
+fn a_snapshot_is_restored_if_a_session_was_opened_beside_one_that_exceeds_the_byte_limit() {
+    let limits = Limits { max_reply_bytes: 100, max_session_reply_bytes: 100, ..Limits::default() };
+    let mut replica = Replica::new(limits.clone());
+    let session = replica.open();
+    for seq in 1..=2 {
+        replica.apply(&numbered(session, seq, 1, append("a")));
+    }
+    replica.open();
+    assert!(replica.gauge("reply_bytes") > limits.max_reply_bytes);
+
+    let copy = restored(limits, &written(&replica.kv)).unwrap();
+    assert_eq!(copy.digest(), replica.kv.digest());
+}
+
 /// An output that fails at the first write beyond `room` bytes, and notes the longest piece that it
 /// was given.
 struct Outlet {
