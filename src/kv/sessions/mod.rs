@@ -385,3 +385,6 @@ impl Sessions {
 fn is_over(used: At, now_ms: u64, ttl_ms: u64) -> bool {
     now_ms - used.time_ms > ttl_ms
 }
+
+#[cfg(test)]
+mod tests;
