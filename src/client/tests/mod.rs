@@ -5,6 +5,7 @@ mod distance;
 mod exactly_once;
 mod half_sent;
 mod locks;
+pub(crate) mod lost_answers;
 mod lost_writes;
 mod member_reports;
 mod members;

@@ -13,6 +13,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::Deserialize;
 
 use super::*;
+use crate::client::tests::lost_answers::check_lost_answer;
 use crate::client::{Clerk, Error, Kind, Options, Ticket};
 use crate::kv::{Command, Limits, Reply};
 use crate::machine::StateMachine;
@@ -98,6 +99,15 @@ fn a_retry_after_a_snapshot_gets_the_first_reply() {
     assert_eq!(restarted.digest(), machine.digest());
     assert_eq!(restarted.next(&count(session)), first);
     assert_eq!(restarted.state().0["a"], 1);
+}
+
+#[test]
+fn a_command_whose_answer_is_lost_is_retried_in_its_session_or_unknown() {
+    check_lost_answer("an embedded command", Machine::<Words>::default, |clerk| {
+        let (count, _) = Client::<Words>::from(clerk).apply(&("a".into(), 0))?;
+        assert_eq!(count, 1, "the command is executed twice");
+        Ok(())
+    });
 }
 
 #[test]
