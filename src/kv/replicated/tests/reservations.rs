@@ -538,3 +538,105 @@ fn a_database_that_the_raise_puts_above_its_limit_lowers_no_reservation() {
         }
     }
 }
+
+/// The databases 0 to 2 are caches, of which the `owners` have a quota. The share of `overfull` is
+/// above its limit, and the leader has yet to evict.
+fn overfull_cache(version: u32, owners: &[u8], overfull: u8) -> Client {
+    let mut client = Client::raised_to(version);
+    client.report_quota(1024 * KIB);
+    client.redis("setmemory maxmemory-policy allkeys-random");
+    for owner in owners {
+        client.configure(*owner, Quota::Bytes(300 * KIB), Some("allkeys-random"));
+    }
+
+    // The first run of a script also caches it, which makes the store measure all shares.
+    for write in (0..3).flat_map(writes_from) {
+        client.evaluated(write);
+    }
+    for database in 0..3 {
+        client.within(database, "DEL new n");
+        client.within(database, &format!("MSET old{database} 1 other 1"));
+    }
+    for key in 0..10 {
+        client.within(overfull, &format!("SETRANGE large{key} 25000 v"));
+    }
+
+    for owner in owners {
+        client.configure(*owner, Quota::Bytes(64 * KIB), None);
+    }
+    if !owners.contains(&overfull) {
+        client.report_quota(200 * KIB + client.keyspace().reserved());
+    }
+    let share = client.keyspace().share_of(overfull);
+    assert!(client.keyspace().usage_in(share) > client.limit_in(share));
+    client
+}
+
+/// Writes by a client of `database` that add nothing, add to that database, or add to another.
+fn writes_from(database: u8) -> Vec<Job> {
+    let next = (database + 1) % 3;
+    let lines = [
+        "DEL missing".into(),
+        "DEL other".into(),
+        "SET other 2".into(),
+        "SET other 2; DEL missing".into(),
+        "EVAL redis.call('set','other',2) 0".into(),
+        "SET new 1".into(),
+        "EXPIRE other 50".into(),
+        "SET new 1; DEL missing".into(),
+        "EVAL redis.call('set','new',1) 0".into(),
+        format!("MOVE old{database} {next}"),
+        format!("COPY other new DB {next}"),
+        format!(
+            "EVAL redis.call('del','other')redis.call('select',{next})redis.call('incr','n') 0"
+        ),
+    ];
+    let mut writes = Vec::from_iter(lines.iter().map(|line: &String| job(database, line)));
+
+    let mut transaction = job(database, "DEL missing; DEL other");
+    transaction.steps.extend(job(next, "SET new 1").steps);
+    writes.push(transaction);
+    writes
+}
+
+/// Released versions decide so. A replica that evicts at another entry diverges from them.
+#[test]
+fn a_write_evicts_from_a_share_that_it_does_not_grow_only_if_no_database_has_a_quota() {
+    let cases: [(&[u8], u8); 6] =
+        [(&[], 0), (&[0], 0), (&[1], 0), (&[1], 1), (&[1, 2], 0), (&[1, 2], 2)];
+    for version in [cluster_version::DATABASES, cluster_version::NEWEST] {
+        for (owners, overfull) in cases {
+            let before = overfull_cache(version, owners, overfull);
+            let share = before.keyspace().share_of(overfull);
+
+            for write in (0..3).flat_map(writes_from) {
+                let case = format!("version {version}, quotas {owners:?}, {share:?}, {write:?}");
+                let mut unlimited = before.without_limits();
+                unlimited.evaluated(write.clone());
+                let grows =
+                    unlimited.keyspace().usage_in(share) > before.keyspace().usage_in(share);
+
+                let mut client = before.clone();
+                let reply = client.evaluated(write);
+                assert!(!reply.starts_with('-'), "{case}: {reply}");
+                assert_eq!(
+                    client.evicted_in(share) > 0,
+                    grows || owners.is_empty(),
+                    "eviction differs from that of released versions: {case}"
+                );
+            }
+        }
+    }
+}
+
+/// Only the leader runs scripts, so it must evict between them as the replicas will.
+#[test]
+fn a_script_sees_the_evictions_that_an_earlier_one_of_its_entry_caused_in_another_database() {
+    let mut client = overfull_cache(cluster_version::NEWEST, &[1], 1);
+    let mut scripts = job(0, "EVAL redis.call('select',1)redis.call('incr','n') 0");
+    scripts.steps.extend(job(1, "EVAL return(redis.call('dbsize')) 0").steps);
+
+    let replies = client.evaluated(scripts);
+    assert!(client.evicted_in(Share::Own(1)) > 0);
+    assert_eq!(replies, format!("$-1 {}", client.within(1, "DBSIZE")));
+}
