@@ -13,11 +13,13 @@ use super::call::{Credentials, Sink};
 use super::caller::encode;
 use super::open_call::OpenCall;
 use super::server::Server;
+use super::watch::LEADERLESS;
 use super::{pb, status};
 use crate::client::Error;
 use crate::frontend::Frontend;
 use crate::grpc::Status;
-use crate::net::{LocalNode, NodeContext};
+use crate::net::{Lifecycle, LocalNode, NodeContext};
+use crate::raft::Index;
 use crate::testkit::FakeNode;
 
 type Answer = Result<Bytes, Status>;
@@ -113,6 +115,25 @@ impl FrontEnd {
     }
 }
 
+/// A member that has a leader, but no state to serve.
+fn idle_node() -> LocalNode {
+    LocalNode {
+        events: Arc::new(|_, _| {}),
+        copy: Arc::new(|| None),
+        confirm: Arc::new(drop),
+        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
+        time_ms: Arc::new(|| 0),
+        has_leader: Arc::new(|| true),
+        is_stalled: Arc::new(|| false),
+        lifecycle: Arc::new(()),
+        round_trips: Arc::new(Vec::new),
+        log_index: Arc::new(Some),
+        identity: Arc::new(|| None),
+        requests: Arc::default(),
+        memory: Arc::default(),
+    }
+}
+
 impl Drop for FrontEnd {
     fn drop(&mut self) {
         self.server.stop();
@@ -198,17 +219,7 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
     front.server.frontend.forwarder.attach(LocalNode {
         events: Arc::new(move |index, _| events.try_send(index).unwrap()),
         copy: Arc::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
-        confirm: Arc::new(drop),
-        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
-        time_ms: Arc::new(|| 0),
-        has_leader: Arc::new(|| true),
-        is_stalled: Arc::new(|| false),
-        lifecycle: Arc::new(()),
-        round_trips: Arc::new(Vec::new),
-        log_index: Arc::new(Some),
-        identity: Arc::new(|| None),
-        requests: Arc::default(),
-        memory: Arc::default(),
+        ..idle_node()
     });
     assert_eq!(front.keys(), Err(status::STOPPED));
     assert_eq!(Vec::from_iter(asked.try_iter()), [front.node.last_index()]);
@@ -224,17 +235,7 @@ impl FrontEnd {
                 drop(gate.lock());
                 Some(Box::new(node.store()))
             }),
-            confirm: Arc::new(drop),
-            confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
-            time_ms: Arc::new(|| 0),
-            has_leader: Arc::new(|| true),
-            is_stalled: Arc::new(|| false),
-            lifecycle: Arc::new(()),
-            round_trips: Arc::new(Vec::new),
-            log_index: Arc::new(Some),
-            identity: Arc::new(|| None),
-            requests: Arc::default(),
-            memory: Arc::default(),
+            ..idle_node()
         });
     }
 }
@@ -316,5 +317,77 @@ fn a_write_in_doubt_is_reported_as_timed_out() {
         (Error::Unavailable { asked: Vec::new(), waited }, status::NO_LEADER),
     ] {
         assert_eq!(status::status_of_error(&error), expected);
+    }
+}
+
+/// The state of a node that has no leader.
+#[derive(Clone, Copy, Debug)]
+enum Leaderless {
+    For(Duration),
+    Starting,
+    Removed,
+}
+
+impl Lifecycle for Leaderless {
+    fn is_starting(&self) -> bool {
+        matches!(self, Self::Starting)
+    }
+
+    fn is_removed(&self) -> bool {
+        matches!(self, Self::Removed)
+    }
+
+    fn leaderless_time(&self) -> Duration {
+        match self {
+            Self::For(time) => *time,
+            Self::Starting | Self::Removed => Duration::ZERO,
+        }
+    }
+
+    fn read_floor(&self) -> Option<Index> {
+        None
+    }
+}
+
+/// The error with which a node in this state refuses to begin a call, if it does.
+fn refusal_at(state: Leaderless, path: &str, requires_leader: bool) -> Option<Status> {
+    // By this time, a starting node holds no more calls.
+    let clock = Box::new(|| Duration::from_secs(3600));
+    let frontend = Frontend::without_thread(FakeNode::new().context(), clock).unwrap();
+    let server = Server::start(frontend, false).unwrap();
+    let node =
+        LocalNode { has_leader: Arc::new(|| false), lifecycle: Arc::new(state), ..idle_node() };
+    server.frontend.forwarder.attach(server.headers.node.get_or_init(|| node).clone());
+
+    let (sink, answer) = bounded::<Answer>(1);
+    let credentials = Credentials { requires_leader, ..Credentials::default() };
+    let call = server.open(path, credentials, Arc::new(sink));
+    let refusal = call.is_refused().then(|| answer.try_recv().unwrap().unwrap_err());
+    server.stop();
+    refusal
+}
+
+#[test]
+fn of_the_calls_that_require_a_leader_only_a_watch_waits_and_only_for_an_election() {
+    const WATCH: &str = "/etcdserverpb.Watch/Watch";
+    const OTHERS: [&str; 3] = [
+        "/etcdserverpb.KV/Put",
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        "/etcdserverpb.Maintenance/Status",
+    ];
+
+    for (state, is_electing, error) in [
+        (Leaderless::For(Duration::ZERO), true, status::NO_LEADER),
+        (Leaderless::For(LEADERLESS - Duration::from_millis(1)), true, status::NO_LEADER),
+        (Leaderless::For(LEADERLESS), false, status::NO_LEADER),
+        (Leaderless::Starting, false, status::STARTING),
+        (Leaderless::Removed, false, status::REMOVED),
+    ] {
+        let expected = (!is_electing).then(|| error.clone());
+        assert_eq!(refusal_at(state, WATCH, true), expected, "{state:?}");
+        assert_eq!(refusal_at(state, WATCH, false), None, "{state:?}");
+        for path in OTHERS {
+            assert_eq!(refusal_at(state, path, true), Some(error.clone()), "{state:?}, {path}");
+        }
     }
 }

@@ -265,7 +265,11 @@ impl Node {
     }
 
     fn pass_seconds(&mut self, seconds: u64) {
-        self.now += Duration::from_secs(seconds);
+        self.pass(Duration::from_secs(seconds));
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now += time;
         self.settle();
     }
 }

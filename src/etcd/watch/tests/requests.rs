@@ -111,6 +111,34 @@ fn without_a_leader_only_streams_that_require_one_end() {
 }
 
 #[test]
+fn each_loss_of_the_leader_gives_old_and_new_streams_the_whole_time_for_an_election() {
+    let mut node = Node::new();
+    for elections in [0, 2, 0] {
+        let mut streams = Vec::new();
+        for is_elected in std::iter::repeat_n(true, elections).chain([false]) {
+            node.has_leader.store(false, Ordering::SeqCst);
+            streams.push(node.open_as(Principal::Nobody, true));
+            // The time counts from the sweep that notices the loss.
+            node.pass(engine::SWEEP);
+            node.pass(LEADERLESS - engine::SWEEP);
+            assert!(streams.iter().all(|stream| !stream.is_closed()), "a stream has ended early");
+
+            // A late stream does not extend the time.
+            streams.push(node.open_as(Principal::Nobody, true));
+            node.has_leader.store(is_elected, Ordering::SeqCst);
+            node.pass(engine::SWEEP);
+            for stream in &streams {
+                assert_eq!(*stream.status.lock(), (!is_elected).then_some(status::NO_LEADER));
+            }
+        }
+
+        // The leader returns while no stream is open, so no sweep notices it.
+        node.has_leader.store(true, Ordering::SeqCst);
+        node.pass(LEADERLESS);
+    }
+}
+
+#[test]
 fn a_keep_alive_stream_outlasts_a_stall_and_an_election_but_no_lost_quorum() {
     let (mut node, peer) = (Node::new(), Arc::new(Peer::default()));
     let client = engine::Client::of_keep_alive(peer.clone());
