@@ -121,22 +121,6 @@ impl Client {
         Outcome::Served { revision, key, reply }
     }
 
-    fn probed(&self, result: JobResult) -> Outcome<Value> {
-        let length = |reply: &Value| match reply {
-            Value::Int(len) => Some(*len as u64),
-            Value::Groups(_) => Some(0),
-            _ => None,
-        };
-        let lengths: Option<Vec<u64>> = result.replies.iter().map(length).collect();
-        match lengths.filter(|_| result.end == End::Committed) {
-            None => Outcome::Failed(only_reply(Ok(result))),
-            Some(_) if matches!(self.wait.demand, Demand::Group(_)) => {
-                Outcome::Probed { unseen: result.revision, lengths: Vec::new() }
-            }
-            Some(lengths) => Outcome::Probed { unseen: result.revision + 1, lengths },
-        }
-    }
-
     /// The request for the router. Its result goes to the `feed` thread.
     fn task(&self, purpose: Purpose, notifier: Arc<Notifier>) -> Task {
         self.responder.defer_invalidations();
@@ -169,6 +153,23 @@ impl Client {
             return false;
         }
         true
+    }
+}
+
+/// What the result of a probe means to a waiter with this demand.
+pub(super) fn probed(demand: &Demand, result: JobResult) -> Outcome<Value> {
+    let length = |reply: &Value| match reply {
+        Value::Int(len) => Some(*len as u64),
+        Value::Groups(_) => Some(0),
+        _ => None,
+    };
+    let lengths: Option<Vec<u64>> = result.replies.iter().map(length).collect();
+    match lengths.filter(|_| result.end == End::Committed) {
+        None => Outcome::Failed(only_reply(Ok(result))),
+        Some(_) if matches!(demand, Demand::Group(_)) => {
+            Outcome::Probed { unseen: result.revision, lengths: Vec::new() }
+        }
+        Some(lengths) => Outcome::Probed { unseen: result.revision + 1, lengths },
     }
 }
 
@@ -363,7 +364,7 @@ impl BlockedClients {
             return;
         };
         let outcome = match result {
-            Ok(result) if purpose == Purpose::Probe => client.probed(result),
+            Ok(result) if purpose == Purpose::Probe => probed(&client.wait.demand, result),
             Ok(result) => client.attempted(result),
             Err(error) => match error.failure() {
                 Some(Failure::NoLeader | Failure::Refused) => Outcome::NotExecuted,
