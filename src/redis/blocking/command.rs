@@ -149,3 +149,6 @@ pub fn probe(call: &Call<Bytes>, wait: &Wait) -> Job {
     });
     Job::of(Mode::Transaction(Vec::new()), calls)
 }
+
+#[cfg(test)]
+mod tests;
