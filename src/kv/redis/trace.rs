@@ -167,3 +167,17 @@ fn strings(items: Vec<Value>) -> Vec<Bytes> {
     };
     items.into_iter().filter_map(string).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::Failure;
+
+    /// The script may have written before its trace was lost.
+    #[test]
+    fn an_error_without_a_trace_does_not_show_all_calls() {
+        for error in [Value::error("ERR"), Value::Failed(Failure::Unknown, "UNKNOWN".into())] {
+            assert!(!Traced::decode(error).unwrap().has_all_calls());
+        }
+    }
+}

@@ -176,3 +176,39 @@ pub fn specifications(spec: &Spec) -> Vec<Value> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_written_keys_of_a_call_exclude_those_that_it_only_reads() {
+        for (line, expected) in [
+            ("MSET a 1 b 2", "a b"),
+            ("RENAME a b", "a b"),
+            ("BLMOVE a b LEFT LEFT 0", "a b"),
+            ("COPY a b", "b"),
+            ("SUNIONSTORE a b c", "a"),
+            ("SORT a STORE b", "b"),
+            ("SORT a", ""),
+            ("GET a", ""),
+            ("PFCOUNT a", ""),
+            ("WATCH a", ""),
+            ("EVAL return 2 a b c", "a b"),
+            ("EVAL #!lua\tflags=no-writes\nreturn 1 a", ""),
+            ("EVALSHA_RO 0 1 a", ""),
+            ("once 1 1 incr a", "a"),
+            ("ONCE 1 1 GET a", ""),
+            // Nothing has checked the command within `ONCE`, or the calls of a script.
+            ("ONCE 1 1", ""),
+            ("ONCE 1 1 EVAL", ""),
+            ("ONCE 1 1 SET a", ""),
+            ("ONCE 1 1 UNKNOWN a", ""),
+        ] {
+            let word = |word: &str| Bytes::from(word.replace('\t', " "));
+            let args = Vec::from_iter(line.split(' ').map(word));
+            let expected = Vec::from_iter(expected.split_whitespace().map(word));
+            assert_eq!(written_keys(&args), Vec::from_iter(&expected), "{line}");
+        }
+    }
+}

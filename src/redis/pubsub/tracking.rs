@@ -503,3 +503,6 @@ impl State {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;
