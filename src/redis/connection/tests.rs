@@ -36,8 +36,8 @@ impl Service for IdleNode {
     fn flush(&mut self) {}
 }
 
-/// A node that confirms logins, but whose leader refuses every request.
-struct FailingNode;
+/// A node that confirms logins, but whose leader refuses every request with this answer.
+struct FailingNode(Answer);
 
 impl Service for FailingNode {
     fn hello(&mut self, _: &Hello, _: SocketAddr) -> Option<Welcome> {
@@ -51,7 +51,7 @@ impl Service for FailingNode {
     fn peer(&mut self, _: Envelope) {}
 
     fn request(&mut self, _: Request, reply: ReplyTo) {
-        reply.send(Answer::Busy);
+        reply.send(self.0.clone());
     }
 
     fn flush(&mut self) {}
@@ -123,26 +123,38 @@ fn a_command_after_any_number_of_empty_lines_is_answered() {
     assert_eq!(told("PING\r\n\r\n*x\r\n"), format!("+PONG\r\n{refused}"));
 }
 
+/// What a [`FailingNode`] replies to `PING` and `line`, and whether the connection stays open.
+fn told_after_refusal(answer: Answer, line: &str) -> (String, bool) {
+    let now = Arc::new(Mutex::new(Duration::ZERO));
+    let clock = now.clone();
+    let context = FakeNode::new().context();
+    let frontend = Frontend::without_thread(context, Box::new(move || *clock.lock()));
+    let host = host_for(frontend.unwrap()).unwrap();
+    let mut node = FailingNode(answer);
+    let mut client = TestConnection::new(&*host, &mut node).unwrap();
+
+    client.send(format!("PING\r\n{line}\r\n").as_bytes());
+    for _ in 0..100 {
+        client.hear(&mut node);
+        host.flush(&mut node);
+        *now.lock() += Duration::from_secs(1);
+    }
+    (String::from_utf8(client.receive().unwrap()).unwrap(), client.is_open())
+}
+
 /// These commands read the leader's revision besides, and that read can fail alone.
 #[test]
 fn a_listener_is_closed_if_its_login_is_confirmed_but_its_read_fails() {
     for line in ["SUBSCRIBE news", "CLIENT TRACKING ON"] {
-        let now = Arc::new(Mutex::new(Duration::ZERO));
-        let clock = now.clone();
-        let context = FakeNode::new().context();
-        let frontend = Frontend::without_thread(context, Box::new(move || *clock.lock()));
-        let host = host_for(frontend.unwrap()).unwrap();
-        let mut client = TestConnection::new(&*host, &mut FailingNode).unwrap();
-        client.send(format!("PING\r\n{line}\r\n").as_bytes());
-        for _ in 0..100 {
-            client.hear(&mut FailingNode);
-            host.flush(&mut FailingNode);
-            *now.lock() += Duration::from_secs(1);
-        }
-
-        assert_eq!(String::from_utf8(client.receive().unwrap()).unwrap(), "+PONG\r\n", "{line}");
-        assert!(!client.is_open(), "{line}");
+        assert_eq!(told_after_refusal(Answer::Busy, line), ("+PONG\r\n".into(), false), "{line}");
     }
+}
+
+/// A new connection would be refused too.
+#[test]
+fn a_tracking_client_gets_an_error_that_no_outage_has_caused() {
+    let told = told_after_refusal(Answer::Invalid("never".into()), "CLIENT TRACKING ON");
+    assert_eq!(told, ("+PONG\r\n-ERR never\r\n".into(), true));
 }
 
 /// Each extra entry would cost the client a replication round.

@@ -126,3 +126,26 @@ pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
     }
     Some(shown)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_subscribing_and_turning_on_tracking_start_listening() {
+        for (line, expected) in [
+            ("SUBSCRIBE a", true),
+            ("PSUBSCRIBE a", true),
+            ("SSUBSCRIBE a", true),
+            ("client tracking on bcast", true),
+            ("UNSUBSCRIBE a", false),
+            ("CLIENT TRACKING OFF", false),
+            ("CLIENT TRACKING", false),
+            ("CLIENT NO-EVICT ON", false),
+            ("SET TRACKING ON", false),
+        ] {
+            let args = Vec::from_iter(line.split(' ').map(Bytes::from));
+            assert_eq!(starts_listening(Command::find(&args).unwrap(), &args), expected, "{line}");
+        }
+    }
+}
