@@ -20,7 +20,7 @@ use crate::cli::migrate::files::rdb::{self, Selection, unix_ms};
 use crate::cli::migrate::follow::{self, Followed, Until};
 use crate::cli::migrate::redis::checks::obstacle_to_following;
 use crate::cli::migrate::redis::server::Server;
-use crate::cli::migrate::redis::{Url, connect_to_peer, read};
+use crate::cli::migrate::redis::{Url, connect, connect_to_peer, read};
 use crate::cli::migrate::sink::Report;
 use crate::cli::resp::encode;
 use crate::client::{Clerk, Stop, transaction};
@@ -534,6 +534,23 @@ fn only_a_peer_that_asks_for_a_login_gets_the_password() {
         let url = Url::parse(&format!("redis://:secret@{peer}"), None).unwrap();
         drop(connect_to_peer(&url, &peer.to_string(), true, LONG));
         assert_eq!(commands.try_iter().any(|it| it == "AUTH secret"), gets_password, "{answer}");
+    }
+}
+
+#[test]
+fn percent_decoding_is_explained_only_if_it_may_be_why_a_login_is_refused() {
+    for (login, refusal, is_explained) in [
+        (":a%41", "WRONGPASS no", true),
+        ("a%41:b", "WRONGPASS no", true),
+        ("a:b", "WRONGPASS no", false),
+        (":a%41", "LOADING data", false),
+    ] {
+        let source = serve_commands(move |_, mut socket| write!(socket, "-{refusal}\r\n").ok());
+        let url = Url::parse(&format!("redis://{login}@{source}"), None).unwrap();
+
+        let error = connect(&url, LONG).map(drop).unwrap_err().to_string();
+        assert!(error.starts_with(refusal), "{login}: {error}");
+        assert_eq!(error.contains("%25"), is_explained, "{login}: {error}");
     }
 }
 

@@ -2,14 +2,16 @@
 //! during its read. Evictions and unreachable peers must not fail the import.
 
 use super::*;
+use crate::cli::error::exit;
+use crate::cli::migrate::redis::replies::Info;
 use crate::cli::migrate::redis::role;
 
 impl Redis {
     /// Copies into `target`. `before` sees each command, and may give the reply.
-    fn copy_observed(
+    fn copy_observed<R: std::fmt::Display>(
         self,
         target: &Clerk,
-        before: impl FnMut(&mut Self, &str) -> Option<&'static str> + Send + 'static,
+        before: impl FnMut(&mut Self, &str) -> Option<R> + Send + 'static,
     ) -> Report {
         let state = Mutex::new((self, before));
         let address = serve_commands(move |command, mut socket| {
@@ -47,6 +49,64 @@ fn a_source_that_comes_back_without_most_keys_leaves_the_copy_as_it_is() {
             let followed = redis.try_follow(&target, "", AT_ONCE, &Interrupt::that_ends());
             assert_eq!(run(&target, "MGET a b c"), "1 1 1", "the only copy is gone");
             assert!(followed.unwrap_err().to_string().contains("The copy is kept"));
+        }
+    }
+}
+
+/// What a primary says that has got no data at its start.
+const STARTED_EMPTY: &str = "role:master\nrdb_last_load_keys_loaded:0\nsecond_repl_offset:-1";
+
+#[test]
+fn a_source_has_started_empty_only_if_no_file_and_no_primary_gave_it_data() {
+    for (info, is_empty) in [
+        (STARTED_EMPTY.into(), true),
+        (format!("{STARTED_EMPTY}\naof_enabled:1\naof_base_size:0"), true),
+        (format!("{STARTED_EMPTY}\naof_enabled:1\naof_base_size:89"), false),
+        (STARTED_EMPTY.replace("loaded:0", "loaded:1"), false),
+        (STARTED_EMPTY.replace("master", "slave"), false),
+        // A promoted replica.
+        (STARTED_EMPTY.replace("-1", "100"), false),
+        // Redis before 7.0.
+        (STARTED_EMPTY.replace("rdb_last_load_keys_loaded:0\n", ""), false),
+        (String::new(), false),
+    ] {
+        assert_eq!(Info(info.clone()).has_started_empty(), is_empty, "{info}");
+    }
+}
+
+#[test]
+fn a_new_copy_is_refused_only_if_a_restart_without_data_would_replace_imported_keys() {
+    let loaded = STARTED_EMPTY.replace("loaded:0", "loaded:1");
+    for (keys, run_id, start, is_refused) in [
+        ("SET a old", "second", STARTED_EMPTY, true),
+        ("", "second", STARTED_EMPTY, false),
+        ("SET a old", "first", STARTED_EMPTY, false),
+        ("SET a old", "second", &loaded, false),
+    ] {
+        let info = format!("run_id:{run_id}\n{start}");
+        let case = format!("{keys:?}, then {info:?}");
+        let mut redis = Redis::with(keys);
+        redis.info = format!("run_id:first\n{STARTED_EMPTY}");
+        redis.on_scan.push_back(Box::new(move |redis| {
+            redis.replica.take().unwrap().shutdown(Shutdown::Both).unwrap();
+            redis.has_backlog = false;
+            redis.info = info;
+            redis.write("SET a new");
+        }));
+
+        let target = store("");
+        let followed = redis.try_follow(&target, "", AT_ONCE, &Interrupt::that_ends());
+        assert_eq!(followed.is_err(), is_refused, "{case}: {followed:?}");
+        assert_eq!(run(&target, "GET a"), if is_refused { "old" } else { "new" }, "{case}");
+    }
+}
+
+#[test]
+fn a_source_counts_as_lost_if_more_keys_are_gone_than_remain() {
+    for gone in 0..5 {
+        for remaining in 0..5 {
+            let code = follow::check_loss(gone, gone + remaining).err().map(|loss| loss.code());
+            assert_eq!(code, (gone > remaining).then_some(exit::NO), "{gone} and {remaining}");
         }
     }
 }
@@ -181,6 +241,120 @@ fn a_value_that_changes_between_its_parts_is_skipped() {
             );
             assert_eq!(report.skipped.get(), u64::from(is_changed));
         }
+    }
+}
+
+/// The command that adds an element, and the one that reads all. `#` stands for the number of the
+/// element, and `@` for the version of the collection.
+const COLLECTIONS: [(&str, &str); 5] = [
+    ("HSET k f# @", "HMGET k f1 f2 f3 f4"),
+    ("SADD k #-@", "SORT k ALPHA"),
+    ("RPUSH k #-@", "LRANGE k 0 -1"),
+    ("ZADD k #@ m#", "ZRANGE k 0 -1 WITHSCORES"),
+    ("XADD k #-1 f @", "XRANGE k - +"),
+];
+
+/// The commands that replace the collection by one of this version and size.
+fn rewrite(add: &str, version: u32, size: u32) -> String {
+    let add = add.replace('@', &version.to_string());
+    let adds = (1..=size).map(|number| format!("; {}", add.replace('#', &number.to_string())));
+    format!("DEL k{}", String::from_iter(adds))
+}
+
+fn is_page(command: &str) -> bool {
+    command.contains("RANGE k") || command.contains("SCAN k")
+}
+
+/// Makes every collection seem so large that each page has one element.
+fn reply_in_pages(redis: &Redis, command: &str) -> Option<String> {
+    let (name, cursor, width) = match Vec::from_iter(command.split(' '))[..] {
+        ["MEMORY", ..] => return Some(":100000000".into()),
+        ["XINFO", ..] if run(&redis.keys, "EXISTS k") == ":0" => {
+            return Some("-ERR no such key".into());
+        }
+        [name @ "SSCAN", _, cursor, ..] => (name, cursor, 1),
+        [name @ "HSCAN", _, cursor, ..] => (name, cursor, 2),
+        _ => return None,
+    };
+    let all = run(&redis.keys, &format!("{name} k 0"));
+    let cursor: usize = cursor.parse().unwrap();
+    let mut unread = all.split(' ').skip(1 + cursor * width);
+    let page = Vec::from_iter(unread.by_ref().take(width).map(|word| format!("\r\n+{word}")));
+    let next = if unread.next().is_some() { cursor + 1 } else { 0 };
+    Some(format!("*2\r\n+{next}\r\n*{}{}", page.len(), page.concat()))
+}
+
+#[test]
+fn a_collection_that_changes_before_any_page_is_copied_in_one_version_or_skipped() {
+    for (add, read) in COLLECTIONS {
+        for (old_size, new_size) in [(2, 2), (3, 3), (3, 2), (2, 4), (3, 0)] {
+            let old = rewrite(add, 1, old_size);
+            let new = rewrite(add, 2, new_size);
+            let [absent, expected] = ["", &new].map(|commands| run(&store(commands), read));
+
+            for changed_page in 1..=old_size {
+                let case = format!("{new} before page {changed_page} of {old_size}");
+                let change = new.clone();
+                let mut page = 0;
+                let target = store("");
+                let report = Redis::with(&old).copy_observed(&target, move |redis, command| {
+                    if is_page(command) {
+                        page += 1;
+                        redis.write(if page == changed_page { &change } else { "" });
+                    }
+                    reply_in_pages(redis, command)
+                });
+
+                let copy = run(&target, read);
+                let is_skipped = report.skipped.get() == 1;
+                let allowed = if is_skipped { &absent } else { &expected };
+                assert_eq!(&copy, allowed, "pages of two versions are mixed: {case}");
+                if changed_page == 1 && new_size > 0 {
+                    assert!(!is_skipped, "all pages are of one version: {case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_paged_collection_is_read_again_unless_the_source_has_certainly_not_changed() {
+    let counted = |saved_at, changes| {
+        format!("rdb_last_save_time:{saved_at}\nrdb_changes_since_last_save:{changes}\n")
+    };
+    let idle = counted(1, 0);
+    let raftkv = "raft_applied:1\nraft_last_write:1".to_string();
+    for (sign, before, after) in [
+        ("none", idle.clone(), idle.clone()),
+        ("a counted write", idle.clone(), counted(1, 1)),
+        ("a save", idle.clone(), counted(2, 0)),
+        ("an eviction", idle.clone() + "evicted_keys:0", idle.clone() + "evicted_keys:1"),
+        ("the offset", idle.clone(), idle.clone()),
+        ("a new connection", idle.clone(), idle.clone()),
+        ("no counters", String::new(), String::new()),
+        ("a node that may lag", raftkv.clone(), raftkv),
+    ] {
+        let mut redis = Redis::with("SADD k a b");
+        redis.info = format!("run_id:same\n{before}");
+        let reads = Arc::new(Mutex::new(0));
+        let counter = reads.clone();
+        let mut is_first = true;
+        let target = store("");
+        redis.copy_observed(&target, move |redis, command| {
+            if is_page(command) && std::mem::take(&mut is_first) {
+                redis.info = format!("run_id:same\n{after}");
+                match sign {
+                    "the offset" => redis.send("SET other 1"),
+                    "a new connection" => return Some("-LOADING data".into()),
+                    _ => {}
+                }
+            }
+            *counter.lock() += u32::from(command.starts_with("SSCAN k 0"));
+            reply_in_pages(redis, command)
+        });
+
+        assert_eq!(*reads.lock(), if sign == "none" { 1 } else { 2 }, "{sign}");
+        assert_eq!(run(&target, "SORT k ALPHA"), "a b", "{sign}");
     }
 }
 
