@@ -10,6 +10,7 @@ mod members;
 mod memory_pressure;
 mod peer_handshakes;
 mod relocation;
+mod restored;
 mod shutdown;
 mod snapshots;
 mod successors;
