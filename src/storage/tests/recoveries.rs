@@ -102,6 +102,55 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
 }
 
 #[test]
+fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
+    use crate::raft::{Configuration, Entry, Payload, Write};
+    use crate::storage::Disk;
+    use crate::storage::address_setting::{self as setting, LISTEN};
+
+    // Each of the lowest four bits is one property of the survivor or of the recovery.
+    for case in 0..16 {
+        let [is_saved, is_member, is_moving, is_executed] =
+            [0, 1, 2, 3].map(|bit| case >> bit & 1 == 1);
+        let disk = lived();
+        let members = [1, 2].into_iter().filter(|id| *id != 1 || is_member).map(|id| Member {
+            id,
+            folder: Some(id.into()),
+            address: format!("recorded:{id}"),
+            role: MemberRole::Voter,
+        });
+        let members = Configuration::of(1, members.collect(), Vec::new());
+        let entry =
+            Entry { id: id(4, 9), time_ms: 90, payload: Payload::Configuration(members.into()) };
+        let write = Write { id: 1, hard_state: None, entries: vec![entry], restart: None };
+        open(&of(&disk, NAME)).0.write(&write).unwrap();
+
+        let old: Arc<dyn Disk> = Arc::new(of(&disk, NAME));
+        setting::write(old.clone(), LISTEN, "listen:1").unwrap();
+        if is_saved {
+            setting::write(old.clone(), setting::NAME, "saved:1").unwrap();
+        }
+        if is_moving {
+            setting::begin_move(old).unwrap();
+        }
+        let before = contents(&of(&disk, NAME));
+
+        if is_executed {
+            recover(&disk).unwrap();
+        } else {
+            find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
+        }
+
+        let disk = disk.crash();
+        let new: Arc<dyn Disk> = Arc::new(of(&disk, NAME));
+        let expected = if is_saved { Some("saved:1") } else { is_member.then_some("recorded:1") };
+        assert_eq!(setting::read(new.clone(), setting::NAME).as_deref(), expected, "{case:04b}");
+        assert_eq!(setting::read(new.clone(), LISTEN).as_deref(), Some("listen:1"), "{case:04b}");
+        assert_eq!(setting::is_moving(new), is_moving, "{case:04b}");
+        assert!(contents(&of(&disk, ASIDE)) == before, "the survivor has changed: {case:04b}");
+    }
+}
+
+#[test]
 fn an_unexecuted_recovery_copies_a_log_of_several_records() {
     let disk = lived();
     let (mut storage, _) = open(&of(&disk, NAME));
