@@ -1,9 +1,12 @@
 //! Each test causes one finding, in a cluster of which nothing else is to be said.
 
+mod polls;
+
 use super::*;
 use crate::cli::commands::status::tests::status;
 use crate::cli::error::exit;
 use crate::cli::output::Forms;
+use crate::health::gauges;
 use crate::raft::{Configuration, LoggedConfiguration, RoleName};
 use crate::wire::client::{DiskStatus, Stage, Status};
 use crate::wire::replica::gauge;
@@ -400,11 +403,76 @@ fn control_characters_from_a_node_are_escaped() {
 #[test]
 fn a_missing_connection_is_reported_only_between_voters_that_work() {
     let mut answers = sound();
-    let unconnected = (crate::health::gauges::unconnected(3), 1);
+    let unconnected = (gauges::unconnected(3), 1);
     answers[0].as_mut().unwrap().gauges.push(unconnected);
     check(&found(answers.clone()), &[(Severity::Warning, "node 1 cannot reach node 3")]);
     answers[2] = Err("connection refused".into());
     assert!(!found(answers).table().contains("cannot reach"));
+}
+
+#[test]
+fn a_missing_connection_of_a_learner_or_without_a_leader_is_not_reported() {
+    let is_reported = |from: usize, to, change: fn(&mut Status)| {
+        let mut answers = sound();
+        answers.iter_mut().flatten().for_each(change);
+        answers[from - 1].as_mut().unwrap().gauges.push((gauges::unconnected(to), 1));
+        found(answers).table().contains(&format!("node {from} cannot reach node {to}"))
+    };
+    for (from, to) in [(1, 3), (3, 1)] {
+        assert!(is_reported(from, to, |_| {}));
+        assert!(!is_reported(from, to, |status| status.learners = vec![3]));
+        assert!(!is_reported(from, to, |status| status.active = vec![1, 2]));
+        assert!(!is_reported(from, to, |status| status.role = RoleName::Follower));
+    }
+}
+
+#[test]
+fn an_unfinished_move_is_reported_with_what_it_lacks_but_only_under_a_leader() {
+    let begin_move = |status: &mut Status| status.gauges.push((gauges::MOVING.into(), 1));
+    let what = "node 1 has a new address in its settings, and its move is not complete";
+    let unrecorded = with(begin_move);
+    check(&unrecorded, &[(Severity::Warning, what)]);
+    assert!(unrecorded.0[0].advice.ends_with("kvcli member move 1=HOST:PORT"), "{unrecorded:?}");
+
+    let without_peer = with(|status| {
+        begin_move(status);
+        status.members[2].1.clear();
+    });
+    assert!(without_peer.0[0].advice.contains("add node 3 to its --cluster"), "{without_peer:?}");
+
+    let mut answers = sound();
+    begin_move(answers[0].as_mut().unwrap());
+    answers[1] = Ok(status(2, RoleName::Candidate, 5));
+    assert!(!found(answers).table().contains(what));
+}
+
+#[test]
+fn only_a_silent_node_that_a_quorum_follows_is_said_to_lead() {
+    // Of five voters, node 2 and the last ones do not answer.
+    let findings_with = |leader, last_answering| {
+        let answers = (1..=5).map(|id| {
+            let mut status = status(id, RoleName::Follower, 5);
+            status.leader = leader;
+            status.members = (1..=5).map(|id| (id, format!("127.0.0.1:700{id}"))).collect();
+            let answers = id != 2 && id <= last_answering;
+            if answers { Ok(status) } else { Err("connection refused".into()) }
+        });
+        found(answers.collect()).0
+    };
+    for (leader, last_answering, is_led) in
+        [(Some(2), 4, true), (None, 4, false), (Some(2), 3, false)]
+    {
+        let findings = findings_with(leader, last_answering);
+        let verdict = &findings[0];
+        assert_eq!(verdict.meaning.contains("clients on this machine"), is_led, "{verdict:?}");
+        assert_eq!(verdict.advice.contains("followers hear a leader"), is_led, "{verdict:?}");
+        assert_eq!(verdict.what.contains("no leader"), leader.is_none(), "{verdict:?}");
+
+        for finding in &findings {
+            let leads = is_led && finding.what.starts_with("node 2 ");
+            assert_eq!(finding.advice.contains("it still leads"), leads, "{finding:?}");
+        }
+    }
 }
 
 #[test]
