@@ -71,3 +71,18 @@ fn a_command_that_reaches_beyond_the_selected_database_warns() {
         assert_eq!(piped, Some(warning));
     }
 }
+
+#[test]
+fn a_user_change_that_its_own_db_option_cannot_limit_is_refused_with_advice_that_fits_it() {
+    for (line, advice) in [
+        ("user add ann --admin --db 1", "add the user without --admin"),
+        ("user add ann --backup --read a --db 1", "add the user without --admin"),
+        ("user remove ann --db 1", "use user revoke"),
+        ("user grant ann backup --db 1", "only to read and write"),
+        ("user revoke ann admin --db 1", "only to read and write"),
+    ] {
+        let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+        let error = database::check_option(&command, 1).unwrap_err().0;
+        assert!(error.contains(advice), "{line}: {error}");
+    }
+}

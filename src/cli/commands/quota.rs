@@ -305,3 +305,41 @@ impl Forms for Usage {
         format!("{text}\n{table}")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::status::tests::status;
+    use crate::raft::RoleName;
+
+    /// The usage of a store in which these databases have keys, and perhaps their own policy.
+    fn usage(databases: &[(u8, bool)]) -> Usage {
+        let mut status = status(1, RoleName::Leader, 1);
+        status.gauges.push((gauge::USED_BYTES.into(), 1));
+        for (number, has_policy) in databases {
+            status.gauges.push((format!("db{number}_used_bytes"), 1));
+            status.gauges.extend(has_policy.then(|| (format!("db{number}_eviction_policy"), 0)));
+        }
+        Usage::of_status(&status).unwrap()
+    }
+
+    #[test]
+    fn only_a_new_cluster_policy_that_evicts_any_key_of_database_0_gets_a_warning() {
+        let policies = (0..).map_while(Policy::from_number).map(Some);
+        for policy in policies.chain([None]) {
+            let args = Args { quota: None, policy };
+            let evicts_any = policy.is_some_and(|policy| policy.name().starts_with("allkeys"));
+            for (usage, reaches_database_0) in [
+                (usage(&[]), true),
+                (usage(&[(0, false), (1, false)]), true),
+                (usage(&[(0, false), (1, true)]), true),
+                (usage(&[(0, true)]), false),
+                (usage(&[(0, true), (1, false)]), false),
+                (Usage { database: Some(1), ..usage(&[]) }, false),
+            ] {
+                let warns = eviction_warning(args, &usage).is_some();
+                assert_eq!(warns, evicts_any && reaches_database_0, "{policy:?} with {usage:?}");
+            }
+        }
+    }
+}

@@ -369,6 +369,25 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_names_exactly_the_hosts_that_it_was_issued_for() {
+        let folder = tempfile::tempdir().unwrap();
+        let hosts = ["db1", "db1.example", "10.0.0.1", "::1"].map(String::from);
+        let args = TlsArgs { folder: folder.path().into(), hosts: vec![hosts.to_vec()] };
+        make(&args, &[]).unwrap();
+        let names = |file: &str, host: &str| renewal::names_host(&args.folder.join(file), host);
+
+        for host in &hosts {
+            assert_eq!(names("db1.pem", host), Some(true), "{host}");
+        }
+        for host in ["db2", "a.db1.example", "10.0.0.2", "::2"] {
+            assert_eq!(names("db1.pem", host), Some(false), "{host}");
+        }
+        for without_certificate in ["db1-key.pem", "missing.pem"] {
+            assert_eq!(names(without_certificate, "db1"), None);
+        }
+    }
+
+    #[test]
     fn an_invalid_host_name_is_refused_and_writes_nothing_outside() {
         let folder = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {

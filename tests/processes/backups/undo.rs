@@ -324,3 +324,38 @@ fn a_restore_of_missing_keys_names_exactly_the_skipped_keys_that_differ() {
         assert_eq!(counts, [kinds.len(); 3], "{text}");
     }
 }
+
+#[test]
+fn a_restore_of_missing_keys_names_differing_collections_first_and_counts_the_unnamed() {
+    const STRINGS: usize = 300;
+    let cluster = Cluster::start_newest(1, &[]);
+    let set_strings = |count: usize, value: &str| {
+        let pairs = (0..count).map(|number| format!(" a{number} {value}"));
+        redis(&cluster, &format!("MSET{}", String::from_iter(pairs)));
+    };
+    // The collection sorts after all strings.
+    set_strings(STRINGS, "old");
+    redis(&cluster, "SADD z old");
+    cluster.back_up("earlier.backup");
+    redis(&cluster, "SADD z new");
+
+    // Returns how many keys are named.
+    let restore_with_differing = |differing: usize| {
+        set_strings(STRINGS, "old");
+        set_strings(differing - 1, "new");
+        let text = said(&mut shell(&cluster, "kvcli restore earlier.backup --missing 2>&1"));
+        assert!(text.contains("key z is skipped"), "{text}");
+
+        let named = text.matches("is skipped").count();
+        match differing - named {
+            0 => assert!(!text.contains("more skipped keys"), "{text}"),
+            rest => assert!(text.contains(&format!(" {rest} more skipped keys")), "{text}"),
+        }
+        named
+    };
+    let limit = restore_with_differing(STRINGS);
+    assert!(limit < STRINGS, "the warnings have no bound");
+    for differing in [limit, limit + 1] {
+        assert_eq!(restore_with_differing(differing), limit);
+    }
+}
