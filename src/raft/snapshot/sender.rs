@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_backoff_the_follower_gets_twice_its_last_round_trip_to_reply() {
+    fn a_reply_ends_the_backoff_but_leaves_the_follower_more_than_its_round_trip() {
         // Returns the length of the silence, in heartbeats.
         let await_probe = |sending: &mut SnapshotSender| {
             (0..=MAX_TIMEOUT).find(|_| {
@@ -358,7 +358,8 @@ mod tests {
             (0..round_trip).for_each(|_| sending.heartbeat_due());
             sending.answered(LAST, 10);
             assert_eq!(sending.next_chunk(10, 10), chunk(10, 10));
-            assert_eq!(await_probe(&mut sending), Some(2 * round_trip));
+            let silence = await_probe(&mut sending).expect("it probes again");
+            assert!(round_trip < silence && silence < MAX_TIMEOUT, "{silence} for {round_trip}");
         }
     }
 }

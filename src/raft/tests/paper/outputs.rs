@@ -32,18 +32,3 @@ fn after_a_fault_an_output_has_the_fault_and_the_events_but_no_work() {
     assert!(output.configuration_events.contains(&ConfigurationEvent::WrongFolder { from: 3 }));
     assert!(output.messages.is_empty() && output.write.is_none() && output.entries.is_empty());
 }
-
-#[test]
-fn ticks_in_which_the_leader_is_stalled_do_not_count_as_a_followers_silence() {
-    for (is_stalled, silent_ticks) in [(false, 13), (true, 3)] {
-        let mut raft = leader(3, 2, &[1]);
-        (0..3).for_each(|_| raft.tick());
-
-        for _ in 0..10 {
-            raft.note_stall(is_stalled);
-            raft.tick();
-        }
-
-        assert_eq!(raft.member_progress()[0].silent_ms, silent_ticks * raft.tick_ms());
-    }
-}

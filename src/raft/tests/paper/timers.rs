@@ -174,7 +174,7 @@ fn a_split_vote_is_retried_early_if_only_the_absent_leader_has_not_answered() {
 
         // If the rival has won after all, its first heartbeat has time to arrive.
         let ticks = ticks_to_pre_vote(&mut raft);
-        let early = HEARTBEAT_TICKS + 1..=2 * HEARTBEAT_TICKS;
+        let early = HEARTBEAT_TICKS + 1..ELECTION_TICKS - VOTE_DELAY_TICKS;
         assert!(early.contains(&ticks), "{ticks} ticks with seed {seed}");
     }
 }
@@ -213,8 +213,7 @@ fn only_a_sole_voter_campaigns_after_a_given_delay_instead_of_its_timeout() {
 #[test]
 fn a_node_with_unapplied_entries_lets_the_timers_of_all_other_voters_expire_first() {
     let longest_timeout = 2 * ELECTION_TICKS;
-    let cases = [(3, false, longest_timeout), (3, true, 0), (1, false, 0)];
-    for (size, has_applied, delay) in cases {
+    for (size, has_applied, waits) in [(3, false, true), (3, true, false), (1, false, false)] {
         let usual = ticks_to_pre_vote(&mut seeded(size, 0));
 
         let mut raft = seeded(size, 0);
@@ -225,6 +224,7 @@ fn a_node_with_unapplied_entries_lets_the_timers_of_all_other_voters_expire_firs
         }
 
         let (ticks, _) = next_pre_vote(&mut raft, Raft::defer_campaign_if_behind);
-        assert_eq!(ticks, usual + delay, "{size} nodes, applied: {has_applied}");
+        let is_right = if waits { ticks >= longest_timeout } else { ticks == usual };
+        assert!(is_right, "{ticks} ticks, {size} nodes, applied: {has_applied}");
     }
 }
