@@ -63,11 +63,18 @@ fn redirect(leader: &str) -> Answer {
 /// bound until the process ends.
 fn silent_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    SockRef::from(&listener).listen(0).unwrap();
+    SockRef::from(&listener).listen(1).unwrap();
     let address = listener.local_addr().unwrap();
-    let queued = TcpStream::connect(address).unwrap();
+    // Kernels differ in how many connections such a queue takes.
+    let connect = || TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok();
+    let queued = Vec::from_iter(std::iter::from_fn(connect).take(16));
     std::mem::forget((listener, queued));
     address.to_string()
+}
+
+/// The route after a failed connect. Its time lies ahead, so that no pause of the test expires it.
+fn just_unreachable() -> Route {
+    Route::Unreachable(Instant::now() + LONG)
 }
 
 /// A client that is connected to a follower, and has once reached the leader directly.
@@ -123,7 +130,7 @@ impl Client {
     }
 
     fn open_temporary_tunnel(&self) {
-        self.set_route(Route::Unreachable(Instant::now()));
+        self.set_route(just_unreachable());
         self.hear_of_leader();
         assert_eq!(self.call_leader(), Reached::ByTunnel);
     }
@@ -131,7 +138,9 @@ impl Client {
     /// Waits until no check of the direct route runs. Only its thread has a weak reference.
     fn await_route_check(&self) {
         let link = self.tcp.link(&self.leader);
+        let deadline = Instant::now() + LONG;
         while Arc::weak_count(&link) > 0 {
+            assert!(Instant::now() < deadline, "the check does not end");
             thread::yield_now();
         }
     }
@@ -176,7 +185,7 @@ fn a_leader_that_accepts_the_connect_and_fails_the_handshake_gets_no_tunnel() {
         });
         let client = Client::new(&leader.address);
 
-        for route in [Route::Direct, Route::Unreachable(Instant::now())] {
+        for route in [Route::Direct, just_unreachable()] {
             client.set_route(route);
             assert_eq!(client.call_leader(), Reached::NotAtAll);
             client.hear_of_leader();
@@ -190,12 +199,12 @@ fn a_tunnel_needs_a_recent_failed_connect_and_then_a_redirect() {
     let leader = server(None);
     let client = Client::new(&leader.address);
 
-    client.set_route(Route::Unreachable(Instant::now()));
+    client.set_route(just_unreachable());
     assert_eq!(client.call_leader(), Reached::Directly, "no server has named it");
 
     client.set_route(Route::Direct);
     client.hear_of_leader();
-    client.set_route(Route::Unreachable(Instant::now()));
+    client.set_route(just_unreachable());
     assert_eq!(client.call_leader(), Reached::Directly, "it was named before it failed");
 
     client.set_route(Route::Unreachable(Instant::now() - UNREACHABLE_FOR));
@@ -219,7 +228,7 @@ fn another_failed_connect_renews_an_expired_one() {
 #[test]
 fn a_redirect_allows_one_attempt_at_a_tunnel() {
     let client = Client::with_follower(&dead_address(), server(None));
-    client.set_route(Route::Unreachable(Instant::now()));
+    client.set_route(just_unreachable());
 
     for redirects in 1..=2 {
         client.hear_of_leader();
@@ -234,7 +243,7 @@ fn a_redirect_allows_one_attempt_at_a_tunnel() {
 fn a_leader_is_dialled_directly_if_no_gateway_relays() {
     let leader = server(None);
     let client = Client::with_follower(&leader.address, server(None));
-    client.set_route(Route::Unreachable(Instant::now()));
+    client.set_route(just_unreachable());
 
     client.hear_of_leader();
     assert_eq!(client.call_leader(), Reached::Directly);
@@ -257,7 +266,7 @@ fn a_server_that_was_never_reached_directly_is_tried_through_a_gateway_after_eac
 fn a_cancelled_call_dials_neither_a_gateway_nor_the_unreachable_leader() {
     let leader = server(None);
     let client = Client::new(&leader.address);
-    client.set_route(Route::Unreachable(Instant::now()));
+    client.set_route(just_unreachable());
     client.hear_of_leader();
 
     let epoch = Arc::new(AtomicU64::new(0));
@@ -379,7 +388,7 @@ fn gateways_after_redirect(before: &[&str], follower: Route, leader: Route) -> V
 
 #[test]
 fn the_server_that_names_an_unreachable_leader_is_asked_first_for_a_tunnel() {
-    let unreachable = Route::Unreachable(Instant::now());
+    let unreachable = just_unreachable();
     for (before, after) in [
         (["frozen", "follower", "leader"], ["follower", "frozen", "leader"]),
         (["frozen", "other", "leader"], ["follower", "frozen", "other"]),
