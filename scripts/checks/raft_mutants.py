@@ -15,6 +15,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -31,7 +32,10 @@ SURVIVORS = ROOT / "verify/survivors.txt"
 MODULE = "src/raft"
 DEPENDENCIES = ("bytes", "proptest", "rand_chacha", "serde", "thiserror")
 # Far above what the tests need. Unlike a timeout, these limits do not depend on other load.
-LIMITS = ("prlimit", "--cpu=30", f"--as={2 << 30}", "--core=0")
+LIMITS = ("prlimit", "--cpu=30:35", f"--as={2 << 30}", "--core=0")
+# How the test program ends after a failed test, without memory or stack, and out of CPU time.
+FAILED = (101, -signal.SIGABRT, -signal.SIGSEGV, -signal.SIGXCPU)
+LONG_TESTS = re.findall(r"^raft::.*", (ROOT / "tests/long.txt").read_text(), re.MULTILINE)
 # The short suite's sizes and seed. No failing input is saved, and none is shrunk.
 TEST_SETTINGS = {
     "PROPTEST_CASES": "16",
@@ -103,8 +107,8 @@ def list_mutants(crate: Path) -> Iterator[Mutant]:
 
 def environment() -> dict[str, str]:
     """The caller's variables, without those that would change a build or a test."""
-    settings = ("CARGO_PROFILE_", "CARGO_TARGET_DIR", "PROPTEST_", "RAFT", "UPDATE_GOLDEN")
-    others = {key: value for key, value in os.environ.items() if not key.startswith(settings)}
+    settings = "CARGO_(BUILD|PROFILE|TARGET)_|.*RUSTFLAGS|PROPTEST_|RAFT|UPDATE_GOLDEN"
+    others = {key: value for key, value in os.environ.items() if not re.match(settings, key)}
     return others | {"CARGO_INCREMENTAL": "1", "RUST_BACKTRACE": "0"}
 
 
@@ -125,8 +129,7 @@ def build(crate: Path) -> str | None:
 
 def failure(crate: Path, program: str, names: Collection[str] = ()) -> str | None:
     """Runs the named tests, or all short ones. Returns their output if one fails."""
-    long_tests = re.findall(r"^raft::.*", (ROOT / "tests/long.txt").read_text(), re.MULTILINE)
-    selection = ["--exact", *names] if names else [f"--skip={name}" for name in long_tests]
+    selection = ["--exact", *names] if names else [f"--skip={name}" for name in LONG_TESTS]
     tests = subprocess.run(
         [*LIMITS, program, "-Zunstable-options", "--fail-fast", "--test-threads=1", *selection],
         cwd=crate,
@@ -137,7 +140,10 @@ def failure(crate: Path, program: str, names: Collection[str] = ()) -> str | Non
         start_new_session=True,
         check=False,
     )
-    return None if tests.returncode == 0 else tests.stdout.decode(errors="replace")
+    output = tests.stdout.decode(errors="replace")
+    if tests.returncode not in (0, *FAILED):
+        raise RuntimeError(f"something else has ended the tests ({tests.returncode}):\n{output}")
+    return output if tests.returncode else None
 
 
 def verdict(crate: Path, catchers: set[str]) -> str:
@@ -183,8 +189,10 @@ def check_without_mutant(crate: Path) -> None:
 def record_file(crate: Path) -> Path:
     """The file with the results, named after everything on which they depend."""
     sources = sorted(file for file in (crate / "src").rglob("*") if file.is_file())
-    others = [Path(__file__), ROOT / "Cargo.lock", ROOT / "tests/long.txt"]
+    others = [Path(__file__), crate / "Cargo.toml", ROOT / "Cargo.lock"]
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sources + others))
+    digest.update(subprocess.check_output(["rustc", "--version"]))
+    digest.update(f"{cargo_mutants()} {LONG_TESTS}".encode())
     return WORK / f"results-{digest.hexdigest()[:16]}.txt"
 
 
@@ -192,7 +200,8 @@ def try_all(mutants: list[Mutant], crates: list[Path]) -> dict[Mutant, str]:
     """Returns each mutant's result. Tries only those that the record lacks."""
     record = record_file(crates[0])
     record.touch()
-    results = dict(line.split("\t")[::-1] for line in record.read_text().splitlines())
+    lines = re.findall(r"^(\w+)\t(.*)$", record.read_text(), re.MULTILINE)
+    results = {place: result for result, place in lines}
     untried = [mutant for mutant in mutants if mutant.place not in results]
     print(f"{len(untried)} of {len(mutants)} mutants to try; results go to {record}", flush=True)
 
