@@ -115,7 +115,8 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The index of the address that the connection with this number tries first.
+    /// Chooses the node that a connection dials first, as an index into `addresses`. The benchmark
+    /// lists the leader first, so index 1 is a follower.
     pub fn first_address(&self, connection: usize) -> usize {
         let index = match self.kind {
             Kind::Event => 1,

@@ -365,7 +365,8 @@ fn a_forwarded_write_whose_answer_is_lost_is_retried_in_its_session_or_unknown()
                 let (result, mut copies) = forward_in_session(&begin, loss, later);
                 assert_eq!(result, *expected, "{name}: {loss:?}, then {later:?}");
 
-                // The first copy of a script differs from its retries by a flag.
+                // Retries must be identical, or the server could not recognise them. Only the first
+                // attempt of a script differs: a flag marks it as the sole copy.
                 copies.retain(|copy| !is_sole_copy(copy));
                 copies.dedup();
                 assert_eq!(copies.len(), 1, "{name} changes: {loss:?}, then {later:?}");

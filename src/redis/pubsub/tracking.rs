@@ -98,10 +98,10 @@ struct State {
 #[derive(Default)]
 struct Request {
     reads: usize,
-    /// The hashes of the keys that the commands read.
+    /// The hashes of the keys that the commands read. Their invalidations must follow the replies.
     read_keys: BTreeSet<u32>,
-    /// The cached keys that the commands may change, and that no earlier one of them reads. They
-    /// are no longer tracked, and their invalidations are yet to be sent.
+    /// The cached keys that a command may change, and that no earlier command of this request
+    /// reads. These keys are no longer tracked, and their invalidations may precede the replies.
     overwritten: Vec<Bytes>,
     /// For `NOLOOP`: the hashes of the keys that the commands may change.
     writes: BTreeSet<u32>,

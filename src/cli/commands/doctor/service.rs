@@ -69,7 +69,8 @@ fn large_packets(report: &Report, options: &Options) -> Vec<Finding> {
     lost_packet_findings(&results)
 }
 
-/// `results` says for each node whether it answers a large request.
+/// Decides whether to blame single nodes or this machine's link for lost packets. `results` says
+/// for each node whether that node has answered a large request.
 fn lost_packet_findings(results: &[(NodeId, bool)]) -> Vec<Finding> {
     let failed: Vec<NodeId> =
         results.iter().filter(|(_, passes)| !passes).map(|(id, _)| *id).collect();

@@ -1,4 +1,4 @@
-//! What a node tells its caller about itself and about the other members.
+//! Tests the status accessors of `Raft`: the node's own state, and its members' progress.
 
 use super::*;
 use crate::raft::{Capacity, Change};

@@ -61,7 +61,8 @@ impl Store {
         assert!(matches!(outcome, Outcome::Probed { .. }), "{outcome:?}");
     }
 
-    /// The group's consumers, its pending entries and its position in the stream.
+    /// Returns the consumers, pending entries and stream position of the group `g`, so that a test
+    /// can tell whether a command has changed them.
     fn describe(&mut self, key: &str) -> String {
         self.ask(&format!("XINFO CONSUMERS {key} g"))
             + &self.ask(&format!("XPENDING {key} g - + 10"))

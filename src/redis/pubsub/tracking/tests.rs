@@ -136,7 +136,7 @@ fn a_script_invalidates_the_keys_that_it_writes_or_without_a_whole_trace_those_t
         ("redis.call('INCR', 'c')", "2 a b", &["c"]),
         ("redis.call('SET', 'large', string.rep('v', 1e6))", "2 a b", &["a", "b"]),
         ("redis.call('INCR', 'n') redis.call('SET', 'b', string.rep('v', 1e6))", "1 b", &["b"]),
-        // Without a cached key among those that it declares, the feed reports its writes.
+        // This script declares no cached key, so its invalidation does not come with its reply.
         ("redis.call('INCR', 'c')", "1 unread", &[]),
     ];
     for (script, keys, expected) in cases {
