@@ -84,6 +84,7 @@ impl Common {
             log.last().term <= hard_state.term,
             "the log holds a term that the node does not know"
         );
+
         Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             config,
@@ -229,6 +230,7 @@ impl Common {
         if !self.has_write() {
             return None;
         }
+
         let id = self.next_write;
         self.next_write += 1;
         Some(Write {
@@ -354,6 +356,7 @@ impl Common {
             let is_known = self.config.admitted || !configuration.is_founding();
             is_known && configuration.is_voter(self.me())
         };
+
         let configurations = self.log.configurations();
         let newest = configurations.newest();
         let is_committed = newest.index <= self.log.committed();

@@ -22,6 +22,7 @@ impl Configuration {
     ) -> Self {
         let (incoming, outgoing) = (Self::of_voters(incoming), Self::of_voters(outgoing));
         let learners = Self::of_voters(learners.into_iter().filter(|id| !incoming.contains(*id)));
+
         let mut members = incoming.members().to_vec();
         members.extend(
             learners
@@ -29,6 +30,7 @@ impl Configuration {
                 .iter()
                 .map(|member| Member { role: MemberRole::Learner, ..member.clone() }),
         );
+
         Self::of(incoming.lineage(), members, outgoing.members().to_vec())
     }
 

@@ -92,6 +92,7 @@ impl Config {
             let wrong = |problem| format!("invalid cluster member list: {problem}");
             self.founding.validate().map_err(wrong)?;
         }
+
         let rules = [
             (self.id != 0, "the node id must not be 0"),
             (
@@ -114,6 +115,7 @@ impl Config {
             ),
             (self.max_uncommitted_bytes >= 1, "max_uncommitted_bytes must be at least 1"),
         ];
+
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),
             Some((_, problem)) => Err((*problem).to_string()),

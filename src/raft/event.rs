@@ -40,7 +40,7 @@ pub enum Reason {
     },
     /// A message from the leader arrived.
     LeaderHeard,
-    /// No quorum of voters has responded this leader for an election timeout (thesis 6.2).
+    /// No quorum of voters has responded to this leader for an election timeout (thesis 6.2).
     QuorumSilent,
     /// The leader asked this node to take over (thesis 3.10).
     AskedToLead,

@@ -65,6 +65,7 @@ impl Common {
             Some(leader) if self.follower_reads.term == self.term() => leader,
             _ => return self.fail_follower_reads(),
         };
+
         let mut request = self.follower_reads.request.take().unwrap_or_else(|| Request {
             id: RequestId::new(self.random()),
             reads: std::mem::take(&mut self.follower_reads.waiting),
@@ -84,9 +85,11 @@ impl Common {
         let Some(request) = reads.request.take_if(|request| request.id == id) else {
             return;
         };
+
         reads.time_ms = reads.time_ms.max(time_ms);
         let ready = request.reads.into_iter().map(|id| (id, index));
         self.reads_decided.ready.extend(ready);
+
         // An entry of this term is the leader's, as are all before it. So the reads need not wait
         // until this node has acknowledged it.
         if self.log.term_at(index) == Some(self.term()) {

@@ -89,12 +89,14 @@ impl Common {
         if !self.needs_verification(&envelope, role) {
             return Some(envelope);
         }
+
         let peer = envelope.sender();
         // An empty log matches every other, and has nothing to lose.
         if self.log.last() == EntryId::ZERO {
             self.founders.verification(peer).is_done = true;
             return Some(envelope);
         }
+
         self.poll(peer);
         match envelope.message {
             // A pre-vote changes no log. If it waited, two nodes would wait for each other's poll.
@@ -120,6 +122,7 @@ impl Common {
                 answered.extend(verification.responders.get(peer).copied());
             }
         }
+
         answered.retain(|peer| self.has_responding_quorum(*peer));
         let verified = answered.into_iter().filter_map(|peer| {
             let verification = self.founders.verification(peer);
@@ -136,6 +139,7 @@ impl Common {
         if met.is_empty() || are_few && met.get(&peer.id) == Some(&peer.folder) {
             return false;
         }
+
         let logged = self.configuration().contact(peer.id).map(|member| member.folder);
         let is_linked = match &envelope.message {
             _ if logged == Some(Some(peer.folder)) => true,
@@ -162,6 +166,7 @@ impl Common {
             return;
         }
         self.founders.poll_in = self.config.heartbeat_ticks;
+
         let voters = self.other_voters().into_iter().filter_map(|voter| {
             let id = voter.id;
             self.known_folder(id).map(|folder| MemberId { id, folder })
@@ -169,6 +174,7 @@ impl Common {
         let unverified =
             self.founders.peers.iter().filter(|(_, verification)| !verification.is_done);
         let polled: BTreeSet<_> = voters.chain(unverified.map(|(peer, _)| *peer)).collect();
+
         for MemberId { id, folder } in polled {
             let poll = Message::PreVote { next_term: 0, last: EntryId::ZERO };
             let folder = Some(folder);

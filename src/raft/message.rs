@@ -127,7 +127,9 @@ pub enum Message {
     HeartbeatReply {
         /// The `round` of the heartbeat.
         round: u64,
-        /// The highest [cluster version](super::Config::level) that the sender supports.
+        /// The highest [cluster version](super::Config::level) that the sender supports. Between
+        /// nodes, the upper bits may also report the sender's memory and disk space. The core never
+        /// sees those bits; see `node/replica/resources.rs`.
         level: u32,
     },
     /// InstallSnapshot: one chunk, for a follower whose next entry was compacted (paper 7).

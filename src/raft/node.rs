@@ -89,6 +89,7 @@ impl Raft {
         if let Err(problem) = config.validate() {
             panic!("invalid settings: {problem}");
         }
+
         let mut common = Common::new(config, hard_state, snapshot, entries);
         let follower = Follower::new(&mut common, None);
         Self { common, role: Role::Follower(follower) }
@@ -199,6 +200,7 @@ impl Raft {
             self.common.report_wrong_folder(from);
             return;
         }
+
         if let Message::PreVoteReply { next_term: 0, .. } = envelope.message {
             for deferred in self.common.poll_answered(envelope.sender()) {
                 self.receive(deferred);
@@ -315,7 +317,8 @@ impl Raft {
         }
     }
 
-    /// All writes up to and including this one are on disk.
+    /// Reports that all writes up to and including this one are synced to disk. This releases the
+    /// messages that waited for them, and may commit entries or complete an election.
     ///
     /// # Panics
     /// If no such write is in flight.
@@ -325,7 +328,7 @@ impl Raft {
         self.check();
     }
 
-    /// The state machine has applied all entries up to `index`.
+    /// Reports that the state machine has applied all entries up to `index`.
     ///
     /// # Panics
     /// If `index` goes back, or beyond what [`Output::entries`] gave out.
@@ -382,10 +385,13 @@ impl Raft {
             ),
             _ => (0, None),
         };
+
         let last = snapshot.meta.last.index;
         self.common.snapshots.record_stored(snapshot);
         let trailing = self.common.config.trailing_bytes.max(needed);
         self.common.log.compact(last, trailing);
+
+        // Entries that a slow follower still needs remain readable from disk.
         let unneeded = first_needed.map_or(last, |first| last.min(first - 1));
         self.common.log.forget_on_disk(unneeded);
         self.check();
@@ -442,6 +448,7 @@ impl Raft {
             let lost = newest.filter(|newest| *newest >= read.from);
             self.common.log.forget_on_disk(lost.unwrap_or(Index::MAX));
         }
+
         if read.to == self.common.id() {
             self.common.log.finish_read(entries);
         } else if let Role::Leader(leader) = &mut self.role {
@@ -489,9 +496,11 @@ impl Raft {
             return false;
         };
         let leader = follower.leader();
+
         self.common.snapshots.record_stored(snapshot);
         let index = meta.last.index;
         let is_newer = index > self.common.log.committed();
+
         // An older snapshot would roll the state machine back.
         if is_newer {
             let fits = self.common.matches_term(meta.last);
@@ -500,6 +509,7 @@ impl Raft {
             self.common.time.follow_entry(last_ms);
             self.common.snapshots.to_install = Some(meta);
         }
+
         // In either case, the log is committed up to `index`, so it matches the leader's.
         if let Some(leader) = leader {
             self.common.acknowledge(leader, index);
@@ -517,6 +527,7 @@ impl Raft {
             }
             self.common.request_read_index(self.heard_leader());
         }
+
         let news = self.take_membership_update();
         let common = &mut self.common;
         let events = std::mem::take(&mut common.events);
@@ -524,6 +535,7 @@ impl Raft {
         if let fault @ Some(_) = common.fault {
             return Output { fault, events, configuration_events, ..Output::default() };
         }
+
         let mut output = Output {
             events,
             news,
@@ -533,12 +545,14 @@ impl Raft {
             removed: common.log.take_removed(),
             ..Output::default()
         };
+
         if room.messages {
             output.messages = common.take_messages();
         }
         if room.write {
             output.write = common.take_write();
         }
+
         // Store and apply nothing until the term is durable: a snapshot must not contain a term
         // that a crash could make the node forget.
         let is_durable = common.hard_state_durable();
@@ -554,9 +568,11 @@ impl Raft {
         }
         // Entries can be applied only after the snapshot that precedes them.
         let waits = common.snapshots.to_install.is_some();
+
         if is_durable && !waits && room.entry_bytes > 0 {
             output.entries = common.log.take_committed(room.entry_bytes);
         }
+
         output.left = PendingWork {
             write: common.has_write(),
             parts: common.snapshots.has_request() || is_durable && common.snapshots.has_received(),
@@ -573,12 +589,14 @@ impl Raft {
         let version = configurations.version();
         let newest = configurations.newest().index;
         let committed = common.committed_configuration().index;
+
         let reported = &common.reported;
         let in_force = version != reported.version;
         let is_committed = committed != reported.committed;
         if !in_force && !is_committed && !reported.contacts_changed {
             return None;
         }
+
         if in_force {
             let logged = configurations.newest().clone();
             let event = if newest >= reported.index {
@@ -592,6 +610,7 @@ impl Raft {
             let event = ConfigurationEvent::Committed(committed);
             common.configuration_events.push(event);
         }
+
         let is_member = common.is_member(common.committed_configuration());
         let was_member = common.reported.was_member;
         let was_removed = common.reported.is_removed;
@@ -607,6 +626,7 @@ impl Raft {
             let event = ConfigurationEvent::Removed;
             common.configuration_events.push(event);
         }
+
         Some(MembershipUpdate {
             contacts: self.contacts(),
             committed: self.common.committed_configuration().clone(),
@@ -618,10 +638,12 @@ impl Raft {
         let common = &self.common;
         common.log.check();
         assert!(common.log.last().term <= common.term(), "the log is ahead of the term");
+
         if let Role::Leader(leader) = &self.role {
             assert_eq!(common.vote(), Some(common.me()), "a leader without a vote");
             let last = common.log.last().index;
             assert!(leader.first() <= last, "a leader without its first entry");
+
             let configuration = common.configuration();
             for (id, progress) in leader.progress() {
                 let contact = configuration.contact(id);

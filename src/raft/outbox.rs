@@ -55,14 +55,14 @@ impl Outbox {
 
 /// Merges `new` into `waiting`, if one message can say both. Returns whether it did.
 fn absorb(waiting: &mut Envelope, new: &Envelope) -> bool {
-    let same_way = waiting.to == new.to && waiting.term == new.term;
+    let may_merge = waiting.to == new.to && waiting.term == new.term;
     match (&mut waiting.message, &new.message) {
-        (Message::Accepted { matched }, Message::Accepted { matched: other }) if same_way => {
+        (Message::Accepted { matched }, Message::Accepted { matched: other }) if may_merge => {
             *matched = (*matched).max(*other);
             true
         }
         (Message::HeartbeatReply { round, .. }, Message::HeartbeatReply { round: other, .. })
-            if same_way =>
+            if may_merge =>
         {
             *round = (*round).max(*other);
             true

@@ -82,6 +82,7 @@ impl Raft {
     pub(crate) fn heard(&self) -> Vec<NodeId> {
         let mut members = self.member_progress();
         members.retain(|member| !member.is_departing && !self.is_silent(member));
+
         let mut heard = self.active();
         heard.extend(members.iter().map(|member| member.id));
         heard.sort_unstable();
@@ -186,6 +187,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return Vec::new();
         };
+
         let tick_ms = self.common.config.tick_ms;
         let progress = leader.progress();
         let reports = progress.map(|(id, progress)| MemberProgress {

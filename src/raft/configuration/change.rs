@@ -66,39 +66,41 @@ pub struct Changed {
 
 impl Change {
     /// Applies the change to a non-joint configuration. The result is joint if the voters change,
-    /// and equals `now` if the change was already made. Other members are unaffected.
+    /// and equals `current` if the change was already made. Other members are unaffected.
     ///
     /// # Errors
     /// [`ChangeError`] if the change is invalid regardless of the cluster's state.
-    pub fn applied_to(&self, now: &Configuration) -> Result<Configuration, ChangeError> {
-        self.apply(now, false)
+    pub fn applied_to(&self, current: &Configuration) -> Result<Configuration, ChangeError> {
+        self.apply(current, false)
     }
 
     /// With `force`, a member may move to another member's address: members that have swapped
     /// addresses can only be moved one at a time. Quorums do not depend on addresses.
     pub(crate) fn apply(
         &self,
-        now: &Configuration,
+        current: &Configuration,
         force: bool,
     ) -> Result<Configuration, ChangeError> {
-        let mut members = now.members().to_vec();
+        let mut members = current.members().to_vec();
         self.edit(&mut members)?;
-        if members == now.members() && !matches!(self, Change::Settle { .. }) {
-            return Ok(now.clone());
+        if members == current.members() && !matches!(self, Change::Settle { .. }) {
+            return Ok(current.clone());
         }
+
         if !(force && matches!(self, Change::Move { .. })) {
             check_addresses(&members, self.address())?;
         }
+
         let next = match self {
-            Change::Settle { lineage, .. } if now.is_founding() => {
+            Change::Settle { lineage, .. } if current.is_founding() => {
                 Configuration::of(*lineage, members, Vec::new())
             }
             // No joint consensus is needed: an empty seat never counted, and during bootstrap only
             // these admitted directories did.
-            Change::Settle { .. } => Configuration::of(now.lineage(), members, Vec::new()),
-            _ => changed(now, members),
+            Change::Settle { .. } => Configuration::of(current.lineage(), members, Vec::new()),
+            _ => changed(current, members),
         };
-        self.check_size(now, &next)?;
+        self.check_size(current, &next)?;
         Ok(next)
     }
 
@@ -148,7 +150,7 @@ impl Change {
             }
             Change::Move { id, folder, address } => {
                 let member = find(members, *id)?;
-                if member.folder.is_some_and(|its| its != *folder) {
+                if member.folder.is_some_and(|known| known != *folder) {
                     let (id, address) = (*id, address.clone());
                     return Err(ChangeError::OtherFolder { id, address });
                 }
@@ -163,15 +165,19 @@ impl Change {
         Ok(())
     }
 
-    fn check_size(&self, now: &Configuration, next: &Configuration) -> Result<(), ChangeError> {
+    fn check_size(&self, current: &Configuration, next: &Configuration) -> Result<(), ChangeError> {
         if next.voters().next().is_none() {
             // Only a change of one voter can take the last one away.
             return Err(ChangeError::LastVoter(self.node().unwrap_or_default()));
         }
-        let to_vote = |of: &Configuration| of.members().iter().filter(|m| m.is_to_vote()).count();
-        if to_vote(next) > to_vote(now).max(MAX_VOTERS) {
+
+        let to_vote = |configuration: &Configuration| {
+            configuration.members().iter().filter(|member| member.is_to_vote()).count()
+        };
+        if to_vote(next) > to_vote(current).max(MAX_VOTERS) {
             return Err(ChangeError::TooManyVoters);
         }
+
         // Also check the largest configuration ahead: a joint one with all joining members voting.
         let seated = next.members().iter().filter(|member| member.is_to_vote());
         let later = Configuration::of(1, next.members().to_vec(), seated.cloned().collect());
@@ -203,6 +209,7 @@ fn add(members: &mut Vec<Member>, new: &Member) -> Result<(), ChangeError> {
         let address = known.address.clone();
         return if is_same { Ok(()) } else { Err(ChangeError::AlreadyMember { id, address }) };
     }
+
     let role = match new.role {
         MemberRole::Learner => MemberRole::Learner,
         MemberRole::Joining | MemberRole::Voter => MemberRole::Joining,
@@ -216,6 +223,7 @@ fn replace(member: &mut Member, folder: FolderId, address: &str) {
     if member.folder == Some(folder) {
         return;
     }
+
     member.folder = Some(folder);
     member.address = address.to_string();
     if member.role == MemberRole::Voter {
@@ -224,8 +232,11 @@ fn replace(member: &mut Member, folder: FolderId, address: &str) {
 }
 
 /// Rejects an address that another member already has.
-fn check_addresses(members: &[Member], given: Option<(NodeId, &str)>) -> Result<(), ChangeError> {
-    let Some((id, address)) = given.filter(|(_, address)| !address.is_empty()) else {
+fn check_addresses(
+    members: &[Member],
+    assigned: Option<(NodeId, &str)>,
+) -> Result<(), ChangeError> {
+    let Some((id, address)) = assigned.filter(|(_, address)| !address.is_empty()) else {
         return Ok(());
     };
     let mut others = members.iter().filter(|member| member.id != id);
@@ -236,14 +247,14 @@ fn check_addresses(members: &[Member], given: Option<(NodeId, &str)>) -> Result<
 }
 
 /// The configuration with these members: joint if the voters differ.
-fn changed(now: &Configuration, members: Vec<Member>) -> Configuration {
-    let next = Configuration::of(now.lineage(), members, Vec::new());
+fn changed(current: &Configuration, members: Vec<Member>) -> Configuration {
+    let next = Configuration::of(current.lineage(), members, Vec::new());
     let named = |member: &Member| (member.id, member.folder);
-    if now.voters().map(named).eq(next.voters().map(named)) {
+    if current.voters().map(named).eq(next.voters().map(named)) {
         next
     } else {
-        let outgoing = now.voters().cloned().collect();
-        Configuration::of(now.lineage(), next.members().to_vec(), outgoing)
+        let outgoing = current.voters().cloned().collect();
+        Configuration::of(current.lineage(), next.members().to_vec(), outgoing)
     }
 }
 

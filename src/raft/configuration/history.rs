@@ -29,17 +29,17 @@ impl ConfigurationHistory {
     /// Starts from the snapshot's configuration, or else the initial one.
     pub fn found(founding: Configuration, snapshot: Option<&SnapshotMeta>) -> Self {
         let start = snapshot.map(|meta| meta.configuration.clone());
-        let mut found = Self { list: VecDeque::new(), founding, version: 0 };
-        let start = found.or_founding(start.unwrap_or_default());
-        found.list.push_back(start);
-        found
+        let mut history = Self { list: VecDeque::new(), founding, version: 0 };
+        let start = history.or_founding(start.unwrap_or_default());
+        history.list.push_back(start);
+        history
     }
 
     /// Prefers this node's initial configuration to one in a snapshot, which may come from a node
     /// with other addresses or from a release that stored none.
-    fn or_founding(&self, found: LoggedConfiguration) -> LoggedConfiguration {
-        if found.index > 0 || self.founding.is_empty() {
-            return found;
+    fn or_founding(&self, stored: LoggedConfiguration) -> LoggedConfiguration {
+        if stored.index > 0 || self.founding.is_empty() {
+            return stored;
         }
         LoggedConfiguration::founding(self.founding.clone())
     }
@@ -102,11 +102,13 @@ impl ConfigurationHistory {
     pub fn check(&self, applying: Index, last: Index) {
         let in_order = self.list.iter().is_sorted_by(|a, b| a.index < b.index);
         assert!(in_order, "configurations out of order: {:?}", self.list);
+
         let first = self.list.front().map(|logged| logged.index);
         assert!(
             first.is_some_and(|first| first <= applying),
             "no configuration is known for what is executed next"
         );
+
         let newest = self.newest().index;
         assert!(newest <= last, "a configuration at {newest}, past the log");
     }

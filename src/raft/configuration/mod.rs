@@ -178,11 +178,11 @@ impl Configuration {
 
     /// Whether `who` counts as `member` in this configuration.
     pub fn seats(&self, member: &Member, who: MemberId) -> bool {
-        let its_folder = match member.folder {
+        let has_folder = match member.folder {
             Some(folder) => folder == who.folder,
             None => self.is_founding(),
         };
-        member.id == who.id && its_folder
+        member.id == who.id && has_folder
     }
 
     /// Whether `member` has no data directory after bootstrap, so that no node counts for it.
@@ -224,6 +224,7 @@ impl Configuration {
         if self.voters().next().is_none() {
             return VoteResult::Lost;
         }
+
         let results = self.sets().map(|set| self.majority_vote(set, votes));
         results.fold(VoteResult::Won, |all, one| match (all, one) {
             (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
@@ -240,11 +241,12 @@ impl Configuration {
         let count = |granted: bool| {
             let says = |voter: &&Member| {
                 let mut answers = votes.iter();
-                let its = answers.find(|(who, _)| self.seats(voter, **who));
-                its.is_some_and(|(_, its)| *its == granted)
+                let answer = answers.find(|(who, _)| self.seats(voter, **who));
+                answer.is_some_and(|(_, vote)| *vote == granted)
             };
             set.clone().filter(says).count()
         };
+
         let size = set.clone().count();
         let quorum = size / 2 + 1;
         if count(true) >= quorum {
@@ -267,6 +269,7 @@ impl Configuration {
         if self.voters().next().is_none() {
             return 0;
         }
+
         let values = self.sets().map(|set| {
             let mut values: Vec<Index> = set.map(&reached).collect();
             // Of n values in descending order the one at n / 2 is reached by n / 2 + 1 voters, a
@@ -314,6 +317,7 @@ impl Configuration {
             (self.outgoing.iter().all(votes), "an outgoing member is not a voter"),
             (self.weight() <= MAX_CONFIGURATION_WEIGHT, "its addresses are too long"),
         ];
+
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),
             Some((_, problem)) => Err((*problem).to_string()),
@@ -336,6 +340,7 @@ impl fmt::Display for Configuration {
             }
             Ok(())
         };
+
         list(f, &self.members)?;
         if self.is_joint() {
             f.write_str(" | ")?;

@@ -64,6 +64,7 @@ impl CatchUp {
             }
             return;
         }
+
         self.ticks = self.ticks.saturating_add(1);
         self.ready &= self.ticks <= election_ticks;
     }
@@ -73,11 +74,13 @@ impl CatchUp {
         if self.pause > 0 || matched < self.target {
             return RoundResult::None;
         }
+
         self.ready = self.ticks <= election_ticks;
         (self.target, self.ticks) = (last, 0);
         if self.ready {
             return RoundResult::None;
         }
+
         if self.round == ROUNDS {
             self.pause = PAUSE * election_ticks;
             return RoundResult::TooSlow;

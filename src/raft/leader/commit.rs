@@ -12,9 +12,10 @@ use crate::raft::types::{Index, NodeId};
 impl Leader {
     /// Check-quorum: whether a quorum has responded since the last check. Resets the flags.
     pub(crate) fn quorum_is_active(&mut self, common: &Common) -> bool {
-        let is_active = |p: &Progress| Index::from(p.active);
-        let heard = |m: &Member| self.reached(common, m, 1, is_active) == 1;
+        let has_responded = |progress: &Progress| Index::from(progress.active);
+        let heard = |member: &Member| self.reached(common, member, 1, has_responded) == 1;
         let is_active = common.configuration().has_quorum(heard);
+
         for progress in self.progress.values_mut() {
             progress.active = false;
         }
@@ -38,6 +39,7 @@ impl Leader {
         if configuration.is_empty_seat(member) {
             return 0;
         }
+
         let progress = self.progress.get(&member.id);
         let progress = progress.filter(|progress| progress.folder == member.folder);
         progress.map_or(0, of)
@@ -46,8 +48,8 @@ impl Leader {
     /// The members that were heard from since the last quorum check, this node included, in
     /// ascending order.
     pub fn active(&self, common: &Common) -> Vec<NodeId> {
-        let members = self.progress.iter().filter(|(_, p)| p.departing.is_none());
-        let heard = members.filter(|(_, p)| p.active);
+        let members = self.progress.iter().filter(|(_, progress)| progress.departing.is_none());
+        let heard = members.filter(|(_, progress)| progress.active);
         let mut active: Vec<NodeId> = heard.map(|(id, _)| *id).collect();
         active.push(common.id());
         active.sort_unstable();
@@ -57,8 +59,10 @@ impl Leader {
     /// Releases the reads of each round that a quorum, counting this node, has acknowledged.
     pub(crate) fn confirm_reads(&mut self, common: &mut Common) {
         let own = self.reads.number();
-        let round_of = |m: &Member| self.reached(common, m, own, |p| p.round);
+        let round_of =
+            |member: &Member| self.reached(common, member, own, |progress| progress.round);
         let confirmed = common.configuration().quorum_value(round_of);
+
         let ready = self.reads.take_confirmed(confirmed);
         common.reads_decided.ready.extend(ready);
         self.confirm_read_requests(common, confirmed);
@@ -72,17 +76,19 @@ impl Leader {
     /// lacks an entry of the current term is less up-to-date than the quorum's, and cannot win.
     pub fn advance_commit(&mut self, common: &mut Common) {
         let durable = common.log.durable();
-        let matched_of = |m: &Member| self.reached(common, m, durable, Progress::matched);
+        let matched_of = |member: &Member| self.reached(common, member, durable, Progress::matched);
         let matched_by_quorum = common.configuration().quorum_value(matched_of);
+
         let committed = common.log.committed();
         let is_of_this_term = common.log.term_at(matched_by_quorum) == Some(common.term());
         if matched_by_quorum <= committed || !is_of_this_term {
             return;
         }
+
         common.log.commit_to(matched_by_quorum);
         // `uncommitted_bytes` counts only entries of this term.
-        let newly = self.term_start_index.max(committed + 1)..=matched_by_quorum;
-        let done = newly.filter_map(|index| common.log.get(index));
-        self.uncommitted_bytes -= done.map(|entry| entry.weight()).sum::<usize>();
+        let newly_committed = self.term_start_index.max(committed + 1)..=matched_by_quorum;
+        let entries = newly_committed.filter_map(|index| common.log.get(index));
+        self.uncommitted_bytes -= entries.map(|entry| entry.weight()).sum::<usize>();
     }
 }

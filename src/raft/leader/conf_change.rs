@@ -71,12 +71,13 @@ impl Leader {
         force: bool,
     ) -> Result<ChangePlan, ChangeError> {
         let newest = common.log.configurations().newest();
-        let now = newest.configuration.left();
+        let current = newest.configuration.left();
         // Compare with `C_new`, so that a retry is recognized during joint consensus too.
-        let next = change.apply(&now, force)?;
-        if next == now {
+        let next = change.apply(&current, force)?;
+        if next == current {
             return Ok(ChangePlan::Done);
         }
+
         let committed = common.log.committed();
         if self.transfer.is_some() || committed < self.term_start_index {
             return Err(ChangeError::Busy);
@@ -86,16 +87,20 @@ impl Leader {
             let index = newest.index;
             return Err(ChangeError::UnderWay { index, joint });
         }
-        if now.is_founding() {
+
+        if current.is_founding() {
             return Err(match self.older_members() {
                 older if older.is_empty() => ChangeError::Busy,
                 older => ChangeError::OlderMembers(older),
             });
         }
-        self.check_replaced(common, change, &now)?;
+
+        self.check_replaced(common, change, &current)?;
         if !next.is_joint() {
             return Ok(ChangePlan::Append(next));
         }
+
+        // The joint configuration cannot commit without a majority of the new voters.
         let live = next.voters().filter(|voter| self.is_live(common, voter));
         let (voters, live) = (next.voters().count(), live.count());
         if 2 * live <= voters && !force {
@@ -106,6 +111,7 @@ impl Leader {
                 ChangeError::NoLiveMajority { voters, live }
             });
         }
+
         // A leader about to lose its vote transfers leadership first, which avoids an election
         // timeout. Without a successor it makes the change itself and steps down afterwards.
         if !next.left().is_voter(common.me())
@@ -122,18 +128,19 @@ impl Leader {
         &self,
         common: &Common,
         change: &Change,
-        now: &Configuration,
+        current: &Configuration,
     ) -> Result<(), ChangeError> {
         let Change::Replace { id, address, .. } = change else {
             return Ok(());
         };
-        let Some(member) = now.contact(*id).filter(|member| member.folder.is_some()) else {
+        let Some(member) = current.contact(*id).filter(|member| member.folder.is_some()) else {
             return Ok(());
         };
-        let silent = if now.seats(member, common.me()) {
+
+        let silent = if current.seats(member, common.me()) {
             0
         } else {
-            self.progress.get(id).map_or(0, |p| p.silent_ticks)
+            self.progress.get(id).map_or(0, |progress| progress.silent_ticks)
         };
         if silent >= 2 * common.config.election_ticks {
             Ok(())
@@ -149,7 +156,8 @@ impl Leader {
 
     /// Whether the member has responded within an election timeout.
     fn is_live(&self, common: &Common, member: &Member) -> bool {
-        let is_heard = |p: &Progress| Index::from(p.silent_ticks < common.config.election_ticks);
+        let is_heard =
+            |progress: &Progress| Index::from(progress.silent_ticks < common.config.election_ticks);
         self.reached(common, member, 1, is_heard) == 1
     }
 
@@ -158,7 +166,7 @@ impl Leader {
     fn is_awaited(&self, common: &Common, member: &Member) -> bool {
         let progress = self.progress.get(&member.id);
         common.configuration().is_empty_seat(member)
-            && progress.is_some_and(|p| p.silent_ticks < common.config.election_ticks)
+            && progress.is_some_and(|progress| progress.silent_ticks < common.config.election_ticks)
     }
 
     /// The best live voter of `next` to take over, by [`Self::successor_rank`].
@@ -186,6 +194,7 @@ impl Leader {
         if common.log.committed() < newest.index.max(self.term_start_index) {
             return None;
         }
+
         let configuration = &newest.configuration;
         if configuration.is_joint() {
             // `C_old,new` is committed, so every later leader has it: move on to `C_new`.
@@ -193,12 +202,14 @@ impl Leader {
             self.append_configuration(common, next);
             return None;
         }
+
         if !configuration.is_voter(common.me()) {
             return self.resign(common);
         }
         if self.transfer.is_some() {
             return None;
         }
+
         if let Some(record_founders) = self.record_founders(common) {
             // This cannot fail: it names no node and assigns no address.
             if let Ok(next) = record_founders.applied_to(common.configuration()) {
@@ -206,6 +217,7 @@ impl Leader {
             }
             return None;
         }
+
         let seat = self.caught_up(common).map(Change::Seat);
         if let Some(seat) = seat
             && let Ok(ChangePlan::Append(next)) = self.plan_change(common, &seat, false)

@@ -44,7 +44,7 @@ use read_requests::ReadRequest;
 pub(crate) struct Leader {
     /// The progress of every other member, including learners and departing members.
     progress: BTreeMap<NodeId, Progress>,
-    /// The index of this term's first entry, the no-op; `first <= last`.
+    /// The index of this term's first entry, the no-op. Never above the log's last index.
     term_start_index: Index,
     /// Ticks since the last heartbeats; less than `heartbeat_ticks` between two inputs.
     heartbeat_elapsed: u32,
@@ -93,6 +93,7 @@ impl Leader {
         };
         leader.sync_progress(common);
         common.report(RoleName::Leader, Some(common.id()), Reason::VotesWon);
+
         // Append a no-op. Committing it commits the entries of earlier terms (paper 5.4.2) and
         // unblocks reads (paper 8).
         leader.append(common, Payload::Empty);
@@ -103,6 +104,7 @@ impl Leader {
     /// Drives check-quorum, the transfer timeout, heartbeats and membership changes.
     pub fn tick(&mut self, common: &mut Common) -> Option<Transition> {
         self.members_tick(common);
+
         self.quorum_elapsed += 1;
         if self.quorum_elapsed >= common.config.election_ticks {
             self.quorum_elapsed = 0;
@@ -111,13 +113,16 @@ impl Leader {
                 return Some(Transition::StepDown(Reason::QuorumSilent));
             }
         }
+
         self.transfer_tick(common);
+
         self.heartbeat_elapsed += 1;
         if self.heartbeat_elapsed >= common.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
             self.send_heartbeats(common);
             self.resend_probes(common);
         }
+
         self.advance_configuration(common)
     }
 
@@ -150,6 +155,7 @@ impl Leader {
         if self.uncommitted_bytes > common.config.max_uncommitted_bytes {
             return Err(ProposeError::Busy);
         }
+
         let id = common.append_at(Payload::Command(arena::repack(command)), time_ms);
         Ok(self.add_uncommitted_size(common, id))
     }
@@ -169,7 +175,7 @@ impl Leader {
 
     /// Counts the weight of a new entry. Every entry of this term passes here.
     fn add_uncommitted_size(&mut self, common: &Common, id: EntryId) -> EntryId {
-        self.uncommitted_bytes += common.log.get(id.index).map_or(0, |e| e.weight());
+        self.uncommitted_bytes += common.log.get(id.index).map_or(0, |entry| entry.weight());
         id
     }
 
@@ -198,6 +204,7 @@ impl Leader {
             // A sole voter is its own quorum.
             self.confirm_reads(common);
         }
+
         let followers: Vec<NodeId> = self.progress.keys().copied().collect();
         for id in followers {
             self.send_appends(common, id);
@@ -214,7 +221,7 @@ impl Leader {
     ) -> Option<Transition> {
         // The quorum check counts only responses. Other messages may predate the election or come
         // from a node that may not vote yet, and would keep a leader that cannot commit.
-        let answers = matches!(
+        let is_follower_response = matches!(
             message,
             Message::Accepted { .. }
                 | Message::Rejected { .. }
@@ -222,7 +229,7 @@ impl Leader {
                 | Message::SnapshotReply { .. }
         );
         let sender = from.member.id;
-        if answers && let Some(progress) = self.progress.get_mut(&sender) {
+        if is_follower_response && let Some(progress) = self.progress.get_mut(&sender) {
             // Ignore other data directories of that node: nothing was requested from them.
             if !progress.accepts_folder(from.member.folder) {
                 return None;
@@ -231,6 +238,7 @@ impl Leader {
             progress.silent_ticks = 0;
             progress.heard_at = common.log.last().index;
         }
+
         match message {
             // The leader's log only grows, so even a delayed acknowledgement is still true.
             Message::Accepted { matched } => self.handle_append_accepted(common, sender, matched),
@@ -267,8 +275,9 @@ impl Leader {
             // Late votes, `TimeoutNow` and `Outdated` are irrelevant to an elected leader.
             _ => {}
         }
+
         // The response may have committed a configuration or completed a catch-up.
-        let change = answers.then(|| self.advance_configuration(common));
+        let change = is_follower_response.then(|| self.advance_configuration(common));
         change.flatten()
     }
 
@@ -280,6 +289,7 @@ impl Leader {
         let Some(progress) = self.progress.get_mut(&from) else {
             return;
         };
+
         progress.level = Some(level);
         // Ignore delayed responses to older rounds.
         if round > progress.round {
@@ -297,6 +307,7 @@ impl Leader {
         self.progress.iter().map(|(id, progress)| (*id, progress))
     }
 
+    /// The index of this term's first entry.
     pub fn first(&self) -> Index {
         self.term_start_index
     }

@@ -107,8 +107,8 @@ impl Progress {
 
     /// Whether responses from `folder` count. If none is configured, the first responder wins.
     pub fn accepts_folder(&mut self, folder: FolderId) -> bool {
-        let its = self.folder.unwrap_or(*self.answered.get_or_insert(folder));
-        its == folder
+        let expected = self.folder.unwrap_or(*self.answered.get_or_insert(folder));
+        expected == folder
     }
 
     pub fn matched(&self) -> Index {
@@ -172,6 +172,7 @@ impl Progress {
         let is_newer = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
+
         match &mut self.flow {
             // A response to an earlier probe: `next - 1` is still unconfirmed.
             ProgressState::Probe { .. } if index + 1 < self.next => {}
@@ -209,6 +210,7 @@ impl Progress {
             // No probe is outstanding during a snapshot.
             ProgressState::Snapshot(_) => false,
         };
+
         // A follower that rejects what it acknowledged has lost data: probing would loop forever.
         let fresh = outstanding && prev > self.matched;
         if fresh {
@@ -236,8 +238,8 @@ impl Progress {
 
     /// Goes back to probing if `gone` is still the snapshot being sent.
     pub fn abandon_snapshot(&mut self, gone: &StoredSnapshot) {
-        let is_on_its_way = self.sending().is_some_and(|sending| sending.snapshot() == gone);
-        if is_on_its_way {
+        let is_in_flight = self.sending().is_some_and(|sending| sending.snapshot() == gone);
+        if is_in_flight {
             self.flow = ProgressState::Probe { probe_sent: false };
         }
     }

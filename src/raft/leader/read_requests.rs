@@ -29,6 +29,7 @@ impl Leader {
         };
         let index = common.log.committed();
         let next_round = self.reads.number() + 1;
+
         let mut needs_round = false;
         while !self.holds_read_requests
             && let Some((&id, sender)) = self.progress.iter().find(|(_, progress)| is_new(progress))

@@ -44,12 +44,14 @@ impl Leader {
         let round = self.reads.number();
         let committed = common.log.committed();
         let matched_by_all = self.matched_by_all(common);
+
         for (id, progress) in &mut self.progress {
             // Past its match index the follower may have conflicting entries.
             let commit = committed.min(progress.matched());
             if !is_due(progress, commit) {
                 continue;
             }
+
             progress.announced = commit;
             let heartbeat =
                 Message::Heartbeat { commit, matched_by_all, round, time_ms: common.time.ms() };
@@ -59,7 +61,7 @@ impl Leader {
 
     /// The last index durable on every member, including this node and learners.
     fn matched_by_all(&self, common: &Common) -> Index {
-        let members = self.progress.values().filter(|p| p.departing.is_none());
+        let members = self.progress.values().filter(|progress| progress.departing.is_none());
         let others = members.map(Progress::matched);
         others.fold(common.log.durable(), Index::min)
     }
@@ -76,6 +78,7 @@ impl Leader {
         };
         let to = receiver(id, progress);
         let base = common.log.compacted();
+
         retention::drop_stalled_transfer(common, progress);
         if progress.needs_snapshot(base) {
             // Do not read or take a snapshot for a follower that is down or removed.
@@ -88,19 +91,23 @@ impl Leader {
             };
             progress.send_snapshot(snapshot);
         }
+
         let sending = progress.sending();
         let needed = sending.map(|sending| (sending.last(), sending.received()));
         // Cancel queued disk reads for chunks that the follower no longer needs.
         common.snapshots.keep_requests(id, needed);
+
         let chunk_bytes = common.config.snapshot_part_bytes;
         let window = common.config.snapshot_window_bytes;
         while let Some((snapshot, chunk)) = progress.next_chunk(chunk_bytes, window) {
             common.request_chunk(to, snapshot, chunk);
         }
+
         if progress.may_probe() {
             progress.probe_sent();
             send_probe(common, to, progress.next());
         }
+
         let in_memory = common.log.base().index + 1..=common.log.last().index;
         while has_room(common, progress) && in_memory.contains(&progress.next()) {
             let max_bytes = common.config.max_append_bytes;
@@ -177,6 +184,7 @@ impl Leader {
         let Some(progress) = self.progress.get_mut(&from) else {
             return;
         };
+
         // Back up by a whole term rather than by one entry (end of paper 5.3).
         let next = match conflict.term {
             // The follower has computed the index itself.

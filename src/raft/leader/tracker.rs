@@ -27,6 +27,7 @@ impl Leader {
         let last = common.log.last().index;
         let others = common.others();
         let former = common.log.configurations().former();
+
         for (id, progress) in &mut self.progress {
             if progress.departing.is_none() && !others.iter().any(|member| member.id == *id) {
                 let known = former.and_then(|former| former.configuration.contact(*id));
@@ -36,12 +37,14 @@ impl Leader {
                 });
             }
         }
+
         for member in others {
             let progress = self.progress.remove(&member.id);
-            let mut progress = match progress.filter(|p| p.is_of(member.folder)) {
+            let mut progress = match progress.filter(|progress| progress.is_of(member.folder)) {
                 Some(progress) => progress,
                 None => Progress::new(member.folder, last),
             };
+
             (progress.folder, progress.departing) = (member.folder, None);
             match member.role {
                 MemberRole::Joining => {
@@ -67,9 +70,10 @@ impl Leader {
                 departing.ticks += 1;
             }
         }
+
         // Two election timeouts suffice for a reachable node to learn of its removal.
-        let gone = |p: &Progress| {
-            let departing = p.departing.as_ref();
+        let gone = |progress: &Progress| {
+            let departing = progress.departing.as_ref();
             departing.is_some_and(|departing| departing.ticks > 2 * election_ticks)
         };
         let before = self.progress.len();
@@ -98,6 +102,7 @@ impl Leader {
         let empty = |member: &&Member| member.folder.is_none();
         let seats: Vec<NodeId> =
             configuration.members().iter().filter(empty).map(|member| member.id).collect();
+
         let folder_of = |id: &NodeId| {
             if *id == common.id() {
                 // During bootstrap only an admitted node can have been elected.
@@ -108,17 +113,19 @@ impl Leader {
         };
         let answered = seats.iter().filter_map(|id| Some((*id, folder_of(id)?)));
         let folders: BTreeMap<NodeId, FolderId> = answered.collect();
+
         // No member is replaced during bootstrap, so `silent_ticks` counts from the election.
         let timeout = FOUNDER_WAIT.saturating_mul(common.config.election_ticks);
         let may_be_older = common.config.has_older_founders;
         let is_awaited = |id: &NodeId| {
-            let progress = self.progress.get(id).filter(|p| p.answered.is_none());
-            progress.is_some_and(|p| may_be_older || p.silent_ticks < timeout)
+            let progress = self.progress.get(id).filter(|progress| progress.answered.is_none());
+            progress.is_some_and(|progress| may_be_older || progress.silent_ticks < timeout)
         };
         let cannot_read = |id: &NodeId| {
-            let progress = self.progress.get(id).filter(|p| p.answered.is_some());
-            progress.is_some_and(|p| p.level.unwrap_or(0) == 0)
+            let progress = self.progress.get(id).filter(|progress| progress.answered.is_some());
+            progress.is_some_and(|progress| progress.level.unwrap_or(0) == 0)
         };
+
         let waits = is_founding
             && (seats.iter().any(cannot_read)
                 || !self.skip_absent_founders && seats.iter().any(is_awaited));
@@ -128,7 +135,7 @@ impl Leader {
 
     /// The members that run 0.1.0, which cannot read configuration entries.
     pub(crate) fn older_members(&self) -> Vec<NodeId> {
-        let older = self.progress.iter().filter(|(_, p)| p.level == Some(0));
+        let older = self.progress.iter().filter(|(_, progress)| progress.level == Some(0));
         older.map(|(id, _)| *id).collect()
     }
 
@@ -143,6 +150,7 @@ impl Leader {
                 continue;
             };
             let id = *id;
+
             match catch_up.update(matched, last, election_ticks) {
                 RoundResult::None => {}
                 RoundResult::Round(round) => {
@@ -155,6 +163,7 @@ impl Leader {
                     common.configuration_events.push(event);
                 }
             }
+
             let is_heard = progress.silent_ticks < election_ticks;
             if catch_up.is_ready() && is_heard {
                 ready = ready.or(Some(id));
@@ -175,6 +184,8 @@ impl Leader {
     /// Whether `who` was removed but still receives the log, so its responses are needed.
     pub(crate) fn is_departing(&self, who: MemberId) -> bool {
         let progress = self.progress.get(&who.id);
-        progress.is_some_and(|p| p.departing.is_some() && p.folder == Some(who.folder))
+        progress.is_some_and(|progress| {
+            progress.departing.is_some() && progress.folder == Some(who.folder)
+        })
     }
 }

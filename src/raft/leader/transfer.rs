@@ -24,6 +24,7 @@ impl Leader {
             Some(to) => voters.contains(&to).then_some(to)?,
             None => self.best_successor(common, voters.into_iter())?,
         };
+
         self.transfer = Some(Transfer { to, elapsed: 0, timeout_now_sent: false });
         self.finish_transfer(common);
         Some(to)
@@ -50,8 +51,8 @@ impl Leader {
         })
     }
 
-    /// Ranks a target, highest best: by the fewest failed transfers, then by whether it can serve at
-    /// once, then by the longest log.
+    /// Ranks a target, highest best: by the fewest failed transfers, then by whether it can serve
+    /// at once, then by the longest log.
     pub(super) fn successor_rank(
         &self,
         common: &Common,
@@ -64,7 +65,8 @@ impl Leader {
 
     /// Sends `TimeoutNow` once the target has the whole log, and so can win the election.
     pub(crate) fn finish_transfer(&mut self, common: &mut Common) {
-        let Some(transfer) = self.transfer.as_mut().filter(|t| !t.timeout_now_sent) else {
+        let Some(transfer) = self.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent)
+        else {
             return;
         };
         let Some(progress) = self.progress.get(&transfer.to) else {
@@ -100,13 +102,15 @@ impl Leader {
             let majority_writes = self.others_can_write(common);
             majority_writes.then(|| log.committed().max(log.durable() + 1))?
         };
-        let heard = |p: &Progress| {
-            if p.silent_ticks < election_ticks { p.matched() } else { 0 }
+
+        let heard = |progress: &Progress| {
+            if progress.silent_ticks < election_ticks { progress.matched() } else { 0 }
         };
         let matched = |member: &Member| self.reached(common, member, 0, heard);
         let voters = common.configuration().voters();
         let others = voters.filter(|voter| voter.id != common.id());
         let able = others.filter(|voter| matched(voter) >= least);
+
         let rank = |voter: &&Member| (Some(voter.id) != but, self.successor_rank(common, voter.id));
         let best = able.max_by_key(rank);
         best.map(|voter| voter.id)
@@ -117,6 +121,7 @@ impl Leader {
         if common.log.committed() >= self.term_start_index || !self.others_can_write(common) {
             return None;
         }
+
         let voters = common.configuration().voters();
         let able = voters.filter(|voter| self.can_write(common, voter));
         let rank = |id: &NodeId| self.successor_rank(common, *id);
@@ -133,9 +138,10 @@ impl Leader {
     /// snapshot from it. In the second case, its own disk is assumed to work.
     fn can_write(&self, common: &Common, voter: &Member) -> bool {
         let log = &common.log;
-        let writes = |p: &Progress| {
-            let is_able = p.matched() > log.durable() || p.lacks_snapshot(log.base().index);
-            Index::from(is_able && p.silent_ticks < common.config.election_ticks)
+        let writes = |progress: &Progress| {
+            let is_able =
+                progress.matched() > log.durable() || progress.lacks_snapshot(log.base().index);
+            Index::from(is_able && progress.silent_ticks < common.config.election_ticks)
         };
         self.reached(common, voter, 0, writes) == 1
     }

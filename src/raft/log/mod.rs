@@ -104,12 +104,15 @@ impl Log {
             applied: base.index,
             matched_by_all: 0,
         };
+
         for entry in entries {
+            // Abridged entries have gaps, which stand for entries that are only on disk.
             if entry.id.index > log.last().index + 1 {
                 log.leave_on_disk(entry.id.index - 1);
             }
             log.push(entry);
         }
+
         log.issued = log.last().index;
         log.durable = log.issued;
         log
@@ -121,6 +124,7 @@ impl Log {
         let entries = std::mem::take(&mut self.entries);
         self.bytes = 0;
         entries.iter().for_each(|entry| self.on_disk.push(entry.id));
+
         if !self.is_replaying() {
             self.read_ahead = ReadAhead::of(entries);
         }
@@ -238,16 +242,19 @@ impl Log {
     /// Deletes the conflicting entry `from` and all that follow it (paper 5.3).
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry would be dropped");
+
         if from <= self.base.index {
             self.removed.add(self.read_ahead.split_off(from));
             self.on_disk.keep_through(from - 1);
             self.base = self.on_disk.last();
         }
+
         let keep = from - self.base.index - 1;
         let removed = self.entries.split_off(keep as usize);
         self.bytes -= removed.iter().map(Entry::weight).sum::<usize>();
         self.removed.add(removed);
         self.configurations.truncated(from);
+
         let last = from - 1;
         self.issued = self.issued.min(last);
         self.durable = self.durable.min(last);
@@ -279,6 +286,7 @@ impl Log {
         let up_to = up_to.min(self.applied).min(self.issued);
         let covered = up_to.saturating_sub(self.base.index) as usize;
         let covered = covered.min(self.entries.len());
+
         let mut weight = 0;
         let kept = self.entries.range(..covered).rev().take_while(|entry| {
             weight += entry.weight();
@@ -305,6 +313,7 @@ impl Log {
             let kept = self.entries.split_off(count);
             std::mem::replace(&mut self.entries, kept)
         };
+
         if let Some(last) = removed.back() {
             self.base = last.id;
             self.base_time_ms = last.time_ms;
@@ -335,6 +344,7 @@ impl Log {
         let up_to = self.matched_by_all.min(self.applied).min(self.durable);
         let count = up_to.saturating_sub(self.base.index) as usize;
         self.remove_first(count.min(self.entries.len()).min(MAX_EVICTED));
+
         let mut excess = self.memory_limit.map_or(0, |most| self.bytes.saturating_sub(most));
         // New entries would otherwise accumulate in memory for as long as a replay takes.
         let last = if self.is_replaying() {
@@ -348,6 +358,7 @@ impl Log {
             is_over && entry.id.index <= last
         });
         self.remove_first(spilled.count());
+
         self.forget_on_disk(self.matched_by_all);
     }
 
@@ -359,6 +370,7 @@ impl Log {
     pub fn install(&mut self, meta: &SnapshotMeta, fits: bool) {
         let last = meta.last;
         assert!(last.index > self.committed, "a snapshot of the past");
+
         if fits {
             let covered = last.index.saturating_sub(self.base.index) as usize;
             self.remove_first(covered);
@@ -370,11 +382,13 @@ impl Log {
             self.remove_first(self.entries.len());
             self.restart = Some(last);
             self.issued = last.index;
+            // The writes in flight belong to the replaced log, so they make nothing durable.
             for (_, covers) in &mut self.in_flight {
                 *covers = 0;
             }
             self.durable = self.durable.min(self.committed);
         }
+
         if fits && last.index < self.base.index {
             // The replay continues after the snapshot.
             self.on_disk.forget(last.index);
@@ -382,6 +396,7 @@ impl Log {
             self.base = last;
             self.on_disk = OnDisk::after(last);
         }
+
         self.base_time_ms = meta.time_ms;
         self.removed.add(self.read_ahead.split_off(0));
         self.configurations.installed(meta, fits);
@@ -445,9 +460,11 @@ impl Log {
         let last = self.last().index;
         let length = self.entries.len() as Index;
         assert_eq!(last, self.base.index + length, "the log has a hole");
+
         let progress = [self.compacted(), self.applying, self.committed, last];
         assert!(progress.is_sorted(), "progress out of order: {progress:?}");
         assert!(self.applied <= self.applying, "applied what was not given");
+
         let disk = [self.durable, self.issued, last];
         assert!(disk.is_sorted(), "durability out of order: {disk:?}");
         self.configurations.check(self.applying, last);
@@ -458,9 +475,9 @@ impl Log {
         let start = (from.saturating_sub(self.base.index + 1) as usize).min(self.entries.len());
         let mut weight = 0;
         let wanted = self.entries.range(start..).take_while(|entry| {
-            let first = weight == 0;
+            let is_first = weight == 0;
             weight += entry.weight();
-            entry.id.index <= to && (first || weight <= max_bytes)
+            entry.id.index <= to && (is_first || weight <= max_bytes)
         });
         // Count first, to allocate once.
         let end = start + wanted.count();

@@ -41,6 +41,7 @@ impl ReadAhead {
             bytes += entry.weight();
             taken.push(entry);
         }
+
         self.bytes -= bytes;
         if self.entries.is_empty() {
             self.entries.shrink_to_fit();

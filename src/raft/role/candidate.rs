@@ -121,6 +121,7 @@ impl Candidate {
     pub fn campaign(common: &mut Common, transfer: bool, leader_is_absent: bool) -> Self {
         common.enter_term(common.term() + 1);
         common.vote_for(common.me());
+
         let request = Message::Vote { last: common.log.last(), transfer };
         for voter in common.other_voters() {
             common.send_request((&voter).into(), request.clone());

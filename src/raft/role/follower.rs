@@ -73,6 +73,7 @@ impl Follower {
         if self.elapsed < self.timeout || self.postponed > 0 || !common.may_campaign() {
             return None;
         }
+
         let reason = match self.leader {
             Some(leader) if leader.is_absent => Reason::LeaderAbsent,
             _ => Reason::NoLeaderHeard,
@@ -161,6 +162,7 @@ impl Follower {
         if message.is_from_leader() && !self.hear(common, from) {
             return None;
         }
+
         match message {
             Message::Append { prev, entries, commit } => {
                 append(common, from, prev, entries, commit)
@@ -224,6 +226,7 @@ impl Follower {
                 common.report(RoleName::Follower, leader, Reason::LeaderHeard);
             }
         }
+
         // Always refresh: the leader may have learned this node's data directory since.
         self.leader = Some(KnownLeader { sender: from, is_absent: false });
         self.elapsed = 0;
@@ -242,6 +245,7 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
         // No correct leader sends such entries.
         return;
     }
+
     // The last index at which this append proves that the logs match.
     let verified = prev.index + entries.len() as Index;
     let committed = common.log.committed();
@@ -266,6 +270,7 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
             return;
         }
     }
+
     match merge_entries(common, entries) {
         Ok(()) => {}
         Err(AppendError::ContradictsCommitted(index)) => {
@@ -276,6 +281,7 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
         // The state machine relies on monotonic timestamps. Ignore the faulty sender.
         Err(AppendError::TimeGoesBack) => return,
     }
+
     // Entries past `verified` may conflict with the leader's, so they must not be committed. A
     // delayed append carries an old commit index, which must not move ours back.
     common.log.commit_to(commit.min(verified).max(committed));
@@ -298,6 +304,7 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
         if id.index < common.log.start() {
             continue;
         }
+
         match common.log.term_at(id.index) {
             // Already present. Truncate only on conflict: this append may be a delayed one, and the
             // entries after it may have been acknowledged (paper 5.3).
@@ -311,6 +318,7 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
             // A new entry past the end of the log.
             None => {}
         }
+
         if entry.time_ms < common.log.last_time_ms() {
             return Err(AppendError::TimeGoesBack);
         }
@@ -323,7 +331,8 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
 /// Whether these are entries that some leader of this term could have in its log after `prev`.
 fn are_valid_entries(common: &Common, prev: EntryId, entries: &[Entry]) -> bool {
     // Only the position before the first entry has term 0, and only it has index 0.
-    let real = (prev.index == 0) == (prev.term == 0);
+    let is_prev_valid = (prev.index == 0) == (prev.term == 0);
+
     let mut last = prev;
     // In every log indexes have no gap, and terms do not go back (paper 5.3).
     let consecutive = entries.iter().all(|entry| {
@@ -332,13 +341,19 @@ fn are_valid_entries(common: &Common, prev: EntryId, entries: &[Entry]) -> bool 
         last = entry.id;
         follows
     });
+
     let in_order_of_time = entries.is_sorted_by_key(|entry| entry.time_ms);
-    let sensible = entries.iter().all(|entry| match &entry.payload {
+    let are_configurations_valid = entries.iter().all(|entry| match &entry.payload {
         Payload::Configuration(configuration) => configuration.validate().is_ok(),
         Payload::Empty | Payload::Command(_) => true,
     });
+
     // No leader has an entry of a term later than its own.
-    real && sensible && consecutive && in_order_of_time && last.term <= common.term()
+    is_prev_valid
+        && are_configurations_valid
+        && consecutive
+        && in_order_of_time
+        && last.term <= common.term()
 }
 
 /// Handles a heartbeat. The response confirms the leader's term and waits for no log write.
@@ -352,6 +367,7 @@ fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: I
         common.fault.get_or_insert(Fault::AcknowledgedEntriesLost { acknowledged: commit, last });
         return;
     }
+
     common.log.commit_to(commit);
     common.log.set_matched_by_all(matched_by_all);
     let level = common.config.level;
@@ -364,6 +380,7 @@ fn receive_chunk(common: &mut Common, from: Sender, chunk: SnapshotChunk) {
         // Ignore the faulty sender.
         return;
     }
+
     let index = chunk.meta.last.index;
     if index <= common.log.committed() {
         // Already committed here, so the logs match. Acknowledge, and the leader resumes appends.

@@ -127,6 +127,7 @@ impl Role {
         if message.is_response() && !self.accepts_response_from(common, from, term, &message) {
             return;
         }
+
         match message {
             // A pre-vote never changes the receiver's term (thesis 9.6).
             Message::PreVote { next_term, last } => {
@@ -152,6 +153,7 @@ impl Role {
             }
             _ => {}
         }
+
         if term < common.term() {
             return receive_outdated(common, from, &message);
         }
@@ -168,6 +170,7 @@ impl Role {
         if matches!(self, Role::PreCandidate(_) | Role::Candidate(_)) && message.is_from_leader() {
             *self = Role::Follower(Follower::new(common, None));
         }
+
         let next = match (&mut *self, message) {
             (_, Message::Vote { last, .. }) => {
                 self.vote(common, from, last);
@@ -220,6 +223,7 @@ impl Role {
             common.may_respond(from) && next_term > common.term() && !self.hears_leader(common);
         let granted = is_open && is_up_to_date(common, last);
         common.respond(from, Message::PreVoteReply { next_term, granted });
+
         if is_open && !common.has_yielded && common.configuration().is_voter(from.member) {
             self.choose_candidate(common, from.member, last);
         }

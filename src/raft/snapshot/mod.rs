@@ -101,12 +101,15 @@ impl SnapshotChunk {
         // A leader has no entry of a later term.
         let EntryId { term, index } = self.meta.last;
         let is_entry = (1..=current_term).contains(&term) && index <= MAX_INDEX;
+
         // The members are those as of that entry.
         let logged = &self.meta.configuration;
-        let are_members = logged.index <= index && logged.configuration.validate().is_ok();
+        let is_configuration_valid =
+            logged.index <= index && logged.configuration.validate().is_ok();
+
         let end = self.offset.checked_add(self.data.len() as u64);
-        let is_part = !self.data.is_empty() && end.is_some_and(|end| end <= self.bytes);
-        is_entry && are_members && is_part
+        let is_within_file = !self.data.is_empty() && end.is_some_and(|end| end <= self.bytes);
+        is_entry && is_configuration_valid && is_within_file
     }
 }
 
@@ -159,7 +162,7 @@ impl Snapshots {
 
     /// Records a snapshot unless it is older: local and received ones may complete in any order.
     pub fn record_stored(&mut self, snapshot: StoredSnapshot) {
-        let index = |s: &StoredSnapshot| s.meta.last.index;
+        let index = |stored: &StoredSnapshot| stored.meta.last.index;
         if self.newest.as_ref().map(index) < Some(index(&snapshot)) {
             self.newest = Some(snapshot);
         }
@@ -175,8 +178,8 @@ impl Snapshots {
     /// Cancels the chunks queued for `to`, except those of the `needed` snapshot from its offset.
     pub fn keep_requests(&mut self, to: NodeId, needed: Option<(EntryId, u64)>) {
         self.requests.retain(|request| {
-            let of = request.snapshot.meta.last;
-            let needs = |(last, from): (EntryId, u64)| of == last && request.offset >= from;
+            let requested = request.snapshot.meta.last;
+            let needs = |(last, from): (EntryId, u64)| requested == last && request.offset >= from;
             request.to != to || needed.is_some_and(needs)
         });
     }
@@ -208,9 +211,9 @@ impl Snapshots {
     }
 
     pub fn take_received(&mut self) -> VecDeque<SnapshotChunk> {
-        let parts = std::mem::take(&mut self.received);
-        self.being_stored.extend(parts.iter().map(SnapshotChunk::id));
-        parts
+        let chunks = std::mem::take(&mut self.received);
+        self.being_stored.extend(chunks.iter().map(SnapshotChunk::id));
+        chunks
     }
 
     /// The caller has finished with the oldest chunk.

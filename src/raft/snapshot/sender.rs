@@ -114,6 +114,7 @@ impl SnapshotSender {
             self.probe = Probe::Sent;
             return Some(self.received..self.received + 1);
         }
+
         // A chunk may overshoot the window, or a window smaller than a chunk would block forever.
         let window = if self.is_recovering { 1 } else { window_bytes };
         let has_room = self.sent - self.received < window;
@@ -121,6 +122,7 @@ impl SnapshotSender {
         if !has_room || rest == 0 {
             return None;
         }
+
         let start = self.sent;
         self.sent += chunk_bytes.min(rest);
         Some(start..self.sent)
@@ -133,6 +135,7 @@ impl SnapshotSender {
         if last != self.last() || received >= self.snapshot.bytes {
             return;
         }
+
         self.claimed = Some(received);
         if received > self.received {
             self.progressed(received);
@@ -149,11 +152,13 @@ impl SnapshotSender {
             // Allow twice the observed round trip.
             self.timeout = self.timeout.min((2 * heartbeats).max(1));
         }
+
         self.is_recovering = self.probe != Probe::None && received == self.received + 1;
         // The follower may also have more than was sent, from an earlier transfer of this file.
         if self.is_recovering || received > self.sent {
             self.sent = received;
         }
+
         (self.answers, self.probe) = (Acks::Progress, Probe::None);
         (self.received, self.stalled_ticks) = (received, 0);
     }
