@@ -425,7 +425,7 @@ pub struct Resources {
     /// 0.4.0 or later, and a query must not depend on the replica that answers it.
     pub allows_follower_reads: bool,
     /// Memory that the state keeps only until a later write. Refusing that write for lack of memory
-    /// would keep the memory in use for good.
+    /// would keep the memory in use permanently.
     pub(crate) releasable_bytes: u64,
     /// A command that frees state which is only kept while there is room. The leader proposes it
     /// when a quorum lacks disk space or memory.

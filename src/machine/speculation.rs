@@ -30,7 +30,8 @@ pub(crate) struct Options<'a> {
 }
 
 pub(crate) struct Evaluation {
-    /// What to log, as for [`StateMachine::evaluate_in_parts`]. With a `reply`, one command at most.
+    /// What to log, as for [`StateMachine::evaluate_in_parts`]. With a `reply`, at most one
+    /// command.
     pub commands: Vec<Bytes>,
     /// The client's [reply](StateMachine::Reply), unless it gets that of the last command.
     pub reply: Option<Box<dyn Any + Send + Sync>>,
