@@ -1,4 +1,4 @@
-//! Divides a node's memory among everything that holds some.
+//! Divides a node's memory among the store, the log and the clients.
 //!
 //! | file | rule |
 //! | --- | --- |

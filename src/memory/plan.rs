@@ -48,7 +48,7 @@ pub(crate) enum Purpose {
     EtcdTokens,
     /// Anyone can try to log in, so logins must not use up the room for requests.
     EtcdLogins,
-    /// Contenders and observers, which can wait for ever.
+    /// Contenders and observers, which can wait indefinitely.
     EtcdWaits,
     EtcdWatchRequests,
     /// The watch and keep-alive streams of connections that have thousands.
@@ -96,12 +96,12 @@ impl Plan {
 
     /// The limit of the process, if the resident memory can be kept below it.
     pub fn enforceable(self) -> Option<u64> {
-        self.memory.filter(|it| *it > SMALL_NODE)
+        self.memory.filter(|limit| *limit > SMALL_NODE)
     }
 
     /// A fraction of the memory, within bounds in MiB.
     fn share(self, divisor: u64, least: u64, most: u64) -> usize {
-        let share = self.memory.map_or(u64::MAX, |it| it / divisor);
+        let share = self.memory.map_or(u64::MAX, |memory| memory / divisor);
         size(share.clamp(least * MIB, most.saturating_mul(MIB)))
     }
 
@@ -164,7 +164,7 @@ impl Plan {
 
     /// Everything that needs no room in [`spare`](Self::spare), except the store.
     fn reserved(self) -> u64 {
-        let pools = Purpose::ALL.iter().map(|(it, _)| self.guaranteed(*it));
+        let pools = Purpose::ALL.iter().map(|(purpose, _)| self.guaranteed(*purpose));
         let local = pools.sum::<usize>() + UNSYNCED_LOG + self.applied_log() + self.script();
         PROCESS + replicated::budget(self.memory) + local as u64
     }
@@ -185,8 +185,8 @@ impl Plan {
     /// What a process with this many resident bytes can add before memory is tight.
     pub fn free(self, resident: u64) -> usize {
         let percent = self.enforceable().map(|limit| limit / 100);
-        let percent = percent.filter(|it| resident / UNENFORCED < *it);
-        percent.map_or(usize::MAX, |it| size((TIGHT * it).saturating_sub(resident)))
+        let percent = percent.filter(|percent| resident / UNENFORCED < *percent);
+        percent.map_or(usize::MAX, |percent| size((TIGHT * percent).saturating_sub(resident)))
     }
 }
 

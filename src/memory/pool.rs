@@ -107,7 +107,7 @@ impl Memory {
     pub fn held_and_guaranteed(&self) -> (u64, u64) {
         let add = |(held, guaranteed): (u64, u64), pool: Arc<Mutex<Usage>>| {
             let usage = pool.lock();
-            let own = usage.node.as_ref().map_or(0, |it| it.1);
+            let own = usage.node.as_ref().map_or(0, |node| node.1);
             (held + usage.used as u64, guaranteed + own as u64)
         };
         self.pools().into_iter().fold((0, 0), add)
@@ -141,8 +141,8 @@ impl Memory {
         let row = |(purpose, name)| {
             let all = pools.iter().map(|pool| pool.lock());
             let (used, limit) = all
-                .filter(|it| it.purpose == Some(purpose))
-                .map(|it| (it.used, it.limit()))
+                .filter(|usage| usage.purpose == Some(purpose))
+                .map(|usage| (usage.used, usage.limit()))
                 .reduce(|sum, next| (sum.0 + next.0, sum.1.saturating_add(next.1)))?;
             Some(PoolUsage { name, used, limit })
         };
@@ -175,9 +175,10 @@ impl Usage {
             Some((_, amount)) => amount,
             None => 0,
         };
+
         let needed = self.needed(user, more);
         // Most claims need no borrowing, and `limit` adds up the whole plan.
-        let is_guaranteed = self.node.as_ref().is_some_and(|it| needed <= it.1);
+        let is_guaranteed = self.node.as_ref().is_some_and(|node| needed <= node.1);
         more == 0 || needed <= self.maximum && (is_guaranteed || needed - ignored <= self.limit())
     }
 
@@ -192,11 +193,14 @@ impl Usage {
         if claim.is_oversized {
             self.oversized = Some((claim.user, amount));
         }
+
         if let Some((node, _)) = &self.node
             && self.borrowed() != borrowed
         {
+            // If the pool has shrunk, the difference wraps around, so adding it subtracts.
             node.borrowed.fetch_add(self.borrowed().wrapping_sub(borrowed), Relaxed);
         }
+
         if let Some(user) = claim.user {
             match self.by_user.get(&user).unwrap_or(&0) - before + amount {
                 0 => self.by_user.remove(&user),
@@ -276,6 +280,7 @@ impl Pool {
         {
             return None;
         }
+
         let mut claim = usage.add(self, user, amount);
         if is_oversized {
             (claim.is_oversized, usage.oversized) = (true, Some((user, amount)));
@@ -311,6 +316,7 @@ impl Claim {
             // The limit ignores an oversized claim, which could otherwise grow to the maximum.
             (self.is_oversized, usage.oversized) = (false, None);
         }
+
         let fits = usage.has_room(self.user, more);
         if fits {
             usage.resize(self, self.amount() + more);

@@ -16,7 +16,7 @@ pub fn memory_limit() -> Option<u64> {
 pub(crate) fn memory_within_rlimits() -> Option<u64> {
     let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     // These count address space that is never touched, such as most of each thread's stack.
-    rlimits.into_iter().flatten().min().map(|it| it / 4 * 3)
+    rlimits.into_iter().flatten().min().map(|limit| limit / 4 * 3)
 }
 
 /// The resident bytes of this process, without mapped files, whose pages the kernel can drop.
@@ -41,6 +41,7 @@ fn ram() -> Option<u64> {
 
 fn of_cgroups(root: &Path) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+
     let mut limits = Vec::new();
     for line in read(Path::new("proc/self/cgroup")).lines() {
         let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
@@ -48,6 +49,7 @@ fn of_cgroups(root: &Path) -> Option<u64> {
             [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
             _ => continue,
         };
+
         // A parent's limit applies too. In a container, the own group may be mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let limit = read(&Path::new(mount).join(group).join(file));

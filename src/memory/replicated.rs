@@ -27,6 +27,7 @@ pub(crate) fn quota(memory: u64, history: u64) -> u64 {
         ..512 => between((256 * MIB, 160), (512 * MIB, 400)),
         _ => between((512 * MIB, 400), (2048 * MIB, 600)),
     };
+
     let share = (u128::from(memory) * u128::from(per_mille) / 1000) as u64;
     let quota = share.saturating_sub(history.saturating_sub(HISTORY));
     // An upgrade must not put a store above its quota.
