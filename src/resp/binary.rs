@@ -154,6 +154,7 @@ impl<'a> Reader<'a> {
             let pairs = (0..input.count()?).map(|_| Some((next(input)?, next(input)?)));
             pairs.collect::<Option<_>>()
         };
+
         Some(match self.byte()? {
             b'k' => Value::OK,
             b'+' => Value::Simple(text(self)?.into()),
@@ -198,6 +199,7 @@ pub fn put_value(out: &mut Vec<u8>, value: &Value) {
             put_value(out, second);
         }
     };
+
     match value {
         Value::Simple(text) if text == "OK" => out.push(b'k'),
         Value::Simple(text) => string(out, b'+', text.as_bytes()),

@@ -1,5 +1,5 @@
 //! What the Redis front end, the store's [Redis commands](crate::kv) and scripts share: reply
-//! values, the syntax of numbers, and glob patterns. Pure.
+//! values, their binary encoding, the syntax of numbers, glob patterns and hash slots. Pure.
 
 pub(crate) mod binary;
 pub(crate) mod glob;

@@ -13,6 +13,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
+
     // 19 digits fit into a `u64`.
     let add = |number: u64, digit: &u8| number * 10 + u64::from(digit - b'0');
     let magnitude = is_number.then(|| digits.iter().fold(0, add))?;
@@ -37,14 +38,14 @@ pub fn float(text: &[u8]) -> Option<f64> {
     (!is_out_of_range).then_some(number)
 }
 
-/// Parses a float as C's `strtod` does: leading spaces are skipped, and nothing is 0.
+/// Parses a float as C's `strtod` does: leading spaces are skipped, and empty text is 0.
 pub fn lenient_float(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
     let text = str::from_utf8(text).ok()?.trim_start();
     let hex = || u64::from_str_radix(text.strip_prefix("0x")?, 16).ok();
-    let number = text.parse().ok().or_else(|| hex().map(|it| it as f64));
+    let number = text.parse().ok().or_else(|| hex().map(|integer| integer as f64));
     number.filter(|number: &f64| !number.is_nan())
 }
 
@@ -56,10 +57,12 @@ pub fn format_float(number: f64, digits: usize) -> String {
     if number.fract() == 0.0 && number != 0.0 && number.abs() < 1e14 && digits >= 14 {
         return (number as i64).to_string();
     }
+
     let trimmed = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_string(),
         false => text.to_string(),
     };
+
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(0);
@@ -78,10 +81,12 @@ pub fn format_shortest(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
         return (number as i64).to_string();
     }
+
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(0);
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i64;
+
     // The power of ten of the last digit.
     let is_plain = match exponent + 1 - digits {
         -6..=7 => true,

@@ -160,7 +160,7 @@ impl Value {
                 items.iter().map(size).sum()
             }
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Groups(pairs) => {
-                pairs.iter().map(|it| size(&it.0) + size(&it.1)).sum()
+                pairs.iter().map(|pair| size(&pair.0) + size(&pair.1)).sum()
             }
         };
         overhead + content
@@ -168,36 +168,36 @@ impl Value {
 
     /// Appends the value to `out`.
     pub fn write(&self, version: Version, out: &mut Vec<u8>) {
-        let is_new = version == Version::Three;
+        let is_resp3 = version == Version::Three;
         match self {
             Self::Simple(text) => line(out, b'+', text),
             Self::Error(text) | Self::Failed(_, text) => line(out, b'-', text),
             Self::Int(number) => head(out, b':', *number),
-            Self::Double(number) if is_new => line(out, b',', &format_shortest(*number)),
+            Self::Double(number) if is_resp3 => line(out, b',', &format_shortest(*number)),
             Self::Double(number) => bulk(out, format_shortest(*number).as_bytes()),
-            Self::Bool(flag) if is_new => line(out, b'#', if *flag { "t" } else { "f" }),
+            Self::Bool(flag) if is_resp3 => line(out, b'#', if *flag { "t" } else { "f" }),
             Self::Bool(flag) => head(out, b':', i64::from(*flag)),
-            Self::BigNumber(digits) if is_new => line(out, b'(', digits),
+            Self::BigNumber(digits) if is_resp3 => line(out, b'(', digits),
             Self::Bulk(bytes) => bulk(out, bytes),
-            Self::Text(text) if is_new => {
+            Self::Text(text) if is_resp3 => {
                 head(out, b'=', text.len() as i64 + 4);
                 out.extend_from_slice(b"txt:");
                 out.extend_from_slice(text.as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
             Self::Text(text) | Self::BigNumber(text) => bulk(out, text.as_bytes()),
-            Self::Null | Self::NullArray if is_new => out.extend_from_slice(b"_\r\n"),
+            Self::Null | Self::NullArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Null => out.extend_from_slice(b"$-1\r\n"),
             Self::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Self::Array(items) => list(out, b'*', items, version),
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
-            Self::Packed(bytes) => unpack(out, bytes, is_new).expect("a packed value is valid"),
-            Self::Push(items) => list(out, if is_new { b'>' } else { b'*' }, items, version),
-            Self::Set(items) => list(out, if is_new { b'~' } else { b'*' }, items, version),
-            Self::Map(all) | Self::Groups(all) if is_new => {
+            Self::Packed(bytes) => unpack(out, bytes, is_resp3).expect("a packed value is valid"),
+            Self::Push(items) => list(out, if is_resp3 { b'>' } else { b'*' }, items, version),
+            Self::Set(items) => list(out, if is_resp3 { b'~' } else { b'*' }, items, version),
+            Self::Map(all) | Self::Groups(all) if is_resp3 => {
                 pairs(out, (b'%', 1), all, version, b"")
             }
-            Self::Pairs(all) if is_new => pairs(out, (b'*', 1), all, version, b"*2\r\n"),
+            Self::Pairs(all) if is_resp3 => pairs(out, (b'*', 1), all, version, b"*2\r\n"),
             Self::Groups(all) => pairs(out, (b'*', 1), all, version, b"*2\r\n"),
             Self::Map(all) | Self::Pairs(all) => pairs(out, (b'*', 2), all, version, b""),
         }

@@ -64,8 +64,9 @@ impl<T: Clone> PatternIndex<T> {
     pub fn insert(&mut self, pattern: Arc<Pattern>, value: T) -> Anchor {
         let anchor = self.choose(&pattern);
         let bucket = self.buckets.entry(anchor.hash).or_default();
-        let place = bucket.partition_point(|it| Arc::as_ptr(&it.0) < Arc::as_ptr(&pattern));
+        let place = bucket.partition_point(|entry| Arc::as_ptr(&entry.0) < Arc::as_ptr(&pattern));
         bucket.insert(place, (pattern, value));
+
         *self.lengths.entry((anchor.is_prefix, anchor.len)).or_default() += 1;
         self.len += 1;
         anchor
@@ -75,10 +76,11 @@ impl<T: Clone> PatternIndex<T> {
     pub fn remove(&mut self, pattern: &Arc<Pattern>, anchor: Anchor) {
         let bucket = self.buckets.get_mut(&anchor.hash);
         let bucket = bucket.expect("a pattern is removed once, with its own anchor");
-        bucket.remove(bucket.partition_point(|it| Arc::as_ptr(&it.0) < Arc::as_ptr(pattern)));
+        bucket.remove(bucket.partition_point(|entry| Arc::as_ptr(&entry.0) < Arc::as_ptr(pattern)));
         if bucket.is_empty() {
             self.buckets.remove(&anchor.hash);
         }
+
         let length = (anchor.is_prefix, anchor.len);
         if let Some(count @ 2..) = self.lengths.remove(&length) {
             self.lengths.insert(length, count - 1);
@@ -94,6 +96,7 @@ impl<T: Clone> PatternIndex<T> {
         if fewest < PER_PREFIX {
             return best;
         }
+
         // Names tend to differ at their end.
         for literal in pattern.literals().iter().rev() {
             let len = WINDOWS[WINDOWS.partition_point(|len| *len <= literal.len()) - 1];
@@ -117,12 +120,14 @@ impl<T: Clone> PatternIndex<T> {
     }
 
     fn candidates(&self, text: &[u8]) -> BTreeMap<u32, &Vec<(Arc<Pattern>, T)>> {
+        // With few patterns, trying them all is cheaper than looking up anchors.
         let passes = self.lengths.keys().take_while(|(is_prefix, _)| !is_prefix);
         if self.len <= PER_PASS * passes.count() {
-            return self.buckets.iter().map(|(hash, it)| (*hash, it)).collect();
+            return self.buckets.iter().map(|(hash, bucket)| (*hash, bucket)).collect();
         }
+
         let mut found = BTreeMap::new();
-        let mut look_up = |hash| found.extend(self.buckets.get(&hash).map(|it| (hash, it)));
+        let mut look_up = |hash| found.extend(self.buckets.get(&hash).map(|bucket| (hash, bucket)));
         let (mut hash, mut hashed) = (0, 0);
         for &(is_prefix, len) in self.lengths.keys() {
             let len = usize::from(len);
@@ -143,6 +148,7 @@ impl Pattern {
         let inner = self.inner.iter().map(|segment| match segment {
             Segment::Literal(place, _) | Segment::Wild(place) => place.len(),
         });
+
         let mut rest = &self.elements[..self.elements.len().min(REACH)];
         let mut literals = Vec::new();
         for len in [self.head].into_iter().chain(inner).chain([REACH]) {

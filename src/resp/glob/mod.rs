@@ -75,6 +75,7 @@ impl Pattern {
             let error = format!("ERR a pattern is limited to {MAX_PATTERN} bytes");
             return Err(Value::error(error));
         }
+
         let (mut elements, mut stars) = (Vec::new(), Vec::new());
         loop {
             let element;
@@ -91,6 +92,7 @@ impl Pattern {
             };
             elements.push(element);
         }
+
         stars.dedup();
         elements.shrink_to_fit();
         let mut pattern = Self {
@@ -102,14 +104,15 @@ impl Pattern {
             masks: Vec::new(),
             inverted: [0; MAX_WILD / 64],
         };
-        let mut wild = 0;
+
+        let mut wild_bytes = 0;
         for place in stars.windows(2).map(|pair| pair[0]..pair[1]) {
             let mut elements = pattern.elements[place.clone()].iter();
             if elements.all(|element| element.byte().is_some()) {
                 pattern.add_literal(place);
-            } else if wild + place.len() <= MAX_WILD {
-                pattern.add_wild(place.clone(), wild);
-                wild += place.len();
+            } else if wild_bytes + place.len() <= MAX_WILD {
+                pattern.add_wild(place.clone(), wild_bytes);
+                wild_bytes += place.len();
             } else {
                 return Err(Value::error(format!(
                     "ERR the pattern is too complex: the parts between two * that contain ? or \
@@ -136,13 +139,16 @@ impl Pattern {
         let words = bits.end.div_ceil(64);
         self.masks.reserve_exact(words - self.masks.len());
         self.masks.resize(words, [0; 256]);
+
         for (bit, element) in bits.clone().zip(&self.elements[place]) {
             let (word, flag) = (bit / 64, 1 << (bit % 64));
             let mut set = element.set();
+            // Store a large set as its complement, which has fewer bits to set.
             if set.iter().map(|bits| bits.count_ones()).sum::<u32>() > 128 {
                 self.inverted[word] |= flag;
                 set = set.map(|bits| !bits);
             }
+
             for (mut bits, masks) in set.into_iter().zip(self.masks[word].chunks_mut(64)) {
                 while bits != 0 {
                     masks[bits.trailing_zeros() as usize] |= flag;
@@ -159,12 +165,14 @@ impl Pattern {
             let mut pairs = elements.iter().zip(text);
             pairs.all(|(element, byte)| element.accepts(*byte))
         };
+
         let Some(tail) = self.tail else {
             return text.len() == self.elements.len() && fits(&self.elements, text);
         };
         if text.len() < self.elements.len() {
             return false;
         }
+
         let (head, tail) = (&self.elements[..self.head], &self.elements[tail..]);
         let (text, end) = text.split_at(text.len() - tail.len());
         let mut inner = self.inner.iter();
