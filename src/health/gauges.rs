@@ -64,13 +64,14 @@ pub(crate) fn of_node(raft: &Raft, is_founding: bool) -> Vec<(String, u64)> {
         (ADMITTED.into(), raft.is_admitted().into()),
         (FOUNDING.into(), is_founding.into()),
     ];
+
     let seat = |prefix: &str, voter: &raft::Member| {
         let directory = voter.folder.map_or(0, short);
         (format!("{prefix}{}", voter.id), directory)
     };
     let configuration = &raft.configuration().configuration;
-    gauges.extend(configuration.voters().map(|it| seat(VOTER, it)));
-    gauges.extend(configuration.outgoing().iter().map(|it| seat(OUTGOING, it)));
+    gauges.extend(configuration.voters().map(|voter| seat(VOTER, voter)));
+    gauges.extend(configuration.outgoing().iter().map(|voter| seat(OUTGOING, voter)));
     gauges
 }
 
@@ -84,6 +85,7 @@ pub(crate) fn of_cluster(health: &Health) -> Vec<(String, u64)> {
         (SPARE.into(), health.spare.max(0).unsigned_abs()),
         (MISSING.into(), health.spare.min(0).unsigned_abs()),
     ];
+
     for (id, member) in &health.nodes {
         let code = 2 * member.condition as u64 + u64::from(member.is_voter);
         gauges.push((format!("{NODE}{id}"), code));
@@ -99,13 +101,14 @@ pub(super) fn published(status: &Status) -> Option<Health> {
         let mut conditions = Condition::ALL.into_iter();
         let member = Member {
             is_voter: code % 2 == 1,
-            condition: conditions.find(|it| *it as u64 == code / 2)?,
+            condition: conditions.find(|condition| *condition as u64 == code / 2)?,
         };
         nodes.insert(id, member);
     }
+
     let count = |name| i64::try_from(status.gauge(name)?).ok();
     Some(Health {
-        state: State::ALL.into_iter().find(|it| *it as u64 == state)?,
+        state: State::ALL.into_iter().find(|known| *known as u64 == state)?,
         leader: status.gauge(LEADER).filter(|id| *id != 0),
         is_led: status.gauge(LED) == Some(1),
         survivor: status.gauge(SURVIVOR).filter(|id| *id != 0),

@@ -201,7 +201,7 @@ impl Health {
     }
 
     fn nodes_that(&self, holds: impl Fn(Condition) -> bool) -> Vec<NodeId> {
-        let nodes = self.nodes.iter().filter(|(_, it)| holds(it.condition));
+        let nodes = self.nodes.iter().filter(|(_, member)| holds(member.condition));
         nodes.map(|(id, _)| *id).collect()
     }
 
@@ -209,13 +209,15 @@ impl Health {
     fn candidates(&self) -> Vec<NodeId> {
         match self.state {
             State::Refounded => {
-                let mut ids = self.nodes_that(|it| it == Condition::Unreachable);
+                let mut ids = self.nodes_that(|condition| condition == Condition::Unreachable);
                 ids.retain(|id| !self.nodes[id].is_voter);
-                ids.extend(self.nodes_that(|it| it == Condition::Foreign));
+                ids.extend(self.nodes_that(|condition| condition == Condition::Foreign));
                 ids.sort_unstable();
                 ids
             }
-            _ => self.nodes_that(|it| !matches!(it, Condition::Empty | Condition::Foreign)),
+            _ => self.nodes_that(|condition| {
+                !matches!(condition, Condition::Empty | Condition::Foreign)
+            }),
         }
     }
 
@@ -264,7 +266,7 @@ pub(crate) fn near_quota(status: &Status) -> Option<(u64, u64)> {
 
 /// As [`near_quota`], for the gauges of the quota as they are.
 pub(crate) fn near_its_quota(status: &Status) -> Option<(u64, u64)> {
-    let quota = status.gauge(gauge::QUOTA_BYTES).filter(|it| *it > 0)?;
+    let quota = status.gauge(gauge::QUOTA_BYTES).filter(|quota| *quota > 0)?;
     let used = status.gauge(gauge::USED_BYTES)?;
     let is_cache = status.gauge(gauge::EVICTABLE_PERCENT) >= Some(20);
     (u128::from(used) * 5 >= u128::from(quota) * 4 && !is_cache).then_some((used, quota))

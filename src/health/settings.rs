@@ -21,7 +21,8 @@ const SETTINGS: [(&str, &str); 16] = [
 
 /// Appends the setting of each option that `message` names.
 pub(crate) fn explain(message: &mut String) {
-    let words = || message.split(|it: char| !it.is_ascii_alphanumeric() && it != '-');
+    let words =
+        || message.split(|character: char| !character.is_ascii_alphanumeric() && character != '-');
     let named: Vec<String> = SETTINGS
         .iter()
         .filter(|(option, _)| words().any(|word| word == *option))

@@ -15,11 +15,13 @@ impl Health {
         let answering = voters - self.unreachable().len();
         let verb = if answering == 1 { "answers" } else { "answer" };
         let count = format!("{answering} of {voters} voters {verb}, {leader}");
+
         let lost = self.voters(Condition::is_lost);
         let loss = || match lost[..] {
             [id] => format!("node {id} has lost its data"),
             _ => format!("{} have lost their data", names(&lost)),
         };
+
         match self.state {
             State::Unknown => "no node that knows the members answers".into(),
             _ if voters == 0 => leader,
@@ -41,7 +43,7 @@ impl Health {
             State::UnequalFounders => format!("{count}; they have different initial data"),
             State::Partitioned => format!("{count}; they do not reach each other"),
             State::DisksBlocked => {
-                let blocked = names(&self.voters(|it| it == Condition::DiskBlocked));
+                let blocked = names(&self.voters(|condition| condition == Condition::DiskBlocked));
                 format!("{count}; no quorum can write: the disk is full or hangs on {blocked}")
             }
             State::Available if !lost.is_empty() => format!("{count}; {}", loss()),
@@ -79,7 +81,7 @@ impl Health {
                 "to get the earlier data back, stop the new cluster, then {}. If the new cluster \
                  is intended, start {} on an empty directory",
                 self.recovery(),
-                names(&self.nodes_that(|it| it == Condition::Foreign))
+                names(&self.nodes_that(|condition| condition == Condition::Foreign))
             ),
             State::Bootstrapping => format!(
                 "start {0}. Unless this cluster is new or restored, the nodes that answer have \
@@ -120,6 +122,7 @@ impl Health {
         if down.is_empty() {
             return "run kvcli doctor again".into();
         }
+
         let rest = if self.is_led {
             "The cluster had a leader a moment ago, and may still have one".into()
         } else if self.survivor.is_some() {
@@ -128,6 +131,7 @@ impl Health {
         } else {
             "If a majority has lost its data permanently, see docs/operate/recovery.md".into()
         };
+
         let down = names(&down);
         format!(
             "start {down}; a node that exits logs the reason. For a node that runs, check its \
@@ -136,10 +140,10 @@ impl Health {
     }
 
     fn unreachable(&self) -> Vec<NodeId> {
-        self.voters(|it| it == Condition::Unreachable)
+        self.voters(|condition| condition == Condition::Unreachable)
     }
 
-    /// Who has the data.
+    /// Says which nodes hold a copy of the data.
     fn copy(&self) -> String {
         let is_complete = self.are_all_copies_known();
         match (self.survivor, self.candidates()) {
@@ -159,8 +163,10 @@ impl Health {
         // If one more voter would make a quorum, a majority is lost only with all that are down.
         let are_all_lost = self.state == State::NoQuorum
             && self.spare == -1
-            && self.nodes_that(|it| it == Condition::Unreachable) == self.unreachable();
+            && self.nodes_that(|condition| condition == Condition::Unreachable)
+                == self.unreachable();
         let is_certain = are_all_lost || self.are_all_copies_known();
+
         match (self.survivor.filter(|_| is_certain), &candidates[..]) {
             (_, []) => "stop all nodes, and restore a backup on each with kvnode restore \
                         (docs/operate/recovery.md)"

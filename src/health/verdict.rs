@@ -15,7 +15,7 @@ const HUNG_WRITE_MS: u64 = 5000;
 pub(crate) enum Observer {
     /// A client. It may use the verdicts that nodes have published.
     Client,
-    /// A node. It must not, or an outdated verdict could circulate for ever.
+    /// A node. It must not, or an outdated verdict could circulate forever.
     Node,
 }
 
@@ -36,6 +36,7 @@ pub(crate) fn assess(statuses: &[&Status], observer: Observer) -> Health {
     let Some(reference) = reference(statuses) else {
         return Health::bare(State::Unknown, None);
     };
+
     let all = statuses.iter().copied().chain([reference]);
     let reports = Reports {
         by_id: all.map(|status| (status.id, status)).collect(),
@@ -47,13 +48,16 @@ pub(crate) fn assess(statuses: &[&Status], observer: Observer) -> Health {
     if observer == Observer::Node || health.leader.is_some() {
         return health;
     }
+
     // A node without data has no users either, so it may answer its peers but refuse a client.
-    let unreachable = |health: &Health| health.voters(|it| it == Condition::Unreachable).len();
-    let published = statuses.iter().filter_map(|it| gauges::published(it));
-    let has_loss = |it: &Health| !it.has_quorum() && !it.voters(Condition::is_lost).is_empty();
+    let unreachable =
+        |health: &Health| health.voters(|condition| condition == Condition::Unreachable).len();
+    let published = statuses.iter().filter_map(|status| gauges::published(status));
+    let has_loss =
+        |verdict: &Health| !verdict.has_quorum() && !verdict.voters(Condition::is_lost).is_empty();
     published
-        .filter(|it| it.state == State::Refounded || has_loss(it))
-        .filter(|it| unreachable(it) < unreachable(&health))
+        .filter(|verdict| verdict.state == State::Refounded || has_loss(verdict))
+        .filter(|verdict| unreachable(verdict) < unreachable(&health))
         .min_by_key(unreachable)
         .unwrap_or(health)
 }
@@ -83,6 +87,7 @@ fn voter_sets(reference: &Status) -> Vec<VoterSet> {
         let ids = ids.filter(|id| !reference.learners.contains(id));
         voters = ids.map(|id| (id, 0)).collect();
     }
+
     let mut sets = vec![voters, gauges::by_id(reference, gauges::OUTGOING)];
     sets.retain(|set| !set.is_empty());
     sets
@@ -97,11 +102,11 @@ pub(crate) fn lineage(status: &Status) -> u64 {
 /// at another address.
 #[cfg(feature = "cli")]
 pub(crate) fn is_namesake(status: &Status, reference: &Status) -> bool {
-    let (its, ours) = (lineage(status), lineage(reference));
-    let own = status.members.iter().find(|it| it.0 == status.id);
-    let member = reference.members.iter().find(|it| it.0 == status.id);
+    let (theirs, ours) = (lineage(status), lineage(reference));
+    let own = status.members.iter().find(|member| member.0 == status.id);
+    let member = reference.members.iter().find(|member| member.0 == status.id);
     let is_elsewhere = own.zip(member).is_some_and(|(own, member)| own != member);
-    its != 0 && ours != 0 && its != ours && is_elsewhere
+    theirs != 0 && ours != 0 && theirs != ours && is_elsewhere
 }
 
 fn origin(status: &Status) -> u64 {
@@ -131,7 +136,8 @@ fn newest(copies: &[&Status]) -> Option<NodeId> {
         return Some(only.id);
     }
     // The longest log may be a deposed leader's, so without the terms there is no answer.
-    let rank = |it: &&Status| Some((it.gauge(gauges::LAST_TERM)?, log_index(it), it.id));
+    let rank =
+        |status: &&Status| Some((status.gauge(gauges::LAST_TERM)?, log_index(status), status.id));
     let ranks: Vec<_> = copies.iter().map(rank).collect::<Option<_>>()?;
     ranks.into_iter().max().map(|(_, _, id)| id)
 }
@@ -143,6 +149,7 @@ impl Reports<'_> {
         let ids = members.chain(voters).chain(self.by_id.keys());
         let mut ids: BTreeSet<NodeId> = ids.copied().collect();
         let member = |id| Member { is_voter: self.is_voter(id), condition: self.condition(id) };
+
         let state = self.state();
         if state == State::Refounded {
             // A member of the earlier cluster that is down may have a newer log.
@@ -151,23 +158,27 @@ impl Reports<'_> {
                 ids.extend(gauges::by_id(earlier, gauges::VOTER).into_keys());
             }
         }
+
         let survivor = match state {
             State::Refounded => newest(&self.abandoned()),
             State::NoQuorum if self.statuses().all(is_founder) => None,
             State::LostMajority | State::NoQuorum => newest(&self.copies()),
             State::UnequalFounders => {
                 let mut earlier = self.copies();
-                earlier.retain(|it| lineage(it) != 0);
+                earlier.retain(|status| lineage(status) != 0);
                 newest(&earlier)
             }
             _ => None,
         };
+
         Health {
             state,
             leader: self.leader().map(|leader| leader.id),
-            is_led: self.statuses().any(|it| self.hears_leader(it)),
+            is_led: self.statuses().any(|status| self.hears_leader(status)),
             survivor,
-            spare: self.spare(|it| matches!(it, Condition::Working | Condition::DiskBlocked)),
+            spare: self.spare(|condition| {
+                matches!(condition, Condition::Working | Condition::DiskBlocked)
+            }),
             nodes: ids.into_iter().map(|id| (id, member(id))).collect(),
         }
     }
@@ -176,12 +187,14 @@ impl Reports<'_> {
         if self.sets.is_empty() {
             return State::Unknown;
         }
-        let is_majority_lost = self.spare(|it| !it.is_lost()) < 0;
+
+        let is_majority_lost = self.spare(|condition| !condition.is_lost()) < 0;
         // A restored minority is no reason to replace a cluster that can still elect a leader.
         let can_go_on = lineage(self.reference) != 0 && !is_majority_lost;
         if self.leader().is_none() && !can_go_on && self.are_founders_unequal() {
             return State::UnequalFounders;
         }
+
         if is_majority_lost {
             // The statuses are not taken at one instant: a founder may just have got its log.
             let heard = &self.reference.active;
@@ -193,12 +206,14 @@ impl Reports<'_> {
                 State::LostMajority
             };
         }
-        let can_vote = |it: Condition| !it.is_lost() && it != Condition::Unreachable;
+
+        let can_vote =
+            |condition: Condition| !condition.is_lost() && condition != Condition::Unreachable;
         if self.spare(can_vote) < 0 {
             State::NoQuorum
-        } else if self.spare(|it| can_vote(it) && it != Condition::DiskBlocked) < 0 {
+        } else if self.spare(|voter| can_vote(voter) && voter != Condition::DiskBlocked) < 0 {
             State::DisksBlocked
-        } else if self.spare(|it| can_vote(it) && it != Condition::Unheard) < 0
+        } else if self.spare(|voter| can_vote(voter) && voter != Condition::Unheard) < 0
             && !self.is_followed()
         {
             State::Partitioned
@@ -216,8 +231,9 @@ impl Reports<'_> {
         let mut voters = self.sets.iter().flat_map(|set| set.keys());
         let is_one_missing = voters.any(|id| !self.by_id.contains_key(id));
         let misses_quorum = |status: &Status| {
-            gauges::published(status).is_some_and(|it| it.state == State::NoQuorum)
+            gauges::published(status).is_some_and(|verdict| verdict.state == State::NoQuorum)
         };
+
         if is_one_missing && self.statuses().all(is_founder) {
             State::Bootstrapping
         } else if self.observer == Observer::Client && self.statuses().all(misses_quorum) {
@@ -235,9 +251,11 @@ impl Reports<'_> {
                 _ => Condition::Unreachable,
             };
         };
+
         // `Some(true)` if it has the directory of either set, `Some(false)` if only others.
         let seats = self.sets.iter().filter_map(|set| set.get(&id));
         let is_seated = seats.filter_map(|seat| has_directory(status, *seat)).max();
+
         if self.is_foreign(status) {
             Condition::Foreign
         } else if status.last_index == 0 && !is_seated.unwrap_or_else(|| self.is_new(status)) {
@@ -257,7 +275,8 @@ impl Reports<'_> {
     fn spare(&self, counts: impl Fn(Condition) -> bool) -> i64 {
         let of_set = |set: &VoterSet| {
             let counted = set.iter().filter(|(id, seat)| {
-                let is_seated = self.by_id.get(*id).and_then(|it| has_directory(it, **seat));
+                let is_seated =
+                    self.by_id.get(*id).and_then(|status| has_directory(status, **seat));
                 is_seated != Some(false) && counts(self.condition(**id))
             });
             counted.count() as i64 - (set.len() / 2 + 1) as i64
@@ -283,8 +302,8 @@ impl Reports<'_> {
     /// briefly reports that it hears nobody.
     fn is_followed(&self) -> bool {
         let leader = self.reference.id;
-        let mut others = self.statuses().filter(|it| it.id != leader);
-        others.any(|it| it.leader == Some(leader) && self.hears_leader(it))
+        let mut others = self.statuses().filter(|status| status.id != leader);
+        others.any(|status| status.leader == Some(leader) && self.hears_leader(status))
     }
 
     fn is_voter(&self, id: NodeId) -> bool {
@@ -294,8 +313,9 @@ impl Reports<'_> {
     /// Whether a node without a log is a founder of a cluster that is still bootstrapping.
     fn is_new(&self, empty: &Status) -> bool {
         let is_late = empty.gauge(gauges::ADMITTED) == Some(0) && self.reference.last_index > 0;
-        let knows_cluster = |it: &Status| {
-            lineage(it) != 0 || self.is_voter(it.id) && it.gauge(gauges::FOUNDING) == Some(0)
+        let knows_cluster = |status: &Status| {
+            lineage(status) != 0
+                || self.is_voter(status.id) && status.gauge(gauges::FOUNDING) == Some(0)
         };
         !is_late && !self.statuses().any(knows_cluster)
     }
@@ -305,25 +325,26 @@ impl Reports<'_> {
             (0, _) if origin(status) != 0 && origin(status) != origin(self.reference) => true,
             // A cluster gets its lineage only after it has waited for all founders.
             (0, _) | (_, 0) => self.rejects_leader(status),
-            (its, ours) => its != ours,
+            (theirs, ours) => theirs != ours,
         }
     }
 
     /// Whether the node has proof that the leader belongs to a second bootstrap.
     fn rejects_leader(&self, status: &Status) -> bool {
-        self.leader().is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id))
+        self.leader().is_some_and(|leader| status.gauge(gauges::FOREIGN_LEADER) == Some(leader.id))
     }
 
     fn are_founders_unequal(&self) -> bool {
-        let mut restored = self.statuses().filter(|it| lineage(it) == 0);
-        let restored = restored.find(|it| origin(it) != 0);
-        restored.is_some_and(|one| self.statuses().any(|it| origin(it) != origin(one)))
+        let mut restored = self.statuses().filter(|status| lineage(status) == 0);
+        let restored = restored.find(|status| origin(status) != 0);
+        restored
+            .is_some_and(|restored| self.statuses().any(|other| origin(other) != origin(restored)))
     }
 
     /// The nodes that have data of this history.
     fn copies(&self) -> Vec<&Status> {
-        let with_log = self.statuses().filter(|it| it.last_index > 0);
-        with_log.filter(|it| !self.is_foreign(it)).collect()
+        let with_log = self.statuses().filter(|status| status.last_index > 0);
+        with_log.filter(|status| !self.is_foreign(status)).collect()
     }
 
     /// The nodes with the data of an earlier cluster that has no quorum left, unless this one was
@@ -332,23 +353,26 @@ impl Reports<'_> {
         if origin(self.reference) != 0 || self.reference.fork_offset() != 0 {
             return Vec::new();
         }
+
         // The earlier cluster may have grown beyond its founders. A single voter may have been
         // recovered, and not have applied its offset yet.
         let members = &self.reference.members;
-        let knows_founders =
-            |it: &Status| members.len() > 1 && members.iter().any(|one| it.members.contains(one));
-        let is_abandoned = |it: &&Status| {
-            let follows = it.leader.is_some() && !gauges::is_leaderless(it);
-            let has_leader = it.role == RoleName::Leader || follows;
-            let is_related = self.is_voter(it.id) || knows_founders(it);
-            let has_served = lineage(it) != 0 || self.rejects_leader(it);
-            is_related && self.is_foreign(it) && has_served && !has_leader
+        let knows_founders = |status: &Status| {
+            members.len() > 1 && members.iter().any(|member| status.members.contains(member))
+        };
+        let is_abandoned = |status: &&Status| {
+            let follows = status.leader.is_some() && !gauges::is_leaderless(status);
+            let has_leader = status.role == RoleName::Leader || follows;
+            let is_related = self.is_voter(status.id) || knows_founders(status);
+            let has_served = lineage(status) != 0 || self.rejects_leader(status);
+            is_related && self.is_foreign(status) && has_served && !has_leader
         };
         let nodes: Vec<&Status> = self.statuses().filter(is_abandoned).collect();
+
         let is_quorum = |set: &VoterSet| {
-            nodes.iter().filter(|it| set.contains_key(&it.id)).count() > set.len() / 2
+            nodes.iter().filter(|status| set.contains_key(&status.id)).count() > set.len() / 2
         };
-        let can_elect = nodes.iter().any(|it| voter_sets(it).iter().all(is_quorum));
+        let can_elect = nodes.iter().any(|status| voter_sets(status).iter().all(is_quorum));
         if can_elect { Vec::new() } else { nodes }
     }
 }
