@@ -36,15 +36,15 @@ pub(crate) fn resolve(text: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Connects to the first address that accepts, giving each at most `patience`.
-pub(crate) fn connect(text: &str, until: Instant, patience: Duration) -> io::Result<TcpStream> {
+/// Connects to the first address that accepts, giving each at most `timeout`.
+pub(crate) fn connect(text: &str, until: Instant, timeout: Duration) -> io::Result<TcpStream> {
     let mut result = Err(io::Error::other("no time was left to connect"));
     for address in resolve(text)? {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() || result.is_ok() {
+        let remaining = until.saturating_duration_since(Instant::now());
+        if remaining.is_zero() || result.is_ok() {
             break;
         }
-        result = TcpStream::connect_timeout(&address, left.min(patience));
+        result = TcpStream::connect_timeout(&address, remaining.min(timeout));
     }
     result
 }
@@ -91,6 +91,7 @@ impl Target {
             if let Some(address) = self.next() {
                 return Ok(address);
             }
+
             self.cached.take_if(|(at, _)| at.elapsed() >= LOOKUP_TTL);
             let (_, found) = self.cached.get_or_insert_with(|| {
                 let found = resolve(&self.text).map_err(|error| error.to_string());

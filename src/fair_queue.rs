@@ -65,7 +65,7 @@ impl<T> FairQueue<T> {
     /// The debt that a user will probably have after its next request. The lowest goes first, so a
     /// quick request does not wait for one slow request of every other user.
     pub fn cost(&self, user: User) -> Duration {
-        self.accounts.get(&user).map_or(Duration::ZERO, |it| it.debt + it.last)
+        self.accounts.get(&user).map_or(Duration::ZERO, |account| account.debt + account.last)
     }
 
     /// A user's items, the oldest first.
@@ -85,12 +85,14 @@ impl<T> FairQueue<T> {
 
     /// Records the time that a user's request has taken.
     pub fn charge(&mut self, user: User, took: Duration) {
-        let debt = |user: &User| self.accounts.get(user).map_or(Duration::ZERO, |it| it.debt);
+        let debt =
+            |user: &User| self.accounts.get(user).map_or(Duration::ZERO, |account| account.debt);
         let least = self.queues.keys().map(debt).fold(debt(&user), Duration::min);
         self.accounts.retain(|user, account| {
             account.debt = account.debt.saturating_sub(least);
             !account.debt.is_zero() || self.queues.contains_key(user)
         });
+
         let account = self.accounts.entry(user).or_default();
         account.last = took.clamp(MIN_CHARGE, MAX_CHARGE);
         account.debt += account.last;

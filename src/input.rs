@@ -37,7 +37,7 @@ pub(crate) fn address(text: &str) -> &str {
 #[cfg(feature = "cli")]
 pub(crate) fn addresses(list: &[String]) -> Vec<String> {
     let all = list.iter().map(|text| address(text));
-    all.filter(|it| !it.is_empty()).map(str::to_string).collect()
+    all.filter(|entry| !entry.is_empty()).map(str::to_string).collect()
 }
 
 /// Parses `500ms`, `1.5s`, `7d` or `1h30m`. A bare number counts in `unit`.
@@ -48,9 +48,11 @@ pub(crate) fn duration(text: &str, unit: Duration) -> Option<Duration> {
         let micros = (number.parse::<f64>().ok()? * seconds * 1e6).round();
         Some(Duration::from_micros(micros as u64))
     };
+
     if text.chars().all(is_number) {
         return times(text, unit.as_secs_f64());
     }
+
     let (mut rest, mut total) = (text, Duration::ZERO);
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);

@@ -47,7 +47,7 @@ impl RoundTrip {
 
     /// Records how long the server took to answer.
     pub(crate) fn record(&mut self, took: Duration) {
-        self.fastest = Some(self.fastest.map_or(took, |it| it.min(took)));
+        self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
     }
 
     /// An answer that took longer than any round trip was delayed by the server.
