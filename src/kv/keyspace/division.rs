@@ -71,14 +71,14 @@ struct Claim {
 
 /// Serves the rounds in order. If one cannot be served in full, its claims get equal parts, and
 /// small claims are met.
-fn grant(claims: &mut [Claim], mut left: u64) {
+fn grant(claims: &mut [Claim], mut remaining: u64) {
     for round in 0..ROUNDS {
         let lack = |claim: &Claim| claim.targets[round].saturating_sub(claim.granted);
         claims.sort_by_key(lack);
         for (waiting, claim) in (1..=claims.len() as u64).rev().zip(claims.iter_mut()) {
-            let part = lack(claim).min(left / waiting);
+            let part = lack(claim).min(remaining / waiting);
             claim.granted += part;
-            left -= part;
+            remaining -= part;
         }
     }
 }
@@ -123,6 +123,7 @@ impl Keyspace {
     ) -> Result<(), String> {
         let mut changed = self.clone();
         change(&mut changed)?;
+
         let lacking = changed.shortfall();
         let quota = changed.divided_quota().unwrap_or(UNLIMITED);
         let was_lowered = self.division.as_ref().is_some_and(Division::is_lowered);
@@ -137,6 +138,7 @@ impl Keyspace {
                  first (kvcli --db N quota)"
             ));
         }
+
         if lacking == 0 || !was_lowered {
             changed.note_unreserved();
         }
@@ -163,7 +165,7 @@ impl Keyspace {
     }
 
     fn note_unreserved(&mut self) {
-        let room = self.divided_quota().and_then(|it| it.checked_sub(self.reserved()));
+        let room = self.divided_quota().and_then(|quota| quota.checked_sub(self.reserved()));
         if let Some(division) = &mut self.division {
             division.unreserved = room.unwrap_or(UNLIMITED);
         }
@@ -173,7 +175,7 @@ impl Keyspace {
     /// because a division after every deletion would move the limits with each write.
     pub fn can_restore_reservations(&self) -> bool {
         self.division.as_ref().is_some_and(Division::is_lowered)
-            && self.divided().is_some_and(|it| !it.is_lowered())
+            && self.divided().is_some_and(|division| !division.is_lowered())
     }
 
     pub fn restore_reservations(&mut self) {
@@ -190,6 +192,7 @@ impl Keyspace {
     fn divided(&self) -> Option<Division> {
         let mut division = self.division?;
         division.lowered.fill(UNLIMITED);
+
         if let Some(cluster) = self.divided_quota() {
             let mut claims = self.claims(cluster, division.unreserved);
             grant(&mut claims, cluster);
@@ -213,6 +216,7 @@ impl Keyspace {
         let mut claims = Vec::new();
         let shared = self.needed_by(Share::Shared).min(unreserved);
         let mut without_caches = shared;
+
         for (database, quota) in self.own_quotas() {
             let share = Share::Own(database);
             let needed = self.needed_by(share).min(quota);
@@ -224,6 +228,7 @@ impl Keyspace {
             without_caches = without_caches.saturating_add(needed.max(targets[2]));
             claims.push(Claim { share, targets, granted: 0 });
         }
+
         let room = unreserved.min(unevictable_bytes(self, Share::Shared) + cluster / HEADROOM);
         // Reservations that cannot be met anyway must not stop the databases without a quota.
         let early = if without_caches > cluster { room } else { 0 };

@@ -54,9 +54,10 @@ pub(in crate::kv) struct Write {
 impl Write {
     /// `notices` are the encoded notices of the write.
     pub fn new(usage_before: u64, notices: &[u8]) -> Self {
-        let changes = Notices(Reader(notices))
-            .filter(|it| matches!(it.effect, Effect::Set | Effect::Changed(..) | Effect::Ttl));
-        let keys = changes.map(|it| (it.database, MapKey::new(it.name)));
+        let changes = Notices(Reader(notices)).filter(|notice| {
+            matches!(notice.effect, Effect::Set | Effect::Changed(..) | Effect::Ttl)
+        });
+        let keys = changes.map(|notice| (notice.database, MapKey::new(notice.name)));
         Self {
             usage_before,
             keys: keys.collect(),
@@ -90,6 +91,7 @@ impl Group {
             let (scope, order) = eviction.policy().rule()?;
             Some(Self { databases, scope, order, evicted: eviction.evicted })
         };
+
         let (mut groups, mut others) = (Vec::new(), u16::MAX);
         for (database, eviction) in &keyspace.settings {
             others ^= 1 << database;
@@ -98,7 +100,8 @@ impl Group {
             }
         }
         groups.extend(group(others, &keyspace.eviction).filter(|_| share == Share::Shared));
-        groups.sort_by_key(|it| Reverse(it.stores(keyspace).map(Store::usage).sum::<u64>()));
+
+        groups.sort_by_key(|group| Reverse(group.stores(keyspace).map(Store::usage).sum::<u64>()));
         groups
     }
 
@@ -163,8 +166,9 @@ pub(in crate::kv) fn make_room(
     if !keyspace.may_evict_in(share) || growth > quota {
         return false;
     }
+
     let least = least_overhead(keyspace.db0.version);
-    let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
+    let (mut tries, mut candidates_left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
     for group in Group::all_in(keyspace, share) {
         let mut chooser =
             Chooser { group, spared: &write.keys, random: mix(mix(write.seed) ^ group.evicted) };
@@ -179,12 +183,13 @@ pub(in crate::kv) fn make_room(
                 candidates -= 1;
             }
         }
-        left += candidates;
+        candidates_left += candidates;
     }
+
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
     let excess = keyspace.usage_in(share).saturating_sub(quota);
-    let can_wait = excess <= left as u64 * least && write.usage_before <= ceiling(quota);
+    let can_wait = excess <= candidates_left as u64 * least && write.usage_before <= ceiling(quota);
     can_wait || keyspace.usage_in(share) <= quota.max(write.usage_before)
 }
 
@@ -224,11 +229,13 @@ impl Chooser<'_> {
             drawn.extend(stores.filter_map(|store| self.nth(store, 0)));
         }
         drawn.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
+
         // Loading all keys and values first lets their cache misses overlap.
         let load = |(_, key, value): &Drawn| key.sample() ^ value.map_or(0, Value::sample);
-        hint::black_box(drawn.iter().map(load).fold(0, |all, it| all ^ it));
+        hint::black_box(drawn.iter().map(load).fold(0, |all, sample| all ^ sample));
+
         let name = |(store, key, _): &Drawn| (store.database(), key.clone());
-        let others = drawn.iter().filter(|it| !self.spared.contains(&name(it)));
+        let others = drawn.iter().filter(|candidate| !self.spared.contains(&name(candidate)));
         let (mut victim, mut best) = (None, None);
         for candidate in others {
             if let Some(score) = self.score(keyspace, candidate, best)
@@ -247,6 +254,7 @@ impl Chooser<'_> {
             Scope::AllKeys => store.len(),
             Scope::Volatile => evictable(store, self.group.scope),
         };
+
         let total: usize = self.group.stores(keyspace).map(len).sum();
         let mut rank = mix(self.random).checked_rem(total as u64)? as usize;
         for store in self.group.stores(keyspace) {
@@ -278,6 +286,7 @@ impl Chooser<'_> {
     ) -> Option<Score> {
         let (database, details) = (store.database(), store.details()?);
         let eviction = keyspace.eviction_of(database);
+
         // A replay must exceed the budget exactly when the first execution did, so the search is
         // charged even if the value is known.
         budget::search(store.len(), key.len());
@@ -288,6 +297,7 @@ impl Chooser<'_> {
             (Until::Deleted, Scope::AllKeys) => u64::MAX,
             (Until::Time(end), _) => end,
         };
+
         let last_use = || stamp.modified.max(eviction.last_use(database, key));
         Some(match self.group.order {
             // A read can only raise the score, so this saves hashing the key and looking it up.

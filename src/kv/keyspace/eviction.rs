@@ -58,9 +58,9 @@ impl Policy {
     /// The error lists the names.
     pub(crate) fn named(name: &[u8]) -> Result<Self, String> {
         let names = POLICIES.map(|(name, _)| name);
-        let is_it = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
-        let place = names.iter().position(is_it).map(|place| Self(place as u8));
-        place.ok_or_else(|| format!("must be one of the following: {}", names.join(", ")))
+        let has_name = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+        let policy = names.iter().position(has_name).map(|index| Self(index as u8));
+        policy.ok_or_else(|| format!("must be one of the following: {}", names.join(", ")))
     }
 
     pub(crate) fn from_number(number: u64) -> Option<Self> {
@@ -231,9 +231,10 @@ impl Eviction {
                 0
             }
         };
+
         let count = before.saturating_add(count);
-        let now = Use { revision, count, period };
-        self.uses.insert(hash, now);
+        let updated = Use { revision, count, period };
+        self.uses.insert(hash, updated);
     }
 
     pub fn forget(&mut self, database: u8, key: &[u8]) {
@@ -267,13 +268,13 @@ impl Eviction {
             return 0;
         }
         let found = self.uses.get(&hash_of(database, key));
-        found.map_or(0, |it| it.revision)
+        found.map_or(0, |record| record.revision)
     }
 
     /// The decayed count of a key's recorded uses.
     pub fn frequency(&self, database: u8, key: &[u8]) -> u32 {
         let found = self.uses.get(&hash_of(database, key));
-        found.map_or(0, |it| it.count_in(self.period))
+        found.map_or(0, |record| record.count_in(self.period))
     }
 
     /// The replicated state, for snapshots and digests.
@@ -285,9 +286,9 @@ impl Eviction {
             self.period.into(),
             self.uses.len() as u64,
         ];
-        let uses = self.uses.iter().flat_map(|(hash, it)| {
-            let count = u64::from(it.period) << 32 | u64::from(it.count);
-            [*hash, it.revision, count]
+        let uses = self.uses.iter().flat_map(|(hash, record)| {
+            let count = u64::from(record.period) << 32 | u64::from(record.count);
+            [*hash, record.revision, count]
         });
         head.into_iter().chain(uses)
     }
@@ -298,6 +299,7 @@ impl Eviction {
         let Some((policy, period)) = policy.zip(u32::try_from(next()?).ok()) else {
             return Ok(None);
         };
+
         let mut state = Self {
             maxmemory: (maxmemory > 0).then_some(maxmemory),
             evicted,
@@ -305,14 +307,15 @@ impl Eviction {
             ..Self::default()
         };
         state.set_policy(policy);
-        let mut former = None;
+
+        let mut previous_hash = None;
         for _ in 0..next()? {
             let (hash, revision, count) = (next()?, next()?, next()?);
-            if former.replace(hash) >= Some(hash) || !policy.needs_reads() {
+            if previous_hash.replace(hash) >= Some(hash) || !policy.needs_reads() {
                 return Ok(None);
             }
-            let found = Use { revision, count: count as u32, period: (count >> 32) as u32 };
-            state.uses.insert(hash, found);
+            let record = Use { revision, count: count as u32, period: (count >> 32) as u32 };
+            state.uses.insert(hash, record);
         }
         Ok(Some(state))
     }

@@ -30,7 +30,9 @@ impl Guard {
         let share = keyspace.share_of(0);
         let usage_before = keyspace.usage_in(share);
         let quota = keyspace.quota_of(share, cluster_quota);
-        let quota = quota.filter(|quota| growth().is_some_and(|it| usage_before + it > *quota));
+        let quota =
+            quota.filter(|quota| growth().is_some_and(|bytes| usage_before + bytes > *quota));
+
         Self {
             share,
             quota,
@@ -55,12 +57,13 @@ impl Guard {
     pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), String> {
         let usage = keyspace.usage_in(self.share);
         let has_grown = keyspace.db0.contents() > self.contents_before
-            || self
-                .quota
-                .is_some_and(|it| keyspace.exceeds_ceiling(self.share, it, self.usage_before));
+            || self.quota.is_some_and(|quota| {
+                keyspace.exceeds_ceiling(self.share, quota, self.usage_before)
+            });
         let Some(quota) = self.quota.filter(|quota| usage > *quota && has_grown) else {
             return Ok(());
         };
+
         let refusal = |keyspace: &Keyspace| Err(keyspace.refusal(self.share, usage, quota));
         if !keyspace.may_evict_in(self.share) {
             return refusal(keyspace);
@@ -70,6 +73,7 @@ impl Guard {
         {
             return refusal(keyspace);
         }
+
         keyspace.db0.trim(limits);
         Ok(())
     }

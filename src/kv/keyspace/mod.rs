@@ -86,7 +86,7 @@ impl Keyspace {
     /// Enables cluster version 7 or a later one. Idempotent.
     pub fn raise(&mut self, version: u32) {
         self.unstamped.get_or_insert_default();
-        self.all_mut().for_each(|it| it.version = version);
+        self.all_mut().for_each(|store| store.version = version);
     }
 
     /// Exchanges two databases other than 0, without visiting their keys.
@@ -158,15 +158,17 @@ impl Keyspace {
         if self.db0.version < ISOLATION {
             return self.expire(at, EXPIRED_AT_ONCE, limits);
         }
-        let firsts = self.all().filter_map(|it| it.details()?.deadlines.first());
+
+        let firsts = self.all().filter_map(|store| store.details()?.deadlines.first());
         let databases = firsts.filter(|first| *first <= at.time_ms).count();
         let share = EXPIRED_AT_ONCE / 2 / databases.max(1);
+
         self.expire(at, share, limits);
         self.db0.expire_leases(at, EXPIRED_AT_ONCE - share, limits);
     }
 
     fn age_uses(&mut self, at: At) {
-        for eviction in self.evictions_mut().filter(|it| it.is_on()) {
+        for eviction in self.evictions_mut().filter(|eviction| eviction.is_on()) {
             eviction.set_time(at.time_ms);
         }
     }
@@ -179,10 +181,12 @@ impl Keyspace {
         revision: Revision,
     ) -> bool {
         let kind = if exists { Kind::Ttl } else { Kind::Deletion };
-        let is_recorded = |it: &Unstamped| {
-            it.has_since((database, kind), key, revision)
-                || it.has_since((database, Kind::Swap), b"", revision)
+
+        let is_recorded = |unstamped: &Unstamped| {
+            unstamped.has_since((database, kind), key, revision)
+                || unstamped.has_since((database, Kind::Swap), b"", revision)
         };
+
         self.removals.has_since(database, key, revision)
             || self.unstamped.as_ref().is_some_and(is_recorded)
     }
@@ -190,7 +194,8 @@ impl Keyspace {
     /// What cluster version 7 adds to snapshots and digests.
     pub fn numbers_since_v7(&self) -> impl Iterator<Item = u64> {
         let settings = self.settings.iter();
-        let settings = settings.flat_map(|(number, it)| once((*number).into()).chain(it.numbers()));
+        let settings =
+            settings.flat_map(|(number, own)| once((*number).into()).chain(own.numbers()));
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
         head.into_iter().chain(settings).chain(unstamped)
@@ -205,6 +210,7 @@ impl Keyspace {
             (*database, *cursor) = Default::default();
             return false;
         };
+
         if !store.defragment(cursor, has_copy) {
             (*database, *cursor) = (store.database() + 1, Cursor::default());
         }
@@ -218,11 +224,13 @@ impl Keyspace {
         }
     }
 
-    /// Moves the databases' notices to `out`, and remembers the removals among them.
+    /// Moves the databases' notices to `out`. On the way, it updates what depends on them: the last
+    /// write, the count of expired keys, the records for `WATCH` and the uses for eviction.
     pub fn take_notices(&mut self, out: &mut Vec<u8>) {
-        let changed = self.all().filter(|it| !it.notices.is_empty()).map(Store::database);
-        let counted = changed.filter(|it| self.eviction_of(*it).policy().is_lfu());
-        let mut room = counted.map(|it| self.room_for_uses(it)).min().unwrap_or(0);
+        let changed = self.all().filter(|store| !store.notices.is_empty()).map(Store::database);
+        let counted = changed.filter(|database| self.eviction_of(*database).policy().is_lfu());
+        let mut room = counted.map(|database| self.room_for_uses(database)).min().unwrap_or(0);
+
         for store in [&mut self.db0].into_iter().chain(self.others.values_mut()) {
             let mut has_lost_last_field = false;
             for notice in Notices(Reader(&store.notices)) {
@@ -233,6 +241,8 @@ impl Keyspace {
                     _ => self.last_write = notice.revision,
                 }
                 self.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
+
+                // `WATCH` must notice these changes, which no stamp shows.
                 let kind = match notice.effect {
                     Effect::Deleted | Effect::Expired | Effect::Evicted => Some(Kind::Deletion),
                     Effect::Ttl => Some(Kind::Ttl),
@@ -241,10 +251,13 @@ impl Keyspace {
                 };
                 let (database, key) = (notice.database, notice.name);
                 match (kind, &mut self.unstamped) {
-                    (Some(kind), Some(all)) => all.add((database, kind), key, notice.revision),
+                    (Some(kind), Some(unstamped)) => {
+                        unstamped.add((database, kind), key, notice.revision)
+                    }
                     (Some(_), None) => self.removals.add(database, key, notice.revision),
                     (None, _) => {}
                 }
+
                 match self.settings.get_mut(&database) {
                     Some(own) => {
                         own.follow(&notice, &mut room);
@@ -256,6 +269,7 @@ impl Keyspace {
                     None => self.eviction.follow(&notice, &mut room),
                 }
             }
+
             store.move_notices(out);
         }
     }

@@ -58,6 +58,7 @@ impl Reads {
             put_string(&mut command, &key);
             put_number(&mut command, count.into());
         }
+
         self.bytes = 0;
         self.waiting.push_back(Principal::Node.with_header(&command.into()));
     }
@@ -72,6 +73,7 @@ impl ReadSample {
             }
             reads.make_command();
         }
+
         let count = reads.counts.entry((database, Key::new(key))).or_default();
         if *count == 0 {
             reads.bytes += key.len();
@@ -85,6 +87,7 @@ impl ReadSample {
         if reads.waiting.is_empty() && !reads.counts.is_empty() {
             reads.make_command();
         }
+
         let interval = if evicted == reads.evicted { INTERVAL_MS } else { EVICTING_INTERVAL_MS };
         let command = reads.waiting.front()?.clone();
         Some((reads.logged_ms.saturating_add(interval), command))
@@ -112,6 +115,7 @@ pub(in crate::kv) fn decode(command: &[u8]) -> Option<Vec<Read<'_>>> {
     let (Principal::Node, [PREFIX, body @ ..]) = Principal::read(command).ok()? else {
         return None;
     };
+
     let (mut input, mut reads) = (Reader(body), Vec::new());
     while !input.0.is_empty() && reads.len() < MAX_KEYS {
         reads.push(Read {

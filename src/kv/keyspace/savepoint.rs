@@ -50,11 +50,13 @@ impl Keyspace {
             swaps,
             clones: _,
         } = self;
+
         swaps.clear();
         if let Some(unstamped) = unstamped {
             unstamped.save();
         }
-        let others = others.iter_mut().map(|(number, it)| (*number, it.save()));
+
+        let others = others.iter_mut().map(|(number, store)| (*number, store.save()));
         Savepoint {
             db0: db0.save(),
             others: others.collect(),
@@ -62,7 +64,7 @@ impl Keyspace {
             removals: removals.clone(),
             clock: *clock,
             eviction: eviction.save(),
-            settings: settings.values_mut().map(|it| it.save()).collect(),
+            settings: settings.values_mut().map(|eviction| eviction.save()).collect(),
             division: *division,
             settled_ms: *settled_ms,
             expired_keys: *expired_keys,
@@ -89,6 +91,7 @@ impl Keyspace {
             let saved = saved.others.remove(number);
             saved.map(|saved| store.roll_back(saved)).is_some()
         });
+
         self.eviction.roll_back(saved.eviction);
         for (eviction, saved) in self.settings.values_mut().zip(saved.settings) {
             eviction.roll_back(saved);
@@ -96,6 +99,7 @@ impl Keyspace {
         if let Some(unstamped) = &mut self.unstamped {
             unstamped.roll_back();
         }
+
         (self.libraries, self.removals) = (saved.libraries, saved.removals);
         (self.clock, self.settled_ms) = (saved.clock, saved.settled_ms);
         self.division = saved.division;

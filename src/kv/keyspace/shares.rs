@@ -43,7 +43,7 @@ impl Keyspace {
     /// Each database that has a quota, with that quota.
     pub(super) fn own_quotas(&self) -> impl Iterator<Item = (u8, u64)> {
         let settings = self.settings.iter();
-        settings.filter_map(|(database, it)| Some((*database, it.maxmemory?)))
+        settings.filter_map(|(database, eviction)| Some((*database, eviction.maxmemory?)))
     }
 
     /// The sum of the databases' quotas.
@@ -52,7 +52,7 @@ impl Keyspace {
     }
 
     pub fn share_of(&self, database: u8) -> Share {
-        match self.settings.get(&database).and_then(|it| it.maxmemory) {
+        match self.settings.get(&database).and_then(|eviction| eviction.maxmemory) {
             Some(_) => Share::Own(database),
             None => Share::Shared,
         }
@@ -107,6 +107,7 @@ impl Keyspace {
         if let Share::Own(database) = share {
             return Some(division.limit(database, self.eviction_of(database).maxmemory?));
         }
+
         let taken = self.own_quotas().map(|(database, quota)| {
             let limit = division.limit(database, quota);
             if self.usage_of(database) <= ceiling(limit) {
@@ -146,6 +147,7 @@ impl Keyspace {
             });
             return Some(cluster.saturating_sub(taken.sum()));
         };
+
         let own = self.eviction_of(database).maxmemory?;
         let others = self.usage() - self.usage_of(database);
         Some(cluster.map_or(own, |cluster| own.min(cluster.saturating_sub(others))))
@@ -153,7 +155,8 @@ impl Keyspace {
 
     /// Whether a policy may evict keys to make room in a share.
     pub fn may_evict_in(&self, share: Share) -> bool {
-        let is_shared_cache = |it: &Eviction| it.maxmemory.is_none() && it.is_on();
+        let is_shared_cache =
+            |eviction: &Eviction| eviction.maxmemory.is_none() && eviction.is_on();
         match share {
             Share::Own(database) => self.eviction_of(database).is_on(),
             Share::Shared => self.eviction.is_on() || self.settings.values().any(is_shared_cache),
@@ -232,6 +235,7 @@ impl Keyspace {
             self.settings.remove(&database);
             return Ok(());
         }
+
         // Create no entry in `settings` for a command that changes nothing. A database with an
         // entry stops following the cluster's eviction policy.
         let has_no_quota_to_remove =
@@ -239,6 +243,7 @@ impl Keyspace {
         if policy.is_none() && (quota.is_none() || has_no_quota_to_remove) {
             return Ok(());
         }
+
         let reserved_before = self.reserved();
         let needed_before = self.needed_quota();
         let settings = self.settings.entry(database).or_default();
@@ -250,6 +255,7 @@ impl Keyspace {
         if let Some(policy) = policy {
             settings.set_policy(policy);
         }
+
         let needed = self.needed_quota();
         if let Some(cluster) = cluster.filter(|_| self.reserved() > reserved_before)
             && needed > cluster.max(needed_before)

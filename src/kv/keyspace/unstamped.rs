@@ -49,15 +49,16 @@ struct Records {
 
 impl Records {
     fn len(&self) -> usize {
-        self.generations.iter().map(|it| it.keys.len()).sum()
+        self.generations.iter().map(|generation| generation.keys.len()).sum()
     }
 
     /// Returns whether the number of records has grown.
     fn add(&mut self, hash: u64, revision: Revision) -> bool {
-        let is_full = |it: &Generation| it.keys.len() == GENERATION;
+        let is_full = |generation: &Generation| generation.keys.len() == GENERATION;
         if self.generations.back().is_none_or(is_full) {
             self.generations.push_back(Generation::default());
         }
+
         let newest = self.generations.back_mut().expect("one was just added");
         newest.last = newest.last.max(revision);
         newest.keys.insert(hash, revision).is_none()
@@ -112,6 +113,7 @@ impl Unstamped {
         let Undo::Pending(pending) = &mut self.undo else {
             return self.insert(record);
         };
+
         pending.push(record);
         if pending.len() == MAX_JOURNAL {
             let mut copy = self.clone();
@@ -124,8 +126,9 @@ impl Unstamped {
     fn insert(&mut self, (of, hash, revision): Record) {
         let all = Arc::make_mut(&mut self.records);
         self.len += usize::from(all.entry(of).or_default().add(hash, revision));
+
         if self.len > MAX_KEYS
-            && let Some(largest) = all.values_mut().max_by_key(|it| it.len())
+            && let Some(largest) = all.values_mut().max_by_key(|records| records.len())
             && let Some(oldest) = largest.generations.pop_front()
         {
             largest.forgotten = oldest.last;
@@ -137,8 +140,8 @@ impl Unstamped {
     pub fn has_since(&self, of: (u8, Kind), key: &[u8], revision: Revision) -> bool {
         let hash = hash_of(key);
         self.records.get(&of).is_some_and(|records| {
-            let later = records.generations.iter().filter(|it| it.last > revision);
-            let mut changes = later.filter_map(|it| it.keys.get(&hash));
+            let later = records.generations.iter().filter(|generation| generation.last > revision);
+            let mut changes = later.filter_map(|generation| generation.keys.get(&hash));
             records.forgotten > revision || changes.any(|changed| *changed > revision)
         })
     }
@@ -152,7 +155,7 @@ impl Unstamped {
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         let all = self.records.iter().flat_map(|((database, kind), records)| {
             let name = u64::from(*database) * KINDS.len() as u64 + *kind as u64;
-            let keys = records.generations.iter().flat_map(|it| it.keys.iter());
+            let keys = records.generations.iter().flat_map(|generation| generation.keys.iter());
             let head = [name, records.forgotten, records.len() as u64];
             head.into_iter().chain(keys.flat_map(|(hash, revision)| [*hash, *revision]))
         });
@@ -161,19 +164,20 @@ impl Unstamped {
 
     /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
-        let (mut all, mut len, mut former_name) = (BTreeMap::new(), 0, None);
+        let (mut all, mut len, mut previous_name) = (BTreeMap::new(), 0, None);
         for _ in 0..next()? {
             let name = next()?;
             let (database, kind) = (name / KINDS.len() as u64, name as usize % KINDS.len());
-            if database >= DATABASES.into() || former_name.replace(name) >= Some(name) {
+            if database >= DATABASES.into() || previous_name.replace(name) >= Some(name) {
                 return Ok(None);
             }
+
             let mut records = Records { forgotten: next()?, ..Records::default() };
-            let mut former = 0;
-            for place in 0..next()? {
+            let mut previous_hash = 0;
+            for position in 0..next()? {
                 let (hash, revision) = (next()?, next()?);
-                let is_ordered = place.is_multiple_of(GENERATION as u64) || hash > former;
-                (former, len) = (hash, len + 1);
+                let is_ordered = position.is_multiple_of(GENERATION as u64) || hash > previous_hash;
+                (previous_hash, len) = (hash, len + 1);
                 if !is_ordered || len > MAX_KEYS {
                     return Ok(None);
                 }
@@ -181,6 +185,7 @@ impl Unstamped {
             }
             all.insert((database as u8, KINDS[kind]), records);
         }
+
         let records = Arc::new(all);
         let undo = Undo::Off;
         Ok(Some(Self { records, len, undo }))

@@ -126,7 +126,8 @@ impl Authorizer<'_> {
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
                 self.lease_with_keys(*lease, Right::Write, usize::MAX)?;
-                let lease = self.store.details().and_then(|it| it.deadlines.lease(*lease));
+                let lease =
+                    self.store.details().and_then(|details| details.deadlines.lease(*lease));
                 let mut keys = lease.into_iter().flat_map(|lease| lease.keys.iter());
                 keys.try_for_each(|(key, ())| self.one(Right::Write, key))
             }
@@ -150,8 +151,8 @@ impl Authorizer<'_> {
 
     /// Whoever attaches a key could keep others from revoking a lease without an owner.
     pub fn attach(&self, id: LeaseId) -> Verdict {
-        let lease = self.store.details().and_then(|it| it.deadlines.lease(id));
-        if lease.is_some_and(|it| Some(it.owner) == self.principal.user()) {
+        let lease = self.store.details().and_then(|details| details.deadlines.lease(id));
+        if lease.is_some_and(|lease| Some(lease.owner) == self.principal.user()) {
             return self.database();
         }
         self.lease_with_keys(id, Right::Write, 1)
@@ -163,16 +164,20 @@ impl Authorizer<'_> {
         if !self.users.is_v8_or_newer() {
             return self.owner(id, right, count);
         }
+
         self.lease(id)?;
-        let lease = self.store.details().and_then(|it| it.deadlines.lease(id));
+        let lease = self.store.details().and_then(|details| details.deadlines.lease(id));
         let user = self.principal.user().and_then(|id| self.users.get(id));
         let Some((Lease { keys, .. }, user)) = lease.zip(user) else {
             return Ok(());
         };
+
         let grants = self.users.key_grants(user, Some(self.store.database()));
-        let mut prefixes =
-            Vec::from_iter(grants.filter(|it| it.right >= right).map(|it| &it.prefix[..]));
+        let mut prefixes = Vec::from_iter(
+            grants.filter(|grant| grant.right >= right).map(|grant| &grant.prefix[..]),
+        );
         prefixes.sort();
+
         // Each prefix skips all its keys, so that attaching many keys does not take quadratic time.
         let mut covered = 0;
         for prefix in prefixes {
@@ -182,6 +187,7 @@ impl Authorizer<'_> {
                 covered = end.max(covered);
             }
         }
+
         if covered < keys.len() {
             return Err(format!("user \"{}\" may not {right} all keys of lease {id}", user.name));
         }
@@ -200,6 +206,7 @@ impl Authorizer<'_> {
             }
             owner => Some(owner) == self.principal.user(),
         });
+
         match is_allowed {
             true => Ok(()),
             false => Err(format!("lease {id} belongs to another user")),

@@ -149,7 +149,7 @@ impl Meter {
 }
 
 fn is_abandoned() -> bool {
-    IS_ABANDONED.with_borrow(|it| it.as_ref().is_some_and(|check| check()))
+    IS_ABANDONED.with_borrow(|slot| slot.as_ref().is_some_and(|check| check()))
 }
 
 /// Runs a read on a copy of the state, and ends it early once `check` says that nobody waits for
@@ -165,10 +165,12 @@ pub(crate) fn unless_abandoned<T>(
         latch.set(latch.get() || check());
         latch.get()
     })));
+
     METER.with(|meter| meter.may_be_abandoned.set(true));
     let result = read();
     METER.with(|meter| meter.may_be_abandoned.set(false));
     IS_ABANDONED.set(None);
+
     (!was_abandoned.get()).then_some(result)
 }
 
@@ -210,6 +212,7 @@ pub(in crate::kv) fn with_free_work<T>(words: usize, command: impl FnOnce() -> T
         meter.work_left.update(|left| left + steps);
         meter.free_work.update(|free| free + steps);
     };
+
     let before = METER.with(|meter| {
         let (work, left) = (signed(meter.budget.get().work), meter.work_left.get());
         if let Some(most) = work.checked_mul(MAX_FREE_BUDGETS + 1) {
@@ -218,6 +221,7 @@ pub(in crate::kv) fn with_free_work<T>(words: usize, command: impl FnOnce() -> T
         }
         left
     });
+
     let result = command();
     METER.with(|meter| add(meter, before.saturating_sub(meter.work_left.get()).min(0)));
     result
@@ -264,7 +268,7 @@ pub(in crate::kv) fn free(bytes: usize) {
 /// As [`allocate`], for memory outside the store's contents that outlives the command.
 #[inline]
 pub(in crate::kv) fn retain(bytes: usize) {
-    METER.with(|meter| meter.retained.update(|it| it.saturating_add(signed(bytes))));
+    METER.with(|meter| meter.retained.update(|retained| retained.saturating_add(signed(bytes))));
     allocate(bytes);
 }
 

@@ -119,6 +119,7 @@ impl Limits {
         if self.max_session_reply_bytes > self.max_reply_bytes {
             return Err(LimitsError::SessionOverAll);
         }
+
         // The largest command is a compare-and-swap: a key and two values. The largest page is one
         // item, or `max_scan_bytes` of items, and the key where the next page starts. An item's two
         // length fields take 5 bytes each. 64 bytes are enough for all other fields.
@@ -129,6 +130,7 @@ impl Limits {
             .max(self.max_scan_bytes)
             .saturating_add(key)
             .saturating_add(self.max_scan_items.saturating_mul(10));
+
         for (what, bytes, lower) in [
             (
                 "a compare-and-swap of the largest values",
@@ -235,6 +237,7 @@ impl Limits {
         let (principal, bytes) = Principal::read(bytes)?;
         let command = CommandOf::decode(bytes)
             .map_err(|error| format!("this is not a command of the store: {error}"))?;
+
         match &command {
             CommandOf::Execute { seq, lowest_unanswered, op, .. } => {
                 check_seq(*seq, *lowest_unanswered)?;
@@ -346,10 +349,12 @@ impl Limits {
                 "the transaction has {count} conditions and steps; the limit is {MAX_STEPS}"
             ));
         }
+
         for (number, condition) in (1..).zip(conditions) {
             self.check_condition(condition)
                 .map_err(|reason| format!("condition {number}: {reason}"))?;
         }
+
         for steps in [then, otherwise] {
             for (number, step) in (1..).zip(steps) {
                 self.check_step(step).map_err(|reason| format!("step {number}: {reason}"))?;

@@ -28,6 +28,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
     const RAISE: u32 = 4;
     const CAS: u32 = 4;
     const CHANGE_USERS: u32 = 6;
+
     let first = codec::decode_prefix::<u32>(command);
     match first {
         Ok(variant) if variant < EXECUTE => PLAIN,
@@ -93,8 +94,9 @@ fn of_administration(command: &[u8]) -> u32 {
     if command.get(1) == Some(&IMPORT) {
         return DATABASES;
     }
+
     let decoded = Administration::decode(command);
-    let name = decoded.as_ref().and_then(|(_, it)| match it {
+    let name = decoded.as_ref().and_then(|(_, administration)| match administration {
         Administration::ChangeRoles(_, change) => change.user(),
         other => other.user_change().map(|(_, change)| change.name()),
     });

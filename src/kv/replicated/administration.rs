@@ -21,6 +21,7 @@ impl Kv {
         if self.version < cluster_version::DATABASES {
             return Reply::NotYet;
         }
+
         let (numbers, database, op) = match command {
             Administration::AddTokenKey(_) if principal != Principal::Node => {
                 return Reply::Denied("only a node can add a key for tokens".into());
@@ -40,6 +41,7 @@ impl Kv {
                 (numbers, database, op)
             }
         };
+
         let cluster_quota = self.quota_bytes();
         let execute = || {
             let before = self.users.clone();
@@ -61,6 +63,7 @@ impl Kv {
             self.local.audited.push(record);
             reply
         };
+
         let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply
@@ -85,6 +88,7 @@ impl Kv {
             self.local.audited.push(audit::role_change(change, principal, &before, &reply));
             reply
         };
+
         let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         reply

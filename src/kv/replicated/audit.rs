@@ -23,8 +23,8 @@ use crate::users::{Change, Grant, Principal, Right, Users};
 pub(in crate::kv) fn is_audited(op: &OpOf<&[u8]>) -> bool {
     match op {
         OpOf::ChangeUsers(_) => true,
-        OpOf::Transact(it) => {
-            let mut steps = it.then.iter().chain(&it.otherwise);
+        OpOf::Transact(transaction) => {
+            let mut steps = transaction.then.iter().chain(&transaction.otherwise);
             steps.any(|step| matches!(step, StepOf::DeleteRange { .. }))
         }
         _ => false,
@@ -49,11 +49,12 @@ pub(in crate::kv) fn operation(
             let record = Record::new(event, principal, users).with("action", "delete-range");
             record.with("db", database)
         };
-        let OpOf::Transact(asked) = op else {
+        let OpOf::Transact(transaction) = op else {
             return None;
         };
-        return range_deleted(record, database, asked, reply);
+        return range_deleted(record, database, transaction, reply);
     };
+
     let record = user_change(Record::new(Event::User, principal, users), change);
     Some(match reply {
         // This reply is replicated state, and does not tell a denial from an invalid change.
@@ -68,31 +69,36 @@ pub(in crate::kv) fn operation(
 fn range_deleted(
     record: impl Fn(Event) -> Record,
     database: u8,
-    asked: &TransactionOf<&[u8]>,
+    transaction: &TransactionOf<&[u8]>,
     reply: &Reply,
 ) -> Option<Record> {
-    let Reply::Transacted(done) = reply else {
-        let is_flush = asked.then.iter().chain(&asked.otherwise).any(deletes_all);
+    let Reply::Transacted(transacted) = reply else {
+        let is_flush = transaction.then.iter().chain(&transaction.otherwise).any(deletes_all);
         return is_flush.then(|| concluded(record(Event::Flush), reply));
     };
-    let steps = match done.held {
-        true => &asked.then,
-        false => &asked.otherwise,
+
+    let steps = match transacted.held {
+        true => &transaction.then,
+        false => &transaction.otherwise,
     };
-    let ranges = steps.iter().zip(&done.outcomes).filter_map(|it| match it {
+    let ranges = steps.iter().zip(&transacted.outcomes).filter_map(|pair| match pair {
         (
             step @ StepOf::DeleteRange { start, end },
             transaction::Outcome::DeletedRange { deleted, more },
         ) => Some((deletes_all(step), *deleted, *more, (*start, *end))),
         _ => None,
     });
+
     let mut hasher = Xxh3::new();
     let mut any_has_more = false;
     for (_, _, has_more, range) in ranges.clone() {
         (database, range).hash(&mut hasher);
         any_has_more |= has_more;
     }
-    let (is_flush, count, has_more, range) = ranges.max_by_key(|it| (it.0, !it.0 && it.1 > 0))?;
+
+    // The record shows one range: preferably a flush, and next a range that had keys.
+    let (is_flush, count, has_more, range) =
+        ranges.max_by_key(|deletion| (deletion.0, !deletion.0 && deletion.1 > 0))?;
     let mut record = if is_flush {
         record(Event::Flush)
     } else {
@@ -109,14 +115,14 @@ fn range_deleted(
 
 /// Completes the records of a request with its session, which tells two deletions apart.
 pub(super) fn set_session(records: &mut [Record], session: SessionId) {
-    for step in records.iter_mut().filter_map(|it| it.step.as_mut()) {
+    for step in records.iter_mut().filter_map(|record| record.step.as_mut()) {
         step.session = session;
     }
 }
 
 fn with_range(record: Record, (start, end): (&[u8], Option<&[u8]>), keys: u64) -> Record {
     let record = record.with_bytes("start", start);
-    let record = end.iter().fold(record, |it, end| it.with_bytes("end", end));
+    let record = end.iter().fold(record, |record, end| record.with_bytes("end", end));
     record.with("keys", keys)
 }
 
@@ -165,6 +171,7 @@ fn user_change(record: Record, change: &Change) -> Record {
         Change::Revoke { .. } => ("revoke", None),
         Change::Remove { .. } => ("remove", None),
     };
+
     let grants = change.grants();
     let mut record = record.with("action", action).with("name", change.name());
     if let Some(hash) = password {
@@ -174,6 +181,7 @@ fn user_change(record: Record, change: &Change) -> Record {
         };
         record = record.with("method", method);
     }
+
     if grants.is_empty() {
         return record;
     }
@@ -264,12 +272,14 @@ pub(super) fn role_change(
         RoleChange::AddRole { .. } => "add-role",
         RoleChange::RemoveRole { .. } => "remove-role",
     };
+
     let mut record = Record::new(Event::User, principal, users).with("action", action);
     for (field, name) in [("name", change.user()), ("role", change.role())] {
         if let Some(name) = name {
             record = record.with_bytes(field, name.as_bytes());
         }
     }
+
     let record = match change {
         RoleChange::Grant { grant, .. } => record.with_bytes("rights", &right(grant)),
         RoleChange::Revoke { prefix, .. } => record.with_bytes("prefix", prefix),

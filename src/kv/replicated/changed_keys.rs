@@ -22,13 +22,14 @@ impl Kv {
         room: usize,
     ) -> Option<Reply> {
         let query = codec::decode::<ChangedKeysQuery>(body).ok();
-        let Some(query) = query.filter(|it| it.database < DATABASES) else {
+        let Some(query) = query.filter(|query| query.database < DATABASES) else {
             return Some(Reply::Refused("the query for changed keys is malformed".into()));
         };
         let database = Some(query.database);
         if let Err(why) = self.users.allow_in(database, principal, Right::Read, Range::ALL) {
             return Some(Reply::Denied(why));
         }
+
         let reply = codec::to_bytes(&self.page_of_changes(&query));
         (reply.len() <= room).then_some(Reply::Value(Some(reply)))
     }
@@ -40,10 +41,14 @@ impl Kv {
             has_more: false,
             clock_offset_ms: self.keyspace.clock.offset_ms.unwrap_or(0),
         };
-        let is_kept = |it: &Position| it.revision > self.local.feed.forgotten() && *it <= page.next;
+
+        let is_kept = |position: &Position| {
+            position.revision > self.local.feed.forgotten() && *position <= page.next
+        };
         let Some(from) = query.from.filter(is_kept) else {
             return page;
         };
+
         let mut keys = Vec::new();
         let mut bytes = 0;
         let mut position = Position::before(0);
@@ -52,6 +57,7 @@ impl Kv {
             if block.len() > 16 * PAGE_BYTES {
                 return page;
             }
+
             for notice in Notices(Reader(&block)) {
                 position.skip += 1;
                 if notice.revision != position.revision {
@@ -60,6 +66,7 @@ impl Kv {
                 if position < from {
                     continue;
                 }
+
                 if bytes >= PAGE_BYTES {
                     page.next = position;
                     page.has_more = true;
@@ -74,6 +81,7 @@ impl Kv {
                 }
             }
         }
+
         page.keys = Some(keys);
         page
     }

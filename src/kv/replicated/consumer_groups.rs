@@ -14,7 +14,7 @@ impl Kv {
         group: &[u8],
     ) -> Option<Revision> {
         let value = self.keyspace.database(database)?.value(key)?;
-        let stream = value.collection().filter(|it| it.kind == Kind::Stream)?;
+        let stream = value.collection().filter(|collection| collection.kind == Kind::Stream)?;
         let next = stream.group(group)?.last_delivered.next()?;
         stream.ranks_of(next..=Id::MAX).is_empty().then_some(self.last.index)
     }

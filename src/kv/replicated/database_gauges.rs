@@ -51,6 +51,7 @@ impl Kv {
             // Alerts need these metrics at every cluster version.
             return gauges.extend([("evicted_keys", 0), ("evictable_percent", 0)]);
         }
+
         let keyspace = &self.keyspace;
         let shared = keyspace.stores_in(Share::Shared);
         gauges.extend([
@@ -59,9 +60,10 @@ impl Kv {
             ("evicted_keys", keyspace.eviction.evicted),
             ("evictable_percent", evictable_percent(keyspace, shared)),
         ]);
+
         let mut has_several = !keyspace.settings.is_empty();
         for (number, store) in keyspace.others.iter().filter(|(_, store)| store.len() > 0) {
-            let with_ttl = store.details().map_or(0, |it| it.deadlines.keys());
+            let with_ttl = store.details().map_or(0, |details| details.deadlines.keys());
             gauges.push((&names(*number).keys, store.len() as u64));
             gauges.push((&names(*number).expiring_keys, with_ttl as u64));
             has_several = true;
@@ -78,11 +80,13 @@ impl Kv {
             let quota = keyspace.quota_of(Share::Shared, self.quota_bytes());
             gauges.extend(quota.map(|bytes| ("shared_quota_bytes", bytes)));
         }
+
         for number in 0..DATABASES {
             let (store, settings) = (keyspace.database(number), keyspace.settings.get(&number));
             if store.map_or(0, Store::len) == 0 && settings.is_none() {
                 continue;
             }
+
             let (names, evictable) = (names(number), evictable_percent(keyspace, store));
             gauges.push((&names.used_bytes, keyspace.usage_of(number)));
             gauges.push((&names.evictable_percent, evictable));
@@ -110,6 +114,7 @@ impl Kv {
             let end = store.details()?.deadlines.mean_end()?;
             Some((name, end.saturating_sub(self.last.time_ms)))
         });
+
         ttls.chain([
             ("expired_keys", self.keyspace.expired_keys),
             ("last_write", self.keyspace.last_write),

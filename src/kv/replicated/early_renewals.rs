@@ -76,13 +76,15 @@ impl EarlyRenewals {
     pub fn reply(&mut self, at: At, command: &Bytes) -> Option<Reply> {
         let (sender, _) = Principal::read(command).ok()?;
         let numbers = Logged::open(command).numbers(command);
-        let is_admitted = numbers.is_none_or(|it| self.admit(at, sender, it));
+        let is_admitted = numbers.is_none_or(|numbers| self.admit(at, sender, numbers));
+
         let copy = self.copy.as_mut()?;
         if let Some((_, change)) = user_command(command) {
             self.users.note(sender, &change);
             // A node issues no token before its key is committed.
             return matches!(change, UserCommand::AddTokenKey(_)).then_some(Reply::Done);
         }
+
         // For etcd, the number of leases that are certainly gone.
         let ended = match effect(copy, command) {
             Effect::Renews(ids) => ids.iter().all(|id| self.will_exist(*id, at)).then_some(0),
@@ -92,9 +94,11 @@ impl EarlyRenewals {
                 None
             }
         };
+
         let (copy, ended) = self.copy.as_mut().zip(ended)?;
         let may_run = is_admitted && self.users.keeps_rights(sender);
         let reply = may_run.then(|| copy.apply(at, command))?;
+
         // Only a success is sent early. The copy may refuse a renewal that the real state accepts,
         // because the user may have gained a permission since the copy was made.
         let is_success = match response::decode(&reply) {
@@ -114,10 +118,12 @@ impl EarlyRenewals {
         let Some(copy) = &mut self.copy else {
             return false;
         };
+
         let revision = At { index: at.index + copy.index_offset(), ..at };
         let (session, lowest) = (numbers.session, numbers.lowest_unanswered);
         // The real session refuses duplicates below this bound, so the copy must learn it too.
         copy.sessions.keep_alive(revision, sender, session, lowest, &copy.limits);
+
         let is_first = self.seen.insert((sender.owner(), numbers.session, numbers.seq));
         match copy.sessions.admission(at.time_ms, sender, numbers, &copy.limits) {
             // The real state may have executed an earlier attempt that the copy refused as its
@@ -157,13 +163,14 @@ impl EarlyRenewals {
     /// right to write its keys. If a key or a grant has changed since the copy, that may succeed
     /// after all. It then deletes only keys that its sender could have deleted directly.
     fn is_refused(&self, id: LeaseId, sender: Principal) -> bool {
-        let lease = self.deadlines().and_then(|it| it.lease(id));
+        let lease = self.deadlines().and_then(|deadlines| deadlines.lease(id));
         let Some((copy, lease)) = self.copy.as_ref().zip(lease) else {
             return false;
         };
         if ![0, Lease::IMPORTED].contains(&lease.owner) {
             return Some(lease.owner) != sender.user();
         }
+
         let authorizer =
             Authorizer { users: &copy.users, principal: sender, store: &copy.keyspace.db0 };
         let revocation = OpOf::Transact(TransactionOf {
@@ -178,7 +185,7 @@ impl EarlyRenewals {
     }
 
     fn will_exist(&self, id: LeaseId, at: At) -> bool {
-        let lease = self.deadlines().and_then(|it| it.lease(id));
+        let lease = self.deadlines().and_then(|deadlines| deadlines.lease(id));
         !self.revoked.contains(&id) && lease.is_some_and(|lease| lease.ends_ms >= at.time_ms)
     }
 
@@ -213,7 +220,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             Some(Request::Revoke(id)) => Effect::Revokes(find(id).into_iter().collect()),
             _ => Effect::Nothing,
         },
-        Logged::Native => match Principal::read(command).map(|(_, it)| CommandOf::decode(it)) {
+        Logged::Native => match Principal::read(command).map(|(_, body)| CommandOf::decode(body)) {
             Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => {
                 Effect::Renews(Vec::new())
             }
@@ -229,6 +236,7 @@ fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
     let OpOf::Transact(transaction) = op else {
         return Effect::Nothing;
     };
+
     let (mut renewed, mut revoked) = (Vec::new(), Vec::new());
     for step in transaction.then.iter().chain(&transaction.otherwise) {
         match step {
@@ -237,6 +245,7 @@ fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
             _ => {}
         }
     }
+
     match renewals::is_renewal(op) {
         true => Effect::Renews(renewed),
         false => Effect::Revokes(revoked),

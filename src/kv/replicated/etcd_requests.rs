@@ -40,7 +40,8 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
 /// Whether a request asks for a further page of a long list. Such a page is nearly always a large
 /// read, so an attempt on the event loop would only be repeated.
 fn continues_long_list(request: &Request) -> bool {
-    matches!(request, Request::Op(Op::Range(it)) if it.revision != 0 && it.limit >= LONG_PAGE)
+    matches!(request, Request::Op(Op::Range(range))
+        if range.revision != 0 && range.limit >= LONG_PAGE)
 }
 
 impl Kv {
@@ -52,12 +53,15 @@ impl Kv {
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
+
         let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
         let execute = || {
-            let is_valid = |it: &Request| it.writes() && (allows_large || !it.is_large());
+            let is_valid =
+                |request: &Request| request.writes() && (allows_large || !request.is_large());
             let Some(request) = Request::decode(envelope.body).filter(is_valid) else {
                 return response::encode(&Err(Refusal::TooManyOps));
             };
+
             let executor = Executor {
                 limits,
                 users,
@@ -73,19 +77,21 @@ impl Kv {
                 may_expire: !is_renewal,
             };
             let result = write.execute(executor, budget, &request);
+
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
                 self.local.audited.push(audit::compaction(principal, users, *revision));
                 match principal.user() {
                     Some(user) if is_v7_or_newer && users.allow_all(principal).is_err() => {
-                        let all = Arc::make_mut(&mut self.compactions);
+                        let compactions = Arc::make_mut(&mut self.compactions);
                         // Removed users must not make the table grow.
-                        if all.insert(user, *revision).is_none() {
-                            all.retain(|id, _| users.get(*id).is_some());
+                        if compactions.insert(user, *revision).is_none() {
+                            compactions.retain(|id, _| users.get(*id).is_some());
                         }
                     }
                     _ => state.compacted = *revision,
                 }
             }
+
             if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
                 let record = audit::etcd_flush(principal, users, result.as_ref().err());
                 self.local.audited.push(record);
@@ -94,9 +100,11 @@ impl Kv {
             {
                 self.local.audited.push(audit::etcd_delete(principal, users, keys, count));
             }
+
             let revision = at.index;
             response::encode(&result.map(|outcome| Response { revision, outcome }))
         };
+
         let numbers = envelope.numbers;
         let reply = renewals::in_session(is_renewal, execute, |execute| {
             self.sessions.execute_once(at, principal, numbers, limits, execute)
@@ -118,12 +126,14 @@ impl Kv {
         if body.len() as u64 > QUERY.memory && room < body.len() {
             return None;
         }
+
         let Some(request) = Request::decode(body).filter(|request| !request.writes()) else {
             return Some(response::encode(&Err(Refusal::TooManyOps)));
         };
         if (room as u64) < QUERY.memory && continues_long_list(&request) {
             return None;
         }
+
         let result = match self.read_within(QUERY, now_ms, principal, &request) {
             Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally { index: self.last().index }),
             result => result,
@@ -164,6 +174,7 @@ impl Kv {
             at: At { index: revision, time_ms },
             reply_room: &Cell::new(usize::MAX),
         };
+
         let _running = budget::start(budget);
         executor.check(request)?;
         let outcome = executor.read(&self.keyspace.db0, request)?;
@@ -198,9 +209,11 @@ impl Write<'_> {
         }
         let _running = budget::start(budget);
         executor.check(request)?;
+
         // A key's name is also in the index of a lease.
         let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
         let guard = Guard::new(self.keyspace, self.quota, || request.may_grow().then_some(most));
+
         let mut before = None;
         let result = self.change(executor, &mut before, request);
         let can_undo = guard.is_saved() || before.is_some();
@@ -211,6 +224,7 @@ impl Write<'_> {
             let fits = guard.fit(self.keyspace, executor.at, executor.limits);
             fits.map(|()| outcome).map_err(|_| Refusal::NoSpace)
         });
+
         if let Some(before) = before.filter(|_| result.is_err()) {
             self.keyspace.db0 = before;
         }

@@ -54,6 +54,7 @@ impl Kv {
     ) -> Option<Vec<Bytes>> {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
         (self.local.redis_hook)(entry);
+
         let mut copy = (self.version >= REDIS).then(|| self.clone())?;
         let at = copy.advance(at);
         let source = Source::take(&mut copy.redis, entry, &envelope)?;
@@ -66,6 +67,7 @@ impl Kv {
         if source.upload.is_some() && !input.may_split {
             return None;
         }
+
         let body = source.body(&envelope, self.budget().memory, self.version);
         let mut request = Request::decode(&body.ok()?, &|part| source.bytes.slice_ref(part))?;
         let mut is_costly = false;
@@ -79,6 +81,7 @@ impl Kv {
             // The session will answer without executing anything, as it does for a retry.
             request.jobs.clear();
         }
+
         Some(self.commands_for(&input, &request, is_costly))
     }
 
@@ -90,6 +93,7 @@ impl Kv {
         if self.version < ISOLATION || Upload::open(envelope.body).is_some() {
             return None;
         }
+
         let source = Source::take(&mut self.redis, entry, &envelope)?;
         let input = Input {
             at: At { index: at.index + self.index_offset(), ..at },
@@ -99,11 +103,13 @@ impl Kv {
         };
         let body = Body::open(envelope.body).filter(|_| self.admits(&input))?;
         let mut request = Request::decode(&body, &|part| entry.slice_ref(part))?;
+
         (self.local.redis_hook)(entry);
         let is_due = self.keyspace.first_deadline().is_some_and(|first| first <= at.time_ms);
         let age = self.age();
         self.begin_evaluated(at.time_ms);
         let mut run = self.run_scripts(&input, &mut request);
+
         let mut evaluation = Evaluation::logged(Vec::new(), Progress::Unchanged);
         let is_read = run.is_replayable && !run.has_effects;
         if is_read && envelope.is_sole && (options.may_bypass_log)(run.response.len()) {
@@ -112,11 +118,14 @@ impl Kv {
                 evaluation.reply = Some(Box::new(reply));
                 return Some(evaluation);
             }
+
+            // Time alone has changed the state, so an empty request is logged in its place.
             evaluation.reply = Some(Box::new(response(run.response.into())));
             request.jobs.fill_with(Job::empty);
             run.response = unexecuted(input.at.index, request.jobs.len());
             run.is_costly = false;
         }
+
         evaluation.commands = self.commands_for(&input, &request, run.is_costly);
         evaluation.progress = match &evaluation.commands[..] {
             [command] if run.is_replayable => {
@@ -130,9 +139,9 @@ impl Kv {
 
     /// What a request changes by its time alone, although no deadline is due.
     fn age(&self) -> (Option<u64>, u64) {
-        let history = self.keyspace.db0.details().map(|it| &it.history);
-        let periods = self.keyspace.evictions().map(|it| u64::from(it.period()));
-        (history.map(|it| it.forgotten()), periods.sum())
+        let history = self.keyspace.db0.details().map(|details| &details.history);
+        let periods = self.keyspace.evictions().map(|eviction| u64::from(eviction.period()));
+        (history.map(|history| history.forgotten()), periods.sum())
     }
 
     /// Does what applying `command` does besides executing its jobs, which have run already.
@@ -176,6 +185,7 @@ impl Kv {
             let free = uploads.free(principal.owner(), self.budget().memory);
             room = room.max(free.min(MAX_EVALUATED) as usize);
         }
+
         let setting = Setting {
             version: self.version,
             limits: &self.limits,
@@ -196,6 +206,7 @@ impl Kv {
         if is_costly {
             Traits::mark_costly(&mut body);
         }
+
         let numbers = input.envelope.numbers;
         let command = |body: Vec<u8>| {
             input.envelope.principal.with_header(&match self.version {
@@ -203,6 +214,7 @@ impl Kv {
                 _ => numbers.command(&body),
             })
         };
+
         let upload = input.source.upload;
         if !input.may_split || upload.is_none() && body.len() <= MAX_RESPONSE {
             return vec![command(body)];

@@ -17,12 +17,17 @@ impl Kv {
         if self.keyspace.can_restore_reservations() {
             return Some((self.last.time_ms, Command::Expire.to_bytes()));
         }
-        let keyspace = Some(&self.keyspace).filter(|it| it.evictions().any(Eviction::is_on))?;
+
+        let keyspace =
+            Some(&self.keyspace).filter(|keyspace| keyspace.evictions().any(Eviction::is_on))?;
         let quota = self.quota_bytes();
         if quota.is_none() && keyspace.reserved() == 0 {
             return None;
         }
-        let samples = || keyspace.evictions().filter_map(|it| Some((it.sample.as_ref()?, it)));
+
+        let samples = || {
+            keyspace.evictions().filter_map(|eviction| Some((eviction.sample.as_ref()?, eviction)))
+        };
         let reads = samples().filter_map(|(sample, eviction)| sample.due(eviction.evicted));
         let step_ms = if evict::is_due(keyspace, quota) || self.cache_above_threshold().is_some() {
             Some(self.last.time_ms)
@@ -32,7 +37,7 @@ impl Kv {
             samples().next().map(|_| self.last.time_ms.saturating_add(LOG_TIME_MS))
         };
         let step = step_ms.map(|due_ms| (due_ms, Command::Expire.to_bytes()));
-        reads.chain(step).min_by_key(|it| it.0)
+        reads.chain(step).min_by_key(|command| command.0)
     }
 
     /// Evicts some keys of each share that is above its quota, for example a lowered one.
@@ -53,6 +58,7 @@ impl Kv {
         if self.version < cluster_version::REDIS {
             return Reply::NotYet;
         }
+
         let keyspace = &mut self.keyspace;
         for eviction in keyspace.evictions_mut() {
             if let Some(sample) = &eviction.sample {
@@ -60,6 +66,7 @@ impl Kv {
                 eviction.set_time(at.time_ms);
             }
         }
+
         for read in reads {
             let keys = keyspace.database(read.database);
             let exists = keys.is_some_and(|keys| keys.value(read.key).is_some());

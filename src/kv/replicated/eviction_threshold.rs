@@ -1,8 +1,8 @@
 //! The usage above which caches evict although they are below their quotas.
 //!
-//! Data can take more memory than the quota counts, and an explicit quota can exceed the memory. The
-//! leader then lowers this threshold. Unlike a lower quota, it refuses no write and takes no room
-//! from a database without a policy. Changing a number here needs a new cluster version.
+//! Data can take more memory than the quota counts, and an explicit quota can exceed the memory.
+//! The leader then lowers this threshold. Unlike a lower quota, it refuses no write and takes no
+//! room from a database without a policy. Changing a number here needs a new cluster version.
 
 use std::sync::LazyLock;
 
@@ -42,17 +42,19 @@ impl Kv {
         if self.version < cluster_version::ISOLATION {
             return Reply::NotYet;
         }
+
         let current = self.eviction_threshold();
         let next = if lower {
             let usage = self.keyspace.usage();
-            let surplus: u64 = self.shrinkable_caches().map(|it| it.surplus).sum();
+            let surplus: u64 = self.shrinkable_caches().map(|cache| cache.surplus).sum();
             let lowered = usage - surplus.min(usage / 8);
             Some(lowered.min(current.unwrap_or(u64::MAX)).max(1))
         } else {
-            let quota = self.quota_bytes().or(self.quota().and_then(|it| it.memory));
-            let raised = current.map(|it| it.saturating_add(it.div_ceil(16)));
-            raised.filter(|it| *it < quota.unwrap_or(0))
+            let quota = self.quota_bytes().or(self.quota().and_then(|quota| quota.memory));
+            let raised = current.map(|threshold| threshold.saturating_add(threshold.div_ceil(16)));
+            raised.filter(|threshold| *threshold < quota.unwrap_or(0))
         };
+
         if let Some(state) = &mut self.maintenance {
             state.eviction_threshold = next;
         }
@@ -63,7 +65,7 @@ impl Kv {
     /// reservation cannot be the cause, and is kept whole.
     fn shrinkable_caches(&self) -> impl Iterator<Item = Cache> {
         let keyspace = &self.keyspace;
-        let shares = keyspace.shares().filter(move |it| keyspace.may_evict_in(*it));
+        let shares = keyspace.shares().filter(move |share| keyspace.may_evict_in(*share));
         shares.filter_map(move |share| {
             let automatic = self.quota()?.automatic(&self.limits, self.version)?;
             let half = keyspace.quota_of(share, self.quota_bytes())?.min(automatic) / 2;
@@ -77,15 +79,17 @@ impl Kv {
         })
     }
 
-    /// Picks the cache that evicts next while the store is above the threshold, and the usage at which
-    /// that cache stops. Databases without a quota go first, because nothing is reserved for them.
+    /// Picks the cache that evicts next while the store is above the threshold, and the usage at
+    /// which that cache stops. Databases without a quota go first, because nothing is reserved for
+    /// them.
     pub(super) fn cache_above_threshold(&self) -> Option<(Share, u64)> {
         let threshold = self.eviction_threshold()?;
         let excess = self.keyspace.usage().checked_sub(threshold);
         // A little extra room saves a logged step after every write.
-        let excess = excess.filter(|it| *it > 0)? + threshold / 1024;
+        let excess = excess.filter(|excess| *excess > 0)? + threshold / 1024;
+
         let caches = self.shrinkable_caches();
-        let cache = caches.max_by_key(|it| (it.share == Share::Shared, it.surplus))?;
+        let cache = caches.max_by_key(|cache| (cache.share == Share::Shared, cache.surplus))?;
         let usage = self.keyspace.usage_in(cache.share);
         Some((cache.share, usage - excess.min(cache.surplus).min(usage / 2)))
     }
@@ -105,7 +109,8 @@ impl Kv {
         Caches {
             threshold,
             quota: threshold.and_then(|_| self.quota_bytes()),
-            is_evicting: threshold.is_some_and(|it| self.keyspace.usage() / 33 > it / 32),
+            is_evicting: threshold
+                .is_some_and(|threshold| self.keyspace.usage() / 33 > threshold / 32),
             can_shrink: self.version >= cluster_version::ISOLATION
                 && self.shrinkable_caches().next().is_some(),
             raise,

@@ -44,7 +44,8 @@ impl Kv {
         if let Err(why) = self.users.allow_all(principal) {
             return Reply::Denied(why);
         }
-        let most = memory.map_or(MAX_HISTORY, |it| MAX_HISTORY.min(it / HISTORY_SHARE));
+
+        let most = memory.map_or(MAX_HISTORY, |memory| MAX_HISTORY.min(memory / HISTORY_SHARE));
         let most = most.max(self.default_history_bytes as u64);
         if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=most).contains(bytes)) {
             return Reply::Refused(format!(
@@ -52,6 +53,7 @@ impl Kv {
                  may take an eighth of the smallest node's memory, and at most 4 GiB"
             ));
         }
+
         // A larger history lowers the automatic quota.
         let result = self.keyspace.change_settings(|keyspace| {
             keyspace.set_base_quota(quota);
@@ -60,6 +62,7 @@ impl Kv {
         if let Err(why) = result {
             return Reply::Refused(why);
         }
+
         etcd.history_bytes = bytes;
         self.limits = self.limits_with(bytes);
         self.size_history(0);
@@ -95,12 +98,15 @@ impl Kv {
     fn spare_for_history(&self) -> Option<Spare> {
         let is_default = self.default_history_bytes as u64 == replicated::HISTORY;
         (is_default && self.etcd?.history_bytes.is_none()).then_some(())?;
+
         let quota = self.quota()?;
         // A raised quota does not mean that there is more memory.
         let unused = quota.automatic(&self.limits, self.version);
         // The history must not borrow what caches have evicted for lack of memory.
         let unused = unused.into_iter().chain(self.eviction_threshold()).min();
-        let unused = unused.map_or(UNKNOWN_SPARE, |it| it.saturating_sub(self.keyspace.usage()));
+        let unused =
+            unused.map_or(UNKNOWN_SPARE, |bytes| bytes.saturating_sub(self.keyspace.usage()));
+
         let most = quota.memory.map_or(0, replicated::borrowed_history);
         Some(Spare {
             replicated: most.min(unused) as usize,
@@ -110,9 +116,9 @@ impl Kv {
 
     pub(super) fn add_history_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
         let (size, details) = (self.limits.history_bytes, self.keyspace.db0.details());
-        let limit = details.map_or(size, |it| it.history.max_limit(size));
+        let limit = details.map_or(size, |details| details.history.max_limit(size));
         gauges.push(("history_limit_bytes", limit as u64));
-        if let Some(retention) = details.and_then(|it| it.history.retention.as_ref()) {
+        if let Some(retention) = details.and_then(|details| details.history.retention.as_ref()) {
             let age_ms = self.last.time_ms - retention.forgotten_ms;
             gauges.push(("history_age_seconds", age_ms / 1000));
         }

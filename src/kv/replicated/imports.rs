@@ -27,29 +27,34 @@ impl Kv {
         if let Ok(import) = &import {
             self.skip_to(import.last_revision(first.index));
         }
+
         let (at, quota) = (self.last, self.quota_bytes());
         let execute = || {
             let import = match import {
                 Ok(import) => import,
                 Err(reply) => return reply,
             };
+
             let (keyspace, limits) = (&mut self.keyspace, &self.limits);
             // A key's name is also in the index of a lease.
             let most = 2 * body.len() as u64 + import.len() as u64 * STEP_GROWTH;
             let guard = Guard::new(keyspace, quota, || Some(most));
             let before = keyspace.db0.clone();
             let result = import.execute(&mut keyspace.db0, first, limits);
-            let result = result.and_then(|it| guard.fit(keyspace, at, limits).map(|()| it));
+            let result =
+                result.and_then(|compacted| guard.fit(keyspace, at, limits).map(|()| compacted));
             if result.is_err() {
                 keyspace.db0 = before;
             }
             guard.finish(keyspace, result.is_err());
+
             if let (Ok(Some(revision)), Some(state)) = (&result, &mut self.etcd) {
                 state.compacted = *revision;
                 self.local.audited.push(audit::compaction(principal, &self.users, *revision));
             }
             result.map_or_else(Reply::Refused, |_| Reply::Done)
         };
+
         let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
         self.limit_replies();
         self.extend_history();

@@ -23,6 +23,7 @@ impl Kv {
         if level >= cluster_version::DETAILED {
             self.keyspace.db0.raise(self.last);
         }
+
         if level >= cluster_version::MAINTENANCE {
             let state = self.maintenance.get_or_insert(MaintenanceState {
                 checkpoint_ms: self.last.time_ms,
@@ -35,11 +36,13 @@ impl Kv {
         if level >= cluster_version::BUDGET {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
         }
+
         if level >= cluster_version::DATABASES {
             self.keyspace.raise(self.version);
-            let (is_forked, etcd) = (self.index_offset() > 0, self.etcd.map_or(0, |it| it.since));
+            let (is_forked, etcd_since) =
+                (self.index_offset() > 0, self.etcd.map_or(0, |state| state.since));
             let details = self.keyspace.db0.details_mut();
-            let known = details.history.forgotten().max(etcd);
+            let known = details.history.forgotten().max(etcd_since);
             // No change has a revision before the history's first, so none of them can be missed.
             let is_whole = known == details.since && !is_forked;
             details.history.raise(self.last.time_ms, if is_whole { 0 } else { known });
@@ -47,6 +50,7 @@ impl Kv {
                 details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
             }
         }
+
         self.follow_quota();
         Reply::Done
     }
@@ -74,6 +78,7 @@ impl Kv {
         let Some(state) = &mut self.maintenance else {
             return Reply::NotYet;
         };
+
         match command {
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. }
                 if principal != Principal::Node =>
@@ -91,6 +96,7 @@ impl Kv {
                 state.offset += revision - self.last.index;
                 state.imported = 0;
                 self.last.index = revision;
+
                 self.keyspace.fork(self.last);
                 // The subscribers were clients of the old cluster.
                 self.redis.subscribers = Default::default();
@@ -167,12 +173,13 @@ impl Kv {
     }
 
     fn set_quota(&mut self, principal: Principal, setting: Quota) -> Reply {
-        let Some(quota) = self.maintenance.as_mut().and_then(|it| it.quota.as_mut()) else {
+        let Some(quota) = self.maintenance.as_mut().and_then(|state| state.quota.as_mut()) else {
             return Reply::NotYet;
         };
         if let Err(why) = self.users.allow_all(principal) {
             return Reply::Denied(why);
         }
+
         let changed = QuotaState { setting, ..*quota };
         let bytes = changed.bytes(&self.limits, self.version);
         let result = self.keyspace.change_settings(|keyspace| {
@@ -183,6 +190,7 @@ impl Kv {
         if let Err(why) = result {
             return Reply::Refused(why);
         }
+
         *quota = changed;
         self.empty_transaction()
     }

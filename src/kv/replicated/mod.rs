@@ -287,6 +287,7 @@ impl Kv {
             "a command is applied at {at:?} after one at {:?}: index and time must not go back",
             self.last
         );
+
         self.last = at;
         self.local.audited.clear();
         self.sessions.purge_expired(at.time_ms, &self.limits);
@@ -348,6 +349,7 @@ impl StateMachine for Kv {
         let at = self.advance(at);
         let logged = Logged::open(command);
         self.settle_time(&logged, command);
+
         if let Logged::Redis(envelope) = &logged
             && envelope.evaluated_ms.is_some()
             && self.version >= cluster_version::ISOLATION
@@ -357,6 +359,7 @@ impl StateMachine for Kv {
             self.end_evaluated(command.len());
             return reply;
         }
+
         self.size_history(command.len());
         let reply = match logged {
             Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
@@ -368,6 +371,7 @@ impl StateMachine for Kv {
             }
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
+
         if self.version >= cluster_version::REDIS {
             self.keyspace.take_notices(&mut self.local.notices);
         } else {
@@ -425,6 +429,7 @@ impl StateMachine for Kv {
         // The node asks after every batch, so the command is encoded only once.
         static CHECKPOINT: LazyLock<Bytes> =
             LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
+
         let expiry = self.keyspace.first_deadline();
         let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         let next = match self.checkpoint_due() {
@@ -441,6 +446,7 @@ impl StateMachine for Kv {
         let size = self.limits.history_bytes;
         let (history, limit) =
             history.map_or((0, size), |history| (history.bytes(), history.limit(size)));
+
         // A key's overhead in memory exceeds its overhead in a snapshot.
         let redis = match self.version {
             ..cluster_version::REDIS => 0,
@@ -448,6 +454,7 @@ impl StateMachine for Kv {
         };
         let snapshot_bytes =
             self.keyspace.usage() + redis + history as u64 + self.sessions.kept().bytes;
+
         Some(Resources {
             memory_limit: self.local.memory_limit,
             snapshot_bytes,
@@ -505,6 +512,7 @@ impl StateMachine for Kv {
             Some(details) if offset > 0 => details.since - offset,
             _ => 0,
         };
+
         let fork = match self.version {
             cluster_version::DATABASES.. => Maintenance::ShortFork { unix_ms },
             _ => Maintenance::Fork { unix_ms },
@@ -647,6 +655,7 @@ impl StateMachine for Kv {
             compactions,
             ..
         } = Snapshot::read(input, &self.limits_with(None))?;
+
         Ok(Self {
             limits: self.limits_with(etcd.and_then(|etcd| etcd.history_bytes)),
             default_history_bytes: self.default_history_bytes,
@@ -682,6 +691,7 @@ impl StateMachine for Kv {
         let mut digest = Digest::new();
         digest.number(self.last.index);
         digest.number(self.last.time_ms);
+
         if let Some(state) = self.maintenance {
             digest.number(state.offset);
             digest.number(state.checkpoint_ms);
@@ -695,6 +705,7 @@ impl StateMachine for Kv {
                 digest.number(bytes);
             }
         }
+
         self.keyspace.db0.digest(&mut digest);
         if self.version >= cluster_version::REDIS {
             self.redis.digest(&self.keyspace, self.version, &mut digest);
@@ -702,9 +713,11 @@ impl StateMachine for Kv {
         if let Some((etcd, details)) = self.etcd.zip(self.keyspace.db0.details()) {
             etcd.digest(details, &mut digest);
         }
+
         if !self.users.is_empty() {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));
         }
+
         if self.version >= cluster_version::DATABASES {
             digest.bytes(&self.snapshot().encode_of_users());
             self.keyspace.numbers_since_v7().for_each(|number| digest.number(number));
@@ -712,6 +725,7 @@ impl StateMachine for Kv {
         if let Some(division) = &self.keyspace.division {
             division.numbers().for_each(|number| digest.number(number));
         }
+
         self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()
     }
@@ -740,6 +754,7 @@ impl StateMachine for Kv {
             ("automatic_quota_bytes", quota.automatic(&self.limits, self.version).unwrap_or(0)),
             ("memory_limit_bytes", self.local.memory_limit.unwrap_or(0)),
         ];
+
         if self.version >= cluster_version::DATABASES {
             let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
             gauges.push(("fork_offset", offset));
@@ -748,6 +763,7 @@ impl StateMachine for Kv {
         if self.version >= cluster_version::ISOLATION {
             gauges.push(("eviction_threshold_bytes", threshold));
         }
+
         self.add_history_gauges(&mut gauges);
         self.add_database_gauges(&mut gauges);
         gauges

@@ -25,6 +25,7 @@ impl Kv {
         let limits = &self.limits;
         let quota = self.quota();
         let budget = self.logged_budget();
+
         // The gate has admitted this command with the same function and the same limits on every
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
         // to skip the command might make this replica differ from the others.
@@ -32,6 +33,7 @@ impl Kv {
             panic!("the log holds a command at index {} that its gate refuses: {reason}", at.index)
         });
         let (principal, command_of) = decoded;
+
         match command_of {
             // This command has no sequence number, so a repeated copy opens another session. The
             // client uses the session whose id it receives; the other sessions expire.
@@ -62,6 +64,7 @@ impl Kv {
                     }
                     reply
                 };
+
                 let numbers = SessionSeq { session, seq, lowest_unanswered };
                 let reply = renewals::in_session(is_renewal, execute, |execute| {
                     self.sessions.execute_once(at, principal, numbers, limits, execute)
@@ -114,6 +117,7 @@ impl Kv {
         {
             return Some(Reply::Refused(reason));
         }
+
         let users = &self.users;
         let store = &self.keyspace.db0;
         if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
@@ -122,6 +126,7 @@ impl Kv {
         if query.needs_level_2() && self.keyspace.db0.details().is_none() {
             return Some(Reply::NotYet);
         }
+
         self.note_reads(&query);
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
@@ -208,6 +213,7 @@ fn execute(
             if quota.is_some() && !only_renews {
                 keyspace.db0.keep_pace(at, &op, limits);
             }
+
             let may_add = || {
                 op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
             };
@@ -217,6 +223,7 @@ fn execute(
                 quota.and_then(|quota| quota.bytes(limits, bounds.version)),
                 growth,
             );
+
             let running = match bounds.budget {
                 Some(budget) if op.may_exceed_budget() => Some(budget::start(budget)),
                 _ => None,
@@ -224,10 +231,12 @@ fn execute(
             if running.is_some() {
                 guard.save(keyspace);
             }
+
             let mut reply = keyspace.db0.execute(at, command, op, limits);
             let refusal = guard.fit(keyspace, at, limits).err();
             let exceeded = running.as_ref().and_then(|_| budget::check().err());
             guard.finish(keyspace, refusal.is_some() || exceeded.is_some());
+
             if let Some(exceeded) = exceeded {
                 return Reply::Refused(exceeded.to_string());
             }
@@ -249,6 +258,7 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
         return command.user_change().is_some()
             || matches!(command, Administration::ChangeRoles(..));
     }
+
     let native = Principal::read(command).map(|(_, body)| CommandOf::<&[u8]>::decode(body));
     matches!(
         Maintenance::decode(command),
@@ -293,6 +303,7 @@ impl<'a> LoggedUsers<'a> {
             if let Some((Principal::Node, command)) = Maintenance::decode(command) {
                 self.offset = command.revision(revision) - index;
             }
+
             // A refused change leaves the users as they are.
             if let Some((principal, command)) = Administration::decode(command) {
                 if users.allow_all(principal).is_ok() {
@@ -304,6 +315,7 @@ impl<'a> LoggedUsers<'a> {
                     let _ = users.change_roles(revision, principal, change);
                 }
             }
+
             let _ = match self.kv.limits.admit(command) {
                 Ok((_, CommandOf::Raise { level })) if level >= cluster_version::ISOLATION => {
                     users.raise_to_v8();

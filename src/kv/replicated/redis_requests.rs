@@ -80,7 +80,7 @@ impl Source {
         }
         let body = Body::open_uploaded(&self.bytes, memory).ok_or(MALFORMED)?;
         // A replica of an earlier release does not know the newer commands, and gives this refusal.
-        let traits = body.traits().filter(|it| version >= DATABASES || !it.are(SINCE_V7));
+        let traits = body.traits().filter(|traits| version >= DATABASES || !traits.are(SINCE_V7));
         let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
         (traits == envelope.traits).then_some(body).ok_or(MALFORMED)
     }
@@ -105,11 +105,13 @@ impl Kv {
         if let Some(Upload::Part { name, number, bytes }) = Upload::open(envelope.body) {
             return self.store_part(envelope.principal, name, (number, bytes));
         }
+
         let memory = self.budget().memory;
         let (quota, budget) = (self.quota_bytes(), self.logged_budget());
         if self.version < envelope.evaluated_ms.map_or(REDIS, |_| DATABASES) {
             return Reply::NotYet;
         }
+
         // Renewals of leases may have been logged since the evaluation, at later times.
         let time_ms = at.time_ms.min(envelope.evaluated_ms.unwrap_or(u64::MAX));
         let state = &mut self.redis;
@@ -126,6 +128,7 @@ impl Kv {
                 Ok(body) => (body, &source.bytes),
                 Err(why) => return Reply::Refused(why.into()),
             };
+
             let setting = Setting {
                 version: self.version,
                 limits,
@@ -140,12 +143,14 @@ impl Kv {
             let is_evaluated = envelope.evaluated_ms.is_some();
             let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.local.audited);
             super::audit::set_session(&mut self.local.audited, envelope.numbers.session);
+
             match notices {
                 Some(notices) => self.local.feed.push(at.index, &notices, limits.history_bytes),
                 None => self.local.feed = Feed::after(at.index),
             }
             response(bytes)
         };
+
         let numbers = envelope.numbers;
         let reply = self.sessions.execute_once(at, principal, numbers, limits, execute);
         self.limit_replies();
@@ -161,7 +166,7 @@ impl Kv {
         body: &[u8],
         read: Read,
     ) -> Option<Reply> {
-        let is_query = |body: &Body| body.traits().is_some_and(|it| !it.are(WRITE));
+        let is_query = |body: &Body| body.traits().is_some_and(|traits| !traits.are(WRITE));
         let Some(body) = Body::open(body).filter(is_query) else {
             return Some(Reply::Refused(MALFORMED.into()));
         };
@@ -171,6 +176,7 @@ impl Kv {
         if let Err(why) = self.users.allow_any(principal) {
             return Some(Reply::Denied(why));
         }
+
         let at = At { time_ms: now_ms, ..self.last };
         let setting = Setting {
             version: self.version,
@@ -199,7 +205,7 @@ impl Kv {
     ) -> Option<Reply> {
         (self.local.redis_hook)(body);
         let read = Read::Locally { is_at_log_time: now_ms.is_none(), parts };
-        let now_ms = now_ms.map_or(self.settled().time_ms, |it| it.max(self.last.time_ms));
+        let now_ms = now_ms.map_or(self.settled().time_ms, |now_ms| now_ms.max(self.last.time_ms));
         self.query_redis(now_ms, principal, body, body, read)
     }
 
@@ -207,7 +213,7 @@ impl Kv {
     pub(crate) fn stream_redis(&self, principal: Principal, body: &Bytes, to: Stream) -> Streamed {
         let refusal = |text| Streamed::Refused(Value::error(text));
         let (budget, source) = (self.budget(), body);
-        let is_query = |body: &Body| body.traits().is_some_and(|it| !it.are(WRITE));
+        let is_query = |body: &Body| body.traits().is_some_and(|traits| !traits.are(WRITE));
         let Some(body) = Body::open_uploaded(body, budget.memory).filter(is_query) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));
         };
@@ -217,6 +223,7 @@ impl Kv {
         if let Err(why) = self.users.allow_any(principal) {
             return refusal(format!("NOPERM {why}"));
         }
+
         let setting = Setting {
             version: self.version,
             limits: &self.limits,

@@ -26,7 +26,7 @@ pub(super) fn only_renews(command: &[u8], version: u32) -> bool {
         Logged::Etcd(envelope) => envelope.renews(),
         Logged::Administration(_, Administration::AddTokenKey(_)) => version >= ISOLATION,
         Logged::Native if command.len() <= MAX_NATIVE => {
-            match Principal::read(command).map(|(_, it)| CommandOf::decode(it)) {
+            match Principal::read(command).map(|(_, body)| CommandOf::decode(body)) {
                 Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => true,
                 Ok(Ok(CommandOf::Execute { op, .. })) => is_renewal(&op),
                 _ => false,
@@ -71,10 +71,14 @@ impl Kv {
         let now_ms = self.last.time_ms;
         let time_ms = match logged {
             // The parts of a script's effects are logged before them.
-            Logged::Redis(it) if matches!(Upload::open(it.body), Some(Upload::Part { .. })) => 0,
-            Logged::Redis(it) => now_ms.min(it.evaluated_ms.unwrap_or(now_ms)),
+            Logged::Redis(envelope)
+                if matches!(Upload::open(envelope.body), Some(Upload::Part { .. })) =>
+            {
+                0
+            }
+            Logged::Redis(envelope) => now_ms.min(envelope.evaluated_ms.unwrap_or(now_ms)),
             // Without an overdue key the time makes no difference, which spares the decoding.
-            _ if self.keyspace.first_deadline().is_none_or(|it| it > now_ms) => now_ms,
+            _ if self.keyspace.first_deadline().is_none_or(|deadline| deadline > now_ms) => now_ms,
             _ if only_renews(command, self.version) => 0,
             _ => now_ms,
         };

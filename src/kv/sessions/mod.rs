@@ -186,6 +186,7 @@ impl Sessions {
                 }
             }
         });
+
         self.duplicates += u64::from(duplicate);
         self.limit_replies(limits.max_reply_bytes);
         reply
@@ -269,6 +270,7 @@ impl Sessions {
         if self.len() >= limits.max_sessions {
             return Err(format!("the limit is {} (max_sessions)", limits.max_sessions));
         }
+
         self.kept += session.kept();
         self.by_id.insert(id, Arc::new(session));
         match self.by_use.insert(used.index, id) {
@@ -285,6 +287,7 @@ impl Sessions {
         if !times.is_sorted() {
             return Err("time goes back from one use of a session to the next".into());
         }
+
         // The last session stays whatever it keeps (`limit_replies`). Others may be opened beside
         // it, and have no replies until the next operation enforces the limit again.
         let with_replies = self.by_id.values().filter(|session| session.kept().replies > 0);
@@ -329,6 +332,7 @@ impl Sessions {
         if is_over || session.owner != principal.owner() {
             return Reply::NoSession(id);
         }
+
         let session = Arc::make_mut(session);
         session.last_used = at;
         self.kept -= session.kept();

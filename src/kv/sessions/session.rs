@@ -122,6 +122,7 @@ impl SessionState {
                 "number {seq} does not follow the one before it, or lies outside the window"
             ));
         }
+
         match &reply {
             // The response to a Redis request. The reader has checked its length.
             Reply::Value(Some(_)) if has_responses => (),
@@ -141,6 +142,7 @@ impl SessionState {
                 return Err(format!("number {seq} has a reply that no operation returns"));
             }
         }
+
         self.kept += ReplyUsage::of(&reply);
         self.replies.push_back((seq, reply));
         Ok(())
@@ -175,6 +177,7 @@ impl SessionState {
         if let Ok(place) = self.place(seq) {
             return Admission::Repeated(self.replies[place].1.clone());
         }
+
         let has_room =
             ahead < limits.max_in_flight && self.kept.bytes < limits.max_session_reply_bytes;
         if ahead == 0 || has_room {

@@ -46,6 +46,7 @@ impl Writer<'_> {
             self.detailed_store(store, details, false, None)?;
         }
         self.bytes(&[0])?;
+
         if state.version >= cluster_version::BUDGET {
             self.bytes(&state.keyspace.clock.encode())?;
         }
@@ -75,6 +76,7 @@ impl Reader<'_> {
         let has_ttls = kind == EXPIRING_HASH && self.is_v6_or_newer();
         let kind = Kind::from_number(kind).or(has_ttls.then_some(Kind::Hash));
         let kind = kind.ok_or_else(|| invalid("a key has an unknown type"))?;
+
         let mut collection = Collection::of(kind, self.sequence()?, self.sequence()?);
         if has_ttls {
             collection.ttls = Some(Box::new(FieldTtls::of(self.sequence()?, self.sequence()?)));
@@ -100,11 +102,13 @@ impl Reader<'_> {
     fn sequence(&mut self) -> io::Result<Packed> {
         let (mut left, mut builder) = (self.length()?, Builder::default());
         let (mut bytes, mut canonical) = (Vec::new(), Vec::new());
+
         while left > 0 && bytes.len() < MAX_ENTRY {
             let (start, len) = (bytes.len(), left.min(PIECE.max(bytes.len())));
             bytes.resize(start + len, 0);
             self.fill(&mut bytes[start..])?;
             left -= len;
+
             canonical.clear();
             for entry in Entries(binary::Reader(&bytes)) {
                 builder.push(entry);
@@ -115,17 +119,18 @@ impl Reader<'_> {
             }
             bytes.drain(..canonical.len());
         }
+
         match bytes.is_empty() {
             true => Ok(builder.finish()),
             false => Err(invalid("the entries of a collection are malformed")),
         }
     }
 
-    /// The number of the next database, which is above `former`; `None` after the last.
-    pub(super) fn next_database(&mut self, former: u8) -> io::Result<Option<u8>> {
+    /// The number of the next database, which is above `previous`; `None` after the last.
+    pub(super) fn next_database(&mut self, previous: u8) -> io::Result<Option<u8>> {
         match self.array()? {
             [0] => Ok(None),
-            [number] if number > former && number < DATABASES => {
+            [number] if number > previous && number < DATABASES => {
                 self.database = number;
                 Ok(Some(number))
             }
@@ -138,17 +143,19 @@ impl Reader<'_> {
         keyspace: &mut Keyspace,
         last: At,
     ) -> io::Result<RedisState> {
-        let mut former = 0;
-        while let Some(number) = self.next_database(former)? {
+        let mut previous = 0;
+        while let Some(number) = self.next_database(previous)? {
             keyspace.others.insert(number, self.detailed_store(last, false)?.numbered(number));
-            former = number;
+            previous = number;
         }
+
         let clock = self.is_v6_or_newer().then(|| self.array()).transpose()?;
         let len = self.u64()?;
         let state = RedisState::decode(&self.long(len as usize)?, keyspace, self.cluster_version);
         let mut state =
             state.ok_or_else(|| invalid("the scripts or the subscribers are malformed"))?;
         keyspace.clock = clock.map(Clock::decode).unwrap_or_default();
+
         if self.is_v6_or_newer() {
             state.uploads = self.uploads()?;
             let eviction = Eviction::from_numbers(|| self.u64())?;

@@ -22,7 +22,7 @@ impl Snapshot {
         let all: OfUsers = (
             self.users.told_database_grants(Principal::Node),
             self.users.token_keys().to_vec(),
-            self.compactions.iter().map(|it| (*it.0, *it.1)).collect(),
+            self.compactions.iter().map(|compaction| (*compaction.0, *compaction.1)).collect(),
             self.users.roles().clone(),
         );
         codec::to_bytes(&all)
@@ -47,6 +47,7 @@ impl Reader<'_> {
         let bytes = self.long(len)?;
         let (grants, keys, compactions, roles): OfUsers =
             codec::decode(&bytes).map_err(|error| invalid(format!("the grants: {error}")))?;
+
         for (user, grants) in grants {
             state.users.set_database_grants(user, grants).map_err(invalid)?;
         }
@@ -54,6 +55,7 @@ impl Reader<'_> {
         for key in keys {
             state.users.add_token_key(key);
         }
+
         if compactions.iter().any(|(_, at)| *at > state.last.index) {
             return Err(invalid("a user's last compaction lies in the future"));
         }
@@ -61,19 +63,23 @@ impl Reader<'_> {
         if state.encode_of_users() != bytes {
             return Err(invalid("the grants are not in the form in which the store writes them"));
         }
+
         state.keyspace.settled_ms = self.u64()?;
         if state.keyspace.settled_ms > state.last.time_ms {
             return Err(invalid("the time of the last expiry lies in the future"));
         }
-        let mut former = None;
+
+        let mut previous = None;
         for _ in 0..self.u64()? {
             let database = self.u64()?;
-            let is_next = database < DATABASES.into() && former.replace(database) < Some(database);
+            let is_next =
+                database < DATABASES.into() && previous.replace(database) < Some(database);
             let settings = Eviction::from_numbers(|| self.u64())?.filter(|_| is_next);
             let settings =
                 settings.ok_or_else(|| invalid("a database's settings are malformed"))?;
             state.keyspace.settings.insert(database as u8, settings);
         }
+
         let unstamped = Unstamped::from_numbers(|| self.u64())?;
         let unstamped = unstamped.ok_or_else(|| invalid("the recent deletions are malformed"))?;
         state.keyspace.unstamped = Some(unstamped);

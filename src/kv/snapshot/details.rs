@@ -28,6 +28,7 @@ impl Writer<'_> {
         if retention.is_some() {
             self.u64(details.ordered_since)?;
         }
+
         // An imported lease has an owner even in a cluster without users.
         let have_owners = have_owners || retention.is_some();
         self.u64(details.deadlines.leases() as u64)?;
@@ -42,18 +43,20 @@ impl Writer<'_> {
                 self.u64(lease.granted)?;
             }
         }
+
         let first = details.first_stamp();
         self.store(store, |out, value| {
             // A key that has the first stamp again has the same bytes as one that never changed.
             out.stamp(Some(details.stored_stamp(value)).filter(|stamp| *stamp != first))
         })?;
+
         if let Some((retention, etcd)) = retention {
             return self.shared_history((store, details), retention, etcd);
         }
         self.u64(details.history.forgotten())?;
         self.u64(details.history.len() as u64)?;
         details.history.iter().try_for_each(|event| {
-            let previous_stamp = etcd.and_then(|it| it.previous_stamp(&event, details));
+            let previous_stamp = etcd.and_then(|etcd| etcd.previous_stamp(&event, details));
             self.event(&event, previous_stamp)
         })
     }
@@ -75,11 +78,13 @@ impl Writer<'_> {
         };
         self.bytes(&[kind])?;
         self.bytes(event.key)?;
+
         if let Some(value) = value {
             self.u32(value.len())?;
             self.stamp(value.stamp())?;
             value.pieces().try_for_each(|piece| self.bytes(piece))?;
         }
+
         self.bytes(&[u8::from(event.previous.is_some())])?;
         if let Some(previous) = event.previous {
             self.u32(previous.len())?;
@@ -106,18 +111,19 @@ impl Reader<'_> {
                 return Err(invalid("the order of its keys begins after its last fork"));
             }
         }
-        let (have_owners, mut former) = (have_owners || self.has_shared_history(), 0);
+
+        let (have_owners, mut previous_id) = (have_owners || self.has_shared_history(), 0);
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
             let owner = if have_owners { self.u64()? } else { 0 };
             let is_chosen = self.is_v6_or_newer() && id >= FIRST_CHOSEN_LEASE;
             let granted = if is_chosen { self.u64()? } else { id };
-            if id <= former || granted > last.index || ttl_ms == 0 {
+            if id <= previous_id || granted > last.index || ttl_ms == 0 {
                 return Err(invalid(format!("lease {id} is invalid")));
             }
             details.deadlines.grant_as(id, granted, ttl_ms, ends_ms);
             details.deadlines.set_owner(id, owner);
-            former = id;
+            previous_id = id;
         }
         Ok(details)
     }
@@ -146,6 +152,7 @@ impl Reader<'_> {
                 Ok(())
             },
         )?;
+
         deadlines.restore_keys(expiring);
         details.history = self.history(&details, last, Some(&store))?;
         Ok(store.with_details(details))
@@ -160,6 +167,7 @@ impl Reader<'_> {
         if usize::from(len) > Stamp::MAX_BYTES {
             return Err(invalid("a stamp is too long"));
         }
+
         let bytes = &mut [0; Stamp::MAX_BYTES][..len.into()];
         self.fill(bytes)?;
         let stamp = Stamp::decode(bytes).filter(|stamp| {
@@ -187,29 +195,32 @@ impl Reader<'_> {
         if self.has_shared_history() {
             return self.shared_history(details, last, store);
         }
+
         let since = details.since;
         let forgotten = self.u64()?;
         if forgotten < since || forgotten > last.index {
             return Err(invalid("it has forgotten changes that were never made"));
         }
+
         let mut history = History::after(forgotten);
-        let setting = self.etcd.and_then(|it| it.history_bytes);
+        let setting = self.etcd.and_then(|etcd| etcd.history_bytes);
         let max_bytes = setting.map_or(self.limits.history_bytes, |bytes| bytes as usize);
         for _ in 0..self.u64()? {
             let revision = self.u64()?;
-            let former = history.last().max(forgotten.saturating_add(1));
-            if revision < former || revision > last.index {
+            let earliest = history.last().max(forgotten.saturating_add(1));
+            if revision < earliest || revision > last.index {
                 return Err(invalid("the latest changes are not in order"));
             }
             // Only the last revision may have more changes than there is room for.
-            if revision > former && history.bytes() > max_bytes {
+            if revision > earliest && history.bytes() > max_bytes {
                 return Err(invalid(TOO_MANY));
             }
             self.event(revision, (since, last), &mut history)?;
         }
-        let told = history.len();
+
+        let stored_len = history.len();
         history.trim(max_bytes);
-        if history.len() == told { Ok(history) } else { Err(invalid(TOO_MANY)) }
+        if history.len() == stored_len { Ok(history) } else { Err(invalid(TOO_MANY)) }
     }
 
     /// Reads one change and adds it to the history. Refuses a change that the store cannot have
@@ -224,6 +235,7 @@ impl Reader<'_> {
         self.limits.check_key_len(key_len).map_err(invalid)?;
         let [kind] = self.array()?;
         let key = self.bytes(key_len)?;
+
         let value;
         let now = match kind {
             0 => Now::Deleted,
@@ -239,13 +251,14 @@ impl Reader<'_> {
             }
             _ => return Err(invalid(format!("a change is of the unknown kind {kind}"))),
         };
+
         let previous = match self.array()? {
             [0] => None,
             [1] => {
                 let len = self.value_len()?;
-                let has_stamp = self.etcd.is_some_and(|it| revision > it.since);
+                let has_stamp = self.etcd.is_some_and(|etcd| revision > etcd.since);
                 let stamp = has_stamp.then(|| self.stamp(since, last)).transpose()?;
-                if stamp.is_some_and(|it| it != Some(Stamp::visible(it, since))) {
+                if stamp.is_some_and(|stamp| stamp != Some(Stamp::visible(stamp, since))) {
                     return Err(invalid(BAD_STAMP));
                 }
                 Some(self.value(len, stamp.flatten())?)
@@ -254,6 +267,7 @@ impl Reader<'_> {
                 return Err(invalid("a change is not in the form in which the store writes it"));
             }
         };
+
         let previous = previous.as_ref().map(Value::by_ref);
         history.push(Event::new(revision, &key, now, previous));
         Ok(())

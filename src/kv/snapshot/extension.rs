@@ -38,8 +38,9 @@ pub(super) struct Extension {
 impl Extension {
     /// The earned room of the history, in a state whose last command was at `last`.
     pub fn earned(&self, last: At) -> io::Result<Earned> {
-        let is_valid =
-            |it: &Period| it.last_ms <= last.time_ms && it.changes.max(it.bytes) <= MAX_EARNED;
+        let is_valid = |period: &Period| {
+            period.last_ms <= last.time_ms && period.changes.max(period.bytes) <= MAX_EARNED
+        };
         let earned = &self.earned;
         match is_valid(&earned.open) && earned.closed.iter().all(is_valid) {
             true => Ok(earned.clone()),
@@ -50,8 +51,9 @@ impl Extension {
 
 impl Writer<'_> {
     pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
-        let threshold = state.maintenance.and_then(|it| it.eviction_threshold);
-        let earned = state.keyspace.db0.details().and_then(|it| it.history.earned.as_ref());
+        let threshold = state.maintenance.and_then(|maintenance| maintenance.eviction_threshold);
+        let earned =
+            state.keyspace.db0.details().and_then(|details| details.history.earned.as_ref());
         let version = if state.version < CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
@@ -73,6 +75,7 @@ impl Reader<'_> {
         let (numbers, rest) = body.as_chunks();
         let mut numbers = numbers.iter().copied().map(u64::from_le_bytes);
         let mut next = || numbers.next().ok_or_else(|| invalid(BAD_LENGTH));
+
         let version = next()?;
         let extension = Extension {
             cluster_version: match usize::try_from(version) {
@@ -84,6 +87,7 @@ impl Reader<'_> {
             division: Division::from_numbers(&mut next)?,
             earned: earned(&mut next)?,
         };
+
         match numbers.next().is_none() && rest.is_empty() {
             true => Ok(extension),
             false => Err(invalid(BAD_LENGTH)),

@@ -55,7 +55,7 @@ struct Change {
 
 /// Whether a later value of a key is the one that a change made. Its TTL may have changed since.
 fn is_same(later: ValueRef, len: usize, stamp: Option<Stamp>) -> bool {
-    let identity = |stamp: Option<Stamp>| stamp.map(|it| (it.modified, it.version));
+    let identity = |stamp: Option<Stamp>| stamp.map(|stamp| (stamp.modified, stamp.version));
     later.len() == len && identity(later.stamp()) == identity(stamp)
 }
 
@@ -78,6 +78,7 @@ impl Writer<'_> {
         ] {
             self.u64(number)?;
         }
+
         for (first, (last, revision)) in deletions.spans() {
             for key in [&first[..], last] {
                 self.bytes(&[key.len() as u8])?;
@@ -85,16 +86,17 @@ impl Writer<'_> {
             }
             self.u64(*revision)?;
         }
+
         self.u64(history.len() as u64)?;
         let mut later = BTreeMap::new();
         for event in history.newest_first() {
             let known = later.remove(event.key);
             let known = || known.or_else(|| store.map().get(event.key).map(Value::by_ref));
             let is_shared = matches!(event.now, Now::Value(now) if now.len() >= CHUNK
-                && known().is_some_and(|it| is_same(it, now.len(), now.stamp())));
+                && known().is_some_and(|value| is_same(value, now.len(), now.stamp())));
             let stamp = etcd.previous_stamp(&event, details);
             self.change(&event, is_shared, stamp)?;
-            if let Some(previous) = event.previous.filter(|it| it.len() >= CHUNK)
+            if let Some(previous) = event.previous.filter(|value| value.len() >= CHUNK)
                 && stamp.is_some()
             {
                 later.insert(event.key, previous);
@@ -117,12 +119,14 @@ impl Writer<'_> {
         };
         self.bytes(&[u8::from(begins_write) | (edit as u8) << 1, state])?;
         self.bytes(event.key)?;
+
         if let Now::Value(value) = event.now {
             self.u32(value.len())?;
             self.stamp(value.stamp())?;
             let mut pieces = value.pieces().take_while(|_| !is_shared);
             pieces.try_for_each(|piece| self.bytes(piece))?;
         }
+
         self.bytes(&[u8::from(event.previous.is_some())])?;
         let Some(previous) = event.previous else {
             return Ok(());
@@ -166,6 +170,7 @@ impl Reader<'_> {
         {
             return Err(invalid("it has forgotten changes that were never made"));
         }
+
         let (mut changes, mut later) = (Vec::new(), BTreeMap::new());
         let mut newest = last.index;
         for _ in 0..self.u64()? {
@@ -180,6 +185,7 @@ impl Reader<'_> {
             let Some(change) = change.filter(|_| store.is_some()) else {
                 continue;
             };
+
             later.remove(&change.key);
             if let Some(previous) = &change.previous
                 && previous.len() >= CHUNK
@@ -189,14 +195,19 @@ impl Reader<'_> {
             }
             changes.push(change);
         }
+
         let mut history = History::after(forgotten);
         history.retention = Some(retention);
-        history.earned = self.extension.as_ref().map(|it| it.earned(last)).transpose()?;
+        history.earned =
+            self.extension.as_ref().map(|extension| extension.earned(last)).transpose()?;
         while let Some(change) = changes.pop() {
             history.push(Event {
                 revision: change.revision,
                 key: &change.key,
-                now: change.now.as_ref().map_or_else(|it| *it, |it| Now::Value(it.by_ref())),
+                now: change
+                    .now
+                    .as_ref()
+                    .map_or_else(|removal| *removal, |value| Now::Value(value.by_ref())),
                 previous: change.previous.as_ref().map(Value::by_ref),
                 meta: change.meta,
             });
@@ -212,7 +223,7 @@ impl Reader<'_> {
                 self.with_bytes(len.into(), Key::new)
             };
             let (first, end, revision) = (key()?, key()?, self.u64()?);
-            if spans.last().is_some_and(|(_, (former, _))| *former >= first)
+            if spans.last().is_some_and(|(_, (previous_end, _))| *previous_end >= first)
                 || first > end
                 || first.len().max(end.len()) > MAX_KEY
                 || revision > last.index
@@ -245,6 +256,7 @@ impl Reader<'_> {
             begins_write: flags & 1 == 1,
         };
         let key = self.with_bytes(key_len, Key::new)?;
+
         let now = match state {
             DELETED => Some(Err(Now::Deleted)),
             EXPIRED => Some(Err(Now::Expired)),
@@ -255,23 +267,25 @@ impl Reader<'_> {
                 }
                 match state {
                     VALUE => Some(Ok(self.value(len, stamp)?)),
-                    _ => later(&key).map(|it| shared(it, len, stamp)).transpose()?.map(Ok),
+                    _ => later(&key).map(|value| shared(value, len, stamp)).transpose()?.map(Ok),
                 }
             }
             _ => return Err(invalid(MALFORMED)),
         };
+
         let previous = match (self.array()?, meta.edit) {
             ([0], Edit::Replace) => None,
             ([1], edit) => {
                 let (len, stamp) = (self.value_len()?, self.stamp(details.since, last)?);
-                let has_stamp = self.etcd.is_some_and(|it| revision > it.since);
+                let has_stamp = self.etcd.is_some_and(|etcd| revision > etcd.since);
                 if stamp != has_stamp.then(|| Stamp::visible(stamp, details.ordered_since)) {
                     return Err(invalid(BAD_STAMP));
                 }
-                self.previous(edit, (len, stamp), now.as_ref().map(|it| it.as_ref().ok()))?
+                self.previous(edit, (len, stamp), now.as_ref().map(|state| state.as_ref().ok()))?
             }
             _ => return Err(invalid(MALFORMED)),
         };
+
         Ok(now.map(|now| Change { revision, key, now, previous, meta }))
     }
 
@@ -289,7 +303,8 @@ impl Reader<'_> {
             Edit::Overwrite => {
                 for _ in 0..self.u32()? {
                     let offset = self.u32()?;
-                    let follows = pages.last().is_none_or(|(former, _)| *former < offset);
+                    let follows =
+                        pages.last().is_none_or(|(previous_offset, _)| *previous_offset < offset);
                     if !follows || offset >= len || !offset.is_multiple_of(CHUNK) {
                         return Err(invalid(MALFORMED));
                     }
@@ -297,6 +312,7 @@ impl Reader<'_> {
                 }
             }
         }
+
         let earlier = |now: Option<&Value>| now?.reverted(len, pages, stamp);
         let previous = now.map(|now| earlier(now).ok_or_else(|| invalid(MALFORMED)));
         previous.transpose()
@@ -305,7 +321,7 @@ impl Reader<'_> {
 
 /// A later value of a key, with the stamp that a change gave it.
 fn shared(later: Option<Value>, len: usize, stamp: Option<Stamp>) -> io::Result<Value> {
-    let value = later.filter(|it| len >= CHUNK && is_same(it.by_ref(), len, stamp));
+    let value = later.filter(|value| len >= CHUNK && is_same(value.by_ref(), len, stamp));
     let mut value = value.ok_or_else(|| invalid("a change refers to a value that is missing"))?;
     if value.stamp() != stamp {
         value.restamp(stamp);

@@ -185,6 +185,7 @@ impl Snapshot {
             WITH_USERS => input.users(last)?,
             _ => Users::default(),
         };
+
         let store = match version {
             PLAIN => input.store(|_| Ok(None), |_, _| Ok(()))?,
             DETAILED | WITH_USERS => input.detailed_store(last, !users.is_empty())?,
@@ -197,12 +198,14 @@ impl Snapshot {
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
+
         let mut keyspace = Keyspace { db0: store, last_write: last.index, ..Keyspace::default() };
         let redis = input.has_collections().then(|| input.redis_state(&mut keyspace, last));
         let redis = redis.transpose()?.unwrap_or_default();
-        if input.etcd.is_some_and(|it| it.since.max(it.compacted) > last.index) {
+        if input.etcd.is_some_and(|etcd| etcd.since.max(etcd.compacted) > last.index) {
             return Err(invalid("its last compaction lies in the future"));
         }
+
         let mut state = Self {
             last,
             session_ttl_ms: limits.session_ttl_ms,
@@ -215,12 +218,14 @@ impl Snapshot {
             etcd: input.etcd,
             compactions: Default::default(),
         };
+
         if state.version >= cluster_version::DATABASES {
             input.databases(&mut state)?;
             if input.unix_offset_ms != state.keyspace.clock.offset_ms {
                 return Err(invalid("it has two offsets of the Unix clock"));
             }
         }
+
         state.sessions = input.sessions(last, !state.users.is_empty())?;
         if let Some(extension) = input.extension.take() {
             state.keyspace.division = Some(extension.division);
@@ -239,6 +244,7 @@ impl Writer<'_> {
             self.extension(state)?;
         }
         self.bytes(&MAGIC)?;
+
         if let Some(maintenance) = state.maintenance {
             self.u32(match state.version {
                 ..cluster_version::QUOTA => WITH_MAINTENANCE,
@@ -254,12 +260,17 @@ impl Writer<'_> {
                 self.bytes(&[quota.len() as u8])?;
                 self.bytes(&quota)?;
             }
-            state.etcd.iter().flat_map(etcd::State::numbers).try_for_each(|it| self.u64(it))?;
+            state
+                .etcd
+                .iter()
+                .flat_map(etcd::State::numbers)
+                .try_for_each(|number| self.u64(number))?;
             if state.version >= cluster_version::DATABASES {
                 self.u64(maintenance.imported)?;
                 self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
             }
         }
+
         let details = state.keyspace.db0.details();
         let has_users = !state.users.is_empty();
         self.u32(match details {
@@ -273,12 +284,14 @@ impl Writer<'_> {
             self.u32(users.len())?;
             self.bytes(&users)?;
         }
+
         match details {
             Some(details) => {
                 self.detailed_store(&state.keyspace.db0, details, has_users, state.etcd)?
             }
             None => self.store(&state.keyspace.db0, |_, _| Ok(()))?,
         }
+
         if state.version >= cluster_version::REDIS {
             self.redis_state(state)?;
         }
@@ -322,7 +335,7 @@ impl Writer<'_> {
             self.u32(collection.as_ref().map_or(len, |_| COLLECTION))?;
             stamp(self, value)?;
             self.bytes(&key)?;
-            collection.iter().try_for_each(|it| self.collection(it))?;
+            collection.iter().try_for_each(|collection| self.collection(collection))?;
             value.pieces().try_for_each(|piece| self.bytes(piece))?;
         }
         Ok(())
@@ -332,6 +345,7 @@ impl Writer<'_> {
         let live = || state.sessions.live(state.last.time_ms, state.session_ttl_ms);
         self.u64(state.sessions.duplicates())?;
         self.u64(live().count() as u64)?;
+
         let mut encoded = Vec::new();
         for (id, session) in live() {
             self.u64(id)?;
@@ -379,6 +393,7 @@ impl<'a> Reader<'a> {
             unix_offset_ms: None,
             database: 0,
         };
+
         let mut magic = reader.array()?;
         if magic == codec::extension::MAGIC {
             reader.extension = Some(reader.extension()?);
@@ -417,13 +432,18 @@ impl<'a> Reader<'a> {
         if self.cluster_version < cluster_version::MAINTENANCE {
             return Ok((version, None));
         }
+
         let mut maintenance = MaintenanceState {
             offset: self.u64()?,
             imported: 0,
-            eviction_threshold: self.extension.as_ref().and_then(|it| it.eviction_threshold),
+            eviction_threshold: self
+                .extension
+                .as_ref()
+                .and_then(|extension| extension.eviction_threshold),
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
+
         if self.is_v6_or_newer() {
             self.etcd = Some(etcd::State {
                 since: self.u64()?,
@@ -436,8 +456,10 @@ impl<'a> Reader<'a> {
             if maintenance.imported > maintenance.offset {
                 return Err(invalid("its imports have added more than its offset"));
             }
-            self.unix_offset_ms = Some(self.u64()?.cast_signed()).filter(|it| *it != i64::MIN);
+            self.unix_offset_ms =
+                Some(self.u64()?.cast_signed()).filter(|offset_ms| *offset_ms != i64::MIN);
         }
+
         self.is_forked = maintenance.offset_of_forks() > 0;
         match self.u32()? {
             version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),
@@ -496,15 +518,17 @@ impl<'a> Reader<'a> {
         Ok(At { index: self.u64()?, time_ms: self.u64()? })
     }
 
-    /// Reads keys and values. `stamp` reads a stamp if the format has one; `noted` validates it.
+    /// Reads keys and values. `stamp` reads a stamp if the format has one. `visit` gets each key
+    /// with its stamp, and may refuse it.
     fn store(
         &mut self,
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
-        mut noted: impl FnMut(&MapKey, Option<Stamp>) -> Result<(), String>,
+        mut visit: impl FnMut(&MapKey, Option<Stamp>) -> Result<(), String>,
     ) -> io::Result<Store> {
         let mut map = Builder::new();
         let mut totals = Totals::default();
-        let mut last = MapKey::new(b"");
+        let mut previous_key = MapKey::new(b"");
+
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
@@ -514,13 +538,15 @@ impl<'a> Reader<'a> {
             if !is_collection {
                 self.check_string(value_len).map_err(in_item)?;
             }
+
             let stamp = stamp(self)?;
             let key = self.with_bytes(key_len, MapKey::new)?;
-            if key <= last {
+            if key <= previous_key {
                 return Err(in_item("it does not follow the one before it".into()));
             }
-            noted(&key, stamp).map_err(in_item)?;
-            last = key.clone();
+            visit(&key, stamp).map_err(in_item)?;
+            previous_key = key.clone();
+
             let value = match is_collection {
                 true => Value::of_collection(self.collection()?, stamp),
                 false if is_paged => self.value(value_len, stamp)?.into_paged(),
@@ -533,6 +559,7 @@ impl<'a> Reader<'a> {
             totals.insert(&key, &value);
             map.push(key, value);
         }
+
         let mut store = Store::restored(map.finish(), totals);
         store.version = self.cluster_version;
         Ok(store)
@@ -600,6 +627,7 @@ impl<'a> Reader<'a> {
         let lowest_unanswered = self.u64()?;
         let mut session =
             SessionState::restored(owner, last_used, lowest_unanswered).map_err(in_session)?;
+
         for _ in 0..self.u64()? {
             let seq = self.u64()?;
             let reply = self.reply()?;
@@ -615,6 +643,7 @@ impl<'a> Reader<'a> {
         if len > most + REPLY_BESIDES_VALUE {
             return Err(invalid(format!("a reply of {len} bytes is too long")));
         }
+
         // The answers of a transaction may be long.
         let bytes = self.long(len)?;
         let reply = Reply::decode(&bytes).map_err(|error| invalid(format!("a reply: {error}")))?;

@@ -59,7 +59,7 @@ impl Snapshot {
         let last = reader.at()?;
         let users = (version == WITH_USERS).then(|| reader.users(last));
         let users = users.transpose()?.unwrap_or_default();
-        let offset = maintenance.map_or(0, |it| it.offset);
+        let offset = maintenance.map_or(0, |maintenance| maintenance.offset);
         Ok((users, last.index, offset, reader.unix_offset_ms))
     }
 
@@ -132,6 +132,7 @@ impl<'a> Records<'a> {
                 (self.left, self.database) = (self.left - 1, Some(database));
                 return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
             }
+
             if let Some(details) = self.details.as_ref().filter(|_| self.reader.has_collections()) {
                 self.reader.history(details, self.last, None)?;
                 self.database = self.reader.next_database(database)?;
@@ -148,8 +149,9 @@ impl<'a> Records<'a> {
         let (key_len, value_len) = (reader.u32()?, reader.stored_len()?.0);
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
-        let stamp = self.details.as_ref().map(|it| reader.stamp(it.since, self.last));
+        let stamp = self.details.as_ref().map(|details| reader.stamp(details.since, self.last));
         let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
+
         let key = reader.bytes(key_len)?.into();
         let content = if value_len == COLLECTION && reader.has_collections() {
             Content::Collection(reader.collection()?)

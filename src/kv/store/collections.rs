@@ -44,6 +44,7 @@ impl Store {
         if value.kind() != Some(kind) {
             return None;
         }
+
         // Taken out of the map, its nodes are unshared and are changed in place.
         let first_end = value.first_field_end();
         self.totals.remove(key, value);
@@ -92,8 +93,11 @@ impl Store {
         if self.totals.redis_only == 0 {
             return None;
         }
+
         let compared = transaction.conditions.iter();
-        let compared = compared.filter(|it| matches!(it.test, TestOf::Value(_))).map(|it| &it.key);
+        let compared = compared
+            .filter(|condition| matches!(condition.test, TestOf::Value(_)))
+            .map(|condition| &condition.key);
         let steps = transaction.then.iter().chain(&transaction.otherwise);
         let read = steps.filter_map(|step| match step {
             StepOf::Get { key }

@@ -36,15 +36,18 @@ impl Store {
             cursor.large.extend(next.map(|next| (key, next)));
             return true;
         }
+
         if cursor.index_rank.is_none() && cursor.rank < self.len() {
             cursor.rank = self.reallocate_leaf(cursor, has_copy);
             return true;
         }
+
         if has_copy {
             return false;
         }
         let rank = cursor.index_rank.unwrap_or(0);
-        cursor.index_rank = self.details.as_mut().and_then(|it| it.deadlines.reallocate(rank));
+        cursor.index_rank =
+            self.details.as_mut().and_then(|details| details.deadlines.reallocate(rank));
         cursor.index_rank.is_some()
     }
 
@@ -62,6 +65,7 @@ impl Store {
                 let until = value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
                 details.deadlines.share_key(key, until, value.first_field_end());
             }
+
             let mut piece = Some(0);
             if value.size() > MAX_WITH_LEAF {
                 large.extend(piece.take().map(|piece| (key.clone(), piece)));
@@ -70,6 +74,7 @@ impl Store {
                 piece = value.reallocate(from);
             }
         };
+
         self.map.tree_mut().reallocate(cursor.rank, &mut visit)
     }
 }

@@ -44,6 +44,7 @@ impl Store {
             Some(value) => value.to_bytes(),
             None => Bytes::from_static(b"0"),
         };
+
         // The step pays for the number before the addition can fail. If failed steps were free, one
         // short transaction could make every replica parse a long number 10,000 times.
         allowance.copy(present.len())?;

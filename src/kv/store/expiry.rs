@@ -83,6 +83,7 @@ impl Deadlines {
             index_bytes,
             end_sum,
         } = self;
+
         keys_by_end.save();
         hashes_by_end.save();
         Savepoint {
@@ -132,6 +133,7 @@ impl Deadlines {
                 index.insert(Deadline::new(end, key), ());
             }
         };
+
         match until {
             Until::Deleted => {}
             Until::Time(end) => share(&mut self.keys_by_end, end),
@@ -164,9 +166,9 @@ impl Deadlines {
 
     /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
-        let key = self.keys_by_end.nth(0).map(|(it, ())| it.end());
+        let key = self.keys_by_end.nth(0).map(|(deadline, ())| deadline.end());
         let lease = self.leases_by_end.nth(0).map(|((end, _), ())| *end);
-        let field = self.hashes_by_end.nth(0).map(|(it, ())| it.end());
+        let field = self.hashes_by_end.nth(0).map(|(deadline, ())| deadline.end());
         let end = key.into_iter().chain(lease).chain(field).min()?;
         end.checked_add(1)
     }
@@ -193,7 +195,7 @@ impl Deadlines {
 
     /// The key or lease that has expired first at `now_ms`; of equals, the lease.
     pub fn due(&self, now_ms: u64) -> Option<Due> {
-        let first_key = self.keys_by_end.nth(0).map(|(it, ())| it.end());
+        let first_key = self.keys_by_end.nth(0).map(|(deadline, ())| deadline.end());
         match self.leases_by_end.nth(0) {
             Some((&(end, id), ())) if first_key.is_none_or(|key| end <= key) => {
                 (end < now_ms).then_some(Due::Lease(id))
@@ -227,13 +229,13 @@ impl Deadlines {
 
     /// Whether more than `count` keys have expired at `now_ms`.
     pub fn are_more_keys_due(&self, count: usize, now_ms: u64) -> bool {
-        self.keys_by_end.nth(count).is_some_and(|(it, ())| it.end() < now_ms)
+        self.keys_by_end.nth(count).is_some_and(|(deadline, ())| deadline.end() < now_ms)
     }
 
     /// The hashes with fields that have expired at `now_ms`.
     pub fn due_hashes(&self, now_ms: u64) -> impl Iterator<Item = MapKey> {
         let all = (0..).map_while(|rank| self.hashes_by_end.nth(rank));
-        all.map_while(move |(it, ())| (it.end() < now_ms).then(|| it.key()))
+        all.map_while(move |(deadline, ())| (deadline.end() < now_ms).then(|| deadline.key()))
     }
 
     /// What the keys with a TTL or a lease add to the store's usage.
@@ -246,6 +248,7 @@ impl Deadlines {
         if from == to {
             return;
         }
+
         let bytes = DEADLINE_OVERHEAD + key.len() as u64;
         self.index_bytes += bytes * u64::from(to != Until::Deleted);
         self.index_bytes -= bytes * u64::from(from != Until::Deleted);
@@ -255,6 +258,7 @@ impl Deadlines {
         self.end_sum = self.end_sum + end(to) - end(from);
         self.leased_keys += usize::from(matches!(to, Until::Lease(_)));
         self.leased_keys -= usize::from(matches!(from, Until::Lease(_)));
+
         match from {
             Until::Deleted => {}
             Until::Time(end) => drop(self.keys_by_end.remove(&Deadline::new(end, key))),
@@ -374,7 +378,7 @@ impl Deadlines {
 
     /// The key with a TTL that has this rank in the order of expiry.
     pub fn nth_key(&self, rank: usize) -> Option<MapKey> {
-        self.keys_by_end.nth(rank).map(|(it, ())| it.key())
+        self.keys_by_end.nth(rank).map(|(deadline, ())| deadline.key())
     }
 
     /// How many keys have a lease.

@@ -21,27 +21,27 @@ pub(in crate::kv) const STEP_GROWTH: u64 = 512;
 impl Store {
     /// The bytes that count against the quota.
     pub fn usage(&self) -> u64 {
-        let index = self.details().map(|it| it.deadlines.index_bytes());
+        let index = self.details().map(|details| details.deadlines.index_bytes());
         self.contents() + index.unwrap_or(0)
     }
 
     /// The usage without the index of deadlines. Giving a key a TTL is a way to free memory, so it
     /// may use the quota's [margin](crate::kv::policy::quota::margin).
     pub fn contents(&self) -> u64 {
-        let leases = self.details().map_or(0, |it| it.deadlines.leases());
+        let leases = self.details().map_or(0, |details| details.deadlines.leases());
         self.totals.charge(self.version) + leases as u64 * LEASE_OVERHEAD
     }
 
     /// Whether more than `count` keys, or more than `count` hash fields, are overdue.
     pub fn has_more_overdue(&self, count: usize, at: At) -> bool {
-        let Some(deadlines) = self.details().map(|it| &it.deadlines) else {
+        let Some(deadlines) = self.details().map(|details| &details.deadlines) else {
             return false;
         };
         let mut fields = 0;
         deadlines.are_more_keys_due(count, at.time_ms)
             || deadlines.due_hashes(at.time_ms).any(|key| {
-                let hash = self.map.get(&key).and_then(|it| it.expiring_hash());
-                fields += hash.map_or(1, |it| it.count_expired(at.time_ms));
+                let hash = self.map.get(&key).and_then(|value| value.expiring_hash());
+                fields += hash.map_or(1, |hash| hash.count_expired(at.time_ms));
                 fields > count
             })
     }
@@ -66,7 +66,7 @@ impl Store {
 
     fn has_backlog(&self, at: At) -> bool {
         let deadlines = self.details().map(|details| &details.deadlines);
-        deadlines.is_some_and(|it| it.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
+        deadlines.is_some_and(|deadlines| deadlines.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
     }
 
     /// Deletes the overdue keys that `op` compares. Such a key may be a lock whose holder has died.
@@ -78,7 +78,9 @@ impl Store {
         };
         match op {
             OpOf::Cas { key, .. } => expire(key),
-            OpOf::Transact(it) => it.conditions.iter().for_each(|it| expire(it.key)),
+            OpOf::Transact(transaction) => {
+                transaction.conditions.iter().for_each(|condition| expire(condition.key))
+            }
             _ => {}
         }
     }
@@ -90,7 +92,9 @@ pub(in crate::kv) fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limi
         matches!(step, StepOf::Overwrite { .. } | StepOf::Copy { .. } | StepOf::AddDecimal { .. })
     };
     let derived = match op {
-        OpOf::Transact(it) if it.then.iter().chain(&it.otherwise).any(is_derived) => {
+        OpOf::Transact(transaction)
+            if transaction.then.iter().chain(&transaction.otherwise).any(is_derived) =>
+        {
             2 * limits.max_answers()
         }
         _ => 0,
@@ -103,7 +107,7 @@ impl<B> OpOf<B> {
     /// The most steps that the operation takes.
     fn steps(&self) -> usize {
         match self {
-            Self::Transact(it) => it.then.len().max(it.otherwise.len()),
+            Self::Transact(transaction) => transaction.then.len().max(transaction.otherwise.len()),
             _ => 1,
         }
     }
@@ -117,7 +121,8 @@ impl<B> OpOf<B> {
     /// Whether the operation may give an existing key a TTL or a lease.
     pub(in crate::kv) fn sets_expiry(&self) -> bool {
         let sets = |step: &StepOf<B>| matches!(step, StepOf::Expire { .. });
-        matches!(self, Self::Transact(it) if it.then.iter().chain(&it.otherwise).any(sets))
+        matches!(self, Self::Transact(transaction)
+            if transaction.then.iter().chain(&transaction.otherwise).any(sets))
     }
 
     /// Whether there is a state in which the operation adds to the store's contents.
@@ -142,7 +147,9 @@ impl<B> OpOf<B> {
         match self {
             Self::Get { .. } | Self::Delete { .. } | Self::ChangeUsers(_) => false,
             Self::Put { .. } | Self::Append { .. } | Self::Cas { .. } => true,
-            Self::Transact(it) => it.then.iter().chain(&it.otherwise).any(may_grow),
+            Self::Transact(transaction) => {
+                transaction.then.iter().chain(&transaction.otherwise).any(may_grow)
+            }
         }
     }
 }

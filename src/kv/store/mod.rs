@@ -115,7 +115,7 @@ impl Details {
     /// Refuses a lease from before the last fork. The discarded history may have ended it, and
     /// given its locks to others.
     pub fn check_current(&self, lease: LeaseId) -> Result<(), Failure> {
-        if self.deadlines.lease(lease).map_or(lease, |it| it.granted) < self.since {
+        if self.deadlines.lease(lease).map_or(lease, |lease| lease.granted) < self.since {
             return Err(Failure::NoLease(lease));
         }
         Ok(())
@@ -182,6 +182,7 @@ impl Store {
         if let Some(refusal) = self.refuse_collection(&op) {
             return refusal;
         }
+
         let reply = match op {
             OpOf::Get { key } => Reply::Value(self.get(key)),
             OpOf::Put { key, value } => {
@@ -234,7 +235,8 @@ impl Store {
         limits: &Limits,
     ) {
         while left > 0
-            && let Some(due) = self.details().and_then(|it| next(&it.deadlines, at.time_ms))
+            && let Some(due) =
+                self.details().and_then(|details| next(&details.deadlines, at.time_ms))
         {
             let removed = match due {
                 Due::Key(key) => usize::from(self.remove(at, &key, Now::Expired)),
@@ -248,7 +250,8 @@ impl Store {
     /// Sets [`History::is_earning`], and returns its previous value.
     pub fn set_earning(&mut self, is_earning: bool) -> bool {
         let details = self.details.as_mut();
-        details.is_some_and(|it| std::mem::replace(&mut it.history.is_earning, is_earning))
+        details
+            .is_some_and(|details| std::mem::replace(&mut details.history.is_earning, is_earning))
     }
 
     /// Makes changes that the client of the current command has not asked for.
@@ -310,30 +313,38 @@ impl Store {
             Some((key, place)) => (key, Some(place)),
             None => (MapKey::new(name), None),
         };
+
         let mut stamps = None;
         if let Some(details) = &self.details {
             let former = place.as_deref().map(|value| details.former_stamp(value, until));
-            let stays = former.map_or(Until::Deleted, |former| former.until);
-            let stamp = Stamp::next(former, at.index, until.unwrap_or(stays));
-            stamps = Some((stamp, stays));
+            let former_until = former.map_or(Until::Deleted, |former| former.until);
+            let stamp = Stamp::next(former, at.index, until.unwrap_or(former_until));
+            stamps = Some((stamp, former_until));
         }
         let (value, unshared) = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
+
         let previous = place.as_deref();
         self.totals.insert(name, &value);
         if let Some(previous) = previous {
             self.totals.remove(name, previous);
         }
-        let (new, old) = (value.placeholder(), previous.and_then(Value::placeholder));
-        if let (Some(details), Some((stamp, stayed))) = (&mut self.details, stamps) {
-            details.deadlines.moved(&key, stayed, stamp.until);
+
+        let (new_placeholder, old_placeholder) =
+            (value.placeholder(), previous.and_then(Value::placeholder));
+        if let (Some(details), Some((stamp, former_until))) = (&mut self.details, stamps) {
+            details.deadlines.moved(&key, former_until, stamp.until);
             let (from, to) = (previous.and_then(Value::first_field_end), value.first_field_end());
             details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
-                let unshared = unshared.filter(|_| new.is_none());
-                let (value, previous) = (new.as_ref().unwrap_or(&value), old.as_ref().or(previous));
+                let unshared = unshared.filter(|_| new_placeholder.is_none());
+                let (value, previous) = (
+                    new_placeholder.as_ref().unwrap_or(&value),
+                    old_placeholder.as_ref().or(previous),
+                );
                 details.history.set((at.index, name), (value, previous), unshared);
             }
         }
+
         let cause = Cause {
             // The effect has the event of a collection.
             event: value.kind().map_or(self.event, |_| "").as_bytes(),
@@ -343,6 +354,7 @@ impl Store {
         let effect = value.kind_and_len().map_or(Effect::Set, |(kind, len)| {
             Effect::Changed(kind, len as u64, self.event.as_bytes())
         });
+
         match place {
             Some(place) => *place = value,
             None => {
@@ -408,6 +420,7 @@ impl Store {
         else {
             return false;
         };
+
         let former = details.former_stamp(value, Some(until));
         value.restamp(Some(Stamp { until, ..former }));
         details.deadlines.moved(&stored, former.until, until);
@@ -437,12 +450,14 @@ impl Store {
         let Some((key, previous)) = self.map.remove(key) else {
             return false;
         };
+
         self.totals.remove(&key, &previous);
         let placeholder = previous.placeholder();
         self.notify(at, &key, effect);
+
         if let Some(details) = &mut self.details {
-            let stayed = details.stamp(&previous).until;
-            details.deadlines.moved(&key, stayed, Until::Deleted);
+            let former_until = details.stamp(&previous).until;
+            details.deadlines.moved(&key, former_until, Until::Deleted);
             let first = previous.first_field_end();
             details.deadlines.fields_moved(&key, first, None);
             if self.database == 0 {
@@ -490,7 +505,7 @@ impl Store {
         limits: &Limits,
     ) {
         self.edit(at, key, None, |present, stamp| {
-            let unshared = present.map(|it| unshared_by_append(part.len(), it.is_paged()));
+            let unshared = present.map(|value| unshared_by_append(part.len(), value.is_paged()));
             let value = match present {
                 // Clones in O(1).
                 Some(present) => {
@@ -513,7 +528,7 @@ impl Store {
         parts: &[(usize, &[u8])],
         limits: &Limits,
     ) {
-        let marks_pages = self.details().is_some_and(|it| it.history.retention.is_some());
+        let marks_pages = self.details().is_some_and(|details| details.history.retention.is_some());
         let version = self.version;
         self.edit(at, key, None, |old, stamp| {
             let value = Value::overwritten(old, len, parts, stamp, version);
@@ -588,6 +603,7 @@ impl Store {
                 details.stored_stamp(value).digest(digest);
             }
         }
+
         if let Some(details) = &self.details {
             digest.number(details.since);
             details.deadlines.digest(digest);

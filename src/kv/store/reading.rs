@@ -27,14 +27,16 @@ impl Store {
         let mut items = PageBuilder::default();
         let max_items = at_most(scan.limit, limits.max_scan_items);
         let mut room = at_most(scan.limit_bytes, limits.max_scan_bytes);
+
         for (key, value) in self.map.range(&scan.start[..], scan.end.as_deref()) {
-            let value = Some(value).filter(|it| !scan.keys_only && !it.is_redis_only());
+            let value = Some(value).filter(|value| !scan.keys_only && !value.is_redis_only());
             let value_len = value.map_or(0, Value::len);
             let fits = items.parts.len() < max_items && key.len() + value_len <= room;
             if !fits && !items.parts.is_empty() {
                 page.next = Some(Bytes::copy_from_slice(&key));
                 break;
             }
+
             room = room.saturating_sub(key.len() + value_len);
             weight += Item::OVERHEAD + key.len() + value_len;
             if weight > max_weight {
@@ -42,6 +44,7 @@ impl Store {
             }
             items.push(&key, value);
         }
+
         page.items = items.finish();
         Some(page)
     }
@@ -50,13 +53,13 @@ impl Store {
     pub fn leases(&self, now_ms: u64, from: LeaseId, limit: u32) -> Vec<Lease> {
         let details = self.details().into_iter();
         let leases = details.flat_map(|details| details.deadlines.leases_from(from));
-        let told = leases.map(|(id, lease)| Lease {
+        let listed = leases.map(|(id, lease)| Lease {
             id,
             ttl_ms: lease.ttl_ms,
             left_ms: lease.ends_ms.saturating_sub(now_ms),
             keys: lease.keys.len() as u64,
         });
-        told.take(at_most(limit, MOST_LEASES)).collect()
+        listed.take(at_most(limit, MOST_LEASES)).collect()
     }
 
     /// One page of the keys of a lease, without their values: as many as there is room for, but at
@@ -65,6 +68,7 @@ impl Store {
         let details = self.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let lease = lease.ok_or(Failure::NoLease(id))?;
+
         let mut page = Page::default();
         for (key, ()) in lease.keys.range(start, None) {
             if !page.items.is_empty() && key.len() > room {

@@ -25,8 +25,8 @@ use crate::machine::At;
 fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
     let may_undo_all = if goes_on { StepOf::can_exceed } else { StepOf::can_fail };
     let first_write = steps.iter().position(|step| !step.only_reads());
-    let last_doubtful = steps.iter().rposition(may_undo_all);
-    first_write.zip(last_doubtful).is_some_and(|(write, it)| write < it)
+    let last_fallible = steps.iter().rposition(may_undo_all);
+    first_write.zip(last_fallible).is_some_and(|(write, fallible)| write < fallible)
 }
 
 impl Store {
@@ -43,11 +43,13 @@ impl Store {
         if self.details.is_none() {
             return Reply::NotYet;
         }
-        let held = transaction.conditions.iter().all(|it| self.holds(at.time_ms, it));
+
+        let held = transaction.conditions.iter().all(|condition| self.holds(at.time_ms, condition));
         let steps = if held { transaction.then } else { transaction.otherwise };
         let goes_on = transaction.on_failure == OnFailure::GoOn;
         // Cloning is O(1), but makes each later write copy map nodes.
         let before = may_roll_back(&steps, goes_on).then(|| self.clone());
+
         self.begin();
         let mut allowance = Allowance::new(limits, usize::MAX);
         let (mut outcomes, contents) = (Vec::with_capacity(steps.len()), self.contents());
@@ -66,12 +68,14 @@ impl Store {
                 outcome => outcome.unwrap_or_else(Outcome::Failed),
             };
             outcomes.push(outcome);
+
             budget::end_command(self.contents().saturating_sub(contents));
             // The caller rolls back.
             if budget::check().is_err() {
                 return Reply::Done;
             }
         }
+
         self.settle(at, limits);
         Reply::Transacted(Transacted { revision: at.index, held, outcomes })
     }
@@ -89,7 +93,8 @@ impl Store {
         if let Some(refusal) = self.refuse_transaction(transaction) {
             return Some(refusal);
         }
-        let held = transaction.conditions.iter().all(|it| self.holds(now_ms, it));
+
+        let held = transaction.conditions.iter().all(|condition| self.holds(now_ms, condition));
         let steps = if held { &transaction.then } else { &transaction.otherwise };
         let mut allowance = Allowance::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
@@ -128,7 +133,7 @@ impl Store {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
             self.map
-                .prefetch(keys, |long, value| long.map_or(0, |it| it[0].into()) ^ value.sample());
+                .prefetch(keys, |long, value| long.map_or(0, |key| key[0].into()) ^ value.sample());
         }
     }
 
@@ -137,6 +142,7 @@ impl Store {
         let value = self.map.get(&*condition.key);
         let stamp = value.zip(self.details.as_ref());
         let stamp = stamp.map(|(value, details)| details.stamp(value));
+
         let number =
             |of: fn(Stamp) -> u64, wanted: &u64| condition.is.holds(&stamp.map_or(0, of), wanted);
         match &condition.test {
@@ -246,6 +252,7 @@ impl Store {
             *bytes_left = bytes_left.saturating_sub(bytes);
             keys.push(key);
         }
+
         for key in &keys {
             self.remove(at, key, Now::Deleted);
         }
@@ -330,6 +337,7 @@ impl Store {
                 next = Some(Bytes::copy_from_slice(&key));
                 break;
             }
+
             let too_many = Failure::TooManyKeys(limits.max_scan_items as u64);
             allowance.records = allowance.records.checked_sub(1).ok_or(too_many)?;
             allowance.take(weight)?;
