@@ -24,7 +24,8 @@
 //! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, 5 the Redis
 //! commands (`redis`) with their types (`collection`) and databases, 6 the limit on a request's
 //! work and memory (`budget`) and the etcd requests, 7 the grants and quotas of single
-//! databases, and 8 their channels and stricter reservations.
+//! databases, 8 their channels and stricter reservations, and 9 corrects the results of some Redis
+//! commands.
 //! The leader proposes [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:

@@ -68,11 +68,12 @@ impl Administration {
         Some((principal, command))
     }
 
-    /// The gate's check.
+    /// Validates the command before it enters the log.
     pub(in crate::kv) fn check(&self) -> Result<(), String> {
         if let Some(numbers) = self.numbers() {
             check_seq(numbers.seq, numbers.lowest_unanswered)?;
         }
+
         let (database, op) = match self {
             Self::Execute { database, op, .. } => (database, op),
             Self::ChangeRoles(_, change) => return change.check(),
@@ -108,7 +109,9 @@ impl Administration {
     /// The revision after this command from an administrator, if its own is `next`.
     pub(in crate::kv) fn last_revision(&self, next: u64) -> u64 {
         match self {
-            Self::Import(_, body) => Import::decode(body).map_or(next, |it| it.last_revision(next)),
+            Self::Import(_, body) => {
+                Import::decode(body).map_or(next, |import| import.last_revision(next))
+            }
             _ => next,
         }
     }

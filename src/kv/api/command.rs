@@ -17,15 +17,15 @@ use crate::wire::codec::{self, DecodeError};
 /// index, so an id is never used again.
 pub type SessionId = u64;
 
-/// A command of the store that owns its keys and values, as a client makes it. The entries of the
+/// A command of the store that owns its keys and values, as a client builds it. The entries of the
 /// Raft log contain encoded commands.
 pub type Command = CommandOf<Bytes>;
 
-/// An operation on one key that owns its key and values, as a client makes it.
+/// An operation on one key that owns its key and values, as a client builds it.
 pub type Op = OpOf<Bytes>;
 
 /// A command, generic over the type `B` of its keys and values: [`Bytes`] at the client, which
-/// makes it, and `&[u8]` at the server, which decodes it without a copy.
+/// builds it, and `&[u8]` at the server, which decodes it without a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOf<B> {
     /// Opens a session. If the command is repeated, each copy opens a session; that is harmless,

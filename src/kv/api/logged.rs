@@ -27,6 +27,7 @@ impl<'a> Logged<'a> {
         let Ok((_, [prefix, ..])) = Principal::read(command) else {
             return Self::Native;
         };
+
         let opened = match *prefix {
             redis::request::PREFIX | redis::request::EVALUATED | redis::request::SOLE => {
                 redis::request::Envelope::open(command).map(Self::Redis)

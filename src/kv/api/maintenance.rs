@@ -118,11 +118,13 @@ impl Maintenance {
             }
             _ => return next,
         };
+
         if clock.min(MAX_CLOCK) > next {
             return clock.min(MAX_CLOCK);
         }
-        // This clock or that of an earlier fork is wrong. Adding it still orders two restores of
-        // one backup.
+
+        // This clock or that of an earlier fork is wrong. Adding the time still orders two
+        // restores of one backup.
         next.saturating_add(FALLBACK_JUMP + unix_ms.min(MAX_CLOCK / 1000))
     }
 

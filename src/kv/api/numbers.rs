@@ -1,4 +1,4 @@
-//! What makes a Redis, etcd or administrative command take effect only once.
+//! The numbers that let a Redis, etcd or administrative command take effect only once.
 
 use super::command::SessionId;
 

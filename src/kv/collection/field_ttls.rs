@@ -106,6 +106,7 @@ impl Collection {
         let Some((end, ttls)) = self.field_end(name).zip(self.ttls.as_mut()) else {
             return false;
         };
+
         ttls.by_name.remove(name);
         ttls.by_end.remove(&end_key(end, name));
         self.ttls.take_if(|ttls| ttls.by_name.is_empty());
@@ -151,6 +152,7 @@ impl Collection {
                 *rank -= hidden_before;
             }
         }
+
         let stored_rank = move |rank| rank + gaps.partition_point(|gap| *gap <= rank);
         let ranks = ranks.into_iter().map(stored_rank);
         Ok(ranks.filter_map(|rank| self.nth_field(rank)))

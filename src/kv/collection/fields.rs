@@ -95,8 +95,8 @@ impl Collection {
         if self.is_hidden(name) {
             return None;
         }
-        if let Some(all) = self.integers() {
-            return all.contains(name).then_some(b"");
+        if let Some(integers) = self.integers() {
+            return integers.contains(name).then_some(b"");
         }
         if self.index.is_empty() {
             return self.find_unindexed(name).map(|(_, value)| value);
@@ -119,10 +119,12 @@ impl Collection {
         if !self.index.is_empty() {
             return self.index.put(&index_key(name), value);
         }
+
         let end = self.items.len();
         let ranks = self.find_unindexed(name).map_or(end..end, |(rank, _)| rank..rank + 1);
         self.items.splice(ranks, Some((name, value)));
         let is_new = self.items.len() > end;
+
         if self.items.len() > MAX_UNINDEXED {
             self.move_to_index();
         }
@@ -152,6 +154,7 @@ impl Collection {
         if let Some(existed) = self.remove_integer(name) {
             return existed;
         }
+
         self.persist_field(name);
         let existed = match self.find_unindexed(name) {
             Some((rank, _)) => {
@@ -197,6 +200,7 @@ impl Collection {
             let hash = self.index.get(rank)?.0.first_chunk()?;
             Some(u64::from(u32::from_be_bytes(*hash)))
         };
+
         let start = rank_of(cursor);
         // Names with one hash must be in one page.
         let last = hash_at(start.saturating_add(count - 1));

@@ -27,7 +27,7 @@ fn width_of(number: i64) -> usize {
 }
 
 fn encode(numbers: impl Iterator<Item = i64>, width: usize) -> Vec<u8> {
-    let bytes = numbers.flat_map(|it| it.to_le_bytes().into_iter().take(width));
+    let bytes = numbers.flat_map(|number| number.to_le_bytes().into_iter().take(width));
     bytes.collect()
 }
 
@@ -53,8 +53,8 @@ impl<'a> Integers<'a> {
         while start < end {
             let middle = start.midpoint(end);
             match self.get(middle) {
-                it if it < number => start = middle + 1,
-                it if it > number => end = middle,
+                member if member < number => start = middle + 1,
+                member if member > number => end = middle,
                 _ => return Ok(middle),
             }
         }
@@ -100,7 +100,7 @@ impl Collection {
     #[inline]
     pub(super) fn unindexed(&self) -> &Packed {
         match self.integers() {
-            Some(all) => self.unpacked.get_or_init(|| Box::new(all.to_items())),
+            Some(integers) => self.unpacked.get_or_init(|| Box::new(integers.to_items())),
             None => &self.items,
         }
     }
@@ -110,10 +110,11 @@ impl Collection {
         if self.kind != Kind::Set || !(1..=MAX_INTEGERS).contains(&self.len()) {
             return;
         }
+
         let numbers = self.fields().map(|(member, _)| integer(member));
         let numbers = numbers.collect::<Option<Vec<_>>>();
         // An exceeded budget ends the iteration early.
-        if let Some(mut numbers) = numbers.filter(|it| it.len() == self.len()) {
+        if let Some(mut numbers) = numbers.filter(|numbers| numbers.len() == self.len()) {
             numbers.sort_unstable();
             let width = numbers.iter().copied().map(width_of).fold(1, usize::max);
             self.index = Packed::default();
@@ -132,22 +133,24 @@ impl Collection {
     /// Adds a member to a packed set, and returns whether it is new. `None` if the set is not
     /// packed, or had to be unpacked for this member.
     pub(super) fn add_integer(&mut self, member: &[u8]) -> Option<bool> {
-        let all = self.integers()?;
-        match integer(member).map(|number| (number, all.find(number))) {
+        let integers = self.integers()?;
+        match integer(member).map(|number| (number, integers.find(number))) {
             Some((_, Ok(_))) => Some(false),
-            Some((number, Err(rank))) if all.len() < MAX_INTEGERS => {
-                let width = all.width.max(width_of(number));
-                let mut bytes = match width == all.width {
-                    true => all.bytes.to_vec(),
-                    false => encode(all.iter(), width),
+            Some((number, Err(rank))) if integers.len() < MAX_INTEGERS => {
+                let width = integers.width.max(width_of(number));
+                let mut bytes = match width == integers.width {
+                    true => integers.bytes.to_vec(),
+                    false => encode(integers.iter(), width),
                 };
+
                 let place = rank * width;
                 bytes.splice(place..place, number.to_le_bytes().into_iter().take(width));
                 self.set_integers(width, &bytes);
                 Some(true)
             }
             _ => {
-                (self.items, self.unpacked) = (all.to_items(), Default::default());
+                // The member is no integer, or the set is full.
+                (self.items, self.unpacked) = (integers.to_items(), Default::default());
                 if self.items.len() > MAX_UNINDEXED {
                     self.move_to_index();
                 }
@@ -159,8 +162,8 @@ impl Collection {
     /// Removes a member of a packed set, and returns whether it existed. `None` if the set is not
     /// packed.
     pub(super) fn remove_integer(&mut self, member: &[u8]) -> Option<bool> {
-        let all @ Integers { width, bytes } = self.integers()?;
-        let Some(rank) = integer(member).and_then(|number| all.find(number).ok()) else {
+        let integers @ Integers { width, bytes } = self.integers()?;
+        let Some(rank) = integer(member).and_then(|number| integers.find(number).ok()) else {
             return Some(false);
         };
         let rest = [&bytes[..rank * width], &bytes[(rank + 1) * width..]].concat();

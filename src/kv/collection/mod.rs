@@ -101,8 +101,8 @@ impl Collection {
 
     /// The number of elements, fields, members or stream entries.
     pub fn len(&self) -> usize {
-        if let Some(all) = self.integers() {
-            return all.len();
+        if let Some(integers) = self.integers() {
+            return integers.len();
         }
         match self.kind {
             Kind::Hash | Kind::Set => self.items.len() + self.index.len() - self.count_hidden(),
@@ -148,14 +148,14 @@ impl Collection {
     /// Replaces a range of a list's elements by one element or none.
     pub fn splice(&mut self, ranks: Range<usize>, element: Option<&[u8]>) {
         if !ranks.is_empty() || element.is_some() {
-            self.items.splice(ranks, element.map(|it| (it, &b""[..])));
+            self.items.splice(ranks, element.map(|element| (element, &b""[..])));
             self.is_changed = true;
         }
     }
 
     /// Checks the invariants of a collection from a snapshot.
     pub(super) fn is_valid(&self) -> bool {
-        let is_sorted = |all: &Packed| all.iter().is_sorted_by(|a, b| a.0 < b.0);
+        let is_sorted = |sequence: &Packed| sequence.iter().is_sorted_by(|a, b| a.0 < b.0);
         let is_consistent = match self.kind {
             Kind::List => self.index.is_empty(),
             Kind::Hash | Kind::Set => {
@@ -164,9 +164,11 @@ impl Collection {
             Kind::SortedSet => is_sorted(&self.items) && self.has_valid_scores(),
             Kind::Stream => is_sorted(&self.items),
         };
+
         let are_valid = |ttls: &FieldTtls| {
             is_sorted(&ttls.by_name) && is_sorted(&ttls.by_end) && self.has_valid_ttls(ttls)
         };
+
         self.exists()
             && is_sorted(&self.index)
             && is_consistent
@@ -175,14 +177,14 @@ impl Collection {
 
     /// Everything that the collection stores.
     pub(super) fn sequences(&self) -> impl Iterator<Item = &Packed> {
-        let ttls = self.ttls.iter().flat_map(|it| [&it.by_name, &it.by_end]);
+        let ttls = self.ttls.iter().flat_map(|ttls| [&ttls.by_name, &ttls.by_end]);
         [&self.items, &self.index].into_iter().chain(ttls)
     }
 
     /// Moves the leaf that holds an entry to new memory. Entries are counted across all
     /// [`sequences`](Self::sequences). Returns the first entry of the next leaf, if there is one.
     pub(super) fn reallocate(&mut self, entry: usize) -> Option<usize> {
-        let ttls = self.ttls.iter_mut().flat_map(|it| [&mut it.by_name, &mut it.by_end]);
+        let ttls = self.ttls.iter_mut().flat_map(|ttls| [&mut ttls.by_name, &mut ttls.by_end]);
         let (mut first, mut next) = (0, usize::MAX);
         for sequence in [&mut self.items, &mut self.index].into_iter().chain(ttls) {
             if (first..first + sequence.len()).contains(&entry) {

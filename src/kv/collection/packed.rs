@@ -324,16 +324,19 @@ impl Packed {
     pub fn splice(&mut self, ranks: Range<usize>, new: Option<Entry>) {
         budget::work(SPLICE_WORK);
         new.inspect(|entry| charge_entry(*entry));
+
         let mut siblings = self.splice_below(ranks, new);
         if !siblings.is_empty() {
             siblings.insert(0, mem::take(self));
             *self = Self::above(siblings);
         }
+
         while let Some(Node::Branch(children)) = &self.node
             && children.len() < 2
         {
             *self = children.first().cloned().unwrap_or_default();
         }
+
         // The quota charges a sequence that fits into one leaf for no branch.
         if matches!(self.node, Some(Node::Branch(_))) && fits(self.bytes, self.len) {
             let bytes = Vec::from_iter(self.pieces()).concat();
@@ -347,21 +350,25 @@ impl Packed {
             return self.splice_leaf(ranks, new);
         };
         let children = Arc::make_mut(children);
+
         let mut start = ranks.start;
         let place = child_at(children, &mut start);
         let own = ranks.len().min(children[place].len - start);
-        let mut left = ranks.len() - own;
-        while left > 0 {
+
+        // The rest of the range lies in the following children.
+        let mut remaining = ranks.len() - own;
+        while remaining > 0 {
             let next = &mut children[place + 1];
-            let count = left.min(next.len);
+            let count = remaining.min(next.len);
             if count == next.len {
                 children.remove(place + 1);
             } else {
                 let siblings = next.splice_below(0..count, None);
                 children.splice(place + 2..place + 2, siblings);
             }
-            left -= count;
+            remaining -= count;
         }
+
         let siblings = children[place].splice_below(start..start + own, new);
         if !siblings.is_empty() {
             children.splice(place + 1..place + 1, siblings);
@@ -369,14 +376,17 @@ impl Packed {
         if children[place].is_empty() {
             children.remove(place);
         }
+
         merge_next(children, place);
         merge_next(children, place.wrapping_sub(1));
         let half = children.len() / 2;
         let sibling = (children.len() > WIDTH).then(|| Self::branch(children.split_off(half)));
+
         // The quota does not count spare capacity.
         if children.capacity() > children.len() + children.len() / 4 {
             *children = moved(children);
         }
+
         self.recount();
         sibling.into_iter().collect()
     }
@@ -386,6 +396,7 @@ impl Packed {
             Some(Node::Leaf(leaf)) => &leaf[..],
             _ => &[],
         };
+
         let added = new.map_or(0, |(key, value)| key.len() + value.len() + 10);
         // A large entry is alone in its leaf, and must not be copied for a neighbour. Splitting the
         // last leaf in the middle would leave a queue or a stream with half-empty leaves.
@@ -396,6 +407,7 @@ impl Packed {
             own.splice_leaf(0..0, Some(entry));
             return vec![if ranks.start == 0 { mem::replace(self, own) } else { own }];
         }
+
         let from = if ranks.start == self.len { &[] } else { after(old, ranks.start) };
         let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
         let mut buffer = [0; 2 * MAX_NUMBER_BYTES];
@@ -406,12 +418,15 @@ impl Packed {
         let parts = [before, entry[0], entry[1], entry[2], rest];
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
         let len = self.len - ranks.len() + usize::from(new.is_some());
+
         if !fits(bytes, len) {
             let mut leaves = Vec::new();
             split_leaf(&parts.concat(), len, &mut leaves);
             *self = leaves.remove(0);
             return leaves;
         }
+
+        // An unshared leaf that keeps its size is changed in place.
         let offset = before.len();
         let is_unshared = matches!(&self.node, Some(Node::Leaf(leaf)) if leaf.is_unique());
         if len == 0 {
@@ -454,7 +469,7 @@ impl Packed {
         while level.len() > 1 {
             let mut rest = level.into_iter();
             let parent = |_| Self::branch(rest.by_ref().take(WIDTH).collect());
-            level = (0..usize::MAX).map(parent).take_while(|it| !it.is_empty()).collect();
+            level = (0..usize::MAX).map(parent).take_while(|branch| !branch.is_empty()).collect();
         }
         level.pop().unwrap_or_default()
     }
@@ -579,6 +594,7 @@ impl<'a> DoubleEndedIterator for Iter<'a> {
             self.back.reserve(count);
             self.back.extend(entries.take(count));
         }
+
         let entry = self.back.pop()?;
         self.charge(entry)
     }
@@ -598,6 +614,7 @@ impl Builder {
     pub fn push(&mut self, entry: Entry) {
         budget::work(ENTRY_WORK);
         charge_entry(entry);
+
         let before = self.bytes.len();
         encode(entry, &mut self.bytes);
         if !fits(self.bytes.len(), self.len + 1) {

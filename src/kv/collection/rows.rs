@@ -140,7 +140,7 @@ fn decimal(word: &[u8]) -> Option<u64> {
 }
 
 fn number(word: &[u8]) -> Result<u64, String> {
-    let number = decimal(word).filter(|it| i64::try_from(*it).is_ok());
+    let number = decimal(word).filter(|number| i64::try_from(*number).is_ok());
     number.ok_or_else(|| not(word, "a whole number"))
 }
 
@@ -181,8 +181,10 @@ impl Collection {
     pub fn rows(&self) -> Box<dyn Iterator<Item = (RowType, Row<'_>)> + '_> {
         let all = 0..self.len();
         match self.kind {
-            Kind::List => Box::new(self.elements(all).map(|it| (RowType::List, vec![it.into()]))),
-            Kind::Set => Box::new(self.fields().map(|it| (RowType::Set, vec![it.0.into()]))),
+            Kind::List => {
+                Box::new(self.elements(all).map(|element| (RowType::List, vec![element.into()])))
+            }
+            Kind::Set => Box::new(self.fields().map(|field| (RowType::Set, vec![field.0.into()]))),
             Kind::Hash => Box::new(self.fields().map(|(field, value)| {
                 let mut row = vec![field.into(), value.into()];
                 row.extend(self.field_ttl(field).map(text));
@@ -202,13 +204,15 @@ impl Collection {
     }
 
     fn state_rows(&self) -> impl Iterator<Item = (RowType, Row<'_>)> {
-        let it = self.counters();
-        let counters = vec![text(it.last), text(it.max_deleted), text(it.added)];
+        let counters = self.counters();
+        let counters = vec![text(counters.last), text(counters.max_deleted), text(counters.added)];
+
         let groups = self.groups().map(|(name, group)| {
             let read = group.read.map(text).unwrap_or_default();
             let row = vec![name.into(), text(group.last_delivered), read];
             (RowType::Group, row)
         });
+
         let consumers = self.groups().flat_map(|(group, _)| {
             self.consumers(group).map(move |(name, times)| {
                 let mut row = vec![group.into(), name.into(), text(times.seen_ms)];
@@ -219,15 +223,17 @@ impl Collection {
                 (RowType::IdleConsumer, row)
             })
         });
+
         let pending = self.groups().flat_map(move |(group, _)| {
             let ids = self.pending_ids(group, None, Id::MIN..=Id::MAX);
             ids.map(move |id| {
-                let it = self.pending(group, id).unwrap_or_default();
-                let mut row = vec![group.into(), text(id), it.consumer.into()];
-                row.extend([text(it.delivered_ms), text(it.deliveries)]);
+                let pending = self.pending(group, id).unwrap_or_default();
+                let mut row = vec![group.into(), text(id), pending.consumer.into()];
+                row.extend([text(pending.delivered_ms), text(pending.deliveries)]);
                 (RowType::Pending, row)
             })
         });
+
         let counters = iter::once((RowType::Counters, counters));
         counters.chain(groups).chain(consumers).chain(pending)
     }

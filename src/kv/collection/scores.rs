@@ -53,11 +53,13 @@ impl Collection {
     /// A sorted set of distinct members. This is much faster than adding them one by one.
     pub(in crate::kv) fn of_scored(mut members: Vec<(&[u8], f64)>) -> Result<Self, Exceeded> {
         Self::sort_scored(&mut members)?;
+
         let mut items = Builder::default();
         for (member, score) in &members {
             items.push((&item_key(member, *score), b""));
             budget::check()?;
         }
+
         let (items, mut index) = (items.finish(), Packed::default());
         if needs_index(&items) {
             let hashes = members.iter().map(|(member, _)| hashed(member).0);
@@ -67,12 +69,14 @@ impl Collection {
             order.sort_unstable_by(|a, b| {
                 a.0.cmp(&b.0).then_with(|| member(a.1).0.cmp(member(b.1).0))
             });
+
             let order = order.into_iter().take_while(|_| budget::check().is_ok());
             index = index_of(order.map(|(hash, place)| {
                 let (member, score) = member(place);
                 ((hash, member), sortable(score).to_be_bytes())
             }));
         }
+
         budget::check().map(|()| Self::of(Kind::SortedSet, items, index))
     }
 
@@ -89,12 +93,14 @@ impl Collection {
         if old == Some(score) {
             return;
         }
+
         self.is_changed = true;
         if let Some(old) = old {
             self.items.remove(&item_key(member, old));
         }
         let key = item_key(member, score);
         self.items.put(&key, b"");
+
         if !self.index.is_empty() {
             self.index.put(&index_key(member), &key[..SCORE]);
         } else if needs_index(&self.items) {
@@ -141,6 +147,7 @@ impl Collection {
         } else {
             self.index_without(ranks.clone())
         };
+
         if budget::check().is_ok() {
             self.index = index;
             self.splice(ranks, None);
@@ -160,6 +167,7 @@ impl Collection {
                 .filter(|(key, score)| !removed.contains(&(*score, &key[HASH..])))
                 .collect();
         }
+
         let mut index = self.index.clone();
         for (member, _) in self.scored(ranks) {
             index.remove(&index_key(member));
@@ -173,11 +181,13 @@ impl Collection {
         if !self.items.iter().all(|(key, _)| is_score(key) && is_canonical(key)) {
             return false;
         }
+
         let mut members = self.items.iter().map(scored);
         if self.index.is_empty() {
             let mut seen = BTreeSet::new();
             return self.len() <= MAX_UNINDEXED && members.all(|(member, _)| seen.insert(member));
         }
-        self.index.len() == self.len() && members.all(|(it, score)| self.score(it) == Some(score))
+        self.index.len() == self.len()
+            && members.all(|(member, score)| self.score(member) == Some(score))
     }
 }

@@ -54,13 +54,15 @@ impl Collection {
 fn merge(sets: &[Collection]) -> Result<impl Iterator<Item = Hashed<'_>>, Exceeded> {
     let unindexed = sets.iter().flat_map(|set| set.unindexed().iter());
     let mut small = budget::collect::<_, 24>(unindexed.map(|(member, _)| hashed(member)))?;
-    budget::sort(small.len(), small.iter().map(|(_, it)| it.len()).sum())?;
+    budget::sort(small.len(), small.iter().map(|(_, member)| member.len()).sum())?;
     small.sort_unstable();
+
     let mut sources: Vec<Box<dyn Iterator<Item = Hashed>>> = vec![Box::new(small.into_iter())];
     for set in sets.iter().filter(|set| !set.index.is_empty()) {
         budget::allocate(256);
         sources.push(Box::new(set.fields().map(|(member, _)| hashed(member))));
     }
+
     let firsts = sources.iter_mut().enumerate();
     let firsts = firsts.filter_map(|(place, source)| Some(Reverse((source.next()?, place))));
     let (mut heap, mut last) = (BinaryHeap::from_iter(firsts), None);
@@ -70,5 +72,7 @@ fn merge(sets: &[Collection]) -> Result<impl Iterator<Item = Hashed<'_>>, Exceed
         heap.extend(sources[place].next().map(|next| Reverse((next, place))));
         budget::check().ok().map(|()| member)
     });
+
+    // The merge is sorted, so the copies of a member are adjacent.
     Ok(all.filter(move |member| last.replace(*member) != Some(*member)))
 }

@@ -45,12 +45,12 @@ impl Id {
 
     pub fn next(self) -> Option<Self> {
         let carried = || Some(Self(self.0.checked_add(1)?, 0));
-        self.1.checked_add(1).map(|it| Self(self.0, it)).or_else(carried)
+        self.1.checked_add(1).map(|seq| Self(self.0, seq)).or_else(carried)
     }
 
     pub fn previous(self) -> Option<Self> {
         let borrowed = || Some(Self(self.0.checked_sub(1)?, u64::MAX));
-        self.1.checked_sub(1).map(|it| Self(self.0, it)).or_else(borrowed)
+        self.1.checked_sub(1).map(|seq| Self(self.0, seq)).or_else(borrowed)
     }
 
     /// `prefix`, then each number as its length and its significant bytes, which sort as ids do.
@@ -218,6 +218,7 @@ impl Collection {
         if let Some(number) = strings(lists).position(|list| strings(list).eq(names())) {
             return Some(number as u8);
         }
+
         let count = strings(lists).count();
         let bytes: usize = names().map(|name| name.len() + 1).sum();
         if count >= MAX_LISTS || bytes > MAX_LIST_BYTES {
@@ -227,6 +228,7 @@ impl Collection {
         if !Fields::new(last, lists).step_by(2).eq(names()) {
             return None;
         }
+
         let (mut lists, mut list) = (lists.to_vec(), Vec::new());
         names().for_each(|name| put_string(&mut list, name));
         put_string(&mut lists, &list);
@@ -236,12 +238,14 @@ impl Collection {
 
     /// Appends an entry whose id is above all earlier ones.
     pub(in crate::kv) fn append_entry(&mut self, id: Id, fields: &[&[u8]], may_share: bool) {
-        let mut value = Vec::with_capacity(fields.iter().map(|it| it.len() + 2).sum());
+        let mut value = Vec::with_capacity(fields.iter().map(|field| field.len() + 2).sum());
         let list = may_share.then(|| self.share_names(fields)).flatten();
         value.extend(list.into_iter().flat_map(|number| [SHARED + number, 0]));
+        // With shared names, the entry holds only the values.
         let skipped = usize::from(list.is_some());
         let own = fields.iter().skip(skipped).step_by(1 + skipped);
         own.for_each(|field| put_string(&mut value, field));
+
         self.items.splice(self.len()..self.len(), Some((&id.after(b""), &value)));
         let old = self.counters();
         self.set_counters(Counters { last: id, added: incremented(old.added), ..old });
@@ -350,6 +354,7 @@ impl Collection {
         if budget::check().is_err() {
             return 0;
         }
+
         self.index = index;
         self.remove_records(&prefix(b'o', &[group, name]));
         self.index.remove(&[&prefix(b'c', &[group]), name].concat());
@@ -367,6 +372,7 @@ impl Collection {
             Some(consumer) => prefix(b'o', &[group, consumer]),
             None => prefix(b'p', &[group]),
         };
+
         let start = self.index.find(&ids.start().after(&prefix)).0;
         let (end, found) = self.index.find(&ids.end().after(&prefix));
         let records = self.index.range(start..end + usize::from(found.is_some()));

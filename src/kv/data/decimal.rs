@@ -25,11 +25,13 @@ pub fn add(left: &[u8], right: &[u8]) -> Result<String, Failure> {
     budget::work(500 + 10 * (left.len() + right.len()).min(2 * LONGEST));
     let (left, left_float) = read(left).ok_or(Failure::NotADecimal)?;
     let (right, right_float) = read(right).ok_or(Failure::NotADecimal)?;
+
     if let (Some(left), Some(right)) = (left, right)
         && let Some(sum) = left.checked_add(right)
     {
         return Ok(show(sum));
     }
+
     // Printing the largest float takes this long.
     budget::work(30_000);
     let sum = left_float + right_float;
@@ -57,6 +59,7 @@ fn exact(text: &str) -> Option<i128> {
     };
     let digits = mantissa.trim_start_matches(['+', '-']);
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+
     // The exponent of the digit that comes next, plus one.
     let mut place = i64::from(exponent) + whole.len() as i64;
     let (mut number, mut is_rounded_up) = (0_i128, false);
@@ -69,6 +72,7 @@ fn exact(text: &str) -> Option<i128> {
             is_rounded_up = digit >= 5;
         }
     }
+
     if number != 0 && place > -DIGITS {
         let zeros = u32::try_from(place + DIGITS).ok()?;
         number = number.checked_mul(10_i128.checked_pow(zeros)?)?;

@@ -55,6 +55,7 @@ impl<const INLINE: usize> KeyOf<INLINE> {
             copy_parts(parts, Arc::get_mut(&mut bytes).expect("it was just made"));
             return Self::Shared(bytes);
         }
+
         let (len, mut bytes) = (len as u8, [0; INLINE]);
         copy_parts(parts, &mut bytes);
         Self::Inline { len, bytes }

@@ -59,7 +59,7 @@ impl Rope {
     pub fn pieces_near(&self, offset: usize) -> (usize, impl Iterator<Item = &[u8]>) {
         let first = self.pages.min(offset / CHUNK);
         let chunks = self.chunks.iter_from(first).map(|(_, chunk)| &chunk[..]);
-        let middle = Some(&self.middle[..]).filter(|it| !it.is_empty());
+        let middle = Some(&self.middle[..]).filter(|middle| !middle.is_empty());
         let end = middle.into_iter().chain(iter::once(&self.tail[..]));
         (first * CHUNK, chunks.chain(end))
     }
@@ -124,6 +124,7 @@ impl Rope {
         }
         self.tail.truncate(len % CHUNK);
         self.len = len;
+
         for (offset, bytes) in pages {
             match self.chunks.get_mut(&(offset / CHUNK)) {
                 Some(page) => *page = bytes,
@@ -148,11 +149,12 @@ impl Rope {
         self.tail = self.take_end().into();
         if self.pages < self.chunks.len() {
             let places = self.pages..self.chunks.len();
-            let chunks: Vec<_> = places.filter_map(|it| self.chunks.remove(&it)).collect();
+            let chunks: Vec<_> = places.filter_map(|place| self.chunks.remove(&place)).collect();
             let tail = mem::take(&mut self.tail);
             chunks.iter().for_each(|(_, chunk)| self.fill_pages(chunk));
             self.fill_pages(&tail);
         }
+
         while self.len < len {
             let zeros = &[0; CHUNK][..CHUNK.min(len - self.len)];
             self.fill_pages(zeros);

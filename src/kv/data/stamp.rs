@@ -98,6 +98,7 @@ impl Stamp {
             2 => Until::Lease(next()?),
             _ => return None,
         };
+
         bytes.is_empty().then_some(Self {
             version,
             created: Revision::checked_sub(modified, since)?,

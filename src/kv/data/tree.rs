@@ -97,7 +97,7 @@ impl<K: TreeKey, V> Node<K, V> {
     #[inline]
     fn child_of<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
         let found = key.place_in(&self.keys);
-        found.map_or_else(|place| place, |it| it + 1)
+        found.map_or_else(|place| place, |place| place + 1)
     }
 }
 
@@ -174,7 +174,7 @@ impl<K: TreeKey, V> Tree<K, V> {
     /// The entry with `rank` keys below it.
     pub fn nth(&self, mut rank: usize) -> Option<(KeyRef<'_, K>, &V)> {
         match &self.node.body {
-            Body::Leaf(values) => values.get(rank).map(|it| (self.node.keys.at(rank), it)),
+            Body::Leaf(values) => values.get(rank).map(|value| (self.node.keys.at(rank), value)),
             Body::Branch(children) => {
                 let place = child_at(children, &mut rank);
                 children.get(place)?.nth(rank)
@@ -201,7 +201,7 @@ impl<K: TreeKey, V> Tree<K, V> {
         start: &Q,
         end: Option<&Q>,
     ) -> impl Iterator<Item = (KeyRef<'a, K>, &'a V)> + use<'a, Q, K, V> {
-        let (start, end) = (self.rank(start), end.map_or(self.len, |it| self.rank(it)));
+        let (start, end) = (self.rank(start), end.map_or(self.len, |end| self.rank(end)));
         self.iter_from(start).take(end.saturating_sub(start))
     }
 }
@@ -245,7 +245,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 None
             }
             (found, Body::Branch(children)) => {
-                let place = found.map_or_else(|place| place, |it| it + 1);
+                let place = found.map_or_else(|place| place, |place| place + 1);
                 let replaced = children[place].insert_below(key, value);
                 if children[place].width() > MAX
                     && !Self::share_with_neighbour(&mut node.keys, children, place)
@@ -255,6 +255,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 replaced
             }
         };
+
         self.len += usize::from(replaced.is_none());
         replaced
     }
@@ -278,7 +279,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 (keys.remove(place), values.delete(place))
             }
             (found, Body::Branch(children)) => {
-                let place = found.map_or_else(|place| place, |it| it + 1);
+                let place = found.map_or_else(|place| place, |place| place + 1);
                 let removed = children[place].remove_below(key)?;
                 if children[place].width() < MIN {
                     let left = place.saturating_sub(1);
@@ -288,6 +289,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 removed
             }
         };
+
         self.len -= 1;
         Some(removed)
     }
@@ -312,6 +314,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
             values.extend(more.1);
             children.extend(more.2);
         }
+
         let width = values.len() + children.len();
         let half = (width > MAX).then_some(width / 2);
         let upper = half.map(|half| {
@@ -323,6 +326,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 (separator, Self::branch(upper, children.split_off(half)))
             }
         });
+
         *self = match children.is_empty() {
             true => Self::leaf(keys, values),
             false => Self::branch(keys, children),
@@ -346,13 +350,15 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
     /// a branch, or no neighbour has room.
     fn share_with_neighbour(separators: &mut K::Keys, children: &mut [Self], place: usize) -> bool {
         let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
-        let with_room =
-            neighbours.filter(|it| children.get(*it).is_some_and(|it| it.len + ROOM <= MAX));
-        let other = with_room.min_by_key(|it| children[*it].len);
+        let with_room = neighbours.filter(|neighbour| {
+            children.get(*neighbour).is_some_and(|child| child.len + ROOM <= MAX)
+        });
+        let other = with_room.min_by_key(|neighbour| children[*neighbour].len);
         let Some(other) = other.filter(|_| matches!(children[place].node.body, Body::Leaf(_)))
         else {
             return false;
         };
+
         let first = place.min(other);
         let [left, right, ..] = &mut children[first..] else {
             unreachable!("both are children");
@@ -360,11 +366,14 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         let (before, all) = (left.len, left.len + right.len);
         let half = all / 2;
         (left.len, right.len) = (half, all - half);
+
         let left = Arc::make_mut(&mut left.node);
         let right = Arc::make_mut(&mut right.node);
         let (Body::Leaf(lower), Body::Leaf(upper)) = (&mut left.body, &mut right.body) else {
             unreachable!("neighbours have equal height");
         };
+
+        // Only one of the two loops runs: entries move from the fuller leaf to the other.
         for place in before..half {
             left.keys.insert(place, right.keys.remove(0));
             lower.add(place, upper.delete(0));
@@ -373,6 +382,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
             right.keys.insert(0, left.keys.remove(place));
             upper.add(0, lower.delete(place));
         }
+
         separators.remove(first);
         separators.insert(first, right.keys.at(0).borrow().clone());
         true
@@ -390,6 +400,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < self.len) else {
             return self.len;
         };
+
         let mut next = self.len;
         if let Body::Branch(children) = &mut node.body {
             let mut inner = rank;
@@ -399,6 +410,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
                 return next;
             }
         }
+
         let (mut keys, mut values, children) = self.take();
         let mut rest = values.iter_mut();
         keys.iter_mut().for_each(|key| visit(key, rest.next()));
@@ -413,7 +425,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
 /// The child that holds `rank`, which becomes the rank within that child.
 fn child_at<K: TreeKey, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
     let mut place = 0;
-    while let Some(rest) = children.get(place).and_then(|it| rank.checked_sub(it.len)) {
+    while let Some(rest) = children.get(place).and_then(|child| rank.checked_sub(child.len)) {
         (*rank, place) = (rest, place + 1);
     }
     place

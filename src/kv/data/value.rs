@@ -265,16 +265,18 @@ impl Value {
     ) -> Self {
         let old_len = old.map_or(0, Self::len);
         let len = len.max(old_len);
+
         if len < min_paged(version) {
             budget::allocate(len);
             let mut bytes = Vec::with_capacity(len);
-            old.into_iter().flat_map(Self::pieces).for_each(|it| bytes.extend_from_slice(it));
+            old.into_iter().flat_map(Self::pieces).for_each(|piece| bytes.extend_from_slice(piece));
             bytes.resize(len, 0);
             for (offset, part) in parts {
                 bytes[*offset..][..part.len()].copy_from_slice(part);
             }
             return Self::restored(bytes, stamp);
         }
+
         // Replicas may differ in whether an unmarked value has pages. So all of them charge the
         // first change in a revision for creating the pages.
         let revision = |stamp: Option<Stamp>| stamp.map(|stamp| stamp.modified);
@@ -282,6 +284,7 @@ impl Value {
             old.is_some_and(|old| old.is_paged() || revision(old.stamp()) == revision(stamp));
         let bytes = 2 * CHUNK + if is_paid { len - old_len } else { len };
         budget::allocate(if len < MIN_MARKED { bytes.min(len) } else { bytes });
+
         let mut rope = old.map(Self::to_rope).unwrap_or_default();
         rope.paginate(len);
         for (offset, part) in parts {
@@ -318,6 +321,7 @@ impl Value {
         stamp: Option<Stamp>,
     ) -> Option<Self> {
         (CHUNK..=self.len()).contains(&len).then_some(())?;
+
         let mut rope = match self.shared() {
             Some(bytes) if pages.is_empty() => {
                 return Some(Self::large(stamp, Content::Whole(bytes.slice(..len))));
@@ -346,6 +350,7 @@ impl Value {
         // Appended chunks are searched linearly.
         budget::work(100 + range.start / 512);
         budget::allocate(range.len());
+
         let mut bytes = Vec::with_capacity(range.len());
         match self.by_ref().content() {
             Ok(whole) => bytes.extend_from_slice(&whole[range]),
@@ -434,7 +439,9 @@ impl Value {
                 (Kind::Set, _) => Some((Kind::Set, self.collection()?.len())),
                 (kind, leaf) => Some((kind, Packed::len_of_leaf(leaf))),
             },
-            Self::Large(large) => large.collection().map(|it| (it.kind, it.len())),
+            Self::Large(large) => {
+                large.collection().map(|collection| (collection.kind, collection.len()))
+            }
         }
     }
 
@@ -454,7 +461,7 @@ impl Value {
     pub fn expiring_hash(&self) -> Option<&Collection> {
         match self {
             Self::Small(_) => None,
-            Self::Large(large) => large.collection().filter(|it| it.ttls.is_some()),
+            Self::Large(large) => large.collection().filter(|hash| hash.ttls.is_some()),
         }
     }
 
@@ -486,7 +493,7 @@ impl Value {
     pub fn size(&self) -> usize {
         let collection = match self {
             Self::Small(bytes) => {
-                inline_collection(bytes).map(|it| Collection::size_of(it.1.len()))
+                inline_collection(bytes).map(|inline| Collection::size_of(inline.1.len()))
             }
             Self::Large(large) => large.collection().map(Collection::size),
         };
@@ -523,6 +530,7 @@ impl Value {
             Self::Small(_) => return None,
             Self::Large(large) => large,
         };
+
         if from == 0 && Arc::get_mut(large).is_some() {
             *large = Arc::new(Large::clone(large));
         }

@@ -1,5 +1,5 @@
-//! What the entries of a log do not say themselves: the names of their users, and their Unix time.
-//! Follows the log without building the store.
+//! The context that log entries lack: the names of their users, and their Unix time. It follows the
+//! log without building the store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use crate::machine::At;
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Principal, UserId};
 
-/// Of a snapshot and of the log after it.
+/// The context of a snapshot and of the log after it.
 #[derive(Default)]
 pub(crate) struct LogContext {
     /// Includes the users that were removed since.
@@ -32,7 +32,7 @@ impl LogContext {
         clock.offset_ms = unix_offset_ms;
         Ok(Self {
             clock,
-            names: users.iter().map(|it| (it.id, it.name.clone())).collect(),
+            names: users.iter().map(|user| (user.id, user.name.clone())).collect(),
             covered: revision.saturating_sub(offset),
             offset,
         })
@@ -44,6 +44,7 @@ impl LogContext {
         if index <= self.covered {
             return;
         }
+
         let revision = index + self.offset;
         if let Some((Principal::Node, command)) = Maintenance::decode(command) {
             self.offset = command.revision(revision) - index;
@@ -51,6 +52,7 @@ impl LogContext {
                 self.clock.set(offset_ms, may_go_back);
             }
         }
+
         if let Some((_, command)) = Administration::decode(command) {
             self.offset = command.last_revision(revision) - index;
             if let (Some((_, Change::Add { name, .. })), _)
@@ -60,6 +62,7 @@ impl LogContext {
                 self.names.insert(revision, name.clone());
             }
         }
+
         if let Ok(
             CommandOf::Begin { name, .. }
             | CommandOf::Execute { op: OpOf::ChangeUsers(Change::Add { name, .. }), .. },

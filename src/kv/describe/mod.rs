@@ -34,6 +34,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     if let Some(envelope) = etcd::request::Envelope::open(bytes) {
         return etcd_request(envelope.body);
     }
+
     if let Some((_, maintenance)) = Maintenance::decode(bytes) {
         return match maintenance {
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
@@ -47,6 +48,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             _ => "a change of the quota".into(),
         };
     }
+
     if let Some((_, command)) = Administration::decode(bytes) {
         return match (&command, command.user_change()) {
             (_, Some(_)) | (Administration::ChangeRoles(..), _) => "a change of the users".into(),
@@ -57,9 +59,11 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             (Administration::AddTokenKey(_), None) => "a node's key for login tokens".into(),
         };
     }
+
     if read_sample::decode(bytes).is_some() {
         return "a sample of reads, for eviction".into();
     }
+
     match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
@@ -108,6 +112,7 @@ fn etcd_op(op: &etcd::request::Op) -> String {
             let Some((place, op)) = ops.max_by_key(|(_, op)| impact(op)) else {
                 return "transaction".into();
             };
+
             let branch = if place < txn.failure.len() { " in its else branch" } else { "" };
             let others = match txn.success.len() + txn.failure.len() - 1 {
                 0 => String::new(),
@@ -146,6 +151,7 @@ fn redis(body: &[u8]) -> String {
         Some(Upload::Execute(name)) => return format!("a Redis request of {} bytes", name.len),
         None => {}
     }
+
     let (mut first, mut count) = (None, 0);
     each_call(body, &mut |call, is_scripted| {
         first.get_or_insert_with(|| redis_call(call, is_scripted));
@@ -183,15 +189,17 @@ fn redis_call(call: &Call<&[u8]>, is_scripted: bool) -> String {
     let Some(spec) = table::spec(call.words[0]) else {
         return "an unknown Redis command".into();
     };
+
     // Operators search for the command that the client has sent.
     let name = match (spec.name, call.words.get(1)) {
         ("flushsome", Some(word)) if word.eq_ignore_ascii_case(b"flushall") => "flushall",
         ("flushsome", _) => "flushdb",
         (name, _) => name,
     };
+
     let key = spec.keys(&call.words).next();
     let mut text = match call.words[..] {
-        [_, asked] if name == native::QUERY => native_query(asked),
+        [_, query] if name == native::QUERY => native_query(query),
         [_, op]
             if spec.group == "native"
                 && let Ok(op) = codec::decode(op) =>
@@ -200,6 +208,7 @@ fn redis_call(call: &Call<&[u8]>, is_scripted: bool) -> String {
         }
         _ => key.map_or(name.into(), |key| with_key(name, key)),
     };
+
     if call.database != 0 {
         text += &format!(" in database {}", call.database);
     }
@@ -220,9 +229,9 @@ pub(crate) fn each_part(bytes: &[u8], visit: &mut dyn FnMut(String)) {
     } else if let Ok(CommandOf::Execute { op: OpOf::Transact(transaction), .. }) =
         CommandOf::decode(without_header(bytes))
     {
-        transaction.then.iter().for_each(|it| visit(step(it)));
+        transaction.then.iter().for_each(|then_step| visit(step(then_step)));
         let otherwise = transaction.otherwise.iter();
-        otherwise.for_each(|it| visit(step(it) + " otherwise"));
+        otherwise.for_each(|else_step| visit(step(else_step) + " otherwise"));
     }
 }
 
@@ -247,7 +256,7 @@ pub(crate) fn sent_ms(bytes: &[u8]) -> Option<u64> {
 
 /// Strips the principal header.
 fn without_header(bytes: &[u8]) -> &[u8] {
-    Principal::read(bytes).map_or(bytes, |(_, asked)| asked)
+    Principal::read(bytes).map_or(bytes, |(_, body)| body)
 }
 
 fn operation(op: &OpOf<&[u8]>) -> String {

@@ -93,7 +93,8 @@ impl Events {
         self.etcd.as_ref().map(View::first_watchable)
     }
 
-    /// If no watch of this principal may start at `revision`, whatever its keys: where one may.
+    /// The lowest start revision for this principal, if none of its watches may start at
+    /// `revision`, whatever their keys.
     pub(crate) fn compacted_for(
         &self,
         principal: Principal,
@@ -101,10 +102,11 @@ impl Events {
     ) -> Option<Revision> {
         let (view, history) = self.etcd.as_ref().zip(self.history.as_ref())?;
         history.note_watcher();
+
         let own = compacted_by(self.compactions.as_ref()?, principal);
         let first = view.first_watchable().max(own);
         let retention = history.retention.as_ref();
-        let is_known = retention.is_some_and(|it| revision > it.deletions.unknown);
+        let is_known = retention.is_some_and(|retention| revision > retention.deletions.unknown);
         let is_compacted = revision < view.compacted.max(own) || revision < first && !is_known;
         is_compacted.then_some(first)
     }
@@ -133,10 +135,12 @@ impl Events {
         let (Some(history), Some(first)) = (&self.history, self.first_watchable()) else {
             return Some(true);
         };
+
         let watch = watch_of(keys);
         let Some(after) = history.gap(&watch, revision).filter(|_| revision < first) else {
             return Some(false);
         };
+
         if revision <= history.compacted.forgotten() {
             return history.retention.is_none().then_some(true);
         }
@@ -147,8 +151,8 @@ impl Events {
     /// The positions from which a watch of these keys has missed nothing. Such a watch can continue
     /// at the end of that range.
     pub(crate) fn resumption(&self, keys: &Keys) -> Range<Revision> {
-        let end = self.history.as_ref().map_or(0, |it| it.forgotten() + 1);
-        self.last_dropped(&watch_of(keys)).map_or(end, |it| it + 1)..end
+        let end = self.history.as_ref().map_or(0, |history| history.forgotten() + 1);
+        self.last_dropped(&watch_of(keys)).map_or(end, |revision| revision + 1)..end
     }
 }
 

@@ -41,6 +41,7 @@ fn writes_of(ops: &[Op], visit: usize) -> Result<Writes<'_>, Refusal> {
             }
         }
     }
+
     if !writes.deletes.is_empty() {
         writes.check_deletes(visit)?;
     }
@@ -58,6 +59,7 @@ impl<'a> Writes<'a> {
             let end = next_other.len() + run.len();
             next_other.resize(end, end);
         }
+
         for (keys, place) in &self.deletes {
             let first = &keys.key[..];
             let end = match keys.upper_bound() {
@@ -66,6 +68,7 @@ impl<'a> Writes<'a> {
                 // etcd accepts a put within a range that has no upper bound.
                 _ => continue,
             };
+
             budget::search(puts.len(), first.len());
             let start = puts.partition_point(|key| *key < first);
             let is_own = places.get(start) == Some(place);

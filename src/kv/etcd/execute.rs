@@ -58,15 +58,18 @@ impl<'a> Executor<'a> {
         if matches!(request, Request::Compact(_)) && self.only_reads() {
             return Err(Refusal::PermissionDenied);
         }
+
         let Request::Op(op) = request else {
             return Ok(());
         };
+
         // Smaller requests keep the charges of the released cluster versions.
         let is_large = request.is_large();
         if is_large {
             budget::allocate(PART * request.parts());
             budget::check()?;
         }
+
         self.check_op(op)?;
         match op {
             Op::Txn(txn) => duplicates::check(txn, if is_large { 0 } else { 10 }),
@@ -161,6 +164,7 @@ impl<'a> Executor<'a> {
             }
             op => (None, std::slice::from_ref(op)),
         };
+
         let mut outcomes = match ops {
             [] => Vec::new(),
             [Op::Put(put)] => vec![self.put(store, put)?],
@@ -179,6 +183,7 @@ impl<'a> Executor<'a> {
                 outcomes
             }
         };
+
         store.trim(self.limits);
         Ok(match succeeded {
             Some(succeeded) => Outcome::Txn { succeeded, outcomes },
@@ -219,20 +224,24 @@ impl<'a> Executor<'a> {
         if keeps && found.is_none() {
             return Err(Refusal::KeyNotFound);
         }
+
         // A kept value is shared in memory, but a snapshot has two more copies in its history.
         if let Some(kept) = found.filter(|_| put.value.is_none()) {
             budget::allocate(2 * kept.len());
             budget::check()?;
         }
+
         let until = match put.lease {
             None => None,
             Some(0) => Some(Until::Deleted),
             Some(id) => Some(Until::Lease(self.lease_for(store, id, &put.key)?)),
         };
+
         let reader = self.reader(store, self.at.index);
         let previous = found.filter(|_| put.with_previous);
-        let previous = previous.map(|it| reader.result(&put.key, it.by_ref(), false));
+        let previous = previous.map(|value| reader.result(&put.key, value.by_ref(), false));
         let previous = previous.transpose()?;
+
         match &put.value {
             Some(value) => store.put(self.at, value, &put.key, value, until),
             None => store.set(self.at, &put.key, until, |old, stamp| {
@@ -245,16 +254,22 @@ impl<'a> Executor<'a> {
     }
 
     /// For one key, fails only before it changes anything.
-    fn delete(self, store: &mut Store, keys: &Keys, keep: bool) -> Result<Outcome, Refusal> {
+    fn delete(
+        self,
+        store: &mut Store,
+        keys: &Keys,
+        with_previous: bool,
+    ) -> Result<Outcome, Refusal> {
         let reader = self.reader(store, self.at.index);
         let (mut names, mut previous) = (Vec::<Key>::new(), Vec::new());
         for (key, value) in reader.current(keys).1 {
             budget::allocate(NAME + key.len());
             names.push(key.convert());
-            if keep {
+            if with_previous {
                 previous.push(reader.result(&key, value.by_ref(), false)?);
             }
         }
+
         for name in &names {
             budget::check()?;
             store.remove(self.at, name, Now::Deleted);

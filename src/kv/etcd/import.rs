@@ -99,10 +99,10 @@ pub fn encode(steps: &[Step]) -> Bytes {
 impl Import {
     pub fn decode(body: &[u8]) -> Result<Self, String> {
         // Steps take far more memory than their encoding, so their number is checked first.
-        let is_short = codec::decode_prefix::<usize>(body).is_ok_and(|it| it <= MAX_STEPS);
+        let is_short = codec::decode_prefix::<usize>(body).is_ok_and(|count| count <= MAX_STEPS);
         let steps = is_short.then(|| codec::decode::<Vec<Step>>(body).ok());
         let steps = steps.flatten().ok_or("this is not an import of the store")?;
-        if steps.iter().any(|it| it.revision() > Some(MAX_REVISION)) {
+        if steps.iter().any(|step| step.revision() > Some(MAX_REVISION)) {
             return Err(format!("an import takes revisions up to {MAX_REVISION}"));
         }
         Ok(Self(steps))
@@ -113,7 +113,7 @@ impl Import {
         let (mut own, mut previous) = (next, None);
         self.0.iter().map(move |step| {
             if let Some(source) = step.revision() {
-                let is_later = previous.replace(source).is_some_and(|it| it != source);
+                let is_later = previous.replace(source).is_some_and(|previous| previous != source);
                 own = source.max(own + u64::from(is_later));
             }
             if let Step::Put(put) = step {
@@ -153,6 +153,7 @@ impl Import {
                 Step::Compact(_) => compacted = Some(index),
             }
         }
+
         store.trim(limits);
         Ok(compacted)
     }
@@ -165,7 +166,8 @@ fn lease_id(store: &Store, id: i64) -> Result<LeaseId, String> {
     // An import must not use a lease that a client has created in this cluster. That client could
     // revoke the lease, which would delete the imported keys of other users.
     let is_free = |chosen: &LeaseId| {
-        lease_ids::find(deadlines, id).is_none_or(|it| it == *chosen && deadlines.is_imported(it))
+        lease_ids::find(deadlines, id)
+            .is_none_or(|found| found == *chosen && deadlines.is_imported(found))
     };
     chosen.filter(is_free).ok_or_else(|| {
         format!("the lease id {id:x} is taken or reserved: revoke that lease on one side")
@@ -194,11 +196,12 @@ fn put(store: &mut Store, at: At, put: &Put, limits: &Limits) -> Result<(), Stri
             Until::Lease(own)
         }
     };
+
     let since = details(store).since;
     store.set(at, &put.key, Some(until), |_, stamp| {
         let stamp = stamp.map(|stamp| Stamp {
             version: put.version.max(1),
-            created: put.created.map_or(stamp.created, |it| it.clamp(since, at.index)),
+            created: put.created.map_or(stamp.created, |created| created.clamp(since, at.index)),
             ..stamp
         });
         Value::new(&put.value, &put.value, stamp)

@@ -28,7 +28,7 @@ impl Executor<'_> {
     /// The lease with this id, if the principal may use it.
     fn own_lease(self, store: &Store, id: i64) -> Result<LeaseId, Refusal> {
         let id = lease_ids::find(&details(store).deadlines, id).ok_or(Refusal::LeaseNotFound)?;
-        self.authorize(store, |it| it.lease(id).is_ok()).map(|()| id)
+        self.authorize(store, |authorizer| authorizer.lease(id).is_ok()).map(|()| id)
     }
 
     fn authorize(self, store: &Store, allows: impl Fn(&Authorizer) -> bool) -> Result<(), Refusal> {
@@ -47,7 +47,7 @@ impl Executor<'_> {
     /// The lease with this id, if `key` can be attached to it.
     pub(super) fn lease_for(self, store: &Store, id: i64, key: &[u8]) -> Result<LeaseId, Refusal> {
         let lease = self.current_lease(store, id)?;
-        self.authorize(store, |it| it.attach(lease).is_ok())?;
+        self.authorize(store, |authorizer| authorizer.attach(lease).is_ok())?;
         let most = details(store).max_lease_keys();
         match details(store).check_room(lease, key) {
             Ok(()) => Ok(lease),
@@ -61,6 +61,7 @@ impl Executor<'_> {
         if ttl_s > MAX_TTL_S {
             return Err(Refusal::LeaseTtlTooLarge);
         }
+
         let (at, deadlines) = (self.at, &mut store.details_mut().deadlines);
         let is_free = |id: &LeaseId| lease_ids::find(deadlines, id.cast_signed()).is_none();
         let lease = match id {
@@ -75,6 +76,7 @@ impl Executor<'_> {
                 Refusal::Exceeded(why.into())
             })?,
         };
+
         let ttl_s = ttl_s.max(MIN_TTL_S);
         let ttl_ms = ttl_s.cast_unsigned() * 1000;
         deadlines.grant_as(lease, at.index, ttl_ms, at.time_ms.saturating_add(ttl_ms));
@@ -89,6 +91,7 @@ impl Executor<'_> {
         for (key, ()) in lease.iter().flat_map(|lease| lease.keys.iter()) {
             self.allow(Right::Write, Range::one(key))?;
         }
+
         let ended = store.end_lease(self.at, id, Now::Deleted);
         store.trim(self.limits);
         ended.map(|_| Outcome::Done).or(Err(Refusal::LeaseNotFound))
@@ -111,13 +114,15 @@ impl Executor<'_> {
     ) -> Result<Outcome, Refusal> {
         let deadlines = &details(store).deadlines;
         let lease = lease_ids::find(deadlines, id).and_then(|id| deadlines.lease(id));
+
         let mut keys = Vec::new();
-        for (key, ()) in lease.iter().filter(|_| with_keys).flat_map(|it| it.keys.iter()) {
+        for (key, ()) in lease.iter().filter(|_| with_keys).flat_map(|lease| lease.keys.iter()) {
             self.allow(Right::Read, Range::one(key))?;
             budget::allocate(ITEM + key.len());
             budget::check()?;
             keys.push(Bytes::copy_from_slice(key));
         }
+
         let left_ms = lease.map(|lease| lease.ends_ms.saturating_sub(self.at.time_ms));
         Ok(Outcome::TimeToLive {
             left_s: left_ms.map_or(-1, |ms| (ms / 1000).cast_signed()),

@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
         let count = ranks.map_or(usize::from(one.is_some()), |(_, count)| count);
         let map = self.store.map();
         let many = ranks.into_iter().flat_map(|(start, count)| map.iter_from(start).take(count));
-        let all = one.map(|it| (MapKey::new(&keys.key), it)).into_iter().chain(many);
+        let all = one.map(|value| (MapKey::new(&keys.key), value)).into_iter().chain(many);
         (count, all.take_while(|_| visit(0)))
     }
 
@@ -90,6 +90,7 @@ impl<'a> Reader<'a> {
             }
             false
         });
+
         let details = self.store.details().filter(|_| wanted.len() > MAX_OPS)?;
         wanted.sort_unstable();
         let mut past = Past::new();
@@ -122,11 +123,12 @@ impl<'a> Reader<'a> {
         let mut undone = Undone::new();
         if let Some(past) = self.past.filter(|_| keys.is_one()) {
             if let Some((key, changes)) = past.get_key_value(&keys.key[..]) {
-                let next = changes.get(changes.partition_point(|it| it.0 <= revision));
+                let next = changes.get(changes.partition_point(|change| change.0 <= revision));
                 undone.extend(next.map(|(_, previous)| (*key, *previous)));
             }
             return undone;
         }
+
         if keys.is_one()
             && history.retention.is_some()
             && let Some((key, value)) = self.earlier_version(history, &keys.key, revision)
@@ -134,6 +136,7 @@ impl<'a> Reader<'a> {
             undone.extend(key.map(|key| (key, Some(value))));
             return undone;
         }
+
         let later = history.since(revision + 1, 0);
         for event in later.take_while(|event| visit(event.key.len())) {
             if keys.contains(event.key) {
@@ -165,9 +168,10 @@ impl<'a> Reader<'a> {
             if modified <= revision {
                 return Some((name, value));
             }
+
             budget::search(history.len(), 0);
             let mut events = history.since(modified, 0);
-            let event = events.find(|it| !visit(it.key.len()) || it.key == key)?;
+            let event = events.find(|event| !visit(event.key.len()) || event.key == key)?;
             (event.key == key).then_some(())?;
             (name, value) = (Some(event.key), event.previous?);
         }
@@ -177,13 +181,16 @@ impl<'a> Reader<'a> {
     pub fn range(self, range: &Range) -> Result<Outcome, Refusal> {
         let keys = &range.keys;
         let history = self.history_for(range.revision)?;
+        // The work of the history's indexes differs between replicas, so a write must not use them.
         if let Some(history) = history.filter(|_| !self.is_logged && !keys.is_one()) {
             let past = history.past(&keys.key, keys.upper_bound(), range.revision)?;
             let (count, current) = self.current(keys);
             let count = count.saturating_add_signed(-past.created);
             return self.outcome(range, count, overlaid(current, past));
         }
-        let undone = history.map_or_else(Undone::new, |it| self.undone(it, keys, range.revision));
+
+        let undone =
+            history.map_or_else(Undone::new, |history| self.undone(history, keys, range.revision));
         let (mut count, current) = self.current(keys);
         for (key, previous) in &undone {
             budget::check()?;
@@ -208,6 +215,7 @@ impl<'a> Reader<'a> {
         } else {
             self.first(range, self.sorted(range, entries)?)?
         };
+
         budget::check()?;
         let count = count as u64;
         Ok(Outcome::Range { found, more, count })
@@ -257,6 +265,7 @@ impl<'a> Reader<'a> {
             bytes += order.1.len();
             keyed.push((order, place, (key, value)));
         }
+
         budget::sort(keyed.len(), bytes)?;
         // A stable sort would take memory that the budget does not count.
         keyed.sort_unstable_by(|(a, place, _), (b, other, _)| match range.is_descending {
@@ -289,6 +298,7 @@ impl<'a> Reader<'a> {
         let room = self.reply_room.get().checked_sub(bytes);
         self.reply_room.set(room.ok_or_else(Refusal::reply_too_large)?);
         budget::allocate(ITEM + key.len());
+
         if key_only {
             return Ok(budget::check().map(|()| self.view.key_only(key, value))?);
         }
@@ -314,11 +324,13 @@ impl<'a> Reader<'a> {
         let stamp = value.map(|value| self.view.stamp(value.by_ref()));
         let number = |of: &dyn Fn(Stamp) -> u64| stamp.map_or(0, of).cast_signed();
         let order = match &compare.test {
-            Test::Version(wanted) => number(&|it| it.version).cmp(wanted),
+            Test::Version(wanted) => number(&|stamp| stamp.version).cmp(wanted),
             // A lock from before a fork must not guard a write, though its key keeps `created`.
-            Test::Created(wanted) => number(&|it| it.created.max(self.view.fork)).cmp(wanted),
-            Test::Modified(wanted) => number(&|it| it.modified).cmp(wanted),
-            Test::Lease(wanted) => stamp.map_or(0, |it| lease_ids::of_key(it.until)).cmp(wanted),
+            Test::Created(wanted) => number(&|stamp| stamp.created.max(self.view.fork)).cmp(wanted),
+            Test::Modified(wanted) => number(&|stamp| stamp.modified).cmp(wanted),
+            Test::Lease(wanted) => {
+                stamp.map_or(0, |stamp| lease_ids::of_key(stamp.until)).cmp(wanted)
+            }
             Test::Value(wanted) => match value {
                 None => return false,
                 Some(value) if value.is_redis_only() => 0.cmp(&wanted.len()),

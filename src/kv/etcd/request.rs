@@ -188,8 +188,8 @@ impl Op {
     /// Whether `test` holds for this operation or a nested one, in either branch.
     pub fn any(&self, test: &mut impl FnMut(&Self) -> bool) -> bool {
         test(self)
-            || matches!(self, Self::Txn(it)
-                if it.success.iter().chain(&it.failure).any(|op| op.any(test)))
+            || matches!(self, Self::Txn(txn)
+                if txn.success.iter().chain(&txn.failure).any(|op| op.any(test)))
     }
 
     pub fn writes(&self) -> bool {
@@ -202,7 +202,7 @@ impl Op {
             Self::Range(range) => !range.keys.is_one() || range.revision != 0,
             Self::Put(_) => false,
             Self::Delete { keys, .. } => !keys.is_one(),
-            Self::Txn(txn) => txn.compares.iter().any(|it| !it.keys.is_one()),
+            Self::Txn(txn) => txn.compares.iter().any(|compare| !compare.keys.is_one()),
         }
     }
 }

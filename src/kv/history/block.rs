@@ -89,6 +89,7 @@ impl Block {
             start: self.bytes.len() as u32,
             key_len: event.key.len() as u32,
         });
+
         // Each value has a tag and a number.
         self.bytes.reserve(event.key.len() + 2 * 5);
         self.bytes.extend_from_slice(event.key);
@@ -109,8 +110,9 @@ impl Block {
         while self.heads.len() > len {
             let last = self.at(self.heads.len() - 1);
             let is_shared = |value| !matches!(value, ValueRef::Small(_));
-            let shared = usize::from(matches!(last.now, Now::Value(it) if is_shared(it)))
+            let shared = usize::from(matches!(last.now, Now::Value(value) if is_shared(value)))
                 + usize::from(last.previous.is_some_and(is_shared));
+
             self.shared.truncate(self.shared.len() - shared);
             let head = self.heads.pop().expect("there are more than `len`");
             self.bytes.truncate(head.start as usize);

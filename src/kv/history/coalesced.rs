@@ -88,10 +88,12 @@ impl Coalesced {
             None if has_expired => State::Expired,
             None => State::Deleted,
         };
+
         if let Some(place) = self.index.get(&key) {
             let replaced = mem::replace(&mut self.changes[*place].now, now);
             return budget::retain(value_len.saturating_sub(copied_len(replaced.value())));
         }
+
         let (is_indexed, overhead) = match (self.version, &now) {
             (..CORRECTIONS, _) => (true, V8_OVERHEAD + key.len()),
             (_, State::Value(_)) => (true, CHANGE_OVERHEAD + INDEX_OVERHEAD),
@@ -100,14 +102,15 @@ impl Coalesced {
         // The block's copy of the previous value takes the place of the original.
         budget::work(copied_len(previous.as_ref()));
         budget::retain(overhead + key.len() + value_len);
+
         if is_indexed {
             self.index.insert(key.clone(), self.changes.len());
         }
         self.changes.push_back(Change { key, previous, now });
     }
 
-    /// Calls `push` with one event for each key, in the order of their first changes. Each change is
-    /// released right after its event.
+    /// Calls `push` with one event for each key, in the order of their first changes. Each change
+    /// is released right after its event.
     pub fn drain(self, revision: Revision, mut push: impl FnMut(Event)) {
         for Change { key, previous, now } in self.merged() {
             let now = match &now {

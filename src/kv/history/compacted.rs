@@ -104,6 +104,7 @@ impl Compacted {
         }
         let position = self.next;
         self.next.skip += 1;
+
         let kind = match event.now {
             Now::Deleted => DELETED,
             Now::Expired => EXPIRED,
@@ -115,12 +116,14 @@ impl Compacted {
                 0
             }
         };
+
         let (kind, key) = (kind | event.previous.map_or(0, |_| HAD_PREVIOUS), event.key);
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(key);
         self.revision_bytes += self.keys.push(position, kind, key.len(), fill);
         if self.revision_bytes > history_bytes / SHARE / 2 {
             self.large = (event.revision, self.revision_bytes);
         }
+
         self.trim(last, history_bytes);
     }
 
@@ -130,7 +133,7 @@ impl Compacted {
             self.edited.push_back((position, value.to_owned()));
         } else {
             self.values.push(position, version_of(value), value.len(), |out| {
-                value.pieces().for_each(|it| out.extend_from_slice(it));
+                value.pieces().for_each(|piece| out.extend_from_slice(piece));
             });
         }
     }
@@ -152,14 +155,14 @@ impl Compacted {
     /// The put at a position, if its value is kept.
     fn put_at(&self, position: Position, values: Values) -> Option<Changed> {
         let has_value = values != Values::None;
-        let (value, version) = match self.edited.binary_search_by_key(&position, |it| it.0) {
+        let (value, version) = match self.edited.binary_search_by_key(&position, |edit| edit.0) {
             Ok(place) => {
                 let value = self.edited[place].1.by_ref();
                 (has_value.then(|| value.to_bytes()), version_of(value))
             }
             Err(_) => {
                 let mut records = self.values.since(position).next()?.records();
-                let (_, put) = records.find(|(_, it)| it.position == position)?;
+                let (_, put) = records.find(|(_, record)| record.position == position)?;
                 (has_value.then(|| Bytes::copy_from_slice(put.bytes)), put.kind)
             }
         };
@@ -186,7 +189,7 @@ impl Compacted {
     pub fn keys_since(&self, revision: Revision) -> impl Iterator<Item = &[u8]> {
         let from = Position::before(revision);
         let records = self.keys.since(from).flat_map(Block::records);
-        records.filter_map(move |(_, it)| (it.position >= from).then_some(it.bytes))
+        records.filter_map(move |(_, record)| (record.position >= from).then_some(record.bytes))
     }
 
     /// The changes in a watch's range from `from` on, which must be after
@@ -205,13 +208,14 @@ impl Compacted {
     pub fn first_change(&self, watch: &Watch, from: Position) -> Option<Revision> {
         let records = self.keys.since(from).flat_map(|block| block.find(watch));
         let mut positions = records.map(|record| record.position);
-        Some(positions.find(|it| *it >= from)?.revision)
+        Some(positions.find(|position| *position >= from)?.revision)
     }
 
     fn change(&self, record: &Record, values: Values) -> Option<Change> {
         if values == Values::NewAndPrevious && record.kind & HAD_PREVIOUS != 0 {
             return None;
         }
+
         let now = match record.kind & !HAD_PREVIOUS {
             DELETED => Changed::Deleted,
             EXPIRED => Changed::Expired,
@@ -245,6 +249,7 @@ impl Log {
             }
             fill(out);
         };
+
         // Four numbers take at most 40 bytes.
         let is_open = |block: &&mut Block| block.records.len() + len + 40 <= BLOCK;
         let open = self.blocks.back_mut().and_then(Arc::get_mut).filter(is_open);
@@ -264,6 +269,7 @@ impl Log {
             }));
             added
         };
+
         self.bytes += added;
         added
     }
@@ -279,7 +285,7 @@ impl Log {
 
     /// The blocks that have records from this position on.
     fn since(&self, from: Position) -> impl Iterator<Item = &Block> {
-        let (Ok(first) | Err(first)) = self.blocks.binary_search_by_key(&from, |it| it.last);
+        let (Ok(first) | Err(first)) = self.blocks.binary_search_by_key(&from, |block| block.last);
         (first..self.blocks.len()).map(|place| &*self.blocks[place])
     }
 }
@@ -302,10 +308,12 @@ impl Block {
     /// The records whose keys are in a watch's range, in order.
     fn find(&self, watch: &Watch) -> impl Iterator<Item = Record<'_>> + use<'_> {
         let sorted = self.sorted.get_or_init(|| {
-            let mut keys: Vec<_> = self.records().map(|(at, it)| (it.bytes, at)).collect();
+            let mut keys: Vec<_> =
+                self.records().map(|(offset, record)| (record.bytes, offset)).collect();
             keys.sort_unstable();
             keys.iter().map(|(_, offset)| *offset).collect()
         });
+
         let start = sorted.partition_point(|offset| *self.at(*offset).bytes < *watch.start);
         let is_watched = |offset: &&u32| watch.contains(self.at(**offset).bytes);
         let mut found: Vec<u32> = sorted[start..].iter().take_while(is_watched).copied().collect();

@@ -66,6 +66,7 @@ impl Deletions {
                 self.spans.insert(key.convert(), (key, revision));
             }
         }
+
         if self.len() > MAX_SPANS {
             let spans = self.spans().map(|(key, rest)| (key.convert(), rest.clone()));
             let mut merged = Vec::new();
@@ -89,18 +90,20 @@ fn merge(spans: &[Span], mut room: usize, out: &mut Vec<Span>) {
     if spans.len() <= room {
         return out.extend_from_slice(spans);
     }
+
     let ((first, _), (last_first, (last, _))) = (&spans[0], &spans[spans.len() - 1]);
     let pairs = first.iter().zip(last_first.iter());
     let common = pairs.take_while(|(a, b)| a == b).count();
     let mut groups = Vec::from_iter(spans.chunk_by(|a, b| a.0.get(common) == b.0.get(common)));
     if groups.len() > room {
-        let latest = spans.iter().fold(0, |all, (_, it)| it.1.max(all));
+        let latest = spans.iter().fold(0, |latest, (_, span)| span.1.max(latest));
         return out.push((first.clone(), (last.clone(), latest)));
     }
+
     groups.sort_by_key(|group| group.len());
-    for (left, group) in (1..=groups.len()).rev().zip(groups) {
+    for (groups_left, group) in (1..=groups.len()).rev().zip(groups) {
         let before = out.len();
-        merge(group, room / left, out);
+        merge(group, room / groups_left, out);
         room -= out.len() - before;
     }
 }

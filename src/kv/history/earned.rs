@@ -56,12 +56,14 @@ impl Earned {
         if is_over && self.open.bytes > 0 {
             self.closed.push(std::mem::take(&mut self.open));
         }
+
         while let Some(first) = self.closed.first()
             && (now_ms.saturating_sub(first.last_ms) > KEEP_MS
                 || self.sum(|period| period.changes) - first.changes >= MAX_CHANGES as u64)
         {
             self.expired += self.closed.remove(0).bytes;
         }
+
         if self.expired > 0 {
             let needed = used.saturating_sub(self.sum(|period| period.bytes));
             self.expired = self.expired.min(needed).saturating_sub(step);
@@ -71,7 +73,7 @@ impl Earned {
     /// The state as snapshots and digests have it.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         let periods = [&self.open].into_iter().chain(&self.closed);
-        let periods = periods.flat_map(|it| [it.last_ms, it.changes, it.bytes]);
+        let periods = periods.flat_map(|period| [period.last_ms, period.changes, period.bytes]);
         [self.expired, self.closed.len() as u64].into_iter().chain(periods)
     }
 }
@@ -121,7 +123,7 @@ impl History {
 fn room_for(event: &Event) -> u64 {
     let added = match event.now {
         Now::Value(value) => expiry_weight(event.key, value).map_or(0, |weight| {
-            let before = event.previous.and_then(|it| expiry_weight(event.key, it));
+            let before = event.previous.and_then(|previous| expiry_weight(event.key, previous));
             weight.saturating_sub(before.unwrap_or(0))
         }),
         Now::Deleted | Now::Expired => 0,

@@ -128,7 +128,7 @@ impl<'a> Event<'a> {
         let (Now::Value(now), Some(previous)) = (self.now, self.previous) else {
             return Vec::new();
         };
-        let pages = |value: ValueRef<'a>| value.pieces().flat_map(|it| it.chunks(CHUNK));
+        let pages = |value: ValueRef<'a>| value.pieces().flat_map(|piece| piece.chunks(CHUNK));
         let pairs = (0..).step_by(CHUNK).zip(pages(previous).zip(pages(now)));
         // Comparing the bytes of shared pages would read the whole value for each change.
         let differ = |old: &[u8], new: &[u8]| !std::ptr::eq(old, new) && !new.starts_with(old);

@@ -123,6 +123,7 @@ impl Notice<'_> {
         put_number(out, self.revision);
         out.push(self.database);
         put_string(out, self.name);
+
         let (tag, text) = match self.effect {
             Effect::Set => (b's', None),
             Effect::Deleted => (b'd', None),
@@ -244,6 +245,7 @@ impl Feed {
         if notices.is_empty() {
             return;
         }
+
         if let Some((last, block)) = self.blocks.back_mut()
             && block.len() + notices.len() <= BLOCK
             && let Some(block) = Arc::get_mut(block)
@@ -252,6 +254,7 @@ impl Feed {
             self.bytes += notices.len();
             return block.extend_from_slice(notices);
         }
+
         let kept = (history_bytes / SHARE).min(MAX_WEIGHT - 1);
         while self.bytes > kept
             && let Some((last, block)) = self.blocks.front()
@@ -266,13 +269,14 @@ impl Feed {
             self.forgotten = *last;
             self.blocks.pop_front();
         }
+
         self.bytes += weight(notices);
         self.blocks.push_back((revision, Arc::new(notices.to_vec())));
     }
 
     /// The blocks of [`Notices`] from a revision on. The first may begin earlier.
     pub fn blocks(&self, from: Revision) -> impl Iterator<Item = Arc<Vec<u8>>> {
-        let (Ok(first) | Err(first)) = self.blocks.binary_search_by_key(&from, |it| it.0);
+        let (Ok(first) | Err(first)) = self.blocks.binary_search_by_key(&from, |block| block.0);
         (first..self.blocks.len()).map(|place| self.blocks[place].1.clone())
     }
 }

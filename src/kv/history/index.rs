@@ -27,6 +27,7 @@ impl KeyIndex {
                 position.skip += 1;
             }
         }
+
         keys.sort_unstable();
         Self(keys.into_iter().map(|(_, place)| place).collect())
     }
@@ -47,6 +48,7 @@ impl KeyIndex {
         if end - start > most {
             return None;
         }
+
         let places = self.0[start..end].iter().copied();
         let mut places: Vec<Place> = places.filter(|place| place.position >= from).collect();
         places.sort_unstable();

@@ -151,6 +151,7 @@ impl History {
     pub fn push(&mut self, event: Event) {
         self.len += 1;
         self.bytes += event.weight();
+
         let mut was_full = false;
         if let Some(block) = self.blocks.back_mut() {
             was_full = !block.has_room_for(event);
@@ -158,6 +159,7 @@ impl History {
                 return block.push(event);
             }
         }
+
         // A block holds only a few changes that are not small. Such a block would waste most of the
         // memory that is reserved for a full one.
         let is_small = event.size() < SMALL;
@@ -179,6 +181,7 @@ impl History {
         if let Batch::Heavy(changes) = &mut self.batch {
             return changes.add(Key::new(key), previous.cloned(), Some(value.clone()), false);
         }
+
         // Only edits share small values. The history's references keep memory from being
         // defragmented, and a put has paid for the length of its value anyway.
         let borrow = match unshared {
@@ -213,7 +216,8 @@ impl History {
     fn push_light(&mut self, event: Event, unshared: Option<Unshared>) {
         let is_first = !matches!(self.batch, Batch::Write { count: 1.., .. });
         let added = self.push_new(event, unshared, is_first);
-        let heavy = match &mut self.batch {
+
+        let heavy_count = match &mut self.batch {
             Batch::Revision(before) if self.bytes - *before > HEAVY => {
                 self.since(event.revision, 0).count()
             }
@@ -226,7 +230,7 @@ impl History {
             }
             _ => return,
         };
-        self.batch = Batch::Heavy(Box::new(self.take_last(heavy)));
+        self.batch = Batch::Heavy(Box::new(self.take_last(heavy_count)));
     }
 
     /// Begins a command with many changes. If they turn out heavy, the history keeps one for each
@@ -244,9 +248,9 @@ impl History {
     pub fn settle(&mut self, revision: Revision) {
         if let Batch::Heavy(changes) = mem::replace(&mut self.batch, Batch::None) {
             let mut is_first = true;
-            changes.drain(revision, |it| {
+            changes.drain(revision, |event| {
                 let blocks = self.blocks.len();
-                self.push_new(it, None, mem::take(&mut is_first));
+                self.push_new(event, None, mem::take(&mut is_first));
                 // Cloning frees the spare capacity of the full block, which the budget does not
                 // cover.
                 if blocks > 0 && self.blocks.len() > blocks {
@@ -259,19 +263,22 @@ impl History {
     /// Removes the last `count` changes from the blocks.
     fn take_last(&mut self, count: usize) -> Coalesced {
         self.copy_saved();
+
         let (mut place, mut found) = (self.blocks.len(), 0);
         while found < count {
             place -= 1;
             found += self.blocks[place].heads().len();
         }
+
         let (tail, mut kept) = (self.blocks.split_off(place), found - count);
         if kept > 0 {
             let mut first = Block::clone(&tail[0]);
             first.truncate(kept);
             self.blocks.push_back(Arc::new(first));
         }
+
         let mut changes = Coalesced::new(self.version);
-        for event in tail.iter().flat_map(|it| it.events(mem::take(&mut kept))) {
+        for event in tail.iter().flat_map(|block| block.events(mem::take(&mut kept))) {
             self.len -= 1;
             self.bytes -= event.weight();
             self.revoke_earning(&event);
@@ -295,10 +302,12 @@ impl History {
         if self.defer_trim(size) {
             return;
         }
+
         let (last, limit) = (self.last(), self.limit(size));
         if self.compacted.is_too_large(last, size) {
             Arc::make_mut(&mut self.compacted).trim(last, size);
         }
+
         self.drop_while(size, last, |history, first| {
             history.bytes > limit
                 && (first.revision < last || history.has_waited_for_watchers(first.meta.time_ms))
@@ -316,6 +325,7 @@ impl History {
                 if first.revision != self.forgotten && !is_due(self, first) {
                     return;
                 }
+
                 let event = block.at(self.start);
                 Arc::make_mut(&mut self.compacted).push(event, last, size);
                 if let Some(retention) = &mut self.retention {
@@ -324,11 +334,13 @@ impl History {
                         retention.deletions.add(event.key, event.revision);
                     }
                 }
+
                 self.forgotten = first.revision;
                 self.len -= 1;
                 self.bytes -= event.weight();
                 self.start += 1;
             }
+
             if self.start == block.heads().len()
                 && let Some(block) = self.blocks.pop_front()
             {
@@ -359,11 +371,12 @@ impl History {
     pub fn for_watchers(&self, revision: Revision, skip: usize) -> impl Iterator<Item = Event<'_>> {
         let (dropped, mut skipped) = (&self.retained.blocks, 0..skip);
         let from = revision.max(self.retained.after + 1);
-        let is_earlier = |(_, it): &(u64, Arc<Block>)| match it.last_revision() < from {
+        let is_earlier = |(_, block): &(u64, Arc<Block>)| match block.last_revision() < from {
             true => Ordering::Less,
             false => Ordering::Greater,
         };
         let (Ok(first) | Err(first)) = dropped.binary_search_by(is_earlier);
+
         let blocks = (first..dropped.len()).map(|place| &dropped[place].1);
         let blocks = blocks.chain(self.blocks.focus().narrow(self.block_of(from)..));
         blocks
@@ -373,7 +386,7 @@ impl History {
     }
 
     pub fn newest_first(&self) -> impl Iterator<Item = Event<'_>> {
-        let all = self.blocks.iter().rev().flat_map(|it| it.events(0).rev());
+        let all = self.blocks.iter().rev().flat_map(|block| block.events(0).rev());
         all.take(self.len)
     }
 
@@ -409,6 +422,7 @@ impl History {
     pub fn digest(&self, digest: &mut Digest) {
         digest.number(self.forgotten);
         digest.number(self.len as u64);
+
         for event in self.iter() {
             digest.number(event.revision);
             digest.number(event.key.len() as u64);
@@ -427,6 +441,7 @@ impl History {
                     value.stamp().inspect(|stamp| stamp.digest(digest));
                 }
             }
+
             digest.number(u64::from(event.previous.is_some()));
             match (event.previous, event.meta.edit) {
                 (None, _) | (_, Edit::Append) => {}
@@ -436,11 +451,13 @@ impl History {
                     pages.into_iter().for_each(|(_, page)| digest.bytes(page));
                 }
             }
+
             if self.retention.is_some() {
                 digest.number(event.meta.time_ms);
                 digest.number(u64::from(event.meta.weight) << 1 | event.meta.begins_write as u64);
             }
         }
+
         if let Some(retention) = &self.retention {
             retention.digest(digest);
         }

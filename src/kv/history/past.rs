@@ -78,9 +78,10 @@ impl History {
     ) -> Result<Past<'_>, Exceeded> {
         let mut past =
             Past { created: 0, history: self, spans: Vec::new(), next: BinaryHeap::new() };
-        let is_wanted = |it: &Event| {
-            it.revision > revision && start <= it.key && end.is_none_or(|end| it.key < end)
+        let is_wanted = |event: &Event| {
+            event.revision > revision && start <= event.key && end.is_none_or(|end| event.key < end)
         };
+
         let first = self.block_of(revision + 1);
         let mut place = first;
         while place < self.blocks.len() {
@@ -98,7 +99,8 @@ impl History {
     /// The place of the first block after the span of the block at `place`.
     fn end_of_span(&self, place: usize) -> usize {
         let next = (self.blocks[place].first_number / SPAN + 1) * SPAN;
-        let (Ok(end) | Err(end)) = self.blocks.binary_search_by_key(&next, |it| it.first_number);
+        let (Ok(end) | Err(end)) =
+            self.blocks.binary_search_by_key(&next, |block| block.first_number);
         end
     }
 
@@ -109,6 +111,7 @@ impl History {
         if let Some(index) = cached.get() {
             return Ok(index);
         }
+
         let mut changes = Vec::new();
         for (block, place) in (0..).zip(blocks) {
             for (offset, event) in (0..).zip(self.blocks[place].events(0)) {
@@ -116,12 +119,14 @@ impl History {
                 changes.push((event.key, Indexed { block, offset, created }));
             }
         }
-        budget::sort(changes.len(), changes.iter().map(|it| it.0.len()).sum())?;
+
+        budget::sort(changes.len(), changes.iter().map(|change| change.0.len()).sum())?;
         // The sort is stable, so each key's first change stays first.
         changes.sort_by_key(|(key, _)| *key);
+
         let mut created = 0;
         let index = changes.chunk_by(|a, b| a.0 == b.0).map(|of_key| {
-            created += of_key.iter().map(|(_, it)| it.created).sum::<i32>();
+            created += of_key.iter().map(|(_, change)| change.created).sum::<i32>();
             Indexed { created, ..of_key[0].1 }
         });
         let index: SpanIndex = index.collect();
@@ -158,10 +163,12 @@ impl Past<'_> {
         let history = self.history;
         let first_block = blocks.start;
         let index = history.span_index(blocks)?;
+
         let rank = |key: &[u8]| {
             budget::search(index.len(), key.len());
-            let is_below = |it: &Indexed| {
-                history.blocks[first_block + usize::from(it.block)].key_at(it.offset.into()) < key
+            let is_below = |change: &Indexed| {
+                history.blocks[first_block + usize::from(change.block)].key_at(change.offset.into())
+                    < key
             };
             // The end of a list often lies beyond all keys of a span.
             if index.last().is_none_or(is_below) {
@@ -169,9 +176,10 @@ impl Past<'_> {
             }
             index.partition_point(is_below)
         };
+
         let start = rank(start);
         let end = end.map_or(index.len(), rank).max(start);
-        let created_below = |rank: usize| index[..rank].last().map_or(0, |it| it.created);
+        let created_below = |rank: usize| index[..rank].last().map_or(0, |change| change.created);
         self.created += (created_below(end) - created_below(start)) as isize;
         let rest = &index[start..end];
         self.spans.push(Span { first_block, rest });
@@ -199,8 +207,10 @@ impl<'a> Iterator for Past<'a> {
         let history = self.history;
         let Reverse(first) = self.next.peek()?;
         let event = history.blocks[first.block].at(first.offset);
+
+        // The key's first change has its earlier value. Its later changes are skipped.
         loop {
-            let same = self.next.peek_mut().filter(|it| it.0.key == event.key);
+            let same = self.next.peek_mut().filter(|change| change.0.key == event.key);
             let Some(Reverse(change)) = same.map(PeekMut::pop) else {
                 return Some((event.key, event.previous));
             };

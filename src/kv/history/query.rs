@@ -103,6 +103,7 @@ impl Events {
             return Some(Reply::NotYet);
         };
         history.note_watcher();
+
         let mut from = self.position(watch, looked);
         if let Some(after) = history.gap(watch, from.revision) {
             if from.revision > history.compacted.forgotten() {
@@ -112,12 +113,13 @@ impl Events {
                 } else {
                     return compacted_page(history, watch, from);
                 }
-            } else if self.last_dropped(watch).is_some_and(|it| it < from.revision) {
+            } else if self.last_dropped(watch).is_some_and(|dropped| dropped < from.revision) {
                 from = Position::before(history.forgotten() + 1);
             } else {
                 return Some(Reply::Forgotten(history.forgotten() + 1));
             }
         }
+
         self.with_changes(history, watch, from, |found| self.page(watch, found))
     }
 
@@ -144,6 +146,7 @@ impl Events {
                 return consume(&mut found);
             }
         }
+
         let (mut place, mut read) = (from, 0);
         let events = history.for_watchers(from.revision, from.skip as usize);
         let result = consume(&mut events.filter_map(|event| {
@@ -167,6 +170,7 @@ impl Events {
         let deleted = history.retention.as_ref()?.deletions.latest(start, end);
         let count = end.map_or(keys.len(), |end| keys.rank(end)).saturating_sub(keys.rank(start));
         (count <= MAX_CHECKED_KEYS).then_some(())?;
+
         let dropped = |value: ValueRef| {
             let modified = Stamp::visible(value.stamp(), *fork).modified;
             (modified <= history.forgotten()).then_some(modified)
@@ -176,9 +180,10 @@ impl Events {
         if unchanged.is_some() && watch.is_one_key() {
             return unchanged;
         }
+
         let from = Position::before(history.forgotten() + 1);
         let changed = self.with_changes(history, watch, from, |found| {
-            found.filter_map(|(_, it)| dropped(it.previous?)).max()
+            found.filter_map(|(_, event)| dropped(event.previous?)).max()
         });
         Some(deleted).max(unchanged).max(changed)
     }
@@ -206,6 +211,7 @@ impl Events {
             room = room.saturating_sub(weight);
             changes.push(event.change(watch.values));
         }
+
         (!changes.is_empty()).then_some(Reply::Changes(Changes { changes, next }))
     }
 }
@@ -238,6 +244,7 @@ fn compacted_page(history: &History, watch: &Watch, from: Position) -> Option<Re
         room = room.saturating_sub(weight);
         changes.push(change);
     }
+
     (!changes.is_empty()).then_some(Reply::Changes(Changes { changes, next }))
 }
 
@@ -285,10 +292,10 @@ impl machine::Events<Reply> for Events {
 
     fn needs_complete(&self, (_, watch): &(Principal, Watch), looked: Option<Revision>) -> bool {
         let from = self.position(watch, looked).revision;
-        self.history.as_ref().is_some_and(|it| {
-            it.retention.is_some()
-                && from <= it.compacted.forgotten()
-                && it.gap(watch, from).is_some()
+        self.history.as_ref().is_some_and(|history| {
+            history.retention.is_some()
+                && from <= history.compacted.forgotten()
+                && history.gap(watch, from).is_some()
         })
     }
 

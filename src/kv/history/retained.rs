@@ -62,6 +62,7 @@ impl Retained {
             self.watched_until_ms = now_ms.saturating_add(GRACE_MS);
         }
         self.room = if now_ms < self.watched_until_ms { room } else { 0 };
+
         while self.blocks.front().is_some_and(|(dropped_ms, _)| now_ms - dropped_ms > GRACE_MS) {
             self.pop();
         }

@@ -93,6 +93,7 @@ impl History {
             return;
         };
         self.now_ms = now_ms;
+
         let used = retention.borrowed.min(self.bytes.saturating_sub(size));
         let least = used.saturating_sub(STEP + command_bytes);
         let may_borrow = (retention.paused_until_ms..retention.borrows_until_ms).contains(&now_ms);
@@ -100,11 +101,13 @@ impl History {
             true => least.max(spare.replicated),
             false => least,
         });
+
         if let Some(earned) = &mut self.earned {
             earned.tick(now_ms, used as u64, (STEP + command_bytes) as u64);
         }
         let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
         self.retained.tick(now_ms, room, self.forgotten);
+
         let floor = size.max(self.bytes.saturating_sub(STEP));
         self.drop_while(size, self.last(), |history, first| {
             let is_old = now_ms.saturating_sub(first.meta.time_ms) > KEEP_MS;
@@ -128,13 +131,13 @@ impl History {
 
     /// The bytes that the history may have, if its size is `size`.
     pub fn limit(&self, size: usize) -> usize {
-        let earned = self.earned.as_ref().map_or(u64::MAX, |it| it.bytes());
+        let earned = self.earned.as_ref().map_or(u64::MAX, |earned| earned.bytes());
         (self.max_limit(size) as u64).min(earned.saturating_add(size as u64)) as usize
     }
 
     /// The [limit](Self::limit) of a history that has earned all the room that it may borrow.
     pub fn max_limit(&self, size: usize) -> usize {
-        size + self.retention.as_ref().map_or(0, |it| it.borrowed)
+        size + self.retention.as_ref().map_or(0, |retention| retention.borrowed)
     }
 
     /// Whether watchers have had time to read a revision that was made at this time.

@@ -63,6 +63,7 @@ impl History {
                 {
                     Arc::make_mut(last).truncate(mark.in_last);
                 }
+
                 if let Some((earned, open)) = self.earned.as_mut().zip(mark.open_period) {
                     earned.open = open;
                 }

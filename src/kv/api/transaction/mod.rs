@@ -41,7 +41,7 @@ pub(in crate::kv) const fn max_lease_keys(is_v7_or_newer: bool) -> usize {
     if is_v7_or_newer { 100_000 } else { MAX_LEASE_KEYS }
 }
 
-/// A transaction that owns its keys and values, as a client makes it.
+/// A transaction that owns its keys and values, as a client builds it.
 pub type Transaction = TransactionOf<Bytes>;
 /// A condition that owns its key and value.
 pub type Condition = ConditionOf<Bytes>;
@@ -88,6 +88,7 @@ fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<V
             if len > MOST_READ {
                 return Err(de::Error::invalid_length(len, &self));
             }
+
             let mut all = Vec::with_capacity(len);
             while let Some(item) = items.next_element()? {
                 all.push(item);

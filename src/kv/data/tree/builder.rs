@@ -52,6 +52,7 @@ impl<K: TreeKey, V> Builder<K, V> {
             };
             level = (1..=parents).rev().map(parent).collect();
         }
+
         level.pop().map_or_else(Tree::default, |(_, root)| root)
     }
 }

@@ -87,9 +87,11 @@ fn shrink<T>(items: &mut Vec<T>) {
 impl<K: Packable> From<Vec<K>> for Packed<K> {
     fn from(keys: Vec<K>) -> Self {
         let ends = keys.first().zip(keys.last());
-        let (first, last) = ends.map_or((&[][..], &[][..]), |it| (it.0.bytes(), it.1.bytes()));
+        let (first, last) =
+            ends.map_or((&[][..], &[][..]), |ends| (ends.0.bytes(), ends.1.bytes()));
         let pairs = first.iter().zip(last).take(MAX_PREFIX);
         let common = pairs.take_while(|(first, last)| first == last).count();
+
         let mut packed = Self {
             heads: [u32::MAX; _],
             lens: [0; _],
@@ -101,6 +103,7 @@ impl<K: Packable> From<Vec<K>> for Packed<K> {
             long: Vec::new(),
         };
         packed.prefix[..common].copy_from_slice(&first[..common]);
+
         for (place, key) in keys.iter().enumerate() {
             let rest = &key.bytes()[common..];
             packed.heads[place] = head(rest);
@@ -112,6 +115,7 @@ impl<K: Packable> From<Vec<K>> for Packed<K> {
                 packed.tails.extend_from_slice(tail(rest));
             }
         }
+
         // Shrinking in place would keep the allocator's larger block.
         (packed.tails, packed.long) = (packed.tails.clone(), packed.long.clone());
         packed
@@ -153,6 +157,7 @@ impl<K: Packable> Packed<K> {
         let Some(rest) = key.strip_prefix(self.prefix()) else {
             return if key < self.prefix() { 0..0 } else { len..len };
         };
+
         let wanted = head(rest);
         let (mut below, mut equal) = (0, 0);
         for head in self.heads {
@@ -192,8 +197,8 @@ impl<K: Packable> Packed<K> {
     fn sample(&self) -> usize {
         let heads = self.heads.iter().step_by(16).chain(self.heads.last());
         let others = [self.len, self.lens[0], self.lens[CAPACITY - 1]];
-        let all = heads.copied().chain(others.map(u32::from));
-        all.fold(self.tails.len(), |all, it| all ^ it as usize)
+        let words = heads.copied().chain(others.map(u32::from));
+        words.fold(self.tails.len(), |mixed, word| mixed ^ word as usize)
     }
 }
 
@@ -217,23 +222,27 @@ impl<K: Packable> Keys<K> for Packed<K> {
     fn insert(&mut self, place: usize, key: K) {
         let len = usize::from(self.len);
         let Some(rest) = key.bytes().strip_prefix(self.prefix()).filter(|_| len > 0) else {
+            // A first key, or one without the node's prefix, needs a new prefix.
             let mut keys = self.take();
             keys.insert(place, key);
             *self = keys.into();
             return;
         };
+
         self.heads.copy_within(place..len, place + 1);
         self.lens.copy_within(place..len, place + 1);
         let later = self.is_long & u64::MAX << place;
         self.is_long = self.is_long ^ later | later << 1;
         self.len += 1;
         (self.heads[place], self.lens[place]) = (head(rest), 0);
+
         if let Some(long) = key.long() {
             self.is_long |= 1 << place;
             reserve(&mut self.long, 1);
             self.long.insert(self.long_before(place), long);
             return;
         }
+
         let (start, end, tail) = (self.tail_of(place).start, self.tails.len(), tail(rest));
         self.lens[place] = rest.len() as u8;
         if !tail.is_empty() {
@@ -253,6 +262,7 @@ impl<K: Packable> Keys<K> for Packed<K> {
             self.tails.drain(self.tail_of(place));
             shrink(&mut self.tails);
         }
+
         self.heads.copy_within(place + 1..len, place);
         self.lens.copy_within(place + 1..len, place);
         let later = u64::MAX << place;
@@ -279,8 +289,9 @@ impl<K: Packable + TreeKey<Keys = Packed<K>>, V> Tree<K, V> {
     {
         let keys = &keys[..keys.len().min(PREFETCHED)];
         let nodes = &mut [&*self.node; PREFETCHED][..keys.len()];
+
         let (mut places, mut loaded) = ([0; PREFETCHED], 0);
-        while matches!(nodes.first().map(|it| &it.body), Some(Body::Branch(_))) {
+        while matches!(nodes.first().map(|node| &node.body), Some(Body::Branch(_))) {
             for ((node, key), place) in nodes.iter().zip(keys).zip(&mut places) {
                 *place = node.child_of(*key);
             }
@@ -289,8 +300,9 @@ impl<K: Packable + TreeKey<Keys = Packed<K>>, V> Tree<K, V> {
                     *node = &children[place].node;
                 }
             }
-            loaded = nodes.iter().fold(loaded, |all, it| all ^ it.keys.sample());
+            loaded = nodes.iter().fold(loaded, |mixed, node| mixed ^ node.keys.sample());
         }
+
         let mut found = [None; PREFETCHED];
         for ((node, key), found) in nodes.iter().zip(keys).zip(&mut found) {
             if let (Body::Leaf(values), Some(place)) =
@@ -300,10 +312,11 @@ impl<K: Packable + TreeKey<Keys = Packed<K>>, V> Tree<K, V> {
                 *found = Some((tail, node.keys.long_at(place), &values[place]));
             }
         }
+
         let load = |(tail, long, value): (Option<&u8>, _, _)| {
             tail.map_or(0, |byte| usize::from(*byte)) ^ read(long, value)
         };
         let found = found.into_iter().flatten();
-        hint::black_box(found.map(load).fold(loaded, |all, it| all ^ it));
+        hint::black_box(found.map(load).fold(loaded, |mixed, word| mixed ^ word));
     }
 }
