@@ -49,11 +49,14 @@ impl Records {
             }
             return;
         }
+
         if matches!(record.event, Event::Flush | Event::Function) {
             // A script may flush in a loop.
             let omits_repeats = caller == Caller::Script || self.changes.len() >= MAX_REPEATED;
             let earlier = self.flushes.get(&record);
-            if omits_repeats && earlier.and_then(|it| self.changes.get(*it)) == Some(&record) {
+            if omits_repeats
+                && earlier.and_then(|position| self.changes.get(*position)) == Some(&record)
+            {
                 return;
             }
             self.flushes.insert(record.clone(), self.changes.len());
@@ -97,6 +100,7 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
     }
     let (mut record, is_step) = (by_redis_client(cx, Event::Flush), spec.name == "flushsome");
     record.is_left_to_front_end = is_step;
+
     let command = words.get(usize::from(is_step))?;
     let record = match words {
         [_, one, other] if spec.name == "swapdb" => {
@@ -105,6 +109,7 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
         _ if command.eq_ignore_ascii_case(b"flushall") => record.with("action", "flushall"),
         _ => record.with("action", "flushdb").with("db", cx.database),
     };
+
     Some(match result {
         Ok(Value::Int(1..)) => record.started(),
         result => concluded(record, result),
@@ -134,6 +139,7 @@ fn setting(cx: &Context, words: &[&[u8]], result: &Outcome) -> Record {
             record = record.with_bytes(field, value);
         }
     }
+
     let address = last("client").and_then(|pair| str::from_utf8(pair[1]).ok()?.parse().ok());
     if let Some(address) = address {
         record = record.client(address, REDIS);
@@ -147,6 +153,7 @@ fn native(cx: &Context, words: &[&[u8]], result: &Outcome) -> Option<Record> {
     if !matches!(op, OpOf::Transact(_)) || !audit::is_audited(&op) {
         return None;
     }
+
     let reply = match result {
         Ok(Value::Bulk(reply)) => Reply::decode(reply).ok()?,
         _ => Reply::Done,

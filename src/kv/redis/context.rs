@@ -51,7 +51,7 @@ pub(super) fn permission_work(users: &Users, principal: Principal) -> usize {
     let user = principal.user().and_then(|id| users.get(id));
     let grants = user.into_iter().flat_map(|user| {
         let limited = users.database_grants(user.id).iter();
-        user.grants.iter().chain(limited.map(|it| &it.grant))
+        user.grants.iter().chain(limited.map(|limited| &limited.grant))
     });
     grants.map(|grant| 10 + grant.prefix.len() / 16).sum()
 }
@@ -154,6 +154,7 @@ impl Room {
         let each = strings.peek().map_or(0, |first| first.len() + MIN_SIZE);
         let expected = strings.size_hint().0.saturating_mul(each);
         let mut packer = Packer::with_capacity(expected.min(self.0).min(1 << 20));
+
         for string in strings {
             self.take(string.len() + MIN_SIZE)?;
             packer.push(string);
@@ -182,10 +183,12 @@ impl Room {
             }
             return Ok(Vec::new());
         }
+
         let known = items.size_hint().0;
         if known > self.0 / MIN_SIZE {
             return Err(Self::exceeded());
         }
+
         let mut all = budget::vector::<T, SIZE>(known)?;
         for item in items {
             take(&mut self, &item)?;
@@ -342,6 +345,7 @@ impl Context<'_> {
             Some(value) if self.is_live(value)? => Some(value),
             _ => None,
         };
+
         if value.is_some() {
             self.keyspace.eviction_of(self.database).note_read(self.database, key);
         }
@@ -350,6 +354,7 @@ impl Context<'_> {
             let is_hit = u64::from(value.is_some());
             self.lookups.update(|(hits, misses)| (hits + is_hit, misses + 1 - is_hit));
         }
+
         Ok(value)
     }
 
@@ -520,8 +525,9 @@ impl Context<'_> {
         if len > old {
             self.check_length(len)?;
         }
+
         // The first overwrite copies the whole string into pages.
-        let paged = string.filter(|it| it.is_paged()).map_or(0, |_| old);
+        let paged = string.filter(|string| string.is_paged()).map_or(0, |_| old);
         self.check_copy(len.max(old) - paged)?;
         self.charge_v5(len / 64)?;
         Ok(len.max(old))
@@ -637,6 +643,7 @@ impl Context<'_> {
             }
             result
         };
+
         self.writing(key)?.update(at, (key, kind), event, change).ok_or(WRONG_TYPE)?
     }
 
@@ -646,6 +653,7 @@ impl Context<'_> {
         if self.packs() {
             collection.pack_integers();
         }
+
         let len = collection.len();
         if len == 0 {
             self.delete(key)?;
@@ -658,7 +666,7 @@ impl Context<'_> {
     /// Whether a woken client keeps waiting for a key because it now has another type, as in Redis.
     pub fn skips(&self, key: &[u8], kind: Kind) -> Outcome<bool> {
         Ok(self.caller == Caller::Woken
-            && self.value(key)?.is_some_and(|it| it.kind() != Some(kind)))
+            && self.value(key)?.is_some_and(|value| value.kind() != Some(kind)))
     }
 
     /// Ends a blocking command that found nothing. A caller that cannot wait gets `nothing`.

@@ -174,7 +174,7 @@ impl<'a> Executor<'a> {
             state,
             version,
             limits,
-            max_string: limits.max_string_bytes(version, budget.map_or(0, |it| it.memory)),
+            max_string: limits.max_string_bytes(version, budget.map_or(0, |budget| budget.memory)),
             users,
             principal,
             source,
@@ -194,6 +194,7 @@ impl<'a> Executor<'a> {
             lookups: Cell::default(),
             uncounted: Cell::new(0),
         };
+
         Self {
             cx,
             contents_before: u64::MAX,
@@ -235,14 +236,17 @@ impl<'a> Executor<'a> {
         if !is_deferred {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
+
         self.cx.keyspace.db0.begin();
         self.run(body);
+
         if is_deferred {
             self.settle_history();
         } else {
             self.cx.keyspace.db0.settle(self.cx.at, self.cx.limits);
         }
         self.keep_pace(pace);
+
         *audited = self.audited.into_vec();
         let notices = (!self.has_lost_notices).then_some(self.notices);
         // Sessions keep the response.
@@ -259,24 +263,30 @@ impl<'a> Executor<'a> {
         room: usize,
     ) -> Run {
         // The effects take the place of a script's text and arguments.
-        let is_script = |call: &&Call<_>| call.flags().is_some_and(|it| it & SCRIPT == SCRIPT);
+        let is_script =
+            |call: &&Call<_>| call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT);
         let scripts = request.jobs.iter().flat_map(Job::calls).filter(is_script);
-        let replaced: usize = scripts.flat_map(|it| &it.words).map(|it| it.len()).sum();
+        let replaced: usize = scripts.flat_map(|call| &call.words).map(|word| word.len()).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
+
         if self.cx.version < cluster_version::ISOLATION {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
+
         self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
         self.cx.script_cursor = Some(Cell::new(None));
+
         let pace = self.expire(true);
         self.cx.keyspace.db0.begin();
         self.begin(request.unix_us);
         self.notices.reserve(BUFFER);
+
         let changes = self.changes();
         self.are_changes_noticed = true;
         for (number, job) in (0..).zip(&mut request.jobs) {
             self.run_job(job, request.seed, number);
         }
+
         self.settle_history();
         self.keep_pace(pace);
         Run {
@@ -287,8 +297,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Grows with each change of a key. From cluster version 8 it also grows with each new database,
-    /// which even a write that changes no key creates.
+    /// Grows with each change of a key. From cluster version 8 it also grows with each new
+    /// database, which even a write that changes no key creates.
     pub(super) fn changes(&self) -> usize {
         if self.cx.version < cluster_version::ISOLATION {
             return self.notices.len();
@@ -307,7 +317,8 @@ impl<'a> Executor<'a> {
         let unix_ms = self.cx.keyspace.clock.unix_ms(self.cx.at);
         self.cx.unix_ms = unix_ms.unwrap_or(unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
-        self.history_before = self.cx.keyspace.db0.details().map_or(0, |it| it.history.bytes());
+        self.history_before =
+            self.cx.keyspace.db0.details().map_or(0, |details| details.history.bytes());
     }
 
     /// Runs a body that is known to be well-formed.
@@ -336,6 +347,7 @@ impl<'a> Executor<'a> {
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
         self.seed = mix(seed ^ mix(number));
         self.end_if_scripts_are_spent();
+
         let end = match &job.mode {
             // The leader logs no more of these than fit.
             Mode::Aborted(reply) if self.budget.is_none() || self.has_room_for(reply.len()) => {
@@ -347,12 +359,13 @@ impl<'a> Executor<'a> {
                 *job = Job { mode: Mode::Pipeline, steps: Vec::new() };
                 End::Stopped
             }
-            Mode::Transaction(watched) if watched.iter().any(|it| self.has_changed(it)) => {
+            Mode::Transaction(watched) if watched.iter().any(|key| self.has_changed(key)) => {
                 self.abort(job, &Value::NullArray)
             }
             Mode::Transaction(_) => self.transaction(job),
             Mode::Pipeline | Mode::Blocking | Mode::Woken => self.pipeline(job),
         };
+
         end.encode(self.cx.lookups.take(), &mut self.out);
         self.is_full |= self.budget.is_some() && self.out.len() > FULL_REPLY;
     }
@@ -374,11 +387,13 @@ impl<'a> Executor<'a> {
         if watches_changes && value.is_some_and(|value| self.cx.has_overdue_fields(value)) {
             return true;
         }
+
         let stamp = keys.and_then(|keys| Some(keys.details()?.stamp(value?)));
         let is_modified = stamp.is_some_and(|stamp| stamp.modified > watched.revision);
         let is_live = value.is_some_and(|value| !matches!(self.cx.is_live(value), Ok(false)));
         // Earlier versions overlook a key that was written and has expired, but is still stored.
         let counts_stamp = is_live || self.cx.version >= cluster_version::DATABASES;
+
         let name = (watched.database, watched.key);
         // The answer would tell when a key was changed.
         let allowed = self.cx.allow_in([Some(name.0)], Right::Read, Range::one(name.1));
@@ -394,30 +409,35 @@ impl<'a> Executor<'a> {
             Mode::Woken => Caller::Woken,
             _ => Caller::Client,
         };
+
         for place in 0..job.steps.len() {
             self.end_if_scripts_are_spent();
             if self.is_full {
                 job.steps.truncate(place);
                 break;
             }
+
             if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
                 let (mut keys, end) =
                     (KeyGroup::default(), job.steps.len().min(place + PREFETCHED));
                 keys.add(&job.steps[place..end], &self.cx.keyspace.db0);
                 keys.load(&self.cx.keyspace.db0);
             }
+
             let (step, start) = (&mut job.steps[place], self.out.len());
             let is_script = self.is_script(step);
             let (saved, unit) = self.begin_step(step, is_script);
             self.cx.caller = caller;
             let result = self.step(step, place).and_then(|()| self.fit_into_quota());
             let result = self.end_unit(unit, start, result);
+
             // A blocked command may have removed expired keys. Cluster version 6 keeps that change.
             let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_) | Stop::Overdue));
             if let Some(saved) = saved {
                 self.finish(*saved, has_failed);
             }
             self.settle_history();
+
             let error = match result {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
@@ -425,6 +445,7 @@ impl<'a> Executor<'a> {
                 Err(Stop::Limit(_)) if self.query.is_brief => return self.leave_out(start),
                 Err(stop) => self.error_of(stop),
             };
+
             self.out.truncate(start);
             put_value(&mut self.out, &error);
             if is_script {
@@ -445,14 +466,17 @@ impl<'a> Executor<'a> {
             self.checks_ceiling = true;
             return (None, self.begin_unit(true, None));
         }
+
         let estimate = Estimate::of(step, self.cx.version);
         let may_exceed_quota = self.may_exceed_quota(&estimate);
         self.contents_before = match may_exceed_quota {
             true => self.contents(),
             false => u64::MAX,
         };
+
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
         self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
+
         // Most steps save nothing, and would otherwise copy a large `None`.
         let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
         (
@@ -463,12 +487,14 @@ impl<'a> Executor<'a> {
 
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
         let (saved, start) = (self.save(), self.out.len());
-        let may_grow = job.calls().any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
-            || job.calls().count() < job.steps.len()
-            || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
+        let may_grow =
+            job.calls().any(|call| call.flags().is_some_and(|flags| flags & GROW == GROW))
+                || job.calls().count() < job.steps.len()
+                || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
         self.contents_before = if may_grow { self.contents() } else { u64::MAX };
         self.checks_ceiling = may_grow
-            || job.steps.iter().any(|it| Estimate::of(it, self.cx.version).exempt_growth > 0);
+            || job.steps.iter().any(|step| Estimate::of(step, self.cx.version).exempt_growth > 0);
+
         let unit = self.begin_unit(true, None);
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {
@@ -481,13 +507,16 @@ impl<'a> Executor<'a> {
             self.check_margin()?;
             self.cx.room.take(self.out.len() - before)
         });
+
         let result = result.and_then(|()| self.fit_into_quota());
         let result = self.end_unit(unit, start, result);
         self.finish(saved, result.is_err());
         self.settle_history();
+
         let Err(stop) = result else {
             return End::Committed;
         };
+
         self.out.truncate(start);
         match stop {
             Stop::Overdue => return End::Overdue,
@@ -529,9 +558,11 @@ impl<'a> Executor<'a> {
         if self.cx.version >= cluster_version::DATABASES {
             self.cx.keyspace.db0.begin();
         }
+
         self.measure_shares(only_database);
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
+
         self.cx.room = Room(self.query.room);
         if let Some(budget) = budget.as_mut().filter(|_| self.query.is_quick()) {
             self.cx.room = Room(self.query.room.saturating_sub(self.out.len()));
@@ -548,13 +579,16 @@ impl<'a> Executor<'a> {
         self.exceeded = budget::check().err();
         let work = unit.finish();
         self.is_full |= self.out.len() > FULL_REPLY;
+
         if self.budget.is_none() {
             self.work += v5::MAX_ELEMENTS - self.cx.elements_left.get();
             self.is_full |= self.work > v5::FULL_ELEMENTS;
             return result;
         }
+
         self.work = self.work.saturating_add(work);
         self.is_full |= self.work > FULL_WORK;
+
         // A response that does not fit into a message would lose the replies of executed commands.
         // A write that cannot be undone returns one element at most.
         let reply_len = match &result {
@@ -630,13 +664,16 @@ impl<'a> Executor<'a> {
             budget::work(COMMAND_WORK + 2 * call.size() + 20 * call.words.len());
             self.dispatch(call, seed)
         });
+
         if self.began_by_freeing.is_none() && self.contents_before < u64::MAX {
             let order = self.contents().cmp(&self.contents_before);
             self.began_by_freeing = order.is_ne().then_some(order.is_lt());
         }
+
         if let Some(before) = self.budgeted_since {
             budget::end_command(self.contents().saturating_sub(before));
         }
+
         // Iterators end early when the budget is exceeded, so the result may be wrong.
         budget::check()?;
         result
@@ -658,17 +695,20 @@ impl<'a> Executor<'a> {
         let (spec, handler) = COMMANDS.get(call.words[0]).ok_or("ERR unknown command")?;
         (self.cx.database, self.cx.random) = (call.database, seed);
         self.cx.charge_v5(call.words.len())?;
+
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
         let counted = is_counted.then(|| spec.keys(&call.words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
         if !spec.is(WRITE) {
             return handler(&mut self.cx, &call.words);
         }
+
         self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, &call.words);
         self.check_write(spec, &call.words)?;
         if self.cx.overdue == Overdue::IsMissing {
             spec.keys(&call.words).try_for_each(|key| self.cx.expire(key))?;
         }
+
         let result = handler(&mut self.cx, &call.words);
         self.audited.note(&self.cx, spec, &call.words, &result);
         // Changes of consumer groups cause no notice. A null reply has delivered nothing.
@@ -695,6 +735,7 @@ impl<'a> Executor<'a> {
                 checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
             }
         }
+
         for key in spec.keys(words).filter(|_| !spec.is(DERIVE)) {
             self.cx.allow(Right::Write, Range::one(key))?;
             if spec.is(GROW) {

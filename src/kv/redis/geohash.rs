@@ -100,6 +100,7 @@ impl Position {
         if across == 0.0 {
             return self.latitude_distance(other);
         }
+
         let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
         let along = sin((to - from) / 2.0);
         let haversine = along * along + cos(from) * cos(to) * across * across;
@@ -144,7 +145,9 @@ impl Area {
     pub fn distance_within(&self, position: Position) -> Option<f64> {
         let centre = self.centre;
         match self.shape {
-            Shape::Circle { radius } => Some(centre.distance(position)).filter(|it| *it <= radius),
+            Shape::Circle { radius } => {
+                Some(centre.distance(position)).filter(|distance| *distance <= radius)
+            }
             Shape::Box { width, height } => {
                 let abreast = Position { longitude: centre.longitude, ..position };
                 let is_inside = position.latitude_distance(centre) <= height / 2.0
@@ -159,12 +162,14 @@ impl Area {
             Shape::Circle { radius } => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
+
         let (longitude, latitude) = (self.centre.longitude, self.centre.latitude);
         let north = (north / EARTH_RADIUS).to_degrees().min(180.0) + MARGIN;
         // The area spans the most longitudes where it is nearest to a pole.
         let polar = (latitude.abs() + north).min(MAX_LATITUDE).to_radians();
         let sine = sin((east / (2.0 * EARTH_RADIUS)).min(FRAC_PI_2)) / cos(polar);
         let east = 2.0 * asin(sine.min(1.0)).to_degrees() + MARGIN;
+
         let last = (1 << bits) - 1;
         let column = |degrees| slice(degrees, MAX_LONGITUDE, bits);
         let row = |degrees| slice(degrees, MAX_LATITUDE, bits).clamp(0, last);
@@ -183,10 +188,13 @@ impl Area {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => (width * width + height * height).sqrt() / 2.0,
         };
-        let doublings = (0..BITS + 3).take_while(|it| reach * f64::from(1 << it) < HALF_EQUATOR);
+
+        let doublings =
+            (0..BITS + 3).take_while(|power| reach * f64::from(1 << power) < HALF_EQUATOR);
         let latitude = self.centre.latitude.abs();
         let coarser = 1 + u32::from(latitude > 66.0) + u32::from(latitude > 80.0);
         let finest = (doublings.count() as u32).saturating_sub(coarser);
+
         // Scores at longitude 180 are too large for a float to tell the smallest cells apart.
         let mut grids = (2..=finest.min(BITS - 1)).rev().map(|bits| self.grid(bits));
         // With one bit, any cell's neighbours cover the Earth.
@@ -198,10 +206,12 @@ impl Area {
         #[rustfmt::skip]
         const NEIGHBOURS: [(i64, i64); 9] =
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+
         let grid = self.covering_grid();
         let (count, shift) = (1 << grid.bits, 2 * (BITS - grid.bits));
         // The highest coordinate has a slice of its own, which is searched with the last one.
         let with_edge = |slice: i64| slice..=slice + i64::from(slice == count - 1);
+
         let mut cells = Vec::new();
         for (east, north) in NEIGHBOURS {
             let (column, row) = (grid.centre.0 + east, grid.centre.1 + north);

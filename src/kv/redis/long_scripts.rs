@@ -75,6 +75,7 @@ impl Overtime {
             Ok(Value::Map(pairs) | Value::Pairs(pairs)) => pairs.len(),
             _ => 0,
         };
+
         let deleted = self.keys_before.saturating_sub(key_count(cx));
         self.grant(elements.saturating_sub(self.allowed) / ELEMENTS_PER_CALL);
         self.allowed = self.allowed.max(elements).max(deleted);
@@ -109,7 +110,7 @@ pub(super) fn without_missing_keys<'a>(
         return None;
     }
     let keys = cx.keyspace.database(call.database)?.map();
-    let existing = call.words[1..].iter().filter(|it| keys.get(**it).is_some());
+    let existing = call.words[1..].iter().filter(|key| keys.get(**key).is_some());
     Some(Call {
         database: call.database,
         words: call.words[..1].iter().chain(existing).copied().collect(),
@@ -121,6 +122,7 @@ pub(super) fn reports_no_change(cx: &Context, call: &Call<&[u8]>, result: &Outco
     if cx.version < ISOLATION {
         return matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS);
     }
+
     let is_nothing = match result {
         Ok(Value::Int(0) | Value::Null | Value::NullArray) => true,
         Ok(Value::Array(items) | Value::Set(items)) => items.is_empty(),

@@ -33,7 +33,7 @@ impl Context<'_> {
     pub fn expire_fields<'a>(&mut self, key: &[u8], names: impl Iterator<Item = &'a [u8]>) {
         // The key is looked up only if any field is overdue, which is rare.
         let has_due_hash = |keys: &&Store| keys.due_hash(self.at).is_some();
-        let value = self.keys().filter(has_due_hash).and_then(|it| it.value(key));
+        let value = self.keys().filter(has_due_hash).and_then(|keys| keys.value(key));
         if value.is_some_and(|value| self.has_overdue_fields(value)) {
             let at = self.at;
             self.keys_mut().expire_named(at, key, names);

@@ -130,6 +130,7 @@ impl Tail {
         self.tally.flags |= spec.map_or(0, |spec| spec.flags_with(words.len()));
         self.tally.words += words.len();
         self.count += 1;
+
         self.piece(16).push(database);
         put_number(self.piece(16), words.len() as u64);
         for word in words.iter().map(B::as_ref) {
@@ -154,7 +155,7 @@ impl Tail {
     /// A buffer with room for this many bytes.
     fn piece(&mut self, len: usize) -> &mut Vec<u8> {
         let open = self.pieces[self.closed..].last();
-        if open.is_none_or(|it| it.capacity() - it.len() < len) {
+        if open.is_none_or(|piece| piece.capacity() - piece.len() < len) {
             if let Some(full) = self.pieces.last_mut() {
                 full.shrink_to_fit();
             }
@@ -231,6 +232,7 @@ impl<'a> Envelope<'a> {
             input = Reader(rest);
             evaluated_ms = Some(input.number()?);
         }
+
         let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
         let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
         let numbers = SessionSeq { session, seq, lowest_unanswered };
@@ -298,8 +300,8 @@ impl<B: AsRef<[u8]>> Call<B> {
 
     /// Whether it is a read, or runs a script that must not write.
     pub(crate) fn only_reads(&self) -> bool {
-        let spec = self.words.first().and_then(|it| table::spec(it.as_ref()));
-        spec.is_some_and(|it| !it.is(WRITE) || it.name.ends_with("_ro"))
+        let spec = self.words.first().and_then(|name| table::spec(name.as_ref()));
+        spec.is_some_and(|spec| !spec.is(WRITE) || spec.name.ends_with("_ro"))
     }
 
     /// Turns a `SORT` or `GEORADIUS` without `STORE` into a read, which needs no log entry.
@@ -342,7 +344,9 @@ impl<B: AsRef<[u8]>> Job<B> {
     /// An upper bound on the size of its encoding, without effects.
     pub fn size(&self) -> usize {
         let watched = match &self.mode {
-            Mode::Transaction(all) => all.iter().map(|it| it.key.as_ref().len() + 16).sum(),
+            Mode::Transaction(all) => {
+                all.iter().map(|watched| watched.key.as_ref().len() + 16).sum()
+            }
             _ => 0,
         };
         8 + watched + self.calls().map(Call::size).sum::<usize>()
@@ -368,6 +372,7 @@ impl<B: AsRef<[u8]>> Job<B> {
                 put_string(out, reply);
             }
         }
+
         put_number(out, (self.steps.len() + more) as u64);
         for step in &self.steps {
             match step {
@@ -444,9 +449,11 @@ impl<B: AsRef<[u8]>> Request<B> {
             Step::Call(_) => 0,
         });
         let mut out = Vec::with_capacity(24 + size + effects.sum::<usize>());
+
         out.push(self.traits_after(tail.tally).unwrap_or_default().0);
         put_number(&mut out, self.unix_us);
         put_number(&mut out, self.seed);
+
         for (number, job) in (1..).zip(&self.jobs) {
             let more = if number == self.jobs.len() { tail.count } else { 0 };
             job.encode(more, &mut out);
@@ -482,8 +489,9 @@ impl<'a> Decoder<'a> {
 
     /// `words` is a buffer to reuse.
     fn call(&mut self, mut words: Vec<&'a [u8]>) -> Option<Call<&'a [u8]>> {
-        let (database, count) = (self.database()?, self.input.count().filter(|it| *it > 0)?);
+        let (database, count) = (self.database()?, self.input.count().filter(|count| *count > 0)?);
         self.words = self.words.checked_sub(count)?;
+
         words.clear();
         words.reserve(count);
         for _ in 0..count {
@@ -513,6 +521,7 @@ impl<'a> Decoder<'a> {
             4 => Mode::Woken,
             _ => return None,
         };
+
         job.steps.resize_with(self.count()?, || Step::Effects(Bytes::new()));
         for step in &mut job.steps {
             *step = match (self.input.0, &mut *step) {
@@ -582,6 +591,7 @@ impl<'a> Body<'a> {
         let mut decoder =
             Decoder { input: Reader(self.jobs), words: self.max_words, parts: self.max_parts };
         let mut jobs = Vec::with_capacity(steps);
+
         while !decoder.input.0.is_empty() {
             let (mut count, mut decoded) = (0, 0);
             while decoded < steps && !decoder.input.0.is_empty() {

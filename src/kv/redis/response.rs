@@ -72,6 +72,7 @@ impl End {
             Self::Aborted => 4,
         };
         out.extend([0, tag]);
+
         if let Self::Blocked(wait) = self {
             out.push(wait.kind as u8);
             put_number(out, wait.timeout_ms);
@@ -80,6 +81,7 @@ impl End {
                 list.iter().for_each(|word| put_string(out, word));
             }
         }
+
         put_number(out, hits);
         put_number(out, misses);
     }
@@ -89,6 +91,7 @@ impl End {
             let words = (0..input.count()?).map(|_| input.string().map(Bytes::copy_from_slice));
             words.collect::<Option<Vec<_>>>()
         };
+
         Some(match input.take(2)? {
             [0, 0] => Self::Stopped,
             [0, 1] => Self::Overdue,
@@ -133,16 +136,18 @@ pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<V
     let Reply::Value(Some(bytes)) = reply else {
         return None;
     };
+
     let mut input = Reader(bytes);
     let (revision, mut results) = (input.number()?, Vec::new());
     while !input.0.is_empty() {
         // The jobs of a batch are mostly alike.
-        let expected = results.last().map_or(1, |it: &JobResult| it.replies.len());
+        let expected = results.last().map_or(1, |previous: &JobResult| previous.replies.len());
         let mut replies = Vec::with_capacity(expected);
         let read = if is_relayed(results.len()) { Reader::packed_value } else { Reader::value };
         while *input.0.first()? != 0 {
             replies.push(read(&mut input, bytes)?);
         }
+
         results.push(JobResult {
             revision,
             replies,

@@ -138,23 +138,27 @@ impl Recorder<'_, '_> {
         if flags & SINCE_V6 != 0 && self.executor.cx.is_v5_or_older() {
             return Ok(Value::error(NEEDS_V6));
         }
+
         let (is_write, room) = (flags & WRITE == WRITE, self.executor.cx.room);
         let shortened = without_missing_keys(&self.executor.cx, call);
         let changes = self.executor.changes();
         if !is_write && !self.executor.cx.is_v5_or_older() {
             self.executor.cx.room = READ_ROOM;
         }
+
         self.executor.cx.caller = Caller::Script;
         let seed = self.seed.wrapping_add(mix(self.calls));
         let result = self.executor.call(call, seed);
         self.executor.cx.room = room;
         self.overtime.count_call(&self.executor.cx, call, is_write, &result);
+
         // A write that replies 0 may have changed a score, or deleted expired data.
         let is_silent = changes == self.executor.changes();
         if is_write && !(is_silent && reports_no_change(&self.executor.cx, call, &result)) {
             let shortened = shortened.filter(|_| result.is_ok());
             self.record(shortened.as_ref().unwrap_or(call))?;
         }
+
         if let Err(Stop::Refused(text)) = self.executor.check_margin() {
             return Err(text);
         }
@@ -220,10 +224,12 @@ impl Recorder<'_, '_> {
         if policy != b"replace" && self.executor.cx.keyspace.libraries.contains(name) {
             return Err(format!("ERR Library '{}' already exists", name.escape_ascii()).into());
         }
+
         let functions = time.register(script)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".into());
         }
+
         let mut new = Libraries::default();
         new.add(Arc::new(Library::new(name, code, functions)))?;
         self.write(vec![b"putlibraries", &new.dump(), policy])?;
@@ -244,14 +250,17 @@ impl Recorder<'_, '_> {
                 Some(_) => Value::flag(true),
             });
         };
+
         if !spec.accepts(words.len()) {
             let error = "ERR Wrong number of args for redis.acl_check_cmd()";
             return Ok(Value::error(error));
         }
+
         let cx = &mut self.executor.cx;
         if cx.has_full_access {
             return Ok(Value::flag(true));
         }
+
         cx.caller = Caller::Script;
         let words = words.to_vec();
         match self.executor.call_and_undo(&Call { database, words }) {
@@ -278,6 +287,7 @@ impl Recorder<'_, '_> {
             }
             _ => None,
         };
+
         let input = keys_and_arguments(&call.words[2..])?;
         let name = name.map_or_else(|| self.load(subject, time), Ok)?;
         let body = self.executor.cx.state.scripts.get(name.as_bytes());
@@ -291,6 +301,7 @@ impl Recorder<'_, '_> {
         let found = libraries.function(call.words[1]);
         let (library, function) = found.ok_or("ERR Function not found")?;
         integer_arg(call.words[2]).map_err(|_| "ERR Bad number of keys provided")?;
+
         let program = Program::Function {
             library: library.script(),
             name: &function.name,
@@ -315,15 +326,17 @@ impl Recorder<'_, '_> {
         if must_read && !is_read_only {
             return Err(MAY_WRITE.into());
         }
-        if self.trace.as_mut().is_some_and(|it| it.skips(is_read_only)) {
+        if self.trace.as_mut().is_some_and(|trace| trace.skips(is_read_only)) {
             return Ok(Value::Null);
         }
+
         // As in Redis, a script without a shebang may still begin by deleting something.
         let mut refuses_growth =
             self.executor.cx.is_beyond_maxmemory() && !flags.is_some_and(Flags::allows_oom);
         if refuses_growth && flags.is_some() && !is_read_only {
             return Err(OVER_MAXMEMORY.into());
         }
+
         let mut database = call.database;
         let unix_us = self.executor.cx.unix_us_or(engine.sent_us);
         let unwritten = self.writes.len();
@@ -334,9 +347,11 @@ impl Recorder<'_, '_> {
             if let Some(reply) = intercept(words, &mut database, unix_us, is_read_only) {
                 return Ok(reply);
             }
+
             if let Some(trace) = &mut self.trace {
                 trace.add(database, words);
             }
+
             let words = words.to_vec();
             let mut call = Call { database, words };
             call.prefer_read(|word| word);
@@ -348,6 +363,7 @@ impl Recorder<'_, '_> {
             }
             self.call(&call)
         };
+
         let reply = time.run(program, input, &mut host);
         let reply = reply.and_then(|reply| {
             match self.writes.len() > unwritten && lua::is_too_deep(&reply) {
@@ -371,6 +387,7 @@ pub(super) fn run(
     let room = engine.room.saturating_sub(engine.logged);
     let (trace, traced) = Trace::of(call).unzip();
     let call = traced.as_ref().unwrap_or(call);
+
     let mut recorder = Recorder {
         overtime: engine.overtime.begin(&executor.cx, call.words.len()),
         executor,
@@ -381,6 +398,7 @@ pub(super) fn run(
         room,
         trace,
     };
+
     let result = match recorder.evaluate(call, &mut engine) {
         Err(Stop::Error(text)) => Ok(Value::Error(text)),
         result => result,
@@ -389,11 +407,13 @@ pub(super) fn run(
         Some(trace) => result.map(|reply| trace.finish(reply)),
         None => result,
     };
+
     let bytes = recorder.writes.len() + result.as_ref().map_or(0, Value::size) + 16;
     let result = result.and_then(|reply| match bytes <= room {
         true => Ok(reply),
         false => Err(Stop::Limit(recorder.too_large())),
     });
+
     engine.logged += bytes;
     engine.overtime = recorder.overtime;
     recorder.executor.engine = Some(engine);

@@ -74,6 +74,7 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     const SEED: u64 = 0xadc8_3b19;
     let multiply = |bits: u64| bits.wrapping_mul(0xc6a4_a793_5bd1_e995);
     let fold = |bits: u64| bits ^ bits >> 47;
+
     let (words, tail) = bytes.as_chunks();
     let mut hash = SEED ^ multiply(bytes.len() as u64);
     for word in words {
@@ -84,6 +85,7 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
         word[..tail.len()].copy_from_slice(tail);
         hash = multiply(hash ^ u64::from_le_bytes(word));
     }
+
     fold(multiply(fold(hash)))
 }
 
@@ -114,7 +116,7 @@ fn raise_dense(packed: &mut [u8], new: Register) -> bool {
 /// Returns whether the register has changed.
 fn raise_sparse(registers: &mut Vec<Register>, new: Register) -> bool {
     budget::work(SEARCH_WORK);
-    match registers.binary_search_by_key(&new.index, |it| it.index) {
+    match registers.binary_search_by_key(&new.index, |register| register.index) {
         Ok(place) if registers[place].rank >= new.rank => return false,
         Ok(place) => registers[place] = new,
         Err(place) => registers.insert(place, new),
@@ -168,6 +170,7 @@ fn encode_runs(registers: &[Register], indexes: Range<usize>, out: &mut Vec<u8>)
         1..=64 => out.push(len as u8 - 1),
         _ => out.extend((0x4000 | (len as u16 - 1)).to_be_bytes()),
     };
+
     let mut end = indexes.start;
     let runs = registers.chunk_by(|a, b| a.rank == b.rank && a.index + 1 == b.index);
     for run in runs.flat_map(|run| run.chunks(4)) {
@@ -273,6 +276,7 @@ impl Sketch {
         const ALPHA: f64 = 0.721_347_520_444_481_7;
         let mut histogram = [0_u32; RANK_MASK as usize + 1];
         self.visit(|register| histogram[usize::from(register.rank)] += 1);
+
         let all = REGISTERS as f64;
         let zeros = all - f64::from(histogram.iter().sum::<u32>());
         let mut sum = all * tau((all - f64::from(histogram[MAX_RANK])) / all);
@@ -280,6 +284,7 @@ impl Sketch {
             sum = (sum + f64::from(*count)) / 2.0;
         }
         sum += all * sigma(zeros / all);
+
         budget::work(1000);
         (ALPHA * all * all / sum).round() as i64
     }

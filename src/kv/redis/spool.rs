@@ -68,7 +68,7 @@ pub(super) fn room_for(command: &[u8]) -> usize {
 /// Whether this is the error of a read whose reply is too large to be built in memory.
 pub fn needs_streaming(reply: &Value) -> bool {
     let starts = ["ERR the reply exceeds", "ERR the memory exceeds the budget"];
-    matches!(reply, Value::Error(text) if starts.iter().any(|it| text.starts_with(it)))
+    matches!(reply, Value::Error(text) if starts.iter().any(|start| text.starts_with(start)))
 }
 
 /// The start of a collection whose elements were diverted.
@@ -85,6 +85,7 @@ impl Head {
         let [kind @ (b'*' | b'%' | b'~'), b'0', b'\r', b'\n'] = empty[..] else {
             return None;
         };
+
         let nests_pairs = version == Version::Three && matches!(reply, Value::Pairs(_));
         let len = elements / if nests_pairs || kind == b'%' { 2 } else { 1 };
         Some(Self { line: format!("{}{len}\r\n", char::from(kind)).into_bytes(), nests_pairs })
@@ -97,6 +98,7 @@ impl Spool {
             value.write(self.version, &mut self.out);
             return self.send_from(PIECE);
         }
+
         self.bytes += value.size();
         if self.bytes > MAX_STREAMED {
             return Err(Stop::Limit(format!(
@@ -144,6 +146,7 @@ pub(super) fn divert<T>(head: Option<&Head>, command: impl FnOnce() -> T) -> (T,
         spool.nests_pairs = head.is_some_and(|head| head.nests_pairs);
         spool.elements = 0;
     });
+
     IS_DIVERTING.set(true);
     let result = command();
     IS_DIVERTING.set(false);
@@ -161,6 +164,7 @@ pub(super) fn add_element(value: &Value) -> Outcome<()> {
     // The element is dropped, so a copy of a string that was charged for it is free again.
     budget::free(value.weight());
     budget::check()?;
+
     SPOOL.with_borrow_mut(|spool| {
         if spool.nests_pairs && spool.elements.is_multiple_of(2) {
             spool.out.extend_from_slice(b"*2\r\n");

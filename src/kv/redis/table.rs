@@ -128,6 +128,7 @@ impl<H: Copy> Table<H> {
             }));
         }
         commands.sort_by_key(|(spec, _)| spec.name);
+
         let mut slots = Box::new([FREE; SLOTS]);
         for (place, (spec, _)) in commands.iter_mut().enumerate() {
             spec.place = place;
@@ -208,6 +209,7 @@ impl Spec {
             let count = count.and_then(|count| usize::try_from(count).ok());
             place + 1..count.unwrap_or(0).saturating_add(place + 1)
         };
+
         let (first, places, step) = match self.keys {
             Keys::Range(0, ..) => (None, 0..0, 1),
             Keys::Range(first, last @ 0.., step) => (None, first..last as usize + 1, step),
@@ -225,6 +227,7 @@ impl Spec {
                 (None, start..start + (words.len() - start) / 2, 1)
             }
         };
+
         let keys = words.get(places).unwrap_or_default();
         first.into_iter().chain(keys.iter().step_by(step))
     }
@@ -241,6 +244,7 @@ impl Spec {
             ];
             return Value::Array(lines.map(|line| Value::Simple(line.into())).into());
         }
+
         let names = self.syntax.split([' ', ']']).next();
         let mut names = names.unwrap_or("").trim_start_matches('[').split('|');
         let is_known = is_help || names.any(|known| known.as_bytes().eq_ignore_ascii_case(name));

@@ -62,6 +62,7 @@ impl Trace {
         if !spec.is(SCRIPT) || spec.is(INTERNAL) || !spec.accepts(words.len()) {
             return None;
         }
+
         let wanted = Wanted {
             reads: *reads != 0,
             calls: *calls != 0,
@@ -89,8 +90,9 @@ impl Trace {
                 }
             }
         }
+
         if self.wanted.calls && self.call_bytes <= MAX_BYTES {
-            self.call_bytes += words.iter().map(|it| it.len() + WORD_BYTES).sum::<usize>();
+            self.call_bytes += words.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
             let is_shown = self.call_bytes <= MAX_BYTES;
             let more = [MORE_CALLS.as_bytes()];
             let words = if is_shown { words } else { &more };
@@ -138,10 +140,12 @@ impl Traced {
             Value::Array(parts) => parts,
             error => vec![error, Value::Array(Vec::new())],
         };
+
         let mut parts = parts.into_iter();
         let reply = parts.next().unwrap_or(Value::Null);
         let reads = parts.next().and_then(items).map(strings);
         let calls = parts.next().and_then(items).unwrap_or_default();
+
         let calls = calls.into_iter().filter_map(items).map(|call| Call {
             database: match call.first() {
                 Some(Value::Int(database)) => *database as u8,

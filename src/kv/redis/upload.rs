@@ -96,6 +96,7 @@ impl<'a> Upload<'a> {
         if !traits.are(WRITE | SINCE_V6) {
             return None;
         }
+
         let (_unix_us, _seed) = (input.number()?, input.number()?);
         match input.byte()? {
             STORE => {

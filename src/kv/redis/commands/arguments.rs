@@ -157,9 +157,11 @@ impl<'a> MultiPop<'a> {
             return Err(SYNTAX.into());
         };
         let is_back = sides.iter().position(|name| is(side, name)).ok_or(SYNTAX)? == 1;
+
         let mut options = Options(rest);
-        let count =
-            options.value("count").map(|it| at_least(it, 1, "ERR count should be greater than 0"));
+        let count = options
+            .value("count")
+            .map(|word| at_least(word, 1, "ERR count should be greater than 0"));
         let count = count.transpose()?.unwrap_or(1);
         if options.remain() { Err(SYNTAX.into()) } else { Ok(Self { keys, is_back, count }) }
     }
@@ -186,12 +188,14 @@ pub(super) fn random_ranks(cx: &mut Context, len: usize, count: i64) -> Outcome<
         { cx.room }.take(5 * len)?;
         return Ok(budget::collect::<_, 8>(0..len)?);
     }
+
     { cx.room }.take(wanted.saturating_mul(5))?;
     cx.charge_v5(wanted)?;
     if count < 0 {
         let ranks = (0..wanted).map(|_| cx.random_below(len));
         return Ok(budget::collect::<_, 8>(ranks)?);
     }
+
     budget::allocate(32 * wanted);
     budget::work(400 * wanted);
     // A partial Fisher-Yates shuffle. Only the swapped positions are stored, not the whole array.
@@ -245,6 +249,7 @@ impl<'a> Scan<'a> {
                 kind = Some(options.value("type").filter(|_| has_types).ok_or(SYNTAX)?);
             }
         }
+
         let count = count.min(Self::MAX_COUNT) as usize;
         Ok(Self { pattern: self::pattern(pattern)?, count, kind })
     }

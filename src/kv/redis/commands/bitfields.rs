@@ -50,6 +50,7 @@ impl Field {
                 );
             }
         };
+
         let offset = match place.strip_prefix(b"#") {
             Some(index) => offset(index, width)?,
             None => offset(place, 1)?,
@@ -81,12 +82,14 @@ impl Field {
             Action::Set(value) => i128::from(value as u64),
             Action::Add(amount) => old + i128::from(amount),
         };
+
         let new = match self.overflow {
             Overflow::Wrap => self.wrapped(wanted),
             Overflow::Saturate => wanted.clamp(self.least(), self.least() + (1 << self.width) - 1),
             Overflow::Fail if self.wrapped(wanted) == wanted => wanted,
             Overflow::Fail => return Value::Null,
         };
+
         for (shift, at) in bits.rev().enumerate() {
             set_bit(bytes, at, new >> shift & 1 == 1);
         }
@@ -125,6 +128,7 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
     if len.is_some() && is(words[0], "bitfield_ro") {
         return Err("ERR BITFIELD_RO only supports the GET subcommand".into());
     }
+
     let padded = cx.padded_length(key, len.unwrap_or(0))?;
     // The bytes that differ from the stored ones, by their places.
     let (old, mut changed) = (cx.string(key)?, BTreeMap::new());
@@ -135,6 +139,7 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
         let current = |(place, byte): (usize, &u8)| *changed.get(&place).unwrap_or(byte);
         let mut bytes: Vec<u8> = field.places().zip(&stored).map(current).collect();
         let reply = field.apply(&mut bytes);
+
         for (place, (byte, stored)) in field.places().zip(bytes.into_iter().zip(stored)) {
             if byte == stored {
                 changed.remove(&place);
@@ -144,6 +149,7 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
         }
         reply
     }))?;
+
     if len.is_some() && (!changed.is_empty() || old.is_none_or(|old| old.len() < padded)) {
         let parts = changed.iter();
         let parts: Vec<_> = parts.map(|(at, byte)| (*at, std::slice::from_ref(byte))).collect();

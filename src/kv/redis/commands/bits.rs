@@ -42,7 +42,7 @@ pub(super) fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
 
 /// The byte that holds a bit; 0 beyond the end of the string.
 fn byte_at(cx: &Context, key: &[u8], offset: usize) -> Outcome<[u8; 1]> {
-    let bytes = cx.string(key)?.map(|it| it.read(offset / 8..offset / 8 + 1));
+    let bytes = cx.string(key)?.map(|string| string.read(offset / 8..offset / 8 + 1));
     Ok([bytes.and_then(|mut bytes| bytes.pop()).unwrap_or(0)])
 }
 
@@ -57,6 +57,7 @@ fn setbit(cx: &mut Context, words: Words) -> Outcome {
         b"0" | b"1" => words[3] == b"1",
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
+
     let len = cx.padded_length(key, offset / 8 + 1)?;
     let mut byte = byte_at(cx, key, offset)?;
     let was_set = bit(&byte, offset % 8);
@@ -95,9 +96,10 @@ fn matches(
     let (first, end) = (bits.start / 8, bits.end.div_ceil(8));
     let next = move |start: usize| end.min(start + (start - first).clamp(FIRST_BLOCK, LAST_BLOCK));
     let starts = iter::successors(Some(first), move |start| Some(next(*start)));
-    starts.take_while(move |it| *it < end).map(move |start| {
+    starts.take_while(move |start| *start < end).map(move |start| {
         let mut block = string.read(start..next(start));
         budget::work(2 * block.len());
+
         if !wanted {
             block.iter_mut().for_each(|byte| *byte = !*byte);
         }
@@ -127,6 +129,7 @@ fn bitcount(cx: &mut Context, words: Words) -> Outcome {
     if !cx.is_v5_or_older() {
         check_count_range(&words[2..])?;
     }
+
     let Some(string) = bitmap(cx, words[1])? else {
         return Ok(Value::Int(0));
     };
@@ -138,6 +141,7 @@ fn bitcount(cx: &mut Context, words: Words) -> Outcome {
         },
         _ => return Err(SYNTAX.into()),
     };
+
     let count = |block: Vec<u8>| block.iter().map(|byte| byte.count_ones()).sum::<u32>();
     let counts = matches(string, bits, true).map(|(_, block)| count(block) as usize);
     Ok(Value::count(counts.sum()))
@@ -159,14 +163,17 @@ fn bitpos(cx: &mut Context, words: Words) -> Outcome {
         bit @ (0 | 1) => bit == 1,
         _ => return Err("ERR The bit argument must be 1 or 0.".into()),
     };
+
     // As in `bitcount`.
     if !cx.is_v5_or_older() {
         search_bounds(&words[3..])?;
     }
+
     let Some(string) = bitmap(cx, words[1])? else {
         return Ok(Value::Int(-i64::from(wants_set)));
     };
     let bits = bit_range(search_bounds(&words[3..])?, words.get(5), string.len())?;
+
     let found = matches(string, bits.clone(), wants_set).find_map(|(start, block)| {
         let place = block.iter().position(|byte| *byte != 0)?;
         Some(8 * (start + place) + block[place].leading_zeros() as usize)
@@ -191,6 +198,7 @@ fn bitop(cx: &mut Context, words: Words) -> Outcome {
         "not" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
         _ => return Err(SYNTAX.into()),
     };
+
     let mut result = Vec::from(cx.bytes(words[3])?);
     for key in &words[if is(words[1], "not") { 3 } else { 4 }..] {
         let other = cx.string(key)?;
@@ -201,6 +209,7 @@ fn bitop(cx: &mut Context, words: Words) -> Outcome {
         result.resize(result.len().max(len), 0);
         cx.charge_v5(result.len() / 64)?;
         budget::work(result.len() / 4);
+
         let mut start = 0;
         for piece in other.into_iter().flat_map(|other| other.pieces()) {
             combine(&mut result[start..], piece);
@@ -211,6 +220,7 @@ fn bitop(cx: &mut Context, words: Words) -> Outcome {
             result[len..].fill(0);
         }
     }
+
     if result.is_empty() {
         cx.delete(words[2])?;
     } else {

@@ -43,6 +43,7 @@ fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
         Value::Array(vec![Value::copied(name), Value::text(count.to_string())])
     });
     let consumers = cx.room.collect(consumers)?;
+
     Ok(Value::Array(vec![
         Value::count(all(None).len()),
         all(None).next().map_or(Value::Null, Value::from),
@@ -58,11 +59,13 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
         6..=9 => {}
         _ => return Err(SYNTAX.into()),
     }
+
     let min_idle = options.value("idle").map_or(Ok(0), integer_arg)?;
     let [start, end, count, consumer @ ..] = options.0 else {
         return Err(SYNTAX.into());
     };
     let (count, ids) = (integer_arg(count)?.max(0) as usize, interval(start, end)?);
+
     let (stream, _) = stream_with_group(cx, words)?;
     let (mut found, mut room) = (Vec::new(), cx.room);
     for id in stream.pending_ids(group, consumer.first().copied(), ids) {
@@ -130,6 +133,7 @@ impl<'a> Claim<'a> {
     fn take(&mut self, cx: &Context, id: Id) -> Outcome<bool> {
         budget::check()?;
         cx.charge_v5(10 + pending_size(self.group, self.consumer) / 64)?;
+
         let Some(fields) = self.stream.entry(id) else {
             if self.stream.acknowledge(self.group, id) {
                 self.room.push(&mut self.deleted, id.into())?;
@@ -141,11 +145,13 @@ impl<'a> Claim<'a> {
             None if self.force => 1,
             _ => return Ok(true),
         };
+
         if !self.page.admits_entry((!self.just_id).then_some(fields)) {
             return Ok(false);
         }
         let reply = if self.just_id { id.into() } else { entry((id, fields)) };
         self.room.push(&mut self.claimed, reply)?;
+
         let pending = Pending {
             consumer: self.consumer.into(),
             delivered_ms: self.delivered_ms as u64,
@@ -168,6 +174,7 @@ impl<'a> Claim<'a> {
             self.stream.see_consumer(self.group, self.consumer, now_ms);
             cx.check_growth(self.stream.size().saturating_sub(self.size_before))?;
         }
+
         let is_new = cx.update(key, Kind::Stream, "", |stream| {
             let existed = stream.has_consumer(self.group, self.consumer);
             *stream = self.stream;
@@ -184,6 +191,8 @@ fn xclaim(cx: &mut Context, words: Words) -> Outcome {
     let (stream, mut group) = stream_with_group(cx, words)?;
     let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XCLAIM")?;
     let mut claim = Claim::new(cx, words, stream, min_idle)?;
+
+    // The ids end at the first word that is not one, and the options follow.
     let ids: Vec<Id> = words[5..].iter().map_while(|word| id(word).ok()).collect();
     let mut options = Options(&words[5 + ids.len()..]);
     let number = |word, name| {
@@ -206,6 +215,7 @@ fn xclaim(cx: &mut Context, words: Words) -> Outcome {
             return Err(format!("ERR Unrecognized XCLAIM option '{}'", text(word)).into());
         }
     }
+
     if !(0..=cx.unix_ms).contains(&claim.delivered_ms) {
         claim.delivered_ms = cx.unix_ms;
     }
@@ -222,6 +232,7 @@ fn xclaim(cx: &mut Context, words: Words) -> Outcome {
 fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
     /// As in Redis, at most this many times `COUNT` pending entries are examined.
     const ATTEMPTS: usize = 10;
+
     let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let (start, mut options, mut count, mut just_id) =
         (start_id(words[5])?, Options(&words[6..]), 100, false);
@@ -231,10 +242,11 @@ fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
         } else {
             let number = integer(options.value("count").ok_or(SYNTAX)?);
             count = number
-                .filter(|it| (1..=i64::MAX / 16).contains(it))
+                .filter(|count| (1..=i64::MAX / 16).contains(count))
                 .ok_or("ERR COUNT must be > 0")? as usize;
         }
     }
+
     let (stream, _) = stream_with_group(cx, words)?;
     let mut claim = Claim { just_id, ..Claim::new(cx, words, stream.clone(), min_idle)? };
     let mut next = Id::MIN;
@@ -246,6 +258,7 @@ fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
             break;
         }
     }
+
     let [claimed, deleted] = claim.finish(cx, words[1])?;
     Ok(Value::Array(vec![next.into(), claimed, deleted]))
 }

@@ -89,6 +89,7 @@ impl Combination {
                 format!("ERR at least 1 input key is needed for '{command}' command").into()
             );
         }
+
         let (keys, rest) = words[start + 1..].split_at_checked(count as usize).ok_or(SYNTAX)?;
         let source = |key: &&[u8]| {
             let set = Some(cx.collection(key)?.unwrap_or(Collection::new(SORTED)))
@@ -104,6 +105,7 @@ impl Combination {
             with_scores: false,
             limit: 0,
         };
+
         let mut options = Options(rest);
         let is_weighted = matches!(operation, Operation::Union | Operation::Intersection);
         while options.remain() {
@@ -128,6 +130,8 @@ impl Combination {
                 return Err(SYNTAX.into());
             }
         }
+
+        // An intersection scans only the first source, so the smallest comes first.
         if operation != Operation::Difference {
             this.sources.sort_by_key(|source| source.set.len());
         }
@@ -140,16 +144,18 @@ impl Combination {
             for (member, score) in self.sources.iter().flat_map(Source::members) {
                 cx.charge_v5(4 + member.len() / 32)?;
                 budget::search(all.len(), member.len());
-                let sum = all.entry(member).and_modify(|it| *it = (self.aggregate)(*it, score));
+                let sum = all.entry(member).and_modify(|sum| *sum = (self.aggregate)(*sum, score));
                 sum.or_insert_with(|| {
                     budget::allocate(MAP_ENTRY);
                     score
                 });
             }
+
             let members = budget::collect::<_, 24>(all.into_iter())?;
             budget::free(MAP_ENTRY * members.len());
             return Ok(members);
         }
+
         let mut found = Vec::new();
         for (member, score) in self.sources[0].members() {
             cx.charge_v5((self.sources.len() + 3) * (1 + member.len() / 64))?;
@@ -159,6 +165,7 @@ impl Combination {
                 Operation::Difference => others.all(|other| other.is_none()).then_some(score),
                 _ => others.try_fold(score, |sum, other| Some((self.aggregate)(sum, other?))),
             };
+
             if let Some(score) = score {
                 budget::push::<_, 24>(&mut found, (member, score));
             }

@@ -54,6 +54,7 @@ fn delex(cx: &mut Context, words: Words) -> Outcome {
     if !matches!(words.len(), 2 | 4) {
         return Err(wrong_arity("delex").into());
     }
+
     if let Some(value) = cx.value(words[1])?.filter(|_| words.len() == 4) {
         if value.kind().is_some() {
             return Err("ERR Key should be of string type if conditions are specified".into());
@@ -64,5 +65,6 @@ fn delex(cx: &mut Context, words: Words) -> Outcome {
             return Ok(Value::Int(0));
         }
     }
+
     cx.delete(words[1]).map(Value::flag)
 }

@@ -93,6 +93,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         let place = ["nx", "xx", "gt", "lt"].iter().position(|name| is(word, name));
         given[place.ok_or_else(|| format!("ERR Unsupported option {}", text(word)))?] = true;
     }
+
     let [nx, xx, gt, lt] = given;
     if nx && (xx || gt || lt) {
         return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
@@ -100,6 +101,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
+
     let (key, at) = (words[1], cx.at);
     let new = unit.left_ms(words[2], cx.unix_ms, &text(words[0]).to_ascii_lowercase())?;
     let is_refused = match cx.until(key)?.map(|until| left_ms(cx, until)) {
@@ -107,6 +109,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         Some(None) => xx || gt,
         Some(Some(old)) => nx || gt && new <= old || lt && new >= old,
     };
+
     Ok(Value::flag(match until_in(cx, new) {
         _ if is_refused => false,
         Some(until) => cx.writing(key)?.set_until(at, key, until),

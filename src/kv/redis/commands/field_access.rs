@@ -43,12 +43,13 @@ impl<'a> Arguments<'a> {
             true => ("KEEPTTL", Ttl::Keep),
             false => ("PERSIST", Ttl::Remove),
         };
+
         while let [word, after @ ..] = rest {
             rest = after;
             let unit = Unit::of_option(word);
             if is(word, "fields") {
-                let count = after.first().and_then(|it| integer(it));
-                let count = count.filter(|it| (1..=i32::MAX.into()).contains(it));
+                let count = after.first().and_then(|word| integer(word));
+                let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
                 let len = count.ok_or("ERR invalid number of fields")? as usize;
                 let split = after[1..].split_at_checked(len * (1 + usize::from(sets)));
                 let (named, after) = split.ok_or("ERR wrong number of arguments")?;
@@ -77,6 +78,7 @@ impl<'a> Arguments<'a> {
                 return Err(format!("ERR unknown argument: {}", text(word)).into());
             }
         }
+
         let fields = fields.ok_or("ERR missing FIELDS argument")?;
         Ok(Self { ttl, exist, fields })
     }
@@ -101,6 +103,7 @@ fn get_and(cx: &mut Context, key: &[u8], names: Words, ttl: Ttl) -> Outcome {
         Ttl::Until(_) => "hexpire",
         Ttl::Keep | Ttl::Remove => "hpersist",
     };
+
     cx.expire_fields(key, names.iter().copied());
     let room = cx.room;
     cx.update(key, Kind::Hash, event, |hash| {
@@ -130,12 +133,14 @@ fn hgetex(cx: &mut Context, words: Words) -> Outcome {
 fn hsetex(cx: &mut Context, words: Words) -> Outcome {
     let Arguments { ttl, exist, fields } = Arguments::parse(cx, words, true)?;
     let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(Ttl::Remove));
+
     cx.expire_fields(words[1], pairs.iter().map(|[name, _]| *name));
     cx.update(words[1], Kind::Hash, "hset", |hash| {
-        let fails = |wanted| pairs.iter().any(|[it, _]| hash.field(it).is_some() != wanted);
+        let fails = |wanted| pairs.iter().any(|[name, _]| hash.field(name).is_some() != wanted);
         if exist.is_some_and(fails) {
             return Ok(Value::Int(0));
         }
+
         for [name, value] in pairs {
             hash.update_field(name, value);
             ttl.apply(hash, name);

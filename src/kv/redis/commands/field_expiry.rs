@@ -66,11 +66,13 @@ pub(super) fn left_ms(cx: &Context, command: &[u8], time: &[u8], unit: Unit) -> 
 fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     // The type is checked before the arguments.
     cx.read_fields(words[1], Kind::Hash, &[])?;
+
     let left = left_ms(cx, words[0], words[2], unit)?;
     let mut options = Options(&words[3..]);
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| options.flag(name));
     let bad_count = "ERR Parameter `numFields` should be greater than 0";
     let names = names(options.0, bad_count)?;
+
     let end = cx.at.time_ms.saturating_add_signed(left);
     let is_allowed = |old: Option<u64>| match condition {
         Some("nx") => old.is_none(),
@@ -79,6 +81,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         Some(_) => old.is_none_or(|old| end < old),
         None => true,
     };
+
     let event = if left > 0 { "hexpire" } else { "hdel" };
     change_each(cx, (words[1], names), event, |hash, name| {
         if !is_allowed(hash.field_end(name)) {
@@ -122,6 +125,7 @@ fn change_each(
 fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let names = names(&words[2..], BAD_COUNT);
     let hash = cx.read_fields(words[1], Kind::Hash, names.as_deref().unwrap_or_default())?;
+
     let seconds = |ms: i64| ms.saturating_add(999) / 1000;
     let results = names?.iter().map(|name| {
         if hash.field(name).is_none() {
@@ -130,6 +134,7 @@ fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         let Some(end) = hash.field_end(name) else {
             return NO_TTL;
         };
+
         let left = end.saturating_sub(cx.at.time_ms).min(i64::MAX as u64) as i64;
         let unix_ms = left.saturating_add(cx.unix_ms);
         match unit {

@@ -35,6 +35,7 @@ const ENTRY_BYTES: usize = 256;
 
 fn put(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
+
     let (payload, policy) = (words[1], shown(words[2]).to_ascii_lowercase());
     let mut all = match &policy[..] {
         b"flush" => Libraries::default(),
@@ -46,24 +47,28 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
             );
         }
     };
+
     // Hashing takes most of the time.
     budget::work(6 * payload.len());
     budget::allocate(payload.len());
     budget::check()?;
     let new = Libraries::from_dump(payload);
     let new = new.ok_or("ERR DUMP payload version or checksum are wrong")?;
+
     let (entries, before) = (new.len() + new.function_count(), all.function_count());
     if policy == b"replace" {
         for library in new.iter() {
             all.remove(library.name.as_bytes());
         }
     }
+
     budget::work(ENTRY_WORK * (2 * entries + before - all.function_count()));
     budget::allocate(2 * ENTRY_BYTES * entries);
     budget::check()?;
     for library in new.iter() {
         all.add(library.clone())?;
     }
+
     cx.keyspace.libraries = all;
     cx.keyspace.last_write = cx.at.index;
     Ok(Value::OK)
@@ -76,6 +81,7 @@ fn delete(cx: &mut Context, words: Words) -> Outcome {
     if !libraries.remove(words[1]) {
         return Err("ERR Library not found".into());
     }
+
     budget::work(ENTRY_WORK * (before - libraries.function_count()));
     cx.keyspace.last_write = cx.at.index;
     Ok(Value::OK)
@@ -132,14 +138,17 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
             return Err(format!("ERR Unknown argument {option}").into());
         }
     }
+
     if has_code {
         allow_code(cx)?;
     }
+
     let (mut room, mut replies) = (cx.room, Vec::new());
     for library in cx.keyspace.libraries.iter() {
         budget::work(100 + 20 * library.name.len());
         budget::check()?;
-        let is_match = |it: &Pattern| it.matches(library.name.to_ascii_lowercase().as_bytes());
+        let is_match =
+            |pattern: &Pattern| pattern.matches(library.name.to_ascii_lowercase().as_bytes());
         if pattern.as_ref().is_none_or(is_match) {
             let reply = describe(library, has_code, room)?;
             room.push(&mut replies, reply)?;
@@ -149,15 +158,16 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn describe(library: &Library, has_code: bool, room: Room) -> Outcome {
-    let function = |it: &Registered| {
-        let flags = it.flags.names().map(|name| Value::Simple(name.into()));
-        let description = it.description.as_deref();
+    let function = |registered: &Registered| {
+        let flags = registered.flags.names().map(|name| Value::Simple(name.into()));
+        let description = registered.description.as_deref();
         Value::map([
-            ("name", Value::text(&it.name)),
+            ("name", Value::text(&registered.name)),
             ("description", description.map_or(Value::Null, Value::copied)),
             ("flags", Value::Set(flags.collect())),
         ])
     };
+
     let functions = room.collect(library.functions.iter().map(function))?;
     let fields = [
         ("library_name", Value::text(&library.name)),

@@ -61,15 +61,18 @@ fn geoadd(cx: &mut Context, words: Words) -> Outcome {
             break;
         }
     }
+
     let (triples, rest) = options.0.as_chunks();
     if triples.is_empty() || !rest.is_empty() || nx && xx {
         return Err(SYNTAX.into());
     }
+
     let mut members = budget::vector::<_, 24>(triples.len())?;
     budget::work(POSITION_WORK * triples.len());
     for [longitude, latitude, member] in triples {
         members.push((*member, position(longitude, latitude)?.score()));
     }
+
     cx.update(words[1], SORTED, "zadd", |set| {
         let mut count = 0;
         for (member, score) in members {
@@ -103,7 +106,9 @@ fn describe(cx: &Context, words: Words, reply: fn(Option<Position>) -> Value) ->
 }
 
 fn geohash(cx: &mut Context, words: Words) -> Outcome {
-    describe(cx, words, |position| position.map_or(Value::Null, |it| Value::text(it.geohash())))
+    describe(cx, words, |position| {
+        position.map_or(Value::Null, |position| Value::text(position.geohash()))
+    })
 }
 
 fn geopos(cx: &mut Context, words: Words) -> Outcome {

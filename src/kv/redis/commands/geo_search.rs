@@ -105,6 +105,7 @@ impl<'a> Search<'a> {
         if radius < 0.0 {
             return Err("ERR radius cannot be negative".into());
         }
+
         self.unit = unit(unit_name)?;
         let radius = radius * self.unit;
         self.shape = Some(Shape::Circle { radius });
@@ -117,6 +118,7 @@ impl<'a> Search<'a> {
         if width < 0.0 || height < 0.0 {
             return Err("ERR height or width cannot be negative".into());
         }
+
         self.unit = unit(unit_name)?;
         let (width, height) = (width * self.unit, height * self.unit);
         self.shape = Some(Shape::Box { width, height });
@@ -211,16 +213,19 @@ impl<'a> Search<'a> {
         else {
             return Ok(Vec::new());
         };
+
         let area = Area { centre, shape };
         budget::work(10 * POSITION_WORK);
         let ranks =
             |cell: Range<f64>| set.count_below(cell.start, false)..set.count_below(cell.end, false);
         let cells: Vec<_> = area.cells().into_iter().map(ranks).collect();
+
         let count = self.count.unwrap_or(usize::MAX);
         let mut most: usize = cells.iter().map(Range::len).sum();
         if self.takes_any {
             most = most.min(count);
         }
+
         let candidates = cells.into_iter().flat_map(|ranks| set.scored(ranks));
         let found = candidates.filter_map(|(member, score)| {
             budget::work(POSITION_WORK);
@@ -231,6 +236,7 @@ impl<'a> Search<'a> {
         if self.is_descending.is_none() && (self.count.is_none() || self.takes_any) {
             return Ok(budget::collect::<_, 32>(found)?);
         }
+
         // Members at the same distance keep the order in which they were found.
         let sign = if self.is_descending == Some(true) { -1.0 } else { 1.0 };
         let compare = |a: &(usize, Found), b: &(usize, Found)| {
@@ -247,6 +253,7 @@ impl<'a> Search<'a> {
         if !self.has_details() {
             return member;
         }
+
         let mut line = vec![member];
         if self.with_distance {
             line.push(distance_reply(found.distance / self.unit));
@@ -270,11 +277,13 @@ impl<'a> Search<'a> {
     ) -> Outcome {
         self.parse(set, Options(&words[start..]))?;
         self.check(words[0])?;
+
         let Some(destination) = self.destination else {
             let found = self.find(set)?;
             let lines = found.iter().map(|found| self.describe(found));
             return cx.room.collect(lines).map(Value::Array);
         };
+
         cx.allow(Right::Write, users::Range::one(destination))?;
         let scored = self.find(set)?.into_iter().map(|found| {
             let distance = self.stores_distance.then(|| found.distance / self.unit);

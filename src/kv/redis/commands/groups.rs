@@ -67,6 +67,7 @@ impl<'a> Read<'a> {
                 "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
             )),
         };
+
         while options.0.len() < 2 || !options.flag("streams") {
             if let Some(value) = options.value("block") {
                 if cx.caller == Caller::Script && cx.is_v5_or_older() {
@@ -90,6 +91,7 @@ impl<'a> Read<'a> {
                 return Err(SYNTAX.into());
             }
         }
+
         if options.0.len() % 2 == 1 {
             return Err(unbalanced(cx, in_group).into());
         }
@@ -136,6 +138,7 @@ fn after(stream: &Collection, id: Id, count: usize) -> std::ops::Range<usize> {
 
 fn xread(cx: &mut Context, words: Words) -> Outcome {
     let read = Read::parse(cx, words, false)?;
+
     let mut positions = Vec::new();
     for (key, word) in read.keys.iter().zip(read.ids) {
         let stream = match cx.skips(key, Kind::Stream)? {
@@ -156,6 +159,7 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
         };
         positions.push((stream, position));
     }
+
     let (mut found, mut room, mut page) = (Vec::new(), cx.room, Page::new(cx));
     for (key, (stream, position)) in read.keys.iter().zip(&positions) {
         let wanted = stream.entries(after(stream, *position, read.count));
@@ -167,10 +171,13 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
             found.push(pair);
         }
     }
+
+    // A blocked read is repeated with the resolved ids, so that `$` and `+` do not move.
     read.reply(cx, found).map_err(|mut stop| {
         if let Stop::Blocked(wait) = &mut stop {
-            let kept =
-                words[..words.len() - read.ids.len()].iter().map(|it| Bytes::copy_from_slice(it));
+            let kept = words[..words.len() - read.ids.len()]
+                .iter()
+                .map(|word| Bytes::copy_from_slice(word));
             wait.words =
                 kept.chain(positions.iter().map(|(_, id)| id.to_string().into())).collect();
         }
@@ -204,6 +211,7 @@ impl Delivery {
         } else {
             stream.see_consumer(name, consumer, now_ms);
         }
+
         for id in self.ids.iter().copied().take_while(|_| budget::check().is_ok()) {
             let mut deliveries = 1;
             if self.is_repeated {
@@ -214,12 +222,14 @@ impl Delivery {
             } else {
                 group = advanced(stream, group, id, is_v5_or_older);
             }
+
             if self.is_repeated || !no_ack {
                 let pending =
                     Pending { consumer: consumer.into(), delivered_ms: now_ms, deliveries };
                 stream.set_pending(name, id, &pending);
             }
         }
+
         stream.set_group(name, group);
     }
 }
@@ -252,10 +262,12 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
     let read = Read::parse(cx, words, true)?;
     let [name, consumer] = read.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     check_name(consumer)?;
+
     let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
     // If a key is listed twice, the second read continues after the entries of the first.
     let (mut reached, mut page) = (std::collections::BTreeMap::new(), Page::new(cx));
     let (mut growth, pending_size) = (0, pending_size(name, consumer));
+
     for (key, word) in read.keys.iter().zip(read.ids) {
         cx.writing(key)?;
         let stream = cx.read(key, Kind::Stream)?;
@@ -267,6 +279,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         if is_repeated {
             page.begin_stream();
         }
+
         let adds_pending = !is_repeated && !read.no_ack;
         let mut most = read.count.min(room.0 / 16 + 1);
         if adds_pending {
@@ -276,12 +289,14 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         }
         let ids = to_deliver(&stream, [name, consumer], word, *last, (most, &mut page))?;
         cx.charge_v5((10 + pending_size / 64) * ids.len())?;
+
         let is_listed = is_repeated || !ids.is_empty();
         // From cluster version 6, a consumer is also recorded if it gets nothing.
         let is_recorded = is_listed || !cx.is_v5_or_older();
         let is_new = !stream.has_consumer(name, consumer) && is_recorded;
         growth += pending_size * (usize::from(adds_pending) * ids.len() + usize::from(is_new));
         cx.check_growth(growth)?;
+
         if !is_repeated && let Some(id) = ids.last() {
             *last = *id;
         }
@@ -295,6 +310,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
             deliveries.push((*key, Delivery { ids, is_repeated }));
         }
     }
+
     record_all(cx, deliveries, [name, consumer], read.no_ack)?;
     read.reply(cx, found)
 }
@@ -313,6 +329,7 @@ fn record_all(
         now_ms: cx.unix_ms as u64,
         is_v5_or_older: cx.is_v5_or_older(),
     };
+
     for (key, delivery) in deliveries {
         let is_new = cx.update(key, Kind::Stream, "", |stream| {
             let is_new = !stream.has_consumer(group, consumer);
@@ -388,15 +405,18 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
     let Some(event) = group_event(words) else {
         return unknown_subcommand(cx, words);
     };
+
     let (key, name, is_new) = (words[2], words[3], event == "xgroup-create");
     let (creates, read) =
         if words.len() > 5 { group_options(words, is_new)? } else { (false, None) };
     words[3..].iter().try_for_each(|name| check_name(name))?;
+
     let (now_ms, is_v5_or_older) = (cx.unix_ms as u64, cx.is_v5_or_older());
     cx.update(key, Kind::Stream, event, |stream| {
         if !stream.exists() && !creates {
             return Err(NO_STREAM.into());
         }
+
         let (exists, counters) = (stream.group(name).is_some(), stream.counters());
         let reply = match event {
             "xgroup-destroy" if !stream.remove_group(name) => return Ok(Value::Int(0)),
@@ -427,6 +447,7 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
                 Value::OK
             }
         };
+
         // This creates the stream, and wakes the consumers of a group that is gone or has moved.
         stream.set_counters(counters);
         Ok(reply)

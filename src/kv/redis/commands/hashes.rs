@@ -98,11 +98,11 @@ fn hgetall(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn hkeys(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.0))
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|field| field.0))
 }
 
 fn hvals(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.1))
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|field| field.1))
 }
 
 fn hincrby(cx: &mut Context, words: Words) -> Outcome {
@@ -137,6 +137,7 @@ pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     let has_count = words.len() > 2;
     let (count, with_values) =
         if has_count { random_count(&words[2..], "withvalues")? } else { (-1, false) };
+
     let all = cx.read(words[1], kind)?;
     let ranks = random_ranks(cx, all.len(), count)?;
     let fields = all.nth_fields(ranks)?;
@@ -169,17 +170,20 @@ pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     if !all.exists() {
         return Ok(Scan::reply(0, Vec::new()));
     }
+
     let mut options = words[3..].to_vec();
     let has_values = kind == Kind::Hash && (cx.is_v5_or_older() || !take_novalues(&mut options));
     let scan = Scan::parse(&options, false)?;
+
     let count = super::pages::Page::new(cx).count_scanned(&all, cursor, scan.count);
     let (page, next): (Vec<_>, _) = match all.scan_index(cursor, count) {
         Some((page, next)) => (page.collect(), next),
         None if kind == Kind::Set => {
-            (super::sets::members(&all).map(|it| (it, &b""[..])).collect(), 0)
+            (super::sets::members(&all).map(|member| (member, &b""[..])).collect(), 0)
         }
         None => (all.fields().collect(), 0),
     };
+
     cx.charge_v5(page.iter().map(|(name, _)| 1 + name.len() / 64).sum())?;
     let found = page.into_iter().filter(|(name, _)| scan.matches(name));
     let words = found.flat_map(|(name, value)| [Some(name), has_values.then_some(value)]);

@@ -47,6 +47,7 @@ fn union(cx: &Context, keys: Words) -> Outcome<Sketch> {
 fn pfadd(cx: &mut Context, words: Words) -> Outcome {
     let key = words[1];
     let stored = cx.string(key)?;
+
     // Earlier cluster versions charge for the whole sketch, and give it no pages.
     if cx.version >= ISOLATION
         && let Some(edit) = stored.and_then(|value| Edit::adding(value, &words[2..]))
@@ -55,12 +56,14 @@ fn pfadd(cx: &mut Context, words: Words) -> Outcome {
             Edit::Unchanged => return Ok(Value::flag(false)),
             Edit::Replace(bytes) => cx.set_string_as("pfadd", key, &bytes, None)?,
             Edit::Overwrite(parts) => {
-                let parts = Vec::from_iter(parts.iter().map(|(offset, it)| (*offset, &it[..])));
+                let parts =
+                    Vec::from_iter(parts.iter().map(|(offset, bytes)| (*offset, &bytes[..])));
                 cx.overwrite("pfadd", key, 0, &parts)?;
             }
         }
         return Ok(Value::flag(true));
     }
+
     let found = stored.map(decode).transpose()?;
     let mut is_changed = found.is_none();
     let mut sketch = found.unwrap_or_default();
@@ -78,6 +81,7 @@ fn pfcount(cx: &mut Context, words: Words) -> Outcome {
     let ([_, key], true) = (words, cx.is_query) else {
         return Ok(Value::Int(union(cx, &words[1..])?.count()));
     };
+
     let Some(value) = cx.string(key)? else {
         return Ok(Value::Int(0));
     };

@@ -81,14 +81,17 @@ fn move_key(cx: &mut Context, words: Words) -> Outcome {
     if target == cx.database {
         return Err(SAME.into());
     }
+
     // A denial after the deletion would lose the key.
     let allowed = cx.users.allow_in(Some(target), cx.principal, Right::Write, Range::one(key));
     allowed.map_err(denied)?;
+
     let found = transferable(cx, key, target)?;
     let is_free = !cx.within(target, |cx| cx.exists(key))?;
     let Some((value, until)) = found.filter(|_| is_free) else {
         return Ok(Value::Int(0));
     };
+
     cx.delete_as("move_from", key)?;
     cx.within(target, |cx| cx.put(key, value, until, "move_to")).map(|()| Value::Int(1))
 }
@@ -103,24 +106,29 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
             target = database(options.value("db").ok_or(SYNTAX)?)?;
         }
     }
+
     if (from, cx.database) == (to, target) {
         return Err(SAME.into());
     }
     cx.allow_in([Some(target)], Right::Write, Range::one(to))?;
+
     let found = transferable(cx, from, target)?;
     let is_free = replaces || !cx.within(target, |cx| cx.exists(to))?;
     let Some((value, until)) = found.filter(|_| is_free) else {
         return Ok(Value::Int(0));
     };
+
     // Copying is O(1), but a snapshot stores the copy in full, so its size counts as work.
     cx.charge_v5(value.size() / 64)?;
     budget::work(value.size() / 2);
+
     if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.db0.details()) {
         let most = details.max_lease_keys();
         let full =
             |_| format!("ERR lease {lease} has {most} keys already, the limit for one lease");
         details.check_room(lease, to).map_err(full)?;
     }
+
     cx.within(target, |cx| cx.put(to, value, until, "copy_to")).map(|()| Value::Int(1))
 }
 
@@ -133,17 +141,21 @@ fn encoding(value: &value::Value) -> &'static str {
             _ => "raw",
         };
     };
+
     let is_short = |bytes: &[u8]| bytes.len() <= 64;
     match all.kind {
         Kind::List => "quicklist",
         Kind::Stream => "stream",
         Kind::Set if super::sets::integers(&all).is_some() => "intset",
         Kind::Hash
-            if all.len() <= 512 && all.fields().all(|it| is_short(it.0) && is_short(it.1)) =>
+            if all.len() <= 512
+                && all.fields().all(|field| is_short(field.0) && is_short(field.1)) =>
         {
             all.first_field_end().map_or("listpack", |_| "listpackex")
         }
-        Kind::SortedSet if all.len() <= 128 && all.scored(0..128).all(|it| is_short(it.0)) => {
+        Kind::SortedSet
+            if all.len() <= 128 && all.scored(0..128).all(|scored| is_short(scored.0)) =>
+        {
             "listpack"
         }
         Kind::Set | Kind::Hash => "hashtable",
@@ -157,6 +169,7 @@ fn object(cx: &mut Context, words: Words) -> Outcome {
         let uses = eviction.frequency(cx.database, words[2]);
         return Ok(cx.value(words[2])?.map_or(Value::Null, |_| Value::Int(uses.into())));
     }
+
     let describe: fn(&value::Value) -> Outcome = match (
         &*text(words[1]).to_ascii_lowercase(),
         words.len(),

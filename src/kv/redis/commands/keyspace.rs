@@ -129,6 +129,7 @@ fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome
 fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     let (cursor, scan) = (cursor(words[0])?, Scan::parse(&words[1..], true)?);
     let (map, ranks) = candidates(cx, &scan.pattern)?;
+
     let known = cx.script_cursor.as_ref().filter(|_| cx.caller == Caller::Script);
     let resumed = known.and_then(Cell::take);
     let resumed = resumed.filter(|(name, _)| *name == (cx.database, cursor));
@@ -136,6 +137,7 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
         [] => locate(cx, &map, &ranks, cursor)?,
         key => map.rank(key).clamp(ranks.start, ranks.end),
     };
+
     // Long keys end a page early, so that every page fits into a reply.
     let mut bytes = 0;
     let keys = keys_from(&map, start).take(scan.count.min(ranks.end - start));
@@ -146,6 +148,7 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     });
     let end = start + fitting.count();
     let found = matching(cx, &map, start..end, &scan)?;
+
     Ok(match map.nth(end).filter(|_| end < ranks.end) {
         Some((key, _)) => {
             let bucket = ((end - ranks.start) % PERIOD / BUCKET) as u64;
@@ -229,10 +232,11 @@ fn check_atomic(cx: &Context, keys: usize, advice: &str) -> Outcome<()> {
 
 fn flush(cx: &mut Context, words: Words) -> Outcome {
     if !matches!(&words[1..], [] | [_])
-        || words.get(1).is_some_and(|it| !is(it, "async") && !is(it, "sync"))
+        || words.get(1).is_some_and(|mode| !is(mode, "async") && !is(mode, "sync"))
     {
         return Err(SYNTAX.into());
     }
+
     let databases = flushed(cx, words[0])?;
     let keys = databases.clone().map(|database| size(cx, database)).sum();
     check_atomic(cx, keys, "send it outside transactions and scripts")?;
@@ -266,6 +270,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     if pair[0] == pair[1] {
         return Ok(Value::OK);
     }
+
     let keys = size(cx, pair[0]) + size(cx, pair[1]);
     if cx.version >= cluster_version::DATABASES && !pair.contains(&0) && keys > MAX_MOVED {
         // Every node then visits all its blocked and caching clients.
@@ -273,6 +278,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
         cx.keyspace.swap(cx.at, pair);
         return Ok(Value::OK);
     }
+
     check_atomic(cx, keys, "use MOVE")?;
     let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
     if pair.contains(&0)
@@ -281,6 +287,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     {
         return Err("ERR a key with a lease cannot leave database 0".into());
     }
+
     let contents = pair.map(|database| contents(cx, database));
     for database in pair {
         drain(cx, database, |_| true);

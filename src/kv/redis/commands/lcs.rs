@@ -13,6 +13,7 @@ type Run = (usize, usize, usize);
 
 /// The runs of one longest common subsequence, the last one first.
 fn runs(a: &[u8], b: &[u8]) -> Vec<Run> {
+    // Each cell holds the length of the longest common subsequence of two prefixes.
     let width = b.len() + 1;
     let mut longest = vec![0_u32; (a.len() + 1) * width];
     for (i, x) in a.iter().enumerate() {
@@ -22,6 +23,7 @@ fn runs(a: &[u8], b: &[u8]) -> Vec<Run> {
                 if x == y { longest[above] + 1 } else { longest[above + 1].max(longest[cell - 1]) };
         }
     }
+
     let (mut i, mut j, mut runs) = (a.len(), b.len(), Vec::<Run>::new());
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
@@ -43,6 +45,7 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
             return Err("ERR The specified keys must contain string values".into());
         }
     }
+
     let (a, b, mut options) = (cx.bytes(words[1])?, cx.bytes(words[2])?, Options(&words[3..]));
     let (mut only_length, mut indexes, mut with_lengths, mut shortest) = (false, false, false, 0);
     while options.remain() {
@@ -59,17 +62,20 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
     if only_length && indexes {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
+
     let cells = (a.len() + 1) * (b.len() + 1);
     cx.charge_v5(cells)?;
     budget::allocate(4 * cells + 72 * a.len().min(b.len()));
     budget::work(3 * cells);
     budget::check()?;
+
     let runs = runs(&a, &b);
     let length = Value::count(runs.iter().map(|run| run.2).sum());
     if !indexes {
         let bytes = runs.iter().rev().flat_map(|(start, _, len)| &a[*start..][..*len]);
         return Ok(if only_length { length } else { Value::Bulk(bytes.copied().collect()) });
     }
+
     let matches = runs.iter().filter(|run| run.2 as i64 >= shortest).map(|(i, j, len)| {
         let span = |start: usize| Value::Array([start, start + len - 1].map(Value::count).into());
         let length = with_lengths.then(|| Value::count(*len));

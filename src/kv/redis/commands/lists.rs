@@ -146,10 +146,13 @@ fn transfer(
     let element = cx.room.strings(list.elements(end_ranks(list.len(), 1, from)))?.pop();
     // While this clone exists, the changes below would have to copy shared tree nodes.
     drop(list);
+
     let Some(Value::Bulk(element)) = element else {
-        return timeout
-            .map_or(Ok(Value::Null), |it| cx.block(Kind::List, &[source], it, Value::Null));
+        return timeout.map_or(Ok(Value::Null), |timeout| {
+            cx.block(Kind::List, &[source], timeout, Value::Null)
+        });
     };
+
     // The push comes first: it may fail, and a list that rotates must keep its TTL.
     push_all(cx, destination, &[&element], to)?;
     take(cx, source, 1, from).map(|_| Value::Bulk(element))
@@ -226,6 +229,7 @@ fn linsert(cx: &mut Context, words: Words) -> Outcome {
         return Ok(Value::Int(-i64::from(list.exists())));
     };
     drop(list);
+
     cx.update(words[1], Kind::List, "linsert", |list| {
         list.splice(pivot + after..pivot + after, Some(words[4]));
         Ok(Value::count(list.len()))
@@ -241,6 +245,7 @@ fn lrem(cx: &mut Context, words: Words) -> Outcome {
     let (count, list) = (integer_arg(words[2])?, cx.read(words[1], Kind::List)?);
     let found = positions(cx, &list, words[3], (usize::MAX, count < 0));
     let found = found.take(unlimited_if_zero(count.unsigned_abs() as usize));
+
     let mut runs = Vec::<std::ops::Range<usize>>::new();
     for rank in found {
         match (rank?, runs.last_mut()) {
@@ -250,6 +255,7 @@ fn lrem(cx: &mut Context, words: Words) -> Outcome {
         }
     }
     drop(list);
+
     cx.update(words[1], Kind::List, "lrem", |list| {
         let before = list.len();
         // From the last run on, so that the other ranks stay valid.
@@ -280,9 +286,11 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
             within = at_least(value, 0, "ERR MAXLEN can't be negative")?;
         }
     }
+
     let (list, skip) = (cx.read(words[1], Kind::List)?, rank.unsigned_abs() as usize - 1);
     let found = positions(cx, &list, words[2], (unlimited_if_zero(within), rank < 0));
     let found = found.take(skip.saturating_add(count.map_or(1, unlimited_if_zero)));
+
     let (mut room, mut reply) = (cx.room, Ok(Vec::new()));
     for (number, rank) in found.enumerate() {
         let rank = Value::count(rank?);
@@ -294,6 +302,7 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
             reply = Err(stop);
         }
     }
+
     let mut found = reply?;
     Ok(if count.is_some() { Value::Array(found) } else { found.pop().unwrap_or(Value::Null) })
 }

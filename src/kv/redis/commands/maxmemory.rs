@@ -35,6 +35,7 @@ fn get(cx: &mut Context, words: Words) -> Outcome {
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
+
     let eviction = &cx.keyspace.eviction;
     let (mut maxmemory, mut policy) = (eviction.maxmemory, eviction.policy());
     for [name, value] in pairs(words)? {
@@ -51,10 +52,12 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
             _ => return Err(SYNTAX.into()),
         }
     }
+
     // A size whose unit was forgotten would evict all keys.
     if policy != Policy::default() && maxmemory.is_some_and(|bytes| bytes < MIN_QUOTA) {
         return Err("ERR with an eviction policy, maxmemory must be 0 or at least 64kb".into());
     }
+
     let changed = maxmemory.filter(|_| maxmemory != cx.keyspace.eviction.maxmemory);
     let result = cx.keyspace.change_settings(|keyspace| {
         keyspace.check_cluster_quota(changed)?;

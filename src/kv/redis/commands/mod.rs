@@ -69,6 +69,7 @@ pub(crate) fn read_only_form(words: &[impl AsRef<[u8]>]) -> Option<&'static [u8]
     } else {
         return None;
     };
+
     let words: Vec<_> = words.iter().map(AsRef::as_ref).collect();
     let is_valid = super::table::spec(words[0]).is_some_and(|spec| spec.accepts(words.len()));
     (is_valid && only_reads(&words)).then_some(form)

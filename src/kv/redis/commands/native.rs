@@ -75,6 +75,7 @@ fn write(cx: &mut Context, words: Words) -> Outcome {
     if !is(words[0], command_for(&op)) {
         return Err(Stop::Refused(SYNTAX.into()));
     }
+
     match &op {
         OpOf::Transact(transaction) => check_no_lease(transaction)?,
         OpOf::ChangeUsers(_) => return Err(refusal(NO_KEYS)),
@@ -82,6 +83,7 @@ fn write(cx: &mut Context, words: Words) -> Outcome {
     }
     cx.limits.check_op(&op).map_err(refusal)?;
     authorize(cx, |authorizer| authorizer.op(&op))?;
+
     let (at, source, limits) = (cx.at, cx.source, cx.limits);
     let reply = cx.keys_mut().execute(at, source, op, limits);
     encoded(cx, reply)
@@ -91,6 +93,7 @@ fn write(cx: &mut Context, words: Words) -> Outcome {
 fn read(cx: &mut Context, words: Words) -> Outcome {
     check_database(cx)?;
     let query = Query::decode(words[1]).map_err(refusal)?;
+
     let checked = match &query {
         Query::Get { key } => cx.limits.check_key(key),
         Query::Transact(transaction) => cx.limits.check_reading(transaction),
@@ -98,6 +101,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
     };
     checked.map_err(refusal)?;
     authorize(cx, |authorizer| authorizer.query(&query))?;
+
     let (at, limits, room) = (cx.at, cx.limits, cx.room.0);
     let keys = cx.keys_mut();
     let reply = match &query {
@@ -112,6 +116,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
         Query::Leases { .. } | Query::LeaseKeys { .. } => return Err(refusal(NO_LEASES)),
         Query::Users => return Err(refusal(NO_KEYS)),
     };
+
     note_reads(cx, &query);
     encoded(cx, reply.ok_or_else(Room::exceeded)?)
 }
@@ -123,6 +128,7 @@ fn note_reads(cx: &Context, query: &Query) {
             cx.keyspace.eviction_of(cx.database).note_read(cx.database, key);
         }
     };
+
     match query {
         Query::Get { key } => note(key),
         Query::Transact(transaction) => {

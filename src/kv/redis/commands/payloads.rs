@@ -30,6 +30,7 @@ fn dump(cx: &mut Context, words: Words) -> Outcome {
     };
     // A payload that cannot be sent is not built first.
     { cx.room }.take(value.size() / 2)?;
+
     let offset_ms = cx.unix_ms.saturating_sub_unsigned(cx.at.time_ms);
     let payload = match collection(cx, words[1])? {
         Some(all) => {
@@ -45,6 +46,7 @@ fn fingerprint(cx: &mut Context, words: Words) -> Outcome {
     let Some(value) = cx.value(words[1])? else {
         return Ok(Value::Null);
     };
+
     budget::work(value.size() / 4);
     let mut fingerprint = Fingerprint::default();
     match collection(cx, words[1])? {
@@ -70,12 +72,13 @@ impl Builder<'_, '_> {
     fn add(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), String> {
         let (cx, new) = (self.cx, || Collection::new(row_type.kind()));
         let (all, longest) =
-            (self.collection.get_or_insert_with(new), row.iter().map(|it| it.len()));
+            (self.collection.get_or_insert_with(new), row.iter().map(|word| word.len()));
         let longest = match row_type {
             RowType::Stream => longest.skip(1).sum(),
             _ => longest.max().unwrap_or(0),
         };
         cx.limits.check_value("an element", longest)?;
+
         let mut parsed = row_type.parse(row)?;
         if let Parsed::ExpiringField(name, value, unix_ms) = parsed {
             match unix_ms.saturating_add_signed(-cx.unix_ms) {
@@ -83,6 +86,7 @@ impl Builder<'_, '_> {
                 left_ms => parsed = Parsed::ExpiringField(name, value, left_ms),
             }
         }
+
         let before = all.size();
         all.add_row(parsed, cx.at.time_ms, cx.packs())?;
         budget::allocate(all.size().saturating_sub(before));
@@ -112,8 +116,9 @@ impl Visitor for Builder<'_, '_> {
 
 /// `None` for a hash whose fields have all expired.
 fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
-    let payload = Payload::open(payload).and_then(|it| it.at_cluster_version(cx.version));
+    let payload = Payload::open(payload).and_then(|payload| payload.at_cluster_version(cx.version));
     let payload = payload.ok_or("ERR DUMP payload version or checksum are wrong")?;
+
     let mut builder =
         Builder { cx, string: None, collection: None, has_rows: false, refusal: None };
     // RDB stores many small elements in one string (a listpack). Without this minimum, a low
@@ -128,6 +133,7 @@ fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
         (_, Ok(())) if builder.has_rows || builder.string.is_some() => {}
         _ => return Err(MALFORMED.into()),
     }
+
     if let Some(bytes) = builder.string {
         cx.check_length(bytes.len())?;
         let value = value::Value::restored(bytes, None);
@@ -163,6 +169,7 @@ fn restore(cx: &mut Context, words: Words) -> Outcome {
             return Err(SYNTAX.into());
         }
     }
+
     if !replaces && cx.exists(key)? {
         return Err("BUSYKEY Target key name already exists.".into());
     }
@@ -172,6 +179,7 @@ fn restore(cx: &mut Context, words: Words) -> Outcome {
         time if is_absolute => until_in(cx, time.saturating_sub(cx.unix_ms)),
         ttl => until_in(cx, ttl),
     };
+
     match decode(cx, words[3])?.zip(until) {
         Some((value, until)) => cx.put(key, value, until, "restore")?,
         None => _ = cx.delete(key)?,

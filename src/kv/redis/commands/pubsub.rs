@@ -66,6 +66,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
     let origin = allow(cx, Right::Write, channel)?;
     let refusal = |why| Stop::Refused(format!("ERR {why}"));
     cx.limits.check_value("the message", channel.len() + message.len()).map_err(refusal)?;
+
     let subscribers = &cx.state.subscribers;
     let is_sharded = is(words[0], "spublish");
     let count = if is_sharded {
@@ -81,6 +82,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
         budget::work(work);
         receivers(cx, Topic::Channel, channel, true, origin)
     };
+
     let published = Published { text: message, is_sharded, origin };
     cx.keyspace.db0.notify(at, channel, Effect::Message(published));
     Ok(count)

@@ -78,11 +78,12 @@ impl<'a> Bound<'a> {
             Self::Score(score, is_after) => return set.count_below(score, is_after),
             Self::Member(bound, is_after) => (bound, is_after),
         };
+
         let mut unknown = 0..set.len();
         while !unknown.is_empty() {
             let middle = unknown.start.midpoint(unknown.end);
-            let mut member = set.scored(middle..middle + 1);
-            if member.any(|(it, _)| it < bound || is_after && it == bound) {
+            let mut probe = set.scored(middle..middle + 1);
+            if probe.any(|(member, _)| member < bound || is_after && member == bound) {
                 unknown.start = middle + 1;
             } else {
                 unknown.end = middle;
@@ -164,6 +165,7 @@ fn select(
             return Err(SYNTAX.into());
         }
     }
+
     let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
     if limit.1 != -1 && by == By::Rank {
         return Err(
@@ -175,10 +177,12 @@ fn select(
     if with_scores && by == By::Member {
         return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
     }
+
     let is_swapped = is_reversed && by != By::Rank;
     let (min, max) = if is_swapped { (words[2], words[1]) } else { (words[1], words[2]) };
     let (interval, set) = (Interval::parse(min, max, by)?, cx.read(words[0], SORTED)?);
     let all = interval.ranks(&set);
+
     // Negative numbers become huge: such an offset skips all, and such a count takes all.
     let (offset, count) = ((limit.0 as usize).min(all.len()), limit.1 as usize);
     let count = count.min(all.len() - offset);

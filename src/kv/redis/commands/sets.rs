@@ -41,7 +41,8 @@ pub const ROWS: Rows = &[
 pub(super) fn integers(set: &Collection) -> Option<Vec<&[u8]>> {
     let members = (set.len() <= 512).then(|| set.fields())?;
     budget::work(100 * set.len());
-    let mut all = members.map(|(it, _)| Some((integer(it)?, it))).collect::<Option<Vec<_>>>()?;
+    let mut all =
+        members.map(|(member, _)| Some((integer(member)?, member))).collect::<Option<Vec<_>>>()?;
     all.sort_unstable();
     Some(all.into_iter().map(|(_, member)| member).collect())
 }
@@ -69,7 +70,7 @@ fn smembers(cx: &mut Context, words: Words) -> Outcome {
 fn smismember(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], Kind::Set)?;
     cx.room
-        .collect(words[2..].iter().map(|it| Value::flag(set.field(it).is_some())))
+        .collect(words[2..].iter().map(|member| Value::flag(set.field(member).is_some())))
         .map(Value::Array)
 }
 
@@ -93,6 +94,7 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
         [count] => Some(at_least(count, 0, NOT_POSITIVE)?),
         _ => return Err(SYNTAX.into()),
     };
+
     let len = cx.read(words[1], Kind::Set)?.len();
     let (ranks, room) = (random_ranks(cx, len, count.unwrap_or(1) as i64)?, cx.room);
     let mut taken = cx.update(words[1], Kind::Set, "spop", |set| {
@@ -105,6 +107,7 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
         }
         Ok(taken)
     })?;
+
     Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
 }
 
@@ -130,6 +133,7 @@ fn filter<'a, T>(
         let mut others = sets[1..].iter().take_while(|_| budget::check().is_ok());
         others.all(|set| set.field(member).is_some() == in_others)
     };
+
     let result = consume(&mut members.filter(is_kept).fuse());
     charged.map(|()| result)
 }
@@ -172,6 +176,7 @@ fn sintercard(cx: &mut Context, words: Words) -> Outcome {
     while options.remain() {
         limit = at_least(options.value("limit").ok_or(SYNTAX)?, 0, "ERR LIMIT can't be negative")?;
     }
+
     let mut sets = read_all(cx, keys)?;
     sets.sort_by_key(Collection::len);
     let limit = unlimited_if_zero(limit);

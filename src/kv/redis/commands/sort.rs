@@ -74,15 +74,18 @@ impl<'a> Sort<'a> {
         if let Some(by) = self.by.filter(|_| self.is_alphabetic) {
             // Elements of equal weight keep their order.
             let weighted = elements.enumerate();
-            let weighted = weighted.map(|(rank, it)| Ok((by.find(cx, it)?, rank, it)));
-            let key_len = |it: &(Option<Bytes>, _, _)| it.0.as_ref().map_or(0, Bytes::len);
+            let weighted =
+                weighted.map(|(rank, element)| Ok((by.find(cx, element)?, rank, element)));
+            let key_len =
+                |candidate: &(Option<Bytes>, _, _)| candidate.0.as_ref().map_or(0, Bytes::len);
             let first = smallest::<_, 56>(weighted, len, wanted, key_len, |a, b| {
                 self.directed(a.0.cmp(&b.0)).then(a.1.cmp(&b.1))
             })?;
             return Ok(Box::new(first.into_iter().map(|(_, _, element)| element)));
         }
+
         let scored = elements.map(|element| Ok((self.score(cx, element)?, element)));
-        let key_len = |it: &(f64, &[u8])| it.1.len();
+        let key_len = |candidate: &(f64, &[u8])| candidate.1.len();
         let first = smallest::<_, 24>(scored, len, wanted, key_len, |a, b| {
             self.directed(a.0.total_cmp(&b.0).then_with(|| a.1.cmp(b.1)))
         })?;
@@ -143,6 +146,7 @@ pub(super) fn smallest<T, const SIZE: usize>(
         }
         kept.push(item);
     }
+
     budget::sort(kept.len(), kept.iter().map(key_len).sum())?;
     kept.sort_unstable_by(compare);
     Ok(kept)
@@ -180,16 +184,19 @@ impl<'a> Lookup<'a> {
             Self::Nothing => return Ok(None),
             Self::Key { before, after, field } => (before, after, field),
         };
+
         let key = [before, element, after].concat();
         cx.charge_v5(2 + (key.len() + field.map_or(0, <[u8]>::len)) / 64)?;
         budget::work(500);
+
         let found = match (cx.value(&key)?, field) {
             (Some(value), None) if value.kind().is_none() => Some(value.to_bytes()),
             (Some(value), Some(field))
-                if let Some(hash) = value.collection().filter(|it| it.kind == Kind::Hash) =>
+                if let Some(hash) =
+                    value.collection().filter(|collection| collection.kind == Kind::Hash) =>
             {
                 let hash = cx.visible(hash, Some(&[field]))?;
-                let found = hash.field(field).inspect(|it| budget::allocate(it.len()));
+                let found = hash.field(field).inspect(|bytes| budget::allocate(bytes.len()));
                 found.map(Bytes::copy_from_slice)
             }
             _ => None,
@@ -205,7 +212,9 @@ fn elements<'a>(cx: &Context, source: &'a Collection, is_reversed: bool) -> Outc
     let all = 0..source.len();
     Ok(match source.kind {
         Kind::List => Box::new(directed(source.elements(all), is_reversed)),
-        Kind::SortedSet => Box::new(directed(source.scored(all), is_reversed).map(|it| it.0)),
+        Kind::SortedSet => {
+            Box::new(directed(source.scored(all), is_reversed).map(|scored| scored.0))
+        }
         Kind::Set => Box::new(super::sets::members(source)),
         Kind::Hash | Kind::Stream => return Err(WRONG_TYPE.into()),
     })
@@ -221,22 +230,27 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
     let mut sort = Sort::parse(words)?;
     let source = cx.collection(words[1])?;
     let source = source.unwrap_or(Collection::new(Kind::List));
+
     // As in Redis, a set is sorted anyway for `STORE` and for scripts: its order is unspecified.
     let is_kept = sort.destination.is_some() || cx.caller == Caller::Script;
     if sort.is_unsorted && source.kind == Kind::Set && is_kept {
         (sort.is_unsorted, sort.is_alphabetic, sort.by) = (false, true, None);
     }
+
     let (offset, count) = sort.limit.unwrap_or((0, -1));
     let offset = (offset.max(0) as usize).min(source.len());
     let count = (count as usize).min(source.len() - offset);
+
     let mut elements = elements(cx, &source, sort.is_unsorted && sort.is_descending)?;
     if !sort.is_unsorted {
         elements = sort.order(cx, elements, source.len(), offset + count)?;
     }
+
     if sort.gets.is_empty() {
         sort.gets.push(Lookup::Element);
     }
     cx.charge_v5(count.saturating_mul(4 * sort.gets.len()))?;
+
     let page = Box::new(elements.skip(offset).take(count));
     match sort.destination {
         Some(destination) => store(cx, &sort, page, destination),
@@ -261,6 +275,7 @@ fn reply(cx: &Context, sort: &Sort, page: Elements) -> Outcome {
 fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> Outcome {
     let replaced = cx.value(destination).ok().flatten();
     let replaced = replaced.map_or(0, |value| value.size());
+
     let mut items = Builder::default();
     let (mut bytes, mut longest, growth_left) = (0, 0, cx.growth_left());
     sort.visit(cx, page, |found| {
@@ -272,10 +287,12 @@ fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> O
             items.push((element, b""));
         }
     })?;
+
     cx.charge_v5(bytes / 64)?;
     cx.check_growth(bytes.saturating_sub(replaced))?;
     // `GET` can find a long string.
     cx.limits.check_value("an element", longest).map_err(|why| format!("ERR {why}"))?;
+
     let list = Collection::of(Kind::List, items.finish(), Default::default());
     cx.save(destination, list, "sortstore")
 }

@@ -62,10 +62,11 @@ fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
         ([false, false, false, false, false, is(words[0], "zincrby")], &words[2..]);
     while let Some(word) = rest.first()
         && let Some(place) =
-            ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|it| is(word, it))
+            ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| is(word, name))
     {
         (flags[place], rest) = (true, &rest[1..]);
     }
+
     let [nx, xx, gt, lt, _, incr] = flags;
     Err(if rest.is_empty() || rest.len() % 2 == 1 {
         SYNTAX
@@ -86,6 +87,7 @@ fn zadd(cx: &mut Context, words: Words) -> Outcome {
     let pairs = rest.chunks(2).map(|pair| Ok((float_arg(pair[0])?, pair[1])));
     budget::allocate(36 * rest.len());
     let pairs = pairs.collect::<Outcome<Vec<_>>>()?;
+
     cx.update(words[1], SORTED, if incr { "zincr" } else { "zadd" }, |set| {
         let (mut count, mut last) = (0, Value::Null);
         for (given, member) in pairs {
@@ -93,6 +95,7 @@ fn zadd(cx: &mut Context, words: Words) -> Outcome {
             if if old.is_some() { nx } else { xx } {
                 continue;
             }
+
             let new = old.filter(|_| incr).map_or(given, |old| old + given);
             if new.is_nan() {
                 return Err("ERR resulting score is not a number (NaN)".into());
@@ -120,7 +123,8 @@ fn zscore(cx: &mut Context, words: Words) -> Outcome {
 
 fn zmscore(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
-    let scores = words[2..].iter().map(|it| set.score(it).map_or(Value::Null, Value::Double));
+    let scores =
+        words[2..].iter().map(|member| set.score(member).map_or(Value::Null, Value::Double));
     cx.room.collect(scores).map(Value::Array)
 }
 
@@ -131,8 +135,9 @@ fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
         [_] => return Err(SYNTAX.into()),
         _ => return Err(wrong_arity(if is_reversed { "zrevrank" } else { "zrank" }).into()),
     };
+
     let set = cx.read(words[1], SORTED)?;
-    let rank = set.rank(words[2]).map(|it| if is_reversed { set.len() - 1 - it } else { it });
+    let rank = set.rank(words[2]).map(|rank| if is_reversed { set.len() - 1 - rank } else { rank });
     if !with_score {
         return Ok(rank.map_or(Value::Null, Value::count));
     }
@@ -220,12 +225,14 @@ fn zscan(cx: &mut Context, words: Words) -> Outcome {
     if !set.exists() {
         return Ok(Scan::reply(0, Vec::new()));
     }
+
     let scan = Scan::parse(&words[3..], false)?;
     let count = super::pages::Page::new(cx).count_scanned(&set, cursor, scan.count);
     let (page, next): (Vec<_>, _) = match set.scan_scores(cursor, count) {
         Some((page, next)) => (page.collect(), next),
         None => (set.scored(0..set.len()).collect(), 0),
     };
+
     cx.charge_v5(page.iter().map(|(member, _)| 1 + member.len() / 64).sum())?;
     let found = page.into_iter().filter(|(member, _)| scan.matches(member));
     let words = found.flat_map(|(member, score)| {

@@ -99,7 +99,8 @@ fn pending(
     let lines = stream.pending_ids(group, consumer, Id::MIN..=Id::MAX).take(count).map(|id| {
         let pending = stream.pending(group, id).unwrap_or_default();
         let owner = consumer.is_none().then(|| Value::copied(&pending.consumer));
-        let numbers = [pending.delivered_ms, pending.deliveries].map(|it| Value::Int(it as i64));
+        let numbers =
+            [pending.delivered_ms, pending.deliveries].map(|number| Value::Int(number as i64));
         Value::Array([id.into()].into_iter().chain(owner).chain(numbers).collect())
     });
     let lines = Value::Array(room.collect(lines)?);
@@ -111,19 +112,21 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
     let mut room = cx.room;
     let entries = Value::Array(room.collect(stream.entries(0..count).map(entry))?);
     room.take(entries.size())?;
+
     let mut groups = Vec::new();
     for (group, state) in stream.groups() {
         let mut consumers = Vec::new();
         for (name, times) in stream.consumers(group) {
             let start =
                 [("name", Value::copied(name)), ("seen-time", Value::Int(times.seen_ms as i64))];
-            let active_ms = times.active_ms.map_or(-1, |it| it as i64);
+            let active_ms = times.active_ms.map_or(-1, |time_ms| time_ms as i64);
             let active = (!cx.is_v5_or_older()).then_some(("active-time", Value::Int(active_ms)));
             consumers.push(Value::map(start.into_iter().chain(active).chain([
                 ("pel-count", pending_count(stream, group, Some(name))),
                 ("pending", pending(&mut room, stream, (group, Some(name)), count)?),
             ])));
         }
+
         let start = [("name", Value::copied(group))].into_iter().chain(progress(cx, stream, state));
         groups.push(Value::map(start.chain([
             ("pel-count", pending_count(stream, group, None)),
@@ -131,6 +134,7 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
             ("consumers", Value::Array(consumers)),
         ])));
     }
+
     let rest = [("entries", entries), ("groups", Value::Array(groups))];
     Ok(Value::map(overview(stream).into_iter().chain(rest)))
 }
@@ -169,11 +173,13 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
     if !matches!((&*subject, words.len()), ("stream", 3..) | ("groups", 3) | ("consumers", 4)) {
         return unknown_subcommand(cx, words);
     }
+
     let stream =
         &Some(cx.read(words[2], Kind::Stream)?).filter(Collection::exists).ok_or(NO_KEY)?;
     if subject == "stream" {
         return describe(cx, stream, words);
     }
+
     let Some(group) = words.get(3) else {
         let groups = stream.groups().map(|(name, state)| {
             let start = [
@@ -185,6 +191,7 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
         });
         return cx.room.collect(groups).map(Value::Array);
     };
+
     stream.group(group).ok_or_else(|| no_group_in(words[2], group))?;
     let since = |time_ms: u64| cx.unix_ms.saturating_sub(time_ms as i64).max(0);
     let consumers = stream.consumers(group).map(|(name, times)| {

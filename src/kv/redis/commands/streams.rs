@@ -157,9 +157,11 @@ impl Trim {
             Some(Threshold::Id(id)) => stream.ranks_of(id..=id).start,
             None => 0,
         };
+
         if self.is_approximate {
-            let limit =
-                self.limit.map_or(100 * TRIM_STEP, |it| if it == 0 { usize::MAX } else { it });
+            let limit = self
+                .limit
+                .map_or(100 * TRIM_STEP, |limit| if limit == 0 { usize::MAX } else { limit });
             count = count.min(limit);
             // As a node in Redis, a step begins at a fixed entry, whatever was trimmed before.
             let removed = || stream.counters().added.saturating_sub(stream.len() as u64);
@@ -171,6 +173,7 @@ impl Trim {
                 count = excess.start;
             }
         }
+
         stream.splice(0..count, None);
         count
     }
@@ -217,6 +220,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
         Some([ms @ .., b'-', b'*']) => (Some(number(ms).ok_or(INVALID_ID)?), None),
         Some(word) => id(word).map(|id| (Some(id.0), Some(id.1)))?,
     };
+
     trim.check(true)?;
     let fields = options.0.get(1..).unwrap_or_default();
     if fields.is_empty() || fields.len() % 2 == 1 {
@@ -227,6 +231,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
     }
     let bytes = fields.iter().map(|field| field.len()).sum();
     cx.limits.check_value("the entry", bytes).map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+
     let unix_ms = cx.unix_ms as u64;
     let version = cx.version;
     let packs = cx.packs();
@@ -240,6 +245,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
         trimmed = trim.apply(stream, version);
         Ok(id.into())
     })?;
+
     if trimmed > 0 {
         cx.stream_event("xtrim", words[1]);
     }
@@ -280,6 +286,7 @@ fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
     while options.remain() {
         count = integer_arg(options.value("count").ok_or(SYNTAX)?)?.max(0) as usize;
     }
+
     let stream = cx.read(words[1], Kind::Stream)?;
     if count == 0 && stream.exists() {
         return Ok(Value::NullArray);
@@ -304,6 +311,7 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
             }
         }
     }
+
     let is_v5_or_older = cx.is_v5_or_older();
     cx.update(words[1], Kind::Stream, "xsetid", |stream| {
         let old = stream.exists().then(|| stream.counters()).ok_or(NO_KEY)?;
@@ -324,6 +332,7 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
                     .into(),
             );
         }
+
         let max_deleted = if max_deleted == Id::MIN { old.max_deleted } else { max_deleted };
         stream.set_counters(Counters { last, max_deleted, added: added.unwrap_or(old.added) });
         Ok(Value::OK)

@@ -67,7 +67,7 @@ impl<'a> SetOptions<'a> {
                 && cx.is_v7_or_newer()
                 && let Some(condition) = Condition::take(&mut rest)
             {
-                let differs = |it: Condition| it.name != condition.name;
+                let differs = |earlier: Condition| earlier.name != condition.name;
                 if options.exists.is_some() || options.condition.is_some_and(differs) {
                     return Err(SYNTAX.into());
                 }
@@ -82,8 +82,9 @@ impl<'a> SetOptions<'a> {
             {
                 options.has_no_ttl = true;
             } else {
-                let is_free =
-                    |unit: &Unit| !options.has_no_ttl && options.ttl.is_none_or(|it| it.0 == *unit);
+                let is_free = |unit: &Unit| {
+                    !options.has_no_ttl && options.ttl.is_none_or(|earlier| earlier.0 == *unit)
+                };
                 let unit = Unit::of_option(word).filter(is_free).ok_or(SYNTAX)?;
                 options.ttl = Some((unit, rest.0.get(1).ok_or(SYNTAX)?));
                 rest.0 = &rest.0[2..];
@@ -105,6 +106,7 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     let (key, value, options) = (words[1], words[2], SetOptions::parse(cx, &words[3..], true)?);
     let left = options.ttl.map(|(unit, time)| unit.positive_ms(time, cx.unix_ms, "set"));
     let left = left.transpose()?;
+
     let old = options.get.then(|| get(cx, key)).transpose()?;
     if let Some(wanted) = options.exists
         && cx.exists(key)? != wanted
@@ -116,6 +118,7 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     {
         return Ok(old.unwrap_or(Value::Null));
     }
+
     match left {
         Some(left) => set_for(cx, key, value, left)?,
         None => cx.set_string(key, value, (!options.has_no_ttl).then_some(Until::Deleted))?,
@@ -144,6 +147,7 @@ fn getex(cx: &mut Context, words: Words) -> Outcome {
     if value == Value::Null {
         return Ok(value);
     }
+
     let until = match options.ttl {
         Some((unit, time)) => until_in(cx, unit.positive_ms(time, cx.unix_ms, "getex")?),
         None if options.has_no_ttl => Some(Until::Deleted),

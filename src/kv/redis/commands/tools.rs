@@ -36,6 +36,7 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5_or_older;
     let row_type = RowType::named(words[2]).filter(is_known);
     let row_type = row_type.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
+
     cx.update(words[1], row_type.kind(), "restore", |collection| {
         let (mut copy, mut rest) = (collection.clone(), &words[3..]);
         while let [length, after @ ..] = rest {
@@ -45,10 +46,12 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
             if is_v5_or_older && row_type == RowType::Hash && row.len() == 3 {
                 return Err(refusal("expected [field, value]".into()));
             }
+
             let added = row_type.parse(row).and_then(|row| copy.add_row(row, now_ms, packs));
             added.map_err(refusal)?;
             rest = after;
         }
+
         *collection = copy;
         Ok(Value::OK)
     })
@@ -63,10 +66,11 @@ fn preview(cx: &mut Context, words: Words) -> Outcome {
     let Some(value) = cx.keys().and_then(|keys| keys.value(words[1])) else {
         return Ok(Value::Null);
     };
+
     let (length, rows) = match value.collection() {
-        Some(it) => {
-            let rows = it.rows().take(count.min(it.len()));
-            (it.len(), first_rows(rows.map(|(_, row)| row)))
+        Some(collection) => {
+            let rows = collection.rows().take(count.min(collection.len()));
+            (collection.len(), first_rows(rows.map(|(_, row)| row)))
         }
         None => {
             let start = value.pieces().flatten().take(PREVIEW_WORD);
@@ -75,12 +79,14 @@ fn preview(cx: &mut Context, words: Words) -> Outcome {
             (value.len(), Vec::from_iter((count > 0).then_some(row)))
         }
     };
+
     let number = |number: u64| Value::Int(number as i64);
     let (ttl_ms, lease) = match value.stamp().map(|stamp| stamp.until) {
         Some(Until::Time(end)) => (number(end.saturating_sub(cx.at.time_ms)), Value::Null),
         Some(Until::Lease(id)) => (Value::Null, number(id)),
         Some(Until::Deleted) | None => (Value::Null, Value::Null),
     };
+
     let details = cx.keys().and_then(|keys| keys.details());
     let reply = Value::Array(vec![
         Value::text(type_name(value)),
@@ -97,9 +103,10 @@ fn preview(cx: &mut Context, words: Words) -> Outcome {
 /// Each row as its number of words, then its first words.
 fn first_rows<'a>(rows: impl Iterator<Item = Row<'a>>) -> Vec<Value> {
     let rows = rows.map(|row| {
-        let words = row.iter().take(PREVIEW_ROW).map(|it| word(it, it.len()));
+        let words = row.iter().take(PREVIEW_ROW).map(|bytes| word(bytes, bytes.len()));
         Value::Array([Value::count(row.len())].into_iter().chain(words).collect())
     });
+
     let mut bytes = 0;
     let fitting = rows.take_while(|row| {
         let before = bytes;

@@ -49,7 +49,7 @@ impl Estimate {
                     estimate.add(call);
                     Some(())
                 };
-                Effects::decode(effects).and_then(|it| it.for_each(add));
+                Effects::decode(effects).and_then(|effects| effects.for_each(add));
                 estimate.is_costly |= calls > FEW_CALLS || effects.len() > FULL_REPLY;
             }
         }
@@ -72,6 +72,7 @@ impl Estimate {
         self.is_internal |= flags & INTERNAL == INTERNAL;
         self.is_write |= flags & WRITE == WRITE;
         self.is_costly |= flags & SLOW == SLOW || call.words.len() > FEW_WORDS;
+
         self.growth = self.growth.saturating_add(match flags {
             _ if flags & GROW != GROW => 0,
             _ if flags & SLOW == SLOW => u64::MAX,

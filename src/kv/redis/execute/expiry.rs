@@ -42,6 +42,7 @@ impl Executor<'_> {
         } else {
             self.cx.keyspace.expire(self.cx.at, MOST, self.cx.limits);
         }
+
         self.take_notices();
         self.on_overdue(Overdue::IsMissing);
         (deferred != 0).then(|| Pace {
@@ -55,9 +56,11 @@ impl Executor<'_> {
         let Some(before) = before else {
             return;
         };
+
         let growth = self.cx.usage().saturating_sub(before.usage);
         let target = before.usage.saturating_sub(growth);
         let most = MOST + 2 * self.expiring_keys().saturating_sub(before.expiring_keys);
+
         let mut deleted = 0;
         while deleted < most && self.cx.usage() > target {
             // The steps grow, because each is a separate change of a hash with expired fields.
@@ -74,18 +77,20 @@ impl Executor<'_> {
         if self.cx.version < ISOLATION {
             return 0;
         }
+
         let keyspace = &*self.cx.keyspace;
         let has_room = |number: &u8| {
             let limit = self.cx.usage_and_quota(keyspace.share_of(*number));
             limit.is_none_or(|(usage, quota)| usage + margin(quota).max(MIN_ROOM) <= quota)
         };
-        let behind = keyspace.all().filter(|it| it.has_more_overdue(FEW, self.cx.at));
+
+        let behind = keyspace.all().filter(|store| store.has_more_overdue(FEW, self.cx.at));
         let numbers = behind.map(Store::database).filter(has_room);
         numbers.fold(0, |all, number| all | 1 << number)
     }
 
     fn expiring_keys(&self) -> usize {
         let details = self.cx.keyspace.all().filter_map(Store::details);
-        details.map(|it| it.deadlines.keys()).sum()
+        details.map(|details| details.deadlines.keys()).sum()
     }
 }

@@ -30,6 +30,7 @@ impl Executor<'_> {
         if keyspace.reserved() == 0 {
             return estimate.growth > 0 && is_above(Share::Shared);
         }
+
         // A command of unknown growth may also write to another database, as `COPY` does.
         let mut named = (0..DATABASES).filter(|number| estimate.databases >> number & 1 == 1);
         estimate.moves_keys
@@ -56,6 +57,7 @@ impl Executor<'_> {
         if !self.checks_ceiling && !keyspace.evictions().any(Eviction::is_on) {
             return;
         }
+
         let is_sole = keyspace.shares().nth(1).is_none();
         let measure = |share| Before {
             share,
@@ -89,11 +91,13 @@ impl Executor<'_> {
         let Some((usage, quota)) = limit.flatten() else {
             return false;
         };
+
         // A write to one share does not wait for evictions in another.
         let is_concerned = before.is_sole || usage > before.usage;
         if usage <= quota || !is_concerned {
             return false;
         }
+
         let write = evict::Write::new(before.usage, &self.notices[self.notices_before..]);
         let limit = (before.share, quota);
         let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, limit, &write);
@@ -113,10 +117,12 @@ impl Executor<'_> {
         else {
             return Ok(());
         };
+
         let is_within_margin = || self.cx.growth_left_in(share) > 0;
         if self.began_by_freeing == Some(true) && !self.cx.is_v5_or_older() && is_within_margin() {
             return Ok(());
         }
+
         let most = before.contents.saturating_add(allows(quota));
         if usage > quota && self.cx.keyspace.contents_in(share) > most {
             return Err(self.cx.over_quota(share, usage, quota));

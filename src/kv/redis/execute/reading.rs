@@ -77,6 +77,7 @@ impl Executor<'_> {
         }
         self.on_overdue(overdue);
         self.cx.is_query = true;
+
         // Growing the response would copy it several times.
         let expected = if self.query.is_quick() {
             8 * self.cx.source.len()
@@ -85,6 +86,7 @@ impl Executor<'_> {
         };
         self.out.reserve(expected.min(self.query.room));
         self.run(body);
+
         let can_get_more = match read {
             Read::Whole { .. } => self.query.is_quick(),
             Read::Brief { room } => room < BRIEF_ROOM && self.exceeded.is_none(),

@@ -44,6 +44,7 @@ impl Executor<'_> {
         if let Some(budget) = &mut self.budget {
             budget.work = budget.work.saturating_mul(WORK_FACTOR);
         }
+
         let (mut stream, mut result) = (Some(stream), Streamed::Interrupted);
         body.for_each(&Bytes::copy_from_slice, |job| {
             result = self.stream_job(job, stream.take()?);
@@ -54,10 +55,11 @@ impl Executor<'_> {
 
     fn stream_job(&mut self, job: &Job<&[u8]>, stream: Stream) -> Streamed {
         if let Mode::Transaction(watched) = &job.mode
-            && watched.iter().any(|it| self.has_changed(it))
+            && watched.iter().any(|key| self.has_changed(key))
         {
             return Streamed::Refused(Value::NullArray);
         }
+
         let Stream { version, known, send } = stream;
         let heads = match spool::run(version, None, || self.measure(job, version)) {
             Ok(heads) => heads,
@@ -86,6 +88,7 @@ impl Executor<'_> {
                 spool::write(&self.reply_to(call, place)?)?;
                 continue;
             }
+
             let (reply, elements) = spool::divert(None, || self.reply_to(call, place));
             let reply = reply?;
             if elements == 0 {
@@ -104,6 +107,7 @@ impl Executor<'_> {
             let head = format!("*{}\r\n", job.steps.len() + known.len());
             spool::write(&Value::Encoded(head.into()))?;
         }
+
         let mut known = known.iter().peekable();
         for (place, call) in job.calls().enumerate() {
             while let Some((_, value)) = known.next_if(|(before, _)| *before <= place) {
@@ -114,6 +118,7 @@ impl Executor<'_> {
                 None => spool::write(&self.reply_to(call, place)?)?,
             }
         }
+
         known.try_for_each(|(_, value)| spool::write(value))
     }
 }

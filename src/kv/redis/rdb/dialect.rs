@@ -62,6 +62,7 @@ impl Dialect {
         let ([major, minor] | [major, minor, _]) = numbers[..] else {
             return None;
         };
+
         Some(match (&*project.to_ascii_lowercase(), major, minor) {
             ("redis", 9.., _) | ("redis", 8, 8..) => Self::Redis8_8,
             ("redis", 8, _) | ("redis", 7, 4..) => Self::Redis7_4,

@@ -96,11 +96,13 @@ pub(in crate::kv) fn dump_collection(
         collection(all, dialect, &unix_ms, &mut out);
         out
     };
+
     let oldest = Dialect::for_type_of(all);
     let out = encoded(oldest);
     if !out.is_disputed || cluster_version < ISOLATION {
         return out.finish(oldest);
     }
+
     // Every server that would crash on the new form refuses this version. No version could keep
     // the old form from a new server.
     budget::free(out.buffer.len());
@@ -133,12 +135,13 @@ pub(super) fn collection(
     // Redis counts the fields' times from the earliest, and Valkey writes each behind its field.
     let earliest = all.first_field_end().filter(|_| !dialect.is_valkey()).map(unix_ms);
     let appends_ends = dialect.is_valkey() && all.has_field_ttls();
-    earliest.inspect(|it| out.bytes(&it.to_le_bytes()));
+    earliest.inspect(|end| out.bytes(&end.to_le_bytes()));
     if all.kind != Kind::Stream {
         out.count(len);
     }
+
     match all.kind {
-        Kind::List => all.elements(0..len).for_each(|it| out.string(it)),
+        Kind::List => all.elements(0..len).for_each(|element| out.string(element)),
         Kind::Set => all.fields().for_each(|(member, _)| out.string(member)),
         Kind::SortedSet => all.scored(0..len).for_each(|(member, score)| {
             out.string(member);
@@ -186,12 +189,14 @@ impl<'a> Node<'a> {
         out.integer(if shares_names { SAME_FIELDS } else { 0 });
         out.integer(id.0.wrapping_sub(self.base.0).cast_signed());
         out.integer(id.1.wrapping_sub(self.base.1).cast_signed());
+
         if shares_names {
-            words.iter().skip(1).step_by(2).for_each(|it| out.string(it));
+            words.iter().skip(1).step_by(2).for_each(|value| out.string(value));
         } else {
             out.integer(pairs);
-            words.iter().for_each(|it| out.string(it));
+            words.iter().for_each(|word| out.string(word));
         }
+
         // The number of the entry's elements, by which Redis walks backwards.
         out.integer(3 + if shares_names { pairs } else { 1 + 2 * pairs });
         self.count += 1;
@@ -204,6 +209,7 @@ impl<'a> Node<'a> {
         }
         self.names.iter().for_each(|name| head.string(name));
         head.integer(0);
+
         out.string(&fixed_id(self.base));
         out.string(&head.finish(&self.entries));
     }
@@ -214,7 +220,8 @@ fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
     for (id, fields) in all.entries(0..all.len()) {
         let words = Vec::from_iter(fields);
         out.is_disputed |= words.iter().copied().any(is_disputed);
-        let is_full = |it: &mut Node| it.count == NODE_ENTRIES || it.entries.len() > NODE_BYTES;
+        let is_full =
+            |node: &mut Node| node.count == NODE_ENTRIES || node.entries.len() > NODE_BYTES;
         if let Some(full) = open.take_if(is_full) {
             full.write(dialect, &mut nodes);
         }
@@ -224,8 +231,10 @@ fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
     if let Some(last) = open {
         last.write(dialect, &mut nodes);
     }
+
     out.count(count);
     out.bytes(&nodes.buffer);
+
     let (counters, first) = (all.counters(), all.entries(0..all.len()).next());
     out.count(all.len());
     out.id(counters.last);
@@ -244,6 +253,7 @@ fn groups(all: &Collection, dialect: Dialect, out: &mut Output) {
         if dialect >= Dialect::Redis7_0 {
             out.number(group.read.unwrap_or(u64::MAX));
         }
+
         let pending = |consumer| all.pending_ids(name, consumer, Id::MIN..=Id::MAX);
         out.count(pending(None).count());
         for id in pending(None) {
@@ -252,6 +262,7 @@ fn groups(all: &Collection, dialect: Dialect, out: &mut Output) {
             out.bytes(&entry.delivered_ms.to_le_bytes());
             out.number(entry.deliveries);
         }
+
         out.count(all.consumers(name).count());
         for (consumer, times) in all.consumers(name) {
             out.string(consumer);

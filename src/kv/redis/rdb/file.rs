@@ -91,20 +91,22 @@ impl<R: Read> File<R> {
         let (position, digest) = (0, CHECKSUM.digest());
         let summed = Summed { bytes, position, digest };
         let mut input = Input::new(summed, MAX_STRING);
+
         let header = input.array::<9>()?;
         let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
-        let version = digits.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+        let version = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
         let version = version.ok_or(Error::Malformed("its header is invalid"))?;
         if version < OLDEST_VERSION {
             return Err(Error::Unsupported(format!("RDB version {version}")));
         }
+
         Ok(Self { input, version, database: 0, kind: 0 })
     }
 
     /// The file's version, if that is newer than this reader.
     #[cfg(feature = "cli")]
     pub fn unknown_version(&self) -> Option<u16> {
-        Some(self.version).filter(|it| !super::is_known(*it))
+        Some(self.version).filter(|version| !super::is_known(*version))
     }
 
     /// How many bytes were read.

@@ -47,10 +47,11 @@ impl Fingerprint {
             (RowType::List, _) => self.rows,
             // Adding zero makes the two zeros equal.
             (RowType::SortedSet, [_, score]) => {
-                float(score.as_ref()).map_or(0, |it| (it + 0.0).to_bits())
+                float(score.as_ref()).map_or(0, |score| (score + 0.0).to_bits())
             }
             _ => 0,
         };
+
         let mut hasher = Xxh3Default::new();
         hasher.update(&[row_type as u8]);
         hasher.update(&number.to_le_bytes());
@@ -58,6 +59,7 @@ impl Fingerprint {
             hasher.update(&(word.len() as u64).to_le_bytes());
             hasher.update(word);
         }
+
         // A sum, because the servers keep fields and members in different orders.
         self.sum = self.sum.wrapping_add(hasher.digest());
         self.rows += 1;

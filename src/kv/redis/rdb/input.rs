@@ -153,7 +153,7 @@ impl<R: Read> Input<R> {
 /// exactly `len` bytes.
 fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(len.min(TRUSTED_LEN));
-    while let Some(control) = input.split_off_first().map(|it| usize::from(*it)) {
+    while let Some(control) = input.split_off_first().map(|byte| usize::from(*byte)) {
         if control < 32 {
             out.extend_from_slice(input.split_off(..=control)?);
         } else {
@@ -163,6 +163,7 @@ fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
             }
             let distance = 1 + ((control & 0x1f) << 8 | usize::from(*input.split_off_first()?));
             let start = out.len().checked_sub(distance)?;
+
             // The reference may overlap its own output, which then repeats.
             while count > 0 {
                 let available = count.min(out.len() - start);
@@ -170,6 +171,7 @@ fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
                 count -= available;
             }
         }
+
         if out.len() > len {
             return None;
         }

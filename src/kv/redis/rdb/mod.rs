@@ -173,6 +173,7 @@ impl<'a> Payload<'a> {
             input.skip_key_metadata()?;
             kind = input.byte()?;
         }
+
         values::decode(&mut input, (kind, self.version), visitor)?;
         match input.into_inner() {
             [] => Ok(()),

@@ -103,7 +103,7 @@ impl<'a> Elements<'a> {
     }
 
     fn byte(&mut self) -> Option<usize> {
-        self.rest.split_off_first().map(|it| usize::from(*it))
+        self.rest.split_off_first().map(|byte| usize::from(*byte))
     }
 
     fn signed(&mut self, len: usize) -> Option<Cow<'a, [u8]>> {
@@ -128,6 +128,7 @@ impl<'a> Elements<'a> {
             0xf4 => self.signed(8)?,
             _ => return None,
         };
+
         let is_padded =
             matches!(self.format, Format::PaddedListpack) || self.rest.first() != Some(&0x7f);
         self.take(back_length_size(before - self.rest.len(), is_padded))?;
@@ -139,6 +140,7 @@ impl<'a> Elements<'a> {
         if self.byte()? == 0xfe {
             self.take(4)?;
         }
+
         let len = match self.byte()? {
             first @ ..0x40 => first,
             first @ 0x40..0x80 => (first & 0x3f) << 8 | self.byte()?,
@@ -192,6 +194,7 @@ impl Listpack {
     fn push(&mut self, head: &[u8], content: &[u8]) {
         self.elements.extend_from_slice(head);
         self.elements.extend_from_slice(content);
+
         let len = head.len() + content.len();
         let size = back_length_size(len, self.dialect.pads_lengths());
         // Seven bits in each byte, the highest first. All bytes but the first have their top bit.

@@ -42,6 +42,7 @@ pub(super) fn decode(
         let bytes = input.string()?;
         node(base, Elements::of(input.listpack, &bytes)?, visitor)?;
     }
+
     let (len, last) = (input.number()?, id(input)?);
     let (mut max_deleted, mut added) = (Id(0, 0), len);
     if kind >= kind::STREAM_2 {
@@ -49,6 +50,7 @@ pub(super) fn decode(
         (max_deleted, added) = (id(input)?, input.number()?);
     }
     visitor.row(RowType::Counters, &[&text(last), &text(max_deleted), &text(added)])?;
+
     for _ in 0..input.number()? {
         group(input, kind, visitor)?;
     }
@@ -64,16 +66,19 @@ fn node(base: Id, mut elements: Elements, visitor: &mut dyn Visitor) -> Result<(
     let count = elements.integer()?;
     let names = words(&mut elements, count)?;
     let _end = elements.integer()?;
+
     while !elements.is_empty() {
         let flags = elements.integer()?;
         let ms = base.0.wrapping_add_signed(elements.integer()?);
         let id = text(Id(ms, base.1.wrapping_add_signed(elements.integer()?)));
+
         let shares_names = flags & SAME_FIELDS != 0;
         let count = match shares_names {
             true => count,
             false => elements.integer()?.saturating_mul(2),
         };
         let (own, _length) = (words(&mut elements, count)?, elements.integer()?);
+
         let mut row = vec![&id[..]];
         for (place, word) in own.iter().enumerate() {
             row.extend(shares_names.then(|| &names[place][..]));
@@ -98,8 +103,9 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
     let (name, last) = (input.string()?, text(id(input)?));
     let read = (kind >= kind::STREAM_2).then(|| input.number()).transpose()?;
     // Redis writes -1 if the number is unknown.
-    let read = read.and_then(|it| i64::try_from(it).ok()).map(text);
+    let read = read.and_then(|count| i64::try_from(count).ok()).map(text);
     visitor.row(RowType::Group, &[&name, &last, &read.unwrap_or_default()])?;
+
     // The group lists its pending entries first, and each consumer then names its own.
     let mut pending = BTreeMap::new();
     for _ in 0..input.number()? {
@@ -111,6 +117,7 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
         let (id, deliveries) = (text(fixed_id(id)), text(deliveries.min(i64::MAX as u64)));
         visitor.row(RowType::Pending, &[&name, &id, consumer, &text(time), &deliveries])
     };
+
     for _ in 0..input.number()? {
         let (consumer, seen) = (input.string()?, input.time()?.max(0));
         let active = if kind >= kind::STREAM_3 { input.time()? } else { seen };
@@ -124,6 +131,7 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
             claim(visitor, input.array()?, &consumer)?;
         }
     }
+
     if kind >= kind::STREAM_5 {
         // `XNACK` has released these. A consumer without a name keeps them claimable.
         for _ in 0..input.number()? {
@@ -142,6 +150,7 @@ fn skip_producers(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Re
             id(input)?;
         }
     }
+
     let (_added, _duplicates) = (input.number()?, input.number()?);
     if producers > 0 {
         visitor.omit("the ids by which XADD IDMP recognizes duplicates");

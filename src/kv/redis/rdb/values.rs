@@ -62,6 +62,7 @@ fn item(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> Re
         _ => PLAIN_NODE,
     };
     let first = input.string()?;
+
     match (kind, node) {
         (kind::LIST_OF_ZIPLISTS, _) => packed(Format::Ziplist, &first, RowType::List, visitor),
         (_, PACKED_NODE) => packed(input.listpack, &first, RowType::List, visitor),
@@ -148,6 +149,7 @@ fn array(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(), 
     if has_cursor {
         input.number()?;
     }
+
     for _ in 0..count {
         let (_index, tag) = (input.number()?, input.number()?);
         match tag {

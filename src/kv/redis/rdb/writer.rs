@@ -65,6 +65,7 @@ impl<W: Write> Writer<W> {
             encoded.bytes(&[EXPIRY_MS]);
             encoded.bytes(&unix_ms.saturating_add_unsigned(ttl_ms).to_le_bytes());
         }
+
         match &record.content {
             Content::String(value) => {
                 encoded.bytes(&[kind::STRING]);

@@ -30,7 +30,7 @@ impl Edit {
     /// `None` if the whole value must be decoded: it is invalid, becomes dense, or gets many
     /// elements.
     pub fn adding(value: &Value, elements: &[&[u8]]) -> Option<Self> {
-        let registers = elements.iter().map(|it| Register::of_element(it));
+        let registers = elements.iter().map(|element| Register::of_element(element));
         let stored = value.read(0..HEADER);
         match (stored.strip_prefix(b"HYLL")?.first()?, elements.len()) {
             (0, ..=MAX_DENSE_ELEMENTS) if value.len() == HEADER + DENSE_BYTES => {
@@ -38,6 +38,7 @@ impl Edit {
                 if parts.is_empty() {
                     return Some(Self::Unchanged);
                 }
+
                 // A sketch from Redis may have a cached count, which is now wrong.
                 if stored != header(true) {
                     parts.insert(0, header(true).to_vec());
@@ -53,6 +54,7 @@ impl Edit {
                 if !is_changed {
                     return Some(Self::Unchanged);
                 }
+
                 bytes[..HEADER].copy_from_slice(&header(false));
                 (bytes.len() <= MAX_SPARSE_BYTES).then_some(Self::Replace(bytes))
             }
@@ -72,6 +74,7 @@ fn changed_groups(
         // A register is read as two bytes, so the last one needs a spare byte.
         let mut group = [0; GROUP_BYTES + 1];
         group[..GROUP_BYTES].copy_from_slice(changed.get(&offset).unwrap_or(&stored));
+
         let index = index % GROUP_REGISTERS;
         if raise_dense(&mut group, Register { index, rank }) {
             changed.insert(offset, group[..GROUP_BYTES].to_vec());
@@ -86,6 +89,7 @@ fn changed_groups(
 fn raise_in_runs(bytes: &mut Vec<u8>, new: Register) -> Option<bool> {
     (new.rank <= MAX_SPARSE_RANK).then_some(())?;
     budget::work(REGISTER_WORK * bytes.len() / 2);
+
     let target = usize::from(new.index);
     let mut offsets = HEADER..bytes.len();
     let mut indexes = 0..0;
@@ -103,6 +107,8 @@ fn raise_in_runs(bytes: &mut Vec<u8>, new: Register) -> Option<bool> {
         }
     }
     offsets.end -= runs.len();
+
+    // The remaining runs are read only to validate the value.
     let mut count = indexes.end;
     while !runs.is_empty() {
         count += take_run(&mut runs)?.1;

@@ -51,8 +51,10 @@ impl Library {
 
     /// What the library counts against [`MAX_BYTES`] and the quota. Its encoding is smaller.
     fn size(&self) -> usize {
-        let size = |it: &Registered| it.name.len() + it.description.as_ref().map_or(0, Vec::len);
-        let functions = self.functions.iter().map(|it| OVERHEAD + size(it));
+        let size = |function: &Registered| {
+            function.name.len() + function.description.as_ref().map_or(0, Vec::len)
+        };
+        let functions = self.functions.iter().map(|function| OVERHEAD + size(function));
         OVERHEAD + self.name.len() + self.code.len() + functions.sum::<usize>()
     }
 
@@ -70,12 +72,13 @@ impl Library {
     }
 
     fn decode(input: &mut Reader) -> Option<Self> {
-        let name = input.string().filter(|it| is_name(it))?;
-        let code = input.string().filter(|it| it.len() <= MAX_SCRIPT)?;
-        let count = input.count().filter(|it| *it <= MAX_BYTES / OVERHEAD)?;
+        let name = input.string().filter(|name| is_name(name))?;
+        let code = input.string().filter(|code| code.len() <= MAX_SCRIPT)?;
+        let count = input.count().filter(|count| *count <= MAX_BYTES / OVERHEAD)?;
+
         let function = |_| {
             Some(Registered {
-                name: String::from_utf8_lossy(input.string().filter(|it| is_name(it))?).into(),
+                name: String::from_utf8_lossy(input.string().filter(|name| is_name(name))?).into(),
                 flags: Flags(input.byte()?),
                 description: match input.byte()? {
                     0 => None,
@@ -139,12 +142,14 @@ impl Libraries {
         if self.contains(library.name.as_bytes()) {
             return Err(format!("ERR Library {} already exists", library.name));
         }
+
         self.bytes += library.size();
         if self.bytes > MAX_BYTES {
             return Err(format!(
                 "ERR function libraries are limited to {MAX_BYTES} bytes together; delete some"
             ));
         }
+
         for (index, function) in library.functions.iter().enumerate() {
             let (key, place) = (function_key(function.name.as_bytes()), (library.clone(), index));
             if self.functions.insert(key, place).is_some() {

@@ -66,6 +66,7 @@ impl RedisState {
             digest.number((*number).into());
             store.digest(digest);
         }
+
         digest.bytes(&self.encode(keyspace, version));
         self.uploads.digest(digest);
         if version >= BUDGET {

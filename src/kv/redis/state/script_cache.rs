@@ -34,6 +34,7 @@ impl Queue {
         self.by_age.insert(self.added, name);
         self.added += size as u64;
         self.bytes += size;
+
         while self.bytes > MAX_BYTES
             && let Some(oldest) = self.by_age.nth(0).map(|(_, name)| name.clone())
         {

@@ -94,19 +94,22 @@ impl Node {
         // Compiling and indexing a pattern take far longer than storing a name.
         budget::work(1000 + text.map_or(0, |text| 2000 + 200 * text.len()));
         let weight = OVERHEAD + key.len() * text.map_or(1, |_| PATTERN_FACTOR);
+
         let old = self.counts.remove(key);
         self.bytes -= old.as_ref().map_or(0, |_| weight);
         let old = old.and_then(|(_, (_, indexed))| indexed);
         if let Some((pattern, anchor)) = &old {
             self.patterns.remove(pattern, *anchor);
         }
+
         if count > 0 && self.bytes + weight <= MAX_BYTES {
             let count = count.min(u32::MAX.into());
             let compile = || Pattern::new(text?).ok().map(Arc::new);
             let pattern = old.map(|(pattern, _)| pattern).or_else(compile);
             let key = Key::new(key);
-            let indexed =
-                pattern.map(|it| (it.clone(), self.patterns.insert(it, (key.clone(), count))));
+            let indexed = pattern.map(|pattern| {
+                (pattern.clone(), self.patterns.insert(pattern, (key.clone(), count)))
+            });
             self.counts.insert(key, (count, indexed));
             self.bytes += weight;
         }
@@ -153,11 +156,18 @@ impl Subscribers {
         for id in over.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.0.remove(&id);
         }
+
         let mut node = match self.0.get(&id) {
             Some(node) if node.report >= report => return true,
             None if !is_first || self.0.len() >= MAX_NODES => return false,
-            _ => self.0.remove(&id).filter(|_| !is_first).map(|it| it.1).unwrap_or_default(),
+            _ => self
+                .0
+                .remove(&id)
+                .filter(|_| !is_first)
+                .map(|removed| removed.1)
+                .unwrap_or_default(),
         };
+
         (node.report, node.ends_ms) = (report, now_ms.saturating_add(LEASE_MS));
         counts.for_each(|(key, count)| node.set(key, count));
         self.0.insert(id, node);
@@ -175,7 +185,8 @@ impl Subscribers {
 
     /// The subscriptions to patterns that match a channel.
     pub fn count_matching(&self, channel: &[u8], now_ms: u64) -> u64 {
-        let counts = |node: &Node| node.patterns.matching(channel).map(|it| it.1).sum::<u64>();
+        let counts =
+            |node: &Node| node.patterns.matching(channel).map(|pattern| pattern.1).sum::<u64>();
         self.live(now_ms).map(counts).sum()
     }
 

@@ -44,13 +44,13 @@ impl Uploads {
     /// The bytes that the uploads take once they are complete. Each counts as at least one part,
     /// which bounds their number.
     pub fn reserved(&self) -> u64 {
-        self.0.values().map(|it| it.name.len.max(PART) as u64).sum()
+        self.0.values().map(|stored| stored.name.len.max(PART) as u64).sum()
     }
 
     /// The bytes that a new upload of this owner may have. `room` limits all uploads together.
     pub fn free(&self, owner: UserId, room: u64) -> u64 {
-        let peers = self.0.iter().filter(|((it, _), _)| (*it == 0) == (owner == 0));
-        let held: u64 = peers.map(|(_, it)| it.name.len.max(PART) as u64).sum();
+        let peers = self.0.iter().filter(|((holder, _), _)| (*holder == 0) == (owner == 0));
+        let held: u64 = peers.map(|(_, stored)| stored.name.len.max(PART) as u64).sum();
         let free = room.saturating_sub(self.reserved());
         free.min(share(owner, room).saturating_sub(held))
     }
@@ -64,8 +64,9 @@ impl Uploads {
         room: u64,
     ) -> Result<(), String> {
         let key = (owner, name.id);
-        if number == 0 && self.0.get(&key).is_none_or(|it| it.name != name) {
+        if number == 0 && self.0.get(&key).is_none_or(|stored| stored.name != name) {
             Arc::make_mut(&mut self.0).remove(&key);
+
             let most = share(owner, room);
             if name.len as u64 > most {
                 return Err(format!(
@@ -77,11 +78,13 @@ impl Uploads {
             if name.len.max(PART) as u64 > self.free(owner, room) {
                 return Err(NO_ROOM.into());
             }
+
             let stored = Stored { name, time_ms, parts: Vec::new() };
             Arc::make_mut(&mut self.0).insert(key, stored);
         }
+
         let stored = Arc::make_mut(&mut self.0).get_mut(&key);
-        let stored = stored.filter(|it| it.name == name && number <= it.parts.len());
+        let stored = stored.filter(|stored| stored.name == name && number <= stored.parts.len());
         let stored = stored.ok_or(LOST)?;
         if number == stored.parts.len() {
             stored.parts.push(Bytes::copy_from_slice(bytes));
@@ -93,16 +96,16 @@ impl Uploads {
     /// Removes an upload. Returns its body if it is complete.
     pub fn take(&mut self, owner: UserId, name: Name) -> Option<Bytes> {
         let key = (owner, name.id);
-        self.0.get(&key).filter(|it| it.name == name)?;
+        self.0.get(&key).filter(|stored| stored.name == name)?;
         let parts = Arc::make_mut(&mut self.0).remove(&key)?.parts;
         let is_complete = name.part_len(parts.len()).is_none();
         is_complete.then(|| parts.concat().into())
     }
 
     pub fn expire(&mut self, time_ms: u64) {
-        let is_idle = |it: &Stored| time_ms.saturating_sub(it.time_ms) > IDLE_MS;
+        let is_idle = |stored: &Stored| time_ms.saturating_sub(stored.time_ms) > IDLE_MS;
         if self.0.values().any(is_idle) {
-            Arc::make_mut(&mut self.0).retain(|_, it| !is_idle(it));
+            Arc::make_mut(&mut self.0).retain(|_, stored| !is_idle(stored));
         }
     }
 
@@ -120,7 +123,7 @@ impl Uploads {
 
     /// All parts, in the order of the [`directory`](Self::directory).
     pub fn parts(&self) -> impl Iterator<Item = &Bytes> {
-        self.0.values().flat_map(|it| &it.parts)
+        self.0.values().flat_map(|stored| &stored.parts)
     }
 
     /// The uploads of a [`directory`](Self::directory). `read` returns the next part, which has
@@ -134,7 +137,7 @@ impl Uploads {
             let stored = Stored { name, time_ms, parts: parts.collect::<Option<_>>()? };
             all.insert((owner, name.id), stored);
         }
-        Some(Self(Arc::new(all))).filter(|it| it.directory() == directory)
+        Some(Self(Arc::new(all))).filter(|uploads| uploads.directory() == directory)
     }
 
     pub fn digest(&self, digest: &mut Digest) {
