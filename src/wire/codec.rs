@@ -112,9 +112,10 @@ pub(crate) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
         *bytes = rest;
         Some(*first)
     }
+
     match take(bytes)? {
-        [0xfb] => take(bytes).map(|it| u16::from_le_bytes(it).into()),
-        [0xfc] => take(bytes).map(|it| u32::from_le_bytes(it).into()),
+        [0xfb] => take(bytes).map(|encoded| u16::from_le_bytes(encoded).into()),
+        [0xfc] => take(bytes).map(|encoded| u32::from_le_bytes(encoded).into()),
         [0xfd] => take(bytes).map(u64::from_le_bytes),
         [0xfe | 0xff] => None,
         [small] => Some(small.into()),

@@ -29,7 +29,7 @@ pub struct Summary {
     pub layout: Layout,
 }
 
-/// For each position at which a state has structs, a hash of their field names. Empty for the store.
+/// A hash of the field names for each position at which a state has structs. Empty for the store.
 ///
 /// A position is the hashed name of a field or variant, so the program bounds their number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,8 +46,8 @@ impl Layout {
 
     pub fn gauges(&self) -> Vec<(String, u64)> {
         let entries = self.0.iter();
-        let gauges =
-            entries.map(|(at, fields)| (format!("{LAYOUT_GAUGE}{at}"), u64::from(*fields)));
+        let gauges = entries
+            .map(|(position, fields)| (format!("{LAYOUT_GAUGE}{position}"), u64::from(*fields)));
         gauges.collect()
     }
 
@@ -55,6 +55,7 @@ impl Layout {
     /// during an upgrade. A position that one side lacks, as in an empty map, is a matter of data.
     pub fn is_comparable(&self, other: &Self) -> bool {
         let mut entries = self.0.iter();
-        entries.all(|(at, fields)| other.0.get(at).is_none_or(|theirs| theirs == fields))
+        entries
+            .all(|(position, fields)| other.0.get(position).is_none_or(|theirs| theirs == fields))
     }
 }

@@ -37,7 +37,7 @@ pub enum FrameError {
         /// The largest length that is accepted here, in bytes.
         limit: usize,
     },
-    /// The frame's header does not fit its own checksum: it was changed on the way.
+    /// The frame's header does not match its own checksum: it was corrupted in transit.
     #[error("a frame's header has the checksum {actual:08x} instead of {expected:08x}")]
     Header {
         /// The header's checksum, as the frame states it.
@@ -45,7 +45,7 @@ pub enum FrameError {
         /// The checksum computed from the header's other bytes, as they arrived.
         actual: u32,
     },
-    /// The frame's payload does not fit its checksum: it was changed on the way.
+    /// The frame's payload does not match its checksum: it was corrupted in transit.
     #[error("a frame's payload has the checksum {actual:08x} instead of {expected:08x}")]
     Checksum {
         /// The payload's checksum, as the frame states it.
@@ -74,8 +74,8 @@ pub(super) fn put_header(len: usize, checksum: u32, out: &mut [u8]) {
     debug_assert!(len <= MAX_PAYLOAD, "a frame over the limit");
     out[..4].copy_from_slice(&(len as u32).to_le_bytes());
     out[4..8].copy_from_slice(&checksum.to_le_bytes());
-    let of_header = crc32c::crc32c(&out[..8]);
-    out[8..HEADER_LEN].copy_from_slice(&of_header.to_le_bytes());
+    let header_checksum = crc32c::crc32c(&out[..8]);
+    out[8..HEADER_LEN].copy_from_slice(&header_checksum.to_le_bytes());
 }
 
 /// The length of the frame that begins with these bytes; 0 until its header is complete.
@@ -99,6 +99,7 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Option<(&[u8], usize)>, Frame
     let number = |at: usize| {
         u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
     };
+
     let len = number(0) as usize;
     if len > limit {
         return Err(FrameError::TooLong { len, limit });
@@ -107,6 +108,7 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Option<(&[u8], usize)>, Frame
     if actual != expected {
         return Err(FrameError::Header { expected, actual });
     }
+
     let Some(payload) = rest.get(..len) else {
         return Ok(None);
     };
@@ -114,6 +116,7 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Option<(&[u8], usize)>, Frame
     if actual != expected {
         return Err(FrameError::Checksum { expected, actual });
     }
+
     Ok(Some((payload, HEADER_LEN + len)))
 }
 

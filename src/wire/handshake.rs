@@ -255,6 +255,7 @@ pub(crate) fn client_hello(version: Version, cluster: &str, caller: &Caller) -> 
             Version::V3 => Caller::Client,
         },
     };
+
     let mut bytes = MAGIC.to_vec();
     frame::put(&hello, &mut bytes);
     bytes
@@ -284,6 +285,7 @@ impl Welcome {
             Self::Denied(why) => return Err(HandshakeError::Denied(why)),
             Self::Peer(_) => return Err(HandshakeError::PeerWelcome),
         };
+
         if cluster.is_empty() {
             *cluster = theirs;
         } else if *cluster != theirs {

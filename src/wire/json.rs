@@ -13,14 +13,16 @@ pub fn fields(status: &Status) -> Map<String, Value> {
     for (name, number) in numbers(status) {
         fields.insert(name.into(), json!(number));
     }
+
     let gauges = status.gauges.iter();
     let gauges: Map<_, _> = gauges.map(|(name, number)| (name.clone(), json!(number))).collect();
     fields.insert("active".into(), json!(status.active));
     fields.insert("free_bytes".into(), json!(status.disk.free_bytes));
     fields.insert("insecure".into(), json!(status.access.is_open));
-    let left = status.access.certificate_left_s;
-    fields.insert("certificate_left_s".into(), json!(left));
+    let certificate_left_s = status.access.certificate_left_s;
+    fields.insert("certificate_left_s".into(), json!(certificate_left_s));
     fields.insert("snapshot_pending".into(), json!(status.snapshot_pending));
+
     let sending = status
         .sending
         .iter()
@@ -28,6 +30,7 @@ pub fn fields(status: &Status) -> Map<String, Value> {
     fields.insert("sending".into(), sending.collect());
     fields.insert("gauges".into(), gauges.into());
     fields.insert("stages".into(), stages(&status.stages));
+
     for (name, sentence) in trouble(status) {
         fields.insert(name.into(), json!(sentence));
     }

@@ -119,7 +119,7 @@ pub mod gauge {
 impl Status {
     /// The value of one of the [`gauges`](Self::gauges).
     pub fn gauge(&self, name: &str) -> Option<u64> {
-        let found = self.gauges.iter().find(|(its, _)| its == name);
+        let found = self.gauges.iter().find(|(gauge_name, _)| gauge_name == name);
         found.map(|(_, value)| *value)
     }
 
@@ -160,7 +160,7 @@ impl StateDigest {
     pub fn of(status: &Status) -> Option<Self> {
         Some(Self {
             lineage: status.gauge(gauge::LINEAGE)?,
-            index: status.gauge(gauge::VERIFY_INDEX).filter(|it| *it > 0)?,
+            index: status.gauge(gauge::VERIFY_INDEX).filter(|index| *index > 0)?,
             digest: status.gauge(gauge::VERIFY_DIGEST)?,
         })
     }

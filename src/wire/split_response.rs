@@ -17,6 +17,7 @@ pub fn around(
     let (mut head, mut tail) = (vec![0; HEADER_LEN], rest.to_vec());
     codec::encode(&(id, REPLY, (start.len() + rest.len()) as u64), &mut head);
     codec::encode(&members, &mut tail);
+
     let payload = [&head[HEADER_LEN..], start, &tail];
     let len = payload.iter().map(|part| part.len()).sum();
     let checksum = payload.into_iter().fold(0, crc32c::crc32c_append);

@@ -31,7 +31,7 @@ pub(crate) struct DatabaseUsage {
 /// Whether [`Status::databases`] or [`Status::for_database`] is the way to read this gauge.
 #[cfg(feature = "cli")]
 pub(crate) fn is_database_gauge(name: &str) -> bool {
-    let rest = name.strip_prefix("db").and_then(|it| it.split_once('_'));
+    let rest = name.strip_prefix("db").and_then(|suffix| suffix.split_once('_'));
     let names =
         [USED_BYTES, QUOTA_BYTES, CONFIGURED_QUOTA_BYTES, POLICY, EVICTED_KEYS, EVICTABLE_PERCENT];
     rest.is_some_and(|(_, name)| names.contains(&name))
@@ -74,9 +74,10 @@ impl Status {
     /// writes to one database.
     pub(crate) fn for_database(&self, number: u8) -> Self {
         let mut status = self.for_shared_quota();
-        let Some(own) = self.database(number).filter(|it| it.policy.is_some()) else {
+        let Some(own) = self.database(number).filter(|usage| usage.policy.is_some()) else {
             return status;
         };
+
         status.replace(POLICY, own.policy);
         status.replace(EVICTED_KEYS, Some(own.evicted));
         if own.quota.is_some() {

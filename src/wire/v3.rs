@@ -212,6 +212,7 @@ pub fn read_envelope(payload: &[u8], from_folder: FolderId) -> Result<Envelope, 
             same.3
         }
     };
+
     Ok(Envelope { from, from_folder, to, to_folder: None, term, message })
 }
 
@@ -297,6 +298,7 @@ pub fn read_response(payload: &[u8]) -> Result<Response, DecodeError> {
         }
         _ => codec::decode::<(u64, Answer)>(payload)?.1,
     };
+
     let members = None;
     Ok(Response { id, answer, members })
 }

@@ -35,6 +35,7 @@ pub(crate) fn read_body(input: &mut dyn Read) -> io::Result<Vec<u8>> {
     if len > MAX_BODY {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     let mut body = vec![0; len];
     input.read_exact(&mut body)?;
     Ok(body)
