@@ -123,10 +123,12 @@ impl Limits {
     /// Lowers the connection limits to fit a file descriptor limit, and to leave at least `own`.
     pub(crate) fn fitted(self, open_files: usize, own: usize) -> Self {
         let accepted = open_files.saturating_sub(RESERVED_FILES.min(open_files / 2).max(own));
+
         // Under a low limit, most descriptors go to clients.
         let least = Self::default().beside_clients.min(accepted / 2);
         let surplus = accepted.saturating_sub(self.max_clients);
         let beside_clients = self.beside_clients.min(least.max(accepted / 32).max(surplus));
+
         Self {
             max_clients: self.max_clients.min(accepted - beside_clients),
             beside_clients,

@@ -73,7 +73,7 @@ impl Requests {
         let mut failures = Vec::new();
         for (kind, name) in KINDS.into_iter().enumerate() {
             for (outcome, label) in OUTCOMES.into_iter().enumerate().skip(1) {
-                let counts = self.0.iter().map(|it| it[kind].lock().outcomes[outcome]);
+                let counts = self.0.iter().map(|kinds| kinds[kind].lock().outcomes[outcome]);
                 failures.push((name, label, counts.sum()));
             }
         }

@@ -100,9 +100,9 @@ impl<const FIRST: u64> Buckets<FIRST> {
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut below = 0;
         let counts = self.counts.iter().take(BOUNDS).enumerate();
-        counts.map(move |(place, count)| {
+        counts.map(move |(bucket, count)| {
             below += count;
-            (FIRST << place, below)
+            (FIRST << bucket, below)
         })
     }
 

@@ -252,8 +252,8 @@ impl ConnectionHandle {
     #[cfg(feature = "cli")]
     pub(crate) fn certified_user(&self, users: &Users) -> Option<crate::users::UserId> {
         let names = users.iter().map(|user| user.name.as_str());
-        let place = self.client.writer.find_user(names)?;
-        users.iter().nth(place).map(|user| user.id)
+        let position = self.client.writer.find_user(names)?;
+        users.iter().nth(position).map(|user| user.id)
     }
 
     /// Sends the bytes that `fill` appends to the buffer, at once and from any thread. Never

@@ -24,7 +24,7 @@ pub struct LoginClient {
 }
 
 impl LoginClient {
-    /// A client of which only the address is known. It is taken to stay.
+    /// A client of which only the address is known. It is assumed to stay connected.
     pub fn at(address: SocketAddr) -> Self {
         let (protocol, writer) = (NATIVE, None);
         Self { address, protocol, writer }
@@ -53,13 +53,13 @@ impl LoginClient {
 
     /// Whether the connection is closed, so that no answer reaches the client.
     pub fn is_closed(&self) -> bool {
-        self.writer.as_ref().is_some_and(|it| !it.is_open())
+        self.writer.as_ref().is_some_and(|writer| !writer.is_open())
     }
 
     /// Whether the client has closed at least its sending half. It may still read an answer.
     pub fn has_hung_up(&self) -> bool {
         let writer = self.writer.as_ref();
-        writer.is_some_and(|it| it.has_hung_up.load(Ordering::SeqCst)) || self.is_closed()
+        writer.is_some_and(|writer| writer.has_hung_up.load(Ordering::SeqCst)) || self.is_closed()
     }
 
     /// Passes the login to the service. The event loop resumes `token` after `tell`.
@@ -73,6 +73,7 @@ impl LoginClient {
         if let Some(writer) = &self.writer {
             writer.logins.fetch_add(1, Ordering::Relaxed);
         }
+
         let signals = signals.clone();
         let tell = Box::new(move |result| {
             tell(result);

@@ -63,19 +63,22 @@ impl Protocol for ClientProtocol {
                 input.leave_queue();
                 return Ok(Next::Suspend);
             }
+
             let Some(request) = self.next(input)? else {
                 return Ok(read_if_admitted(input, &turn.local.native_admission, turn.token));
             };
             self.client.knows(Routing::decode(request.known).1);
+
             // A watch may wait for minutes, and needs no more memory meanwhile.
             let permit = input.take_permit();
             let permit = permit.filter(|_| !matches!(request.ask, Ask::Watch(_)));
             let reply = ReplyTo::new(&self.client, request.id).holding(permit);
             turn.count_message();
+
             let mut servers = turn.local.servers.iter();
             if let Ask::Query(query) = &request.ask
                 && reply.who() == ConnectionIdentity::Node
-                && let Some(server) = servers.find(|it| it.knows_node_request(query))
+                && let Some(server) = servers.find(|server| server.knows_node_request(query))
             {
                 server.answer_node(query.clone(), reply);
             } else {
@@ -119,7 +122,7 @@ pub(crate) struct PluginProtocol {
     client: Arc<Client>,
     handler: Box<dyn ConnectionHandler>,
     admitted: Admitted,
-    /// That of the large request in flight, and since when it is held.
+    /// The permit of the large request in flight, and since when it is held.
     permit: Option<(Permit, Instant)>,
 }
 
@@ -138,7 +141,7 @@ impl PluginProtocol {
     }
 
     fn take_permit(&mut self, input: &mut ReadBuffer) {
-        self.permit = input.take_permit().map(|it| (it, Instant::now()));
+        self.permit = input.take_permit().map(|permit| (permit, Instant::now()));
         if let Some((permit, _)) = &self.permit {
             *self.client.permit.lock() = Some(permit.clone());
         }
@@ -173,6 +176,7 @@ impl PluginProtocol {
             if input.bytes().is_empty() && !self.handler.is_behind() && self.permit.is_none() {
                 return Ok(Next::Read);
             }
+
             let is_throttled = self.client.throttle();
             // Wrong passwords can wait for long, and must not hold up others' large requests.
             let is_delayed = turn.writer.logins.load(Ordering::Relaxed) > 0
@@ -184,6 +188,7 @@ impl PluginProtocol {
                 input.leave_queue();
                 return Ok(self.while_throttled(input.bytes().len()));
             }
+
             // Stop a pipeline after a disconnect or an unanswered command. Such a command aborts
             // the connection before it drops its `ReadPause`, so this check must come second.
             if turn.writer.is_cut() {
@@ -196,6 +201,7 @@ impl PluginProtocol {
             {
                 return Ok(Next::Become(turn_away(&*turn.local.servers[server], turn)));
             }
+
             match self.handler.hear(input, turn.service) {
                 ReadOutcome::Incomplete if self.handler.has_started_batch() => {
                     turn.count_message();

@@ -42,7 +42,7 @@ pub(crate) struct Client {
     max_queued: usize,
     pub(crate) signals: Arc<LoopSignals>,
     /// The index of the newest list of members that the client has, or was sent on this connection.
-    told: AtomicU64,
+    known_list_index: AtomicU64,
     announced: Arc<Advertised>,
     /// A clone of the permit of its latest large request, so that any thread can release it.
     pub(crate) permit: parking_lot::Mutex<Option<Permit>>,
@@ -64,7 +64,7 @@ impl Client {
             max_in_flight,
             max_queued: turn.local.limits.client_queue_bytes,
             signals: turn.local.signals.clone(),
-            told: AtomicU64::new(0),
+            known_list_index: AtomicU64::new(0),
             announced: turn.local.announced.clone(),
             permit: parking_lot::Mutex::default(),
             is_idle: OnceLock::new(),
@@ -73,28 +73,30 @@ impl Client {
 
     /// Notes the list of members that the client says it has.
     pub(crate) fn knows(&self, index: Index) {
-        if self.told.load(Ordering::Relaxed) < index {
-            self.told.fetch_max(index, Ordering::Relaxed);
+        if self.known_list_index.load(Ordering::Relaxed) < index {
+            self.known_list_index.fetch_max(index, Ordering::Relaxed);
         }
     }
 
     /// The member list, if the client's is outdated. Exactly one concurrent caller gets it.
-    fn news(&self) -> Option<Box<MemberList>> {
+    fn newer_members(&self) -> Option<Box<MemberList>> {
         let newest = self.announced.newest();
-        if newest <= self.told.load(Ordering::Relaxed) {
+        if newest <= self.known_list_index.load(Ordering::Relaxed) {
             return None;
         }
+
         let list = self.announced.list();
         if !list.locates_majority() {
             return None;
         }
-        let is_first = self.told.fetch_max(list.index, Ordering::Relaxed) < list.index;
+
+        let is_first = self.known_list_index.fetch_max(list.index, Ordering::Relaxed) < list.index;
         is_first.then(|| Box::new((*list).clone()))
     }
 
     /// The response to the request with this id.
     fn response(&self, id: u64, answer: Answer) -> Response {
-        Response { id, answer, members: self.news() }
+        Response { id, answer, members: self.newer_members() }
     }
 
     /// Decides whether to throttle the client. If so, returns true, and the thread whose answer
@@ -176,7 +178,7 @@ pub struct ReplyTo {
     destination: Destination,
     who: ConnectionIdentity,
     asked: Option<RequestInfo>,
-    /// That of a large request.
+    /// The permit of a large request, held until the response is sent or queued.
     _permit: Option<Permit>,
 }
 
@@ -333,7 +335,7 @@ impl ReplyTo {
         };
         let client = waiting.client();
         let (head, tail) =
-            split_response::around(*id, &start.bytes, rest, client.news().as_deref());
+            split_response::around(*id, &start.bytes, rest, client.newer_members().as_deref());
         client.writer.queue_shared(&head, start, &tail);
         replies.touch(client);
     }

@@ -28,8 +28,8 @@ pub(crate) const SLOW: Duration = Duration::from_millis(500);
 /// first to be closed for memory.
 pub(crate) const STALLED: Duration = Duration::from_secs(2);
 
-/// Neither does one that, after [`STALLED`], is too slow to arrive in this time. Otherwise a byte
-/// per second would hold up the queue for ever.
+/// After [`STALLED`], a request that is too slow to arrive in this time counts as stalled too.
+/// Otherwise a byte per second would hold up the queue for ever.
 const LONGEST_UPLOAD: Duration = Duration::from_secs(30);
 
 /// One queue of large requests.
@@ -57,9 +57,11 @@ struct Admitted {
 
 impl Admitted {
     fn is_stalled(&self, now: Instant) -> bool {
-        let Some(elapsed) = self.arriving_since.map(|it| now.saturating_duration_since(it)) else {
+        let Some(elapsed) = self.arriving_since.map(|since| now.saturating_duration_since(since))
+        else {
             return false;
         };
+
         let needed = self.bytes as u128 * elapsed.as_millis();
         let is_too_slow = self.received as u128 * LONGEST_UPLOAD.as_millis() < needed;
         now >= self.progressed + STALLED || elapsed >= STALLED && is_too_slow
@@ -102,20 +104,23 @@ impl Permit {
             (admitted.bytes, admitted.received, admitted.progressed) = (bytes, received, now);
             return true;
         }
+
         if state.waiting.keys().next() != Some(&self.id) {
             return false;
         }
-        let (mut prompt, mut all) = (0, 0);
+
+        let (mut prompt_bytes, mut all_bytes) = (0, 0);
         for other in state.admitted.values() {
-            let is_slow = other.arriving_since.is_some_and(|it| now >= it + SLOW);
-            prompt += if is_slow { 0 } else { other.bytes };
-            all += if other.is_stalled(now) { 0 } else { other.bytes };
+            let is_slow = other.arriving_since.is_some_and(|since| now >= since + SLOW);
+            prompt_bytes += if is_slow { 0 } else { other.bytes };
+            all_bytes += if other.is_stalled(now) { 0 } else { other.bytes };
         }
         let share = BUDGET.max(self.admission.buffers.pool.limit() / 4);
         let exceeds = |used: usize, limit| used > 0 && used + bytes > limit;
-        if exceeds(prompt, BUDGET) || exceeds(all, share) {
+        if exceeds(prompt_bytes, BUDGET) || exceeds(all_bytes, share) {
             return false;
         }
+
         state.waiting.pop_first();
         let admitted = Admitted { bytes, received, arriving_since: Some(now), progressed: now };
         state.admitted.insert(self.id, admitted);

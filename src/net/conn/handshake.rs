@@ -50,7 +50,7 @@ pub(crate) struct Handshake {
     is_reserved: bool,
     /// The hello, kept while the service cannot decide yet whether the client or peer is welcome.
     hello: Option<Hello>,
-    /// The login of a client, once it has begun.
+    /// Receives the result of the client's login; `None` until that login has begun.
     login: Option<Arc<Mutex<Option<LoginResult>>>>,
 }
 
@@ -67,12 +67,13 @@ impl Protocol for Handshake {
             if bytes.starts_with(&TUNNEL) && !turn.is_encrypted && turn.port == Port::Main {
                 return tunnel(input, turn);
             }
+
             let len = bytes.len().min(MAGIC.len());
             let asks_for_reserve = bytes.starts_with(&RESERVED);
             if bytes[..len] != MAGIC[..len] && !asks_for_reserve {
                 for (index, server) in turn.local.servers.iter().enumerate() {
                     match server.knows(bytes) {
-                        Some(true) => return Ok(Next::Become(receive(index, bytes, turn))),
+                        Some(true) => return Ok(Next::Become(start_plugin(index, bytes, turn))),
                         Some(false) => {}
                         None => return Ok(Next::Read),
                     }
@@ -80,6 +81,7 @@ impl Protocol for Handshake {
                 let shown = &bytes[..bytes.len().min(SHOWN)];
                 return Err(Close::Magic(shown.escape_ascii().to_string()));
             }
+
             if len < MAGIC.len() {
                 return Ok(Next::Read);
             }
@@ -87,6 +89,7 @@ impl Protocol for Handshake {
             self.magic_seen = true;
             self.is_reserved = asks_for_reserve && !turn.room_for_client;
         }
+
         let hello = match self.hello.take() {
             Some(hello) => Ok(hello),
             None => {
@@ -98,6 +101,7 @@ impl Protocol for Handshake {
                 hello
             }
         };
+
         match hello {
             Ok(hello) => match self.decide(&hello, turn) {
                 Some(protocol) => Ok(Next::Become(protocol)),
@@ -135,16 +139,19 @@ fn start_tls(bytes: &[u8], turn: &Turn<'_>) -> Result<Next, Close> {
     if !tls::has_first_record(bytes).map_err(Close::Tls)? {
         return Ok(Next::Read);
     }
+
     // This caller can never finish. If abandoned handshakes cost cryptography, clients that time
     // out and reconnect would keep the queue longer than their timeout for ever.
     if turn.writer.has_hung_up.load(Ordering::SeqCst) {
         return Err(Close::Ended);
     }
+
     // The etcd front end serves HTTP/2. Only in HTTP/1 is a probe recognized at the client limit.
     let mut servers = turn.local.servers.iter();
     let serves_http2 = turn.port == Port::Main
         && turn.room_for_client
-        && servers.any(|it| it.name() == crate::audit::ETCD);
+        && servers.any(|server| server.name() == crate::audit::ETCD);
+
     let session = credentials.answer(bytes, serves_http2).map_err(Close::Tls)?;
     turn.writer.encrypt(session);
     Ok(Next::Decrypt)
@@ -160,6 +167,7 @@ fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
     let Some(first) = bytes[len..].first_chunk() else {
         return Ok(Next::Read);
     };
+
     let is_tls = first[0] == tls::FIRST_BYTE;
     if !is_tls && *first != MAGIC && *first != RESERVED {
         return Err(Close::Magic(first.escape_ascii().to_string()));
@@ -167,6 +175,7 @@ fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
     if !is_tls && must_encrypt(true, turn) {
         return Err(Close::Aborted(ENCRYPTED_ONLY.into()));
     }
+
     let member = String::from_utf8_lossy(member).into_owned();
     input.consume(TUNNEL.len() + len);
     let own = turn.local.announced.address();
@@ -189,11 +198,11 @@ fn plugin_refusal(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Option<&'stat
 }
 
 /// Hands the connection to a plug-in, after checking TLS, the port and the client limit.
-fn receive(index: usize, first: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
+fn start_plugin(index: usize, first: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
     let server = &*turn.local.servers[index];
     let admitted = if let Some(why) = plugin_refusal(server, turn) {
         log::warn!("refused a client at {}: {why}", turn.address);
-        return say_last(&server.refuse(why), turn);
+        return end_with_bytes(&server.refuse(why), turn);
     } else if turn.room_for_client {
         Admitted::Candidate { server: index }
     } else if server.is_probe(first) {
@@ -207,15 +216,15 @@ fn receive(index: usize, first: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
 /// Refuses a plug-in's client at the client limit.
 pub(crate) fn turn_away(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Box<dyn Protocol> {
     let why = match turn.port {
-        Port::Main => full(turn),
+        Port::Main => limit_message(turn),
         Port::Admin => "the admin port is at its connection limit".into(),
         Port::Metrics => "the metrics port is at its connection limit".into(),
     };
     log::warn!("refused a client at {}: {why}", turn.address);
-    say_last(&server.turn_away(), turn)
+    end_with_bytes(&server.turn_away(), turn)
 }
 
-fn say_last(bytes: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
+fn end_with_bytes(bytes: &[u8], turn: &Turn<'_>) -> Box<dyn Protocol> {
     turn.writer.queue_bytes(|buffer| buffer.extend_from_slice(bytes));
     turn.writer.finish();
     Box::new(Refused)
@@ -235,30 +244,33 @@ fn describe(caller: &Caller) -> String {
 impl Handshake {
     /// Chooses the protocol that follows the hello; `None` while the decision is pending.
     fn decide(&mut self, hello: &Hello, turn: &mut Turn<'_>) -> Option<Box<dyn Protocol>> {
-        let who = describe(&hello.caller);
+        let description = describe(&hello.caller);
         let slot = match hello.caller {
             Caller::Node { .. } | Caller::Peer(_) | Caller::Probe { .. } => Slot::Spare,
             _ if self.is_reserved => Slot::Reserved,
             _ if turn.room_for_client => Slot::Client,
-            _ => return Some(refuse(&who, Welcome::Refused(full(turn)), turn)),
+            _ => return Some(refuse(&description, Welcome::Refused(limit_message(turn)), turn)),
         };
+
         turn.writer.set_version(hello.speaks());
         if turn.port != Port::Main {
             let why = if turn.port == Port::Admin { OPERATORS_ONLY } else { METRICS_ONLY };
-            return Some(refuse(&who, Welcome::Refused(why.into()), turn));
+            return Some(refuse(&description, Welcome::Refused(why.into()), turn));
         }
         if let Err(why) = check_tls(hello, turn) {
-            return Some(refuse(&who, Welcome::Refused(why), turn));
+            return Some(refuse(&description, Welcome::Refused(why), turn));
         }
+
         let identified = self.identify(&hello.caller, turn)?;
         // The audit log has this refusal.
         if let Err(LoginError::Wrong(why)) = identified {
             return Some(end_with(&Welcome::Denied(why), turn));
         }
-        let known = match admit(identified, slot, turn) {
-            Ok(known) => known,
-            Err(refusal) => return Some(refuse(&who, *refusal, turn)),
+        let identity = match admit(identified, slot, turn) {
+            Ok(identity) => identity,
+            Err(refusal) => return Some(refuse(&description, *refusal, turn)),
         };
+
         let mut welcome = turn.service.hello(hello, turn.address)?;
         if let (Caller::Peer(peer), Welcome::Peer(_)) = (&hello.caller, &welcome)
             && let Some(why) =
@@ -266,22 +278,23 @@ impl Handshake {
         {
             welcome = Welcome::Refused(why);
         }
+
         let protocol: Box<dyn Protocol> = match (welcome, &hello.caller) {
             (welcome @ (Welcome::Refused(_) | Welcome::Denied(_)), _) => {
-                refuse(&who, welcome, turn)
+                refuse(&description, welcome, turn)
             }
             (welcome @ Welcome::Accepted { .. }, _) => {
                 turn.writer.send([&welcome]);
-                Box::new(ClientProtocol::new(turn, known, hello.speaks(), slot))
+                Box::new(ClientProtocol::new(turn, identity, hello.speaks(), slot))
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
-                let called = AcceptedPeer {
+                let accepted = AcceptedPeer {
                     hello: peer.clone(),
                     speaks: hello.speaks(),
                     standing: welcome.standing.clone(),
                 };
                 turn.writer.send([&Welcome::Peer(welcome)]);
-                Box::new(InboundPeer::new(called))
+                Box::new(InboundPeer::new(accepted))
             }
             (welcome @ Welcome::Peer(_), _) => {
                 turn.writer.send([&welcome]);
@@ -302,9 +315,11 @@ impl Handshake {
                 return Some(Ok(ConnectionIdentity::Nobody));
             }
         };
-        if let Some(begun) = &self.login {
-            return begun.lock().take();
+
+        if let Some(outcome) = &self.login {
+            return outcome.lock().take();
         }
+
         if login.password.is_empty()
             && let Err(why) = turn.writer.check_user(turn.local.tls.as_deref(), &login.user)
         {
@@ -314,9 +329,10 @@ impl Handshake {
             record.with("method", "certificate").write();
             return Some(Err(LoginError::Wrong(why)));
         }
-        let begun = Arc::new(Mutex::new(None));
-        self.login = Some(begun.clone());
-        let tell = Box::new(move |result| *begun.lock() = Some(result));
+
+        let outcome = Arc::new(Mutex::new(None));
+        self.login = Some(outcome.clone());
+        let tell = Box::new(move |result| *outcome.lock() = Some(result));
         let (client, resume) =
             (LoginClient::of(turn.address, NATIVE, turn.writer), (&turn.local.signals, turn.token));
         client.log_in(turn.service, login.clone(), resume, tell);
@@ -340,13 +356,13 @@ fn admit(
         }
         Ok(who) if slot == Slot::Reserved && !turn.service.is_administrator(who) => {
             let only = "only administrators get a reserved connection";
-            Welcome::Refused(format!("{}, and {only}", full(turn)))
+            Welcome::Refused(format!("{}, and {only}", limit_message(turn)))
         }
         Ok(who) => return Ok(who),
     }))
 }
 
-fn full(turn: &Turn<'_>) -> String {
+fn limit_message(turn: &Turn<'_>) -> String {
     let limit = turn.local.limits.max_clients;
     format!("{limit} {FULL}, which is this node's limit (--max-clients)")
 }
@@ -363,15 +379,17 @@ fn check_tls(hello: &Hello, turn: &Turn<'_>) -> Result<(), String> {
     if must_encrypt(is_client, turn) {
         return Err(if is_client { ENCRYPTED_ONLY.into() } else { NODES_ENCRYPTED.into() });
     }
+
     let has_secret = |tls: &Credentials| tls.settings().is_none();
     let tls = turn.local.tls.as_ref();
-    let node = match &hello.caller {
+    let node_address = match &hello.caller {
         Caller::Peer(PeerHello { address, .. }) | Caller::Node { address } => Some(&**address),
         // Neither probes nor certificates derived from the cluster secret carry an address.
         Caller::Probe { .. } if tls.is_some_and(|tls| has_secret(tls)) => Some(""),
         Caller::Client | Caller::User(_) | Caller::Probe { .. } => None,
     };
-    match (tls, node) {
+
+    match (tls, node_address) {
         (Some(tls), Some(address)) if turn.is_encrypted => {
             let checked = turn.writer.check_node(tls, address);
             if let Err(why) = &checked {
@@ -408,9 +426,9 @@ fn refuse_legacy(hello: &Hello, welcome: &Welcome) -> Option<String> {
     })
 }
 
-fn refuse(who: &str, refusal: Welcome, turn: &mut Turn<'_>) -> Box<dyn Protocol> {
+fn refuse(description: &str, refusal: Welcome, turn: &mut Turn<'_>) -> Box<dyn Protocol> {
     if let Welcome::Refused(why) | Welcome::Denied(why) = &refusal {
-        log::warn!("refused {who} at {}: {why}", turn.address);
+        log::warn!("refused {description} at {}: {why}", turn.address);
     }
     end_with(&refusal, turn)
 }

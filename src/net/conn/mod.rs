@@ -58,7 +58,7 @@ pub(crate) struct Connection {
     pub(crate) stage: Stage,
     /// The slot in which the connection is counted.
     pub(crate) slot: Slot,
-    /// [`Main`](protocol::Port::Main) for one that this node has dialled.
+    /// Where it was accepted; [`Main`](protocol::Port::Main) if this node has dialled it.
     pub(crate) port: protocol::Port,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
@@ -209,10 +209,12 @@ impl Connection {
             self.writer.has_hung_up.store(true, Ordering::SeqCst);
             self.writer.report_hang_up();
         }
+
         if self.suspended && self.ended && !self.protocol.allows_half_close() {
             // The client is gone. Its unread requests were never acknowledged, so drop them.
             return Err(Close::Ended);
         }
+
         self.has_late_input |= self.suspended && event.is_readable();
         if event.is_writable() && !self.connecting {
             self.writer.room();
@@ -250,7 +252,8 @@ impl Connection {
     ) -> Result<TurnOutcome, Close> {
         self.suspended = false;
         self.read_late_input(scratch)?;
-        let mut share = self.read_per_turn();
+
+        let mut bytes_left = self.read_per_turn();
         let mut drained = false;
         loop {
             let when_drained = match self.protocol.on_bytes(&mut self.input, turn)? {
@@ -274,7 +277,7 @@ impl Connection {
                     self.suspended = true;
                     return Ok(TurnOutcome::Suspended);
                 }
-                Next::Read | Next::ReadAhead if !drained && share == 0 => {
+                Next::Read | Next::ReadAhead if !drained && bytes_left == 0 => {
                     return Ok(TurnOutcome::More);
                 }
                 Next::Read => TurnOutcome::Idle,
@@ -283,7 +286,8 @@ impl Connection {
             if drained {
                 return Ok(when_drained);
             }
-            let room = scratch.len().min(share);
+
+            let room = scratch.len().min(bytes_left);
             match (&*self.socket).read(&mut scratch[..room]) {
                 Ok(0) if self.owes_response() => return Ok(self.suspend_half_closed()),
                 // The response was sent during a read-ahead, so the input may still hold requests.
@@ -291,7 +295,7 @@ impl Connection {
                 Ok(0) => return Err(self.hung_up()),
                 Ok(len) => {
                     self.receive(&scratch[..len])?;
-                    share -= len;
+                    bytes_left -= len;
                     // A short read drains the socket. After EOF is reported no further event comes,
                     // so keep reading until `read` returns 0.
                     drained = len < room && !self.ended;
@@ -303,7 +307,7 @@ impl Connection {
         }
     }
 
-    /// Adds what arrived during a suspension to the next batch, which saves those requests a commit.
+    /// Adds what arrived during a suspension to the next batch, saving those requests a commit.
     fn read_late_input(&mut self, scratch: &mut [u8]) -> Result<(), Close> {
         if !self.has_late_input || !self.protocol.is_between_batches() {
             return Ok(());
@@ -372,6 +376,7 @@ impl Connection {
             self.input.append(received);
             return Ok(());
         }
+
         let opened = self.writer.decrypt(received, self.input.end());
         self.has_data |= !self.input.bytes().is_empty();
         if let Err(why) = &opened
@@ -381,6 +386,7 @@ impl Connection {
             let record = Record::refused_certificate(why);
             record.client(self.address, TLS).write();
         }
+
         if opened.map_err(Close::Tls)? {
             // Treat TLS `close_notify` as EOF. If `shutdown` fails, the socket is already closed.
             self.ended = true;

@@ -125,10 +125,10 @@ pub(crate) enum Stage {
 /// The limit that an accepted connection counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slot {
-    /// Only that on all connections: it is a member's, or unidentified.
+    /// Only the limit on all connections applies: the caller is a member, or unidentified.
     Spare,
     Client,
-    /// That for administrators and health probes that come while the clients are at their limit.
+    /// For administrators and health probes that come while the clients are at their limit.
     Reserved,
 }
 

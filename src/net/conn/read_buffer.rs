@@ -101,12 +101,14 @@ impl ReadBuffer {
         if self.buffer.capacity() > 4 * (self.bytes().len() + LARGE) {
             (self.buffer, self.used) = (self.bytes().to_vec(), 0);
         }
+
         let rest = &self.bytes()[len..];
         if rest.len() > len {
             let taken = Bytes::copy_from_slice(&self.bytes()[..len]);
             self.consume(len);
             return taken;
         }
+
         let rest = rest.to_vec();
         let start = std::mem::take(&mut self.used);
         let taken = Bytes::from(std::mem::replace(&mut self.buffer, rest));

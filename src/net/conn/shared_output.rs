@@ -45,17 +45,19 @@ impl Deduplicator {
         if bytes.len() <= SharedBytes::SHORT {
             return None;
         }
-        let is_start = |it: &Arc<SharedBytes>| {
-            bytes.len() <= it.bytes.len() + 2 * TAIL && bytes.starts_with(&it.bytes)
+
+        let is_start = |shared: &Arc<SharedBytes>| {
+            bytes.len() <= shared.bytes.len() + 2 * TAIL && bytes.starts_with(&shared.bytes)
         };
         let known = self.0.iter().filter_map(Weak::upgrade).find(is_start);
         let start = known.unwrap_or_else(|| {
             let start = SharedBytes::new(bytes.slice(..bytes.len() - TAIL));
-            self.0.retain(|it| it.strong_count() > 0);
+            self.0.retain(|shared| shared.strong_count() > 0);
             self.0.truncate(RECENT - 1);
             self.0.push_front(Arc::downgrade(&start));
             start
         });
+
         let rest = &bytes[start.bytes.len()..];
         Some((start, rest))
     }
@@ -110,6 +112,7 @@ impl SharedQueue {
     pub fn advance(&mut self, count: usize, out: &mut Vec<u8>) {
         self.sent += count;
         self.shared_bytes -= count;
+
         if self.front().is_some_and(<[u8]>::is_empty)
             && let Some((_, own)) = self.parts.pop_front()
         {

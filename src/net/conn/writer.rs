@@ -114,7 +114,7 @@ impl Writer {
 
     /// See [`Charge::has_spare_room`].
     pub(crate) fn has_spare_room(&self, bytes: usize) -> bool {
-        self.charge.as_ref().is_some_and(|it| it.has_spare_room(bytes))
+        self.charge.as_ref().is_some_and(|charge| charge.has_spare_room(bytes))
     }
 
     /// Attaches a socket and sends `prelude`.
@@ -182,7 +182,7 @@ impl Writer {
         }
     }
 
-    /// The place of the first of these users for whom the other side has shown a certificate.
+    /// The position of the first of these users for whom the other side has shown a certificate.
     #[cfg(feature = "cli")]
     pub(crate) fn find_user<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<usize> {
         Credentials::find_user(self.state.lock().session.as_deref()?, names)
@@ -191,7 +191,7 @@ impl Writer {
     #[cfg(feature = "cli")]
     pub(crate) fn has_certificate(&self) -> bool {
         let state = self.state.lock();
-        state.session.as_deref().is_some_and(|it| !it.shown().is_empty())
+        state.session.as_deref().is_some_and(|session| !session.shown().is_empty())
     }
 
     /// Sets the protocol version from the hello.
@@ -307,6 +307,7 @@ impl Writer {
     fn with<R>(&self, change: impl FnOnce(&mut State, &Bounds) -> R) -> R {
         let mut state = self.state.lock();
         let result = change(&mut state, &self.bounds);
+
         self.queued.store(state.waiting(), Ordering::SeqCst);
         let shared = state.shared.shared_bytes();
         self.shared.store(shared, Ordering::Relaxed);
@@ -339,6 +340,7 @@ impl State {
         let Some(session) = &mut self.session else {
             return false;
         };
+
         self.buffer.clear();
         self.sent = 0;
         while session.waiting() == 0
@@ -348,6 +350,7 @@ impl State {
             session.plain().extend_from_slice(&shared[..count]);
             self.shared.advance(count, session.plain());
         }
+
         let is_last = self.finishing && self.shared.front().is_none();
         session.seal(&mut self.buffer, is_last);
         !self.buffer.is_empty()
@@ -357,6 +360,7 @@ impl State {
         if self.socket.is_none() || self.finishing {
             return;
         }
+
         let waiting = self.waiting();
         if waiting >= bounds.queue {
             match bounds.when_full {
@@ -367,12 +371,14 @@ impl State {
             }
             return;
         }
+
         // Sent bytes are removed once they are the larger part of the buffer. So on average each
         // byte is moved at most once.
         if self.sent > waiting {
             self.buffer.drain(..self.sent);
             self.sent = 0;
         }
+
         if matches!(bounds.when_full, WhenFull::Abort) && self.queue().len() >= CHUNK {
             self.shared.split();
         }
@@ -407,6 +413,7 @@ impl State {
                 Some(shared) if self.session.is_none() => shared,
                 _ => break,
             };
+
             let written = match bytes {
                 [] => Ok(0),
                 _ => (&*socket).write(bytes),
@@ -429,6 +436,7 @@ impl State {
                 Err(error) => return self.end(Close::Io(error)),
             }
         }
+
         self.sent = 0;
         self.buffer.clear();
         if self.buffer.capacity() > bounds.keep {

@@ -57,12 +57,13 @@ impl Acceptor {
         if self.paused_until.is_some_and(|until| until <= now) {
             self.paused_until = None;
         }
+
         let mut callers = Vec::new();
-        let most = match take {
-            Take::AtMost(most) => most.min(PER_TURN),
+        let limit = match take {
+            Take::AtMost(limit) => limit.min(PER_TURN),
             Take::Refuse => PER_TURN,
         };
-        for _ in 0..most {
+        for _ in 0..limit {
             if !self.is_runnable() {
                 break;
             }
@@ -108,6 +109,7 @@ impl Acceptor {
             );
         }
         self.full = true;
+
         let mut refusal = Vec::new();
         frame::put(&Welcome::Refused("too many connections".into()), &mut refusal);
         // If the refusal cannot be sent, the other side sees the connection close without a reason.

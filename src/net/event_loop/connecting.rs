@@ -36,11 +36,13 @@ impl EventLoop {
 
     fn accept_at(&mut self, port: Port) {
         let now = Instant::now();
-        let is_due =
-            |it: &mut Acceptor| it.is_runnable() || it.deadline().is_some_and(|d| d <= now);
+        let is_due = |acceptor: &mut Acceptor| {
+            acceptor.is_runnable() || acceptor.deadline().is_some_and(|deadline| deadline <= now)
+        };
         if !self.acceptor_of(port).is_some_and(is_due) {
             return;
         }
+
         let mut room = self.slots[port as usize].room();
         // Evict unidentified connections, so that they cannot lock out clients and peers. If that
         // outpaced the handshakes, every new connection would be evicted before it is served.
@@ -54,7 +56,8 @@ impl EventLoop {
             0 => Take::Refuse,
             room => Take::AtMost(room),
         };
-        let callers = self.acceptor_of(port).map(|it| it.accept(now, take));
+
+        let callers = self.acceptor_of(port).map(|acceptor| acceptor.accept(now, take));
         for (socket, address) in callers.into_iter().flatten() {
             if room > 0 {
                 room -= 1;
@@ -93,7 +96,7 @@ impl EventLoop {
         self.oldest_unidentified(port).or_else(reserved)
     }
 
-    /// Evicts a reserved connection if `newest` is one too many, so that nobody can hold them all.
+    /// Evicts a reserved connection if `newest` is one too many, so no caller can hold them all.
     pub(super) fn limit_reserved(&mut self, port: usize, newest: Token) {
         if self.slots[port].has_too_many_reserved()
             && let Some(token) = self.idlest_reserved(port, Some(newest))
@@ -108,20 +111,21 @@ impl EventLoop {
     fn idlest_reserved(&self, port: usize, except: Option<Token>) -> Option<Token> {
         let now = Instant::now();
         let rank = |token: &Token| {
-            let it = self.connections.get(token)?;
-            let is_active = now < it.served + self.local.limits.handshake;
-            Some((it.stage == Stage::Client && is_active, it.served))
+            let connection = self.connections.get(token)?;
+            let is_active = now < connection.served + self.local.limits.handshake;
+            Some((connection.stage == Stage::Client && is_active, connection.served))
         };
         let reserved = self.slots[port].reserved.iter().copied();
-        reserved.filter(|it| Some(*it) != except).min_by_key(rank)
+        reserved.filter(|token| Some(*token) != except).min_by_key(rank)
     }
 
     /// The oldest connection to this port that is still unidentified.
     fn oldest_unidentified(&self, port: Port) -> Option<Token> {
         let is_caller = |token: &Token| {
             let connection = self.connections.get(token);
-            let connection = connection.filter(|c| c.slot == Slot::Spare);
-            connection.is_some_and(|c| c.dialled.is_none() && c.port == port)
+            let connection = connection.filter(|connection| connection.slot == Slot::Spare);
+            connection
+                .is_some_and(|connection| connection.dialled.is_none() && connection.port == port)
         };
         let silent = self.silent.iter().copied().find(is_caller);
         let mut begun = self.deadlines.iter().map(|(_, token)| *token);
@@ -135,18 +139,22 @@ impl EventLoop {
         if !self.buffers.pool.is_exceeded() {
             return;
         }
+
         let now = Instant::now();
-        let rank = |(token, it): (&Token, &Connection)| {
-            let is_evictable = !it.writer.is_protected.load(Ordering::Relaxed);
-            let is_stalled = !it.is_held_back && now >= it.served + STALLED;
-            (it.buffered() > 0).then(|| (is_evictable, is_stalled, it.buffered(), *token))
+        let rank = |(token, connection): (&Token, &Connection)| {
+            let is_evictable = !connection.writer.is_protected.load(Ordering::Relaxed);
+            let is_stalled = !connection.is_held_back && now >= connection.served + STALLED;
+            (connection.buffered() > 0)
+                .then(|| (is_evictable, is_stalled, connection.buffered(), *token))
         };
         let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();
         candidates.sort_unstable();
+
         // The largest active client may exceed the limit. Otherwise a node with a full store would
         // cut every large reply, however fast its client reads.
         let active = candidates.iter().filter(|(_, is_stalled, ..)| !is_stalled);
         let mut spared = active.map(|&(.., bytes, token)| (bytes, token)).max();
+
         let pool = self.buffers.pool.clone();
         while let Some((_, _, bytes, token)) = candidates.pop() {
             let oversized = spared.map_or(0, |(bytes, _)| bytes);
@@ -159,6 +167,7 @@ impl EventLoop {
                 }
                 spared = None;
             }
+
             let why = format!(
                 "it has {bytes} bytes buffered, and all clients together may have {}",
                 pool.limit()
@@ -170,14 +179,17 @@ impl EventLoop {
     fn add_caller(&mut self, socket: TcpStream, address: SocketAddr, port: Port) -> io::Result<()> {
         socket_options::set_accepted(&socket)?;
         let (token, socket) = self.register(socket)?;
+
         let writer = Writer::new(client_bounds(&self.local.limits));
         let writer = Arc::new(writer.with_charge(self.buffers.charge()));
         writer.open(socket.clone(), Version::default(), None, &[]);
+
         let opening = Box::new(Handshake::default());
         let mut connection = Connection::new(socket, address, writer, opening);
         connection.is_silent = true;
         connection.port = port;
         connection.charge = Some(self.buffers.charge());
+
         self.silent.insert(token);
         self.slots[port as usize].accepted += 1;
         self.connections.insert(token, connection);
@@ -209,6 +221,7 @@ impl EventLoop {
         let Some(dialer) = self.dialers.get(&id) else {
             return;
         };
+
         let socket = connect(dialer, address, &self.local.limits);
         let socket = socket.and_then(|socket| self.register(socket));
         let Some(dialer) = self.dialers.get_mut(&id) else {
@@ -218,12 +231,14 @@ impl EventLoop {
             Ok(registered) => registered,
             Err(error) => return dialer.lost(&Close::Io(error), now),
         };
+
         dialer.dialled = Some(address);
         let who = (dialer.peer(), dialer.folder);
         let speaks = dialer.choose_version(&self.local);
-        let mut protocol = Box::new(OutboundPeer::new(who, dialer.text.clone(), speaks));
+        let mut protocol = Box::new(OutboundPeer::new(who, dialer.address.clone(), speaks));
         protocol.is_bulk = dialer.is_bulk;
         let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
+
         let deadline = now + self.local.limits.connect;
         connection.dialled = Some(id);
         connection.connecting = true;
@@ -241,12 +256,14 @@ impl EventLoop {
         let Some(socket) = connection.established()? else {
             return Ok(());
         };
+
         if let Some(deadline) = connection.deadline.take() {
             self.deadlines.remove(&(deadline, token));
         }
+
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get(&id)) {
-            let session = self.local.tls.as_ref().map(|tls| tls.call(&dialer.text));
+            let session = self.local.tls.as_ref().map(|tls| tls.call(&dialer.address));
             let session = session.transpose().map_err(Close::Tls)?.flatten();
             connection.is_encrypted = session.is_some();
             let prelude = dialer.prelude(&self.local);

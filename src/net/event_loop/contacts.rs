@@ -23,8 +23,10 @@ use crate::wire::handshake::{Caller, Hello, Welcome};
 impl EventLoop {
     /// Dials these contacts from now on. The connections to contacts that stay are left alone.
     pub(super) fn set_contacts(&mut self, contacts: Vec<Contact>) {
-        let others = contacts.into_iter().filter(|c| c.id != self.local.id);
-        let mut added: BTreeMap<NodeId, Contact> = others.map(|c| (c.id, c)).collect();
+        let others = contacts.into_iter().filter(|contact| contact.id != self.local.id);
+        let mut added: BTreeMap<NodeId, Contact> =
+            others.map(|contact| (contact.id, contact)).collect();
+
         let directory = self.local.directory.clone();
         let mut dialled = Vec::new();
         let gone = directory.change(|lists| {
@@ -46,6 +48,7 @@ impl EventLoop {
                     }
                 }
             }
+
             for (id, contact) in added {
                 let target = self.target(contact, false);
                 dialled.push((id, target.address.clone(), !target.dialers.is_empty()));
@@ -53,6 +56,8 @@ impl EventLoop {
             }
             gone
         });
+
+        // Log outside the lock: senders wait for it, and logging may block.
         for (id, address, is_valid) in dialled {
             warn_unless(is_valid, id, &address);
         }
@@ -63,8 +68,9 @@ impl EventLoop {
     /// Syncs the routes to unknown peers, after a peer connects or leaves or the contacts change.
     pub(super) fn sync_unknown_peers(&mut self) {
         let (mut wanted, surplus) = self.connected_unknown_peers();
+
         let directory = self.local.directory.clone();
-        let mut called = Vec::new();
+        let mut dialled = Vec::new();
         let gone = directory.change(|lists| {
             let mut gone = Vec::new();
             for (who, target) in mem::take(&mut lists.unknown_peers) {
@@ -76,16 +82,18 @@ impl EventLoop {
                     _ => gone.push(target),
                 }
             }
+
             for (who, address) in wanted {
                 let contact = Contact { id: who.id, folder: Some(who.folder), address };
                 let target = self.target(contact, true);
-                called.push((who, target.address.clone(), !target.dialers.is_empty()));
+                dialled.push((who, target.address.clone(), !target.dialers.is_empty()));
                 lists.unknown_peers.insert(who, target);
             }
             gone
         });
+
         // Log outside the lock: senders wait for it, and logging may block.
-        for (who, address, is_valid) in called {
+        for (who, address, is_valid) in dialled {
             log::info!("{who} at {address} is not a known member: connecting back to respond");
             warn_unless(is_valid, who.id, &address);
         }
@@ -102,13 +110,16 @@ impl EventLoop {
         let newest = self.local.announced.newest();
         directory.change(|lists| {
             let callers = self.connections.iter();
-            let callers = callers.filter_map(|(token, c)| Some((*token, &c.caller()?.hello)));
+            let callers = callers
+                .filter_map(|(token, connection)| Some((*token, &connection.caller()?.hello)));
             let mut callers: Vec<_> =
                 callers.filter(|(_, hello)| !lists.is_contact(hello, newest)).collect();
+
             // Existing routes have priority, and a node's newest connection sets its address.
             callers.sort_by_key(|(token, hello)| {
                 (!lists.unknown_peers.contains_key(&caller(hello)), *token)
             });
+
             let (mut wanted, mut surplus) = (BTreeMap::new(), Vec::new());
             for (token, hello) in callers {
                 let who = caller(hello);
@@ -128,18 +139,20 @@ impl EventLoop {
         if !mem::take(&mut self.contacts_changed) {
             return;
         }
+
         let mut outdated = Vec::new();
         for (&token, connection) in &self.connections {
-            let Some(called) = connection.caller() else {
+            let Some(peer) = connection.caller() else {
                 continue;
             };
+
             let hello = Hello {
-                version: called.speaks.number(),
+                version: peer.speaks.number(),
                 cluster: self.local.cluster.clone(),
-                caller: Caller::Peer(called.hello.clone()),
+                caller: Caller::Peer(peer.hello.clone()),
             };
             let stays = match service.hello(&hello, connection.address) {
-                Some(Welcome::Peer(welcome)) => !welcome.standing.supersedes(&called.standing),
+                Some(Welcome::Peer(welcome)) => !welcome.standing.supersedes(&peer.standing),
                 Some(Welcome::Refused(_) | Welcome::Denied(_)) => false,
                 Some(Welcome::Accepted { .. }) | None => true,
             };
@@ -147,6 +160,7 @@ impl EventLoop {
                 outdated.push(token);
             }
         }
+
         for token in outdated {
             self.close(token, &Close::MembershipChanged);
         }
@@ -158,6 +172,7 @@ impl EventLoop {
         let Contact { id, folder, address } = contact;
         let writer = peer_writer(&self.local.limits);
         let bulk = Arc::new(Bulk::new(peer_writer(&self.local.limits)));
+
         let mut dialers = Vec::new();
         for (writer, is_bulk) in [(&writer, false), (&bulk.writer, true)] {
             let number = self.next_dialer;
@@ -174,13 +189,14 @@ impl EventLoop {
 
     /// Drops the dialers of nodes that are not sent to any more, and closes their connections.
     fn stop_dialling(&mut self, gone: Vec<Target>) {
-        let gone: Vec<DialerId> = gone.into_iter().flat_map(|it| it.dialers).collect();
+        let gone: Vec<DialerId> = gone.into_iter().flat_map(|target| target.dialers).collect();
         for dialer in &gone {
             self.dialers.remove(dialer);
         }
+
         let connections = self.connections.iter();
         let is_gone = |dialled: Option<DialerId>| dialled.is_some_and(|id| gone.contains(&id));
-        let closed = connections.filter(|(_, c)| is_gone(c.dialled));
+        let closed = connections.filter(|(_, connection)| is_gone(connection.dialled));
         let closed: Vec<Token> = closed.map(|(token, _)| *token).collect();
         for token in closed {
             self.close(token, &Close::NoContact);

@@ -98,7 +98,7 @@ pub(super) struct EventLoop {
     absent: Vec<NodeId>,
     /// Whether the last round left handshakes without a turn.
     has_waiting_handshakes: bool,
-    /// Those of each [`Port`].
+    /// The connection counts of each [`Port`].
     slots: [Slots; 3],
     /// Each end of a tunnel holds a reference.
     tunnels: Arc<()>,
@@ -110,10 +110,12 @@ impl EventLoop {
     pub(super) fn bind(config: Config) -> Result<Self, NetError> {
         let (listener, admin) = (bind(config.listen)?, config.admin.map(bind).transpose()?);
         let contacts = first_contacts(&config)?;
+
         let poll = Poll::new()?;
         let registry = poll.registry();
         let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
         let buffers = BufferUsage::new(&signals);
+
         let mut event_loop = Self {
             address: listener.local_addr()?,
             poll,
@@ -153,10 +155,12 @@ impl EventLoop {
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
         };
+
         event_loop.add_listener(Port::Main, listener)?;
         if let Some(listener) = admin {
             event_loop.add_listener(Port::Admin, listener)?;
         }
+
         let directory = &event_loop.local.directory;
         directory.change(|lists| lists.reach = config.reach);
         event_loop.set_contacts(contacts);
@@ -209,8 +213,9 @@ impl EventLoop {
         let mut events = Events::with_capacity(EVENTS);
         let served = self.serve(&mut events, service);
         let result = served.and_then(|()| self.linger(&mut events));
+
         // Dropping the connections would not close their sockets, because other threads share the
-        // outlets, which share the sockets.
+        // writers, which share the sockets.
         for connection in self.connections.values() {
             connection.writer.finish();
             connection.writer.close();
@@ -225,20 +230,23 @@ impl EventLoop {
             for event in events.iter() {
                 self.on_event(event);
             }
+
             self.fire_timers();
             self.recheck_peers(service);
             self.accept();
+
             let delivered = self.give_turns(service);
             // After the turns, so that a stall of this thread times out no hello that has arrived.
             self.close_overdue();
             self.evict_for_memory();
+
             let absent = std::mem::take(&mut self.absent);
             absent.iter().for_each(|peer| service.absent(*peer));
-            let mut has_asked = false;
+            let mut has_submitted = false;
             for server in &self.local.servers {
-                has_asked |= server.flush(service);
+                has_submitted |= server.flush(service);
             }
-            if delivered || has_asked || !absent.is_empty() {
+            if delivered || has_submitted || !absent.is_empty() {
                 service.flush();
             }
         }
@@ -259,6 +267,7 @@ impl EventLoop {
         } else {
             Some(Duration::ZERO)
         };
+
         poll(&mut self.poll, events, timeout)?;
         self.local.signals.wakeups.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -303,16 +312,21 @@ impl EventLoop {
                 for token in self.local.signals.take_turns() {
                     self.make_runnable(token);
                 }
+
                 for token in std::mem::take(&mut self.undecided) {
                     self.make_runnable(token);
                 }
+
                 if let Some(contacts) = self.local.signals.take_contacts() {
                     self.set_contacts(contacts);
                     self.contacts_changed = true;
                 }
+
                 for (id, found) in self.local.signals.take_resolved() {
                     let dialer = self.dialers.get_mut(&id);
-                    if let Some(address) = dialer.and_then(|d| d.resolved(found, Instant::now())) {
+                    if let Some(address) =
+                        dialer.and_then(|dialer| dialer.resolved(found, Instant::now()))
+                    {
                         self.dial(id, address);
                     }
                 }
@@ -326,10 +340,12 @@ impl EventLoop {
                 if connection.connecting && result.is_ok() {
                     result = self.establish(token);
                 }
+
                 let connection = self.connections.get_mut(&token);
                 match result {
                     // A new connection can be written to, and nothing has come yet.
-                    Ok(()) if connection.is_some_and(|c| c.stays_silent(event)) => {}
+                    Ok(())
+                        if connection.is_some_and(|connection| connection.stays_silent(event)) => {}
                     Ok(()) => {
                         if was_silent {
                             self.give_deadline(token);
@@ -357,6 +373,7 @@ impl EventLoop {
         let (mut delivered, mut queued) = (false, 0);
         self.has_waiting_handshakes = false;
         let (until, mut postponed) = (Instant::now() + LONGEST_ROUND, Vec::new());
+
         for token in std::mem::take(&mut self.runnable) {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
@@ -372,6 +389,8 @@ impl EventLoop {
                 delivered |= self.give_turn(token, service);
             }
         }
+
+        // The postponed connections go first in the next round.
         self.runnable.splice(..0, postponed);
         self.give_handshake_turns(queued, service) || delivered
     }
@@ -386,9 +405,11 @@ impl EventLoop {
             turns += usize::from(self.connections.contains_key(&token));
             delivered |= self.give_turn(token, service);
         }
-        let left = self.handshakes.len();
-        (left.saturating_sub(queued)..left).for_each(|place| self.postpone(self.handshakes[place]));
-        self.has_waiting_handshakes |= left > 0;
+
+        let remaining = self.handshakes.len();
+        (remaining.saturating_sub(queued)..remaining)
+            .for_each(|position| self.postpone(self.handshakes[position]));
+        self.has_waiting_handshakes |= remaining > 0;
         delivered
     }
 
@@ -406,10 +427,12 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(&token) else {
             return false;
         };
+
         connection.runnable = false;
         connection.is_waiting = false;
         let was_unidentified = connection.stage == Stage::Handshake;
         let writer = connection.writer.clone();
+
         let mut turn = Turn {
             service,
             local: &self.local,
@@ -424,6 +447,7 @@ impl EventLoop {
         };
         let turned = connection.turn(&mut self.scratch, &mut turn);
         let delivered = turn.delivered;
+
         connection.is_held_back = matches!(turned, Ok(TurnOutcome::Suspended));
         if connection.is_undecided() {
             self.undecided.insert(token);
@@ -432,6 +456,7 @@ impl EventLoop {
         if connection.is_silent {
             self.give_deadline(token);
         }
+
         self.advance(token);
         self.end_turn(token, turned, was_unidentified);
         delivered
@@ -464,6 +489,7 @@ impl EventLoop {
         };
         let (port, (before, stage)) = (connection.port as usize, connection.advance());
         let (from, to) = connection.change_slot();
+
         let timer = connection.next_timer();
         if timer != connection.timer {
             if let Some(at) = std::mem::replace(&mut connection.timer, timer) {
@@ -471,8 +497,9 @@ impl EventLoop {
             }
             self.timers.extend(timer.map(|at| (at, token)));
         }
+
         if stage != before {
-            self.advanced(token, before, stage);
+            self.on_stage_change(token, before, stage);
         }
         if from != to {
             self.change_slot(port, token, from, to);
@@ -486,14 +513,16 @@ impl EventLoop {
     }
 
     /// Updates the deadline after a stage change.
-    fn advanced(&mut self, token: Token, before: Stage, stage: Stage) {
+    fn on_stage_change(&mut self, token: Token, before: Stage, stage: Stage) {
         let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
+        // A client that leaves this stage is closing, or must finish a login or request in time.
         if before == Stage::Client {
             return self.give_deadline(token);
         }
-        let caller = connection.caller().map(|it| it.hello.from);
+
+        let caller = connection.caller().map(|peer| peer.hello.from);
         match stage {
             Stage::Handshake | Stage::Refused => return,
             Stage::Client => {}
@@ -504,11 +533,13 @@ impl EventLoop {
                 }
             }
         }
+
         if let Some(deadline) = connection.deadline.take() {
             self.deadlines.remove(&(deadline, token));
         }
+
         if let Some(peer) = caller {
-            for dialer in self.dialers.values_mut().filter(|it| it.peer() == peer) {
+            for dialer in self.dialers.values_mut().filter(|dialer| dialer.peer() == peer) {
                 dialer.peer_called(Instant::now());
             }
             self.sync_unknown_peers();
@@ -535,6 +566,7 @@ impl EventLoop {
                 break;
             }
             self.deadlines.pop_first();
+
             let connection = self.connections.get_mut(&token);
             if connection.is_some_and(Connection::is_delayed_by_node) {
                 self.give_deadline(token);
@@ -544,6 +576,7 @@ impl EventLoop {
             if self.wait_in_silence(token) {
                 continue;
             }
+
             let limits = &self.local.limits;
             let why = match self.connections.get(&token) {
                 Some(connection) if connection.connecting => Close::ConnectTimeout(limits.connect),
@@ -561,6 +594,7 @@ impl EventLoop {
         let Some(connection) = self.connections.remove(&token) else {
             return;
         };
+
         self.undecided.remove(&token);
         self.silent.remove(&token);
         if connection.dialled.is_none() {
@@ -568,6 +602,7 @@ impl EventLoop {
             self.slots[port].accepted -= 1;
             self.change_slot(port, token, connection.slot, Slot::Spare);
         }
+
         let now = Instant::now();
         if let Some(deadline) = connection.deadline {
             self.deadlines.remove(&(deadline, token));
@@ -575,10 +610,12 @@ impl EventLoop {
         if let Some(at) = connection.timer {
             self.timers.remove(&(at, token));
         }
+
         // If this node aborted the connection, log why, not the resulting socket error.
         let broken = connection.writer.close();
         connection.writer.report_hang_up();
         let why = broken.as_ref().unwrap_or(why);
+
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
             // Do not report unknown peers as absent: a contact may have the same id.
@@ -593,6 +630,7 @@ impl EventLoop {
         } else {
             log::warn!("closed the connection from {}: {why}", connection.address);
         }
+
         if connection.caller().is_some() {
             self.sync_unknown_peers();
         }
@@ -606,13 +644,16 @@ impl EventLoop {
             connection.announce_close("the node is stopping");
             connection.writer.flush();
         }
+
         loop {
-            let waiting = self.connections.values().any(|c| c.writer.queued() > 0);
-            let left = until.saturating_duration_since(Instant::now());
-            if !waiting || left.is_zero() {
+            let waiting =
+                self.connections.values().any(|connection| connection.writer.queued() > 0);
+            let time_left = until.saturating_duration_since(Instant::now());
+            if !waiting || time_left.is_zero() {
                 return Ok(());
             }
-            poll(&mut self.poll, events, Some(left))?;
+
+            poll(&mut self.poll, events, Some(time_left))?;
             for event in events.iter() {
                 let connection = self.connections.get_mut(&event.token());
                 // Errors are irrelevant: all connections are about to close.

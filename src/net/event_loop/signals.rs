@@ -101,12 +101,12 @@ impl LoopSignals {
 
     /// Submits a contact list, unless it is outdated, and wakes the loop.
     pub(crate) fn set_contacts(&self, sequence: u64, list: Vec<Contact>) {
-        let mut left = self.contacts.lock();
-        if sequence <= left.newest {
+        let mut pending = self.contacts.lock();
+        if sequence <= pending.newest {
             return;
         }
-        *left = PendingContacts { newest: sequence, list: Some(list) };
-        drop(left);
+        *pending = PendingContacts { newest: sequence, list: Some(list) };
+        drop(pending);
         self.wake();
     }
 

@@ -44,12 +44,14 @@ impl Protocol for Pipe {
         if from.writer.queued() < WINDOW && from.is_full.swap(false, Ordering::Relaxed) {
             turn.local.signals.request_turn(to.token);
         }
+
         let bytes = input.bytes();
         if !bytes.is_empty() {
             to.writer.queue_bytes(|out| out.extend_from_slice(bytes));
             to.writer.flush();
             input.consume(bytes.len());
         }
+
         if to.writer.queued() < WINDOW {
             return Ok(Next::Read);
         }
@@ -77,10 +79,11 @@ impl EventLoop {
     /// Dials the member with this advertised address, and relays the client at `token` to it.
     pub(super) fn open_tunnel(&mut self, token: Token, member: &str) -> Result<(), Close> {
         let limit = self.local.limits.max_clients;
-        // Both ends count as clients. Nobody is authenticated here, so half of the slots stay free.
+        // Both ends count as clients. Tunnels are unauthenticated, so half of the slots stay free.
         if self.slots[0].clients + 2 > limit || Arc::strong_count(&self.tunnels) > limit / 2 {
             return Err(Close::Aborted("there is no room for another tunnel".into()));
         }
+
         let unreachable = || io::Error::other("no such member is connected");
         let address = self.connected_member(member).ok_or_else(unreachable)?;
         // Writes wait until the socket is connected, and reads report a failure.
@@ -106,10 +109,12 @@ impl EventLoop {
         let pipe = |from: &Arc<End>, to: &Arc<End>| {
             Box::new(Pipe { from: from.clone(), to: to.clone(), _counted: self.tunnels.clone() })
         };
+
         client.switch_to(pipe(&near, &far));
         let far = Connection::new(socket, address, writer, pipe(&far, &near));
         self.connections.insert(far_token, far);
         self.slots[0].accepted += 1;
+
         self.advance(far_token);
         self.advance(token);
         self.make_runnable(token);
@@ -119,9 +124,12 @@ impl EventLoop {
     /// Where this node's own connection to a member goes. Clients can reach nothing else.
     fn connected_member(&self, advertised: &str) -> Option<SocketAddr> {
         let list = self.local.announced.list();
-        let is_listed = |id| list.members.iter().any(|(it, at)| *it == id && at == advertised);
-        let members = self.dialers.values().filter(|it| it.is_for_contact());
-        let mut found = members.filter(|it| it.text == advertised || is_listed(it.peer()));
+        let is_listed = |id| {
+            list.members.iter().any(|(listed, address)| *listed == id && address == advertised)
+        };
+        let members = self.dialers.values().filter(|dialer| dialer.is_for_contact());
+        let mut found =
+            members.filter(|dialer| dialer.address == advertised || is_listed(dialer.peer()));
         found.find_map(|dialer| dialer.connected_to())
     }
 }

@@ -58,6 +58,7 @@ impl Bulk {
             Message::Snapshot { .. } => true,
             _ => return false,
         };
+
         match &mut *self.waiting.lock() {
             Some(waiting) if waiting.is_empty() && !is_large => return false,
             Some(waiting) if waiting.len() < MAX_WAITING => waiting.push(envelope.clone()),

@@ -37,7 +37,7 @@ pub(crate) struct Dialer {
     /// still passes heartbeats, so the leader would stay and commit nothing.
     pub(crate) needs_small_segments: bool,
     /// Where the peer is dialled, as the configuration has it.
-    pub(crate) text: String,
+    pub(crate) address: String,
     target: Target,
     /// The address of the last attempt.
     pub(crate) dialled: Option<SocketAddr>,
@@ -64,14 +64,14 @@ enum State {
 }
 
 impl Dialer {
-    /// Returns `None` unless `text` has the form `HOST:PORT`.
+    /// Returns `None` unless `address` has the form `HOST:PORT`.
     pub(crate) fn new(
         id: DialerId,
         (peer, folder): (NodeId, Option<FolderId>),
-        text: &str,
+        address: &str,
         writer: Arc<Writer>,
     ) -> Option<Self> {
-        dial::is_valid(text).then(|| Self {
+        dial::is_valid(address).then(|| Self {
             id,
             peer,
             folder,
@@ -80,8 +80,8 @@ impl Dialer {
             is_bulk: false,
             needs_small_segments: false,
             writer,
-            text: text.to_string(),
-            target: Target::new(text),
+            address: address.to_string(),
+            target: Target::new(address),
             dialled: None,
             state: State::Waiting(Instant::now()),
             pause: FIRST_PAUSE,
@@ -102,7 +102,9 @@ impl Dialer {
     /// When to dial next; `None` while connecting or connected.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
-            State::Waiting(_) if self.is_bulk && !self.bulk.iter().any(|it| it.is_wanted()) => None,
+            State::Waiting(_) if self.is_bulk && !self.bulk.iter().any(|bulk| bulk.is_wanted()) => {
+                None
+            }
             State::Waiting(until) => Some(until),
             State::Busy | State::Welcomed(_) => None,
         }
@@ -113,13 +115,15 @@ impl Dialer {
         if self.deadline().is_none_or(|until| until > now) {
             return None;
         }
+
         self.state = State::Busy;
         if let Some(address) = self.target.next() {
             return Some(address);
         }
+
         // A lookup blocks and cannot be cancelled, so it gets a detached thread.
-        let (id, text, signals) = (self.id, self.text.clone(), signals.clone());
-        let lookup = move || signals.push_resolved((id, dial::resolve(&text)));
+        let (id, address, signals) = (self.id, self.address.clone(), signals.clone());
+        let lookup = move || signals.push_resolved((id, dial::resolve(&address)));
         if let Err(error) = thread::Builder::new().name("resolve".into()).spawn(lookup) {
             self.lost(&Close::Io(error), now);
         }
@@ -164,6 +168,7 @@ impl Dialer {
                 admitted: local.announced.admitted(),
             }),
         };
+
         let mut bytes = MAGIC.to_vec();
         match self.speaks {
             Version::Present => frame::put(&hello, &mut bytes),
@@ -189,7 +194,7 @@ impl Dialer {
             None => {}
         }
         if !self.is_bulk {
-            log::info!("connected to node {} at {}", self.peer, self.text);
+            log::info!("connected to node {} at {}", self.peer, self.address);
         }
         self.state = State::Welcomed(now);
         self.last_error = None;
@@ -216,19 +221,23 @@ impl Dialer {
             Some(bulk) => bulk.offer(false),
             None => {}
         }
+
         self.needs_small_segments = self.is_bulk && why.is_stall();
         if self.needs_small_segments {
             log::warn!(
                 "the connection for entries to node {} at {} timed out: redialling it with small \
                  TCP segments. If that node is otherwise reachable, check the MTU of the path",
                 self.peer,
-                self.text
+                self.address
             );
         }
+
         // The peer is down, so its next call follows a restart.
         if why.is_refusal() {
             self.reset_at = None;
         }
+
+        // A peer that speaks only version 3 is redialled at once, but not twice in a row.
         let was_older = std::mem::take(&mut self.is_older);
         if let Close::Refused(reason) = why
             && v3::is_refusal(reason)
@@ -238,6 +247,7 @@ impl Dialer {
             self.state = State::Waiting(now);
             return;
         }
+
         let why = why.to_string();
         // Reset the backoff only after a lasting connection, or a flapping peer would be dialled a
         // hundred times a second.
@@ -246,14 +256,16 @@ impl Dialer {
         {
             self.pause = FIRST_PAUSE;
         }
+
         if !self.is_bulk && self.last_error.as_deref() != Some(&why) {
             log::warn!(
                 "not connected to node {} at {}: {why}. The node keeps trying",
                 self.peer,
-                self.text
+                self.address
             );
             self.last_error = Some(why);
         }
+
         self.state = State::Waiting(now + jittered(self.pause));
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }

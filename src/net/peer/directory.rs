@@ -41,26 +41,26 @@ pub(crate) struct Target {
     pub(crate) folder: Option<FolderId>,
     /// Where it is dialled.
     pub(crate) address: String,
-    /// Those of both connections; none if the address is invalid.
+    /// The dialers of both connections; none if the address is invalid.
     pub(crate) dialers: Vec<DialerId>,
     pub(crate) writer: Arc<Writer>,
     pub(crate) bulk: Arc<Bulk>,
 }
 
 impl Directory {
-    /// Calls `look` with each target and a function that says which messages are for it.
-    pub(crate) fn each(&self, mut look: impl FnMut(&Target, &dyn Fn(&Envelope) -> bool)) {
+    /// Calls `visit` with each target and a function that says which messages are for it.
+    pub(crate) fn each(&self, mut visit: impl FnMut(&Target, &dyn Fn(&Envelope) -> bool)) {
         let lists = self.lists.read();
         for (&id, target) in &lists.contacts {
-            look(target, &|envelope| {
+            visit(target, &|envelope| {
                 // Messages for another data directory are stale, or meant for a replacement node.
                 envelope.to == id
                     && fits(target.folder, envelope.to_folder)
-                    && !lists.answers(envelope)
+                    && !lists.goes_to_unknown_peer(envelope)
             });
         }
         for (&who, target) in &lists.unknown_peers {
-            look(target, &|envelope| names(envelope) == Some(who));
+            visit(target, &|envelope| recipient(envelope) == Some(who));
         }
     }
 
@@ -105,15 +105,15 @@ impl Lists {
 
     /// The address at which to dial this peer.
     pub(crate) fn dial_address(&self, hello: &PeerHello) -> String {
-        let own = self.reach.get(&hello.from);
-        own.unwrap_or(&hello.address).clone()
+        let overridden = self.reach.get(&hello.from);
+        overridden.unwrap_or(&hello.address).clone()
     }
 
     /// Whether a message goes to a connected unknown peer. If not, a contact's route may work.
-    fn answers(&self, envelope: &Envelope) -> bool {
+    fn goes_to_unknown_peer(&self, envelope: &Envelope) -> bool {
         let is_reached = |target: &Target| target.writer.is_open();
         !self.unknown_peers.is_empty()
-            && names(envelope)
+            && recipient(envelope)
                 .is_some_and(|who| self.unknown_peers.get(&who).is_some_and(is_reached))
     }
 }
@@ -132,7 +132,7 @@ fn fits(one: Option<FolderId>, other: Option<FolderId>) -> bool {
 }
 
 /// The recipient, if the message names a data directory.
-fn names(envelope: &Envelope) -> Option<MemberId> {
+fn recipient(envelope: &Envelope) -> Option<MemberId> {
     let (id, folder) = (envelope.to, envelope.to_folder?);
     Some(MemberId { id, folder })
 }

@@ -36,14 +36,16 @@ impl Protocol for InboundPeer {
             let Some(envelope) = self.next(input)? else {
                 return Ok(Next::Read);
             };
+
             let (from, to, peer) = (envelope.from, envelope.to, hello.from);
             if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
                 return Err(Close::Misrouted { peer, from, to });
             }
+
             turn.count_message();
             // The peer may learn or forget our data directory. Only a poll may address another.
             // The peer repeats polls, so closing would lose its later messages every time.
-            if envelope.to_folder.is_none_or(|it| it == turn.local.folder) {
+            if envelope.to_folder.is_none_or(|folder| folder == turn.local.folder) {
                 turn.service.peer(envelope);
             } else if !envelope.message.is_poll() {
                 return Err(Close::WrongFolder(peer));
@@ -94,6 +96,7 @@ impl OutboundPeer {
             }
             Welcome::Accepted { .. } => return Err(Close::NotAsPeer),
         };
+
         let id = welcome.id;
         if id != self.peer || welcome.cluster != cluster {
             let cluster = welcome.cluster;
@@ -115,12 +118,14 @@ impl Protocol for OutboundPeer {
             let what = "welcome";
             let decoded = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
             let welcome = self.check(decoded, &turn.local.cluster)?;
+
             self.welcomed = true;
             if !self.is_bulk {
                 turn.service.welcomed(&welcome, &self.address);
             }
             input.consume(len);
         }
+
         match input.bytes().len() {
             0 => Ok(Next::Read),
             surplus => Err(Close::Unexpected(surplus)),

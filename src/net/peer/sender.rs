@@ -29,17 +29,19 @@ impl Peers {
     /// another data directory. That is safe, because Raft retransmits.
     pub fn send(&self, envelopes: &[Envelope]) {
         self.directory.each(|target, is_for| {
-            let mine = envelopes.iter().filter(|one| is_for(one));
+            let addressed = envelopes.iter().filter(|envelope| is_for(envelope));
             let (bulk, is_ready) = (&target.bulk, target.bulk.is_ready());
             if is_ready {
                 let is_bulk = |envelope: &&Envelope| Bulk::carries(envelope);
-                send_some(&target.writer, mine.clone().filter(|one| !is_bulk(one)));
-                send_some(&bulk.writer, mine.clone().filter(is_bulk));
+                send_some(&target.writer, addressed.clone().filter(|envelope| !is_bulk(envelope)));
+                send_some(&bulk.writer, addressed.clone().filter(is_bulk));
             } else {
-                let rest: Vec<_> = mine.clone().filter(|one| !bulk.takes(one)).collect();
+                let rest: Vec<_> =
+                    addressed.clone().filter(|envelope| !bulk.takes(envelope)).collect();
                 send_some(&target.writer, rest.into_iter());
             }
-            let is_missed = !is_ready && mine.clone().any(Bulk::carries);
+
+            let is_missed = !is_ready && addressed.clone().any(Bulk::carries);
             if is_missed && bulk.want() {
                 self.signals.wake();
             }
