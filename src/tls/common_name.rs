@@ -13,13 +13,13 @@ pub(super) fn of(certificate: &[u8]) -> Option<Vec<u8>> {
 
 /// The elements of a DER sequence.
 pub(super) fn elements(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    yasna::parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
+    yasna::parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der())).ok()
 }
 
 /// The fields that the issuer has signed, from the serial number on.
 pub(super) fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut signed = elements(elements(certificate)?.first()?)?;
-    let tag = yasna::parse_der(signed.first()?, |it| it.read_tagged_der()).ok()?.tag();
+    let tag = yasna::parse_der(signed.first()?, |reader| reader.read_tagged_der()).ok()?.tag();
     let has_version = tag == Tag::context(0);
     Some(signed.split_off(usize::from(has_version)))
 }
@@ -28,8 +28,8 @@ fn common_names(subject: BERReader) -> ASN1Result<Vec<Vec<u8>>> {
     let mut names = Vec::new();
     subject.read_sequence_of(|attributes| {
         attributes.read_set_of(|attribute| {
-            attribute.read_sequence(|it| {
-                let (kind, value) = (it.next().read_oid()?, it.next().read_tagged_der()?);
+            attribute.read_sequence(|fields| {
+                let (kind, value) = (fields.next().read_oid()?, fields.next().read_tagged_der()?);
                 if *kind.components() == COMMON_NAME {
                     names.push(value.value().to_vec());
                 }

@@ -228,7 +228,9 @@ impl Credentials {
     pub(crate) fn answer(&self, hello: &[u8], prefers_http2: bool) -> Result<Session, String> {
         let loaded = self.loaded.read().clone();
         let config = match alpn::offers_http2(hello) {
-            true => loaded.alpn_servers.as_ref().map(|it| &it[usize::from(prefers_http2)]),
+            true => {
+                loaded.alpn_servers.as_ref().map(|configs| &configs[usize::from(prefers_http2)])
+            }
             false => loaded.server.as_ref(),
         };
         let mut session = Session::answer(config.ok_or("this node has no certificate")?.clone())?;
@@ -245,6 +247,7 @@ impl Credentials {
         let Some((own, intermediates)) = session.shown().split_first() else {
             return Err("it shows no certificate, and a node needs one".into());
         };
+
         let (name, now) = (self.name_of(address)?, UnixTime::now());
         let trust = self.loaded.read().trust.clone();
         let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
@@ -275,11 +278,12 @@ impl Credentials {
         } else if session.shown().is_empty() {
             return Err(format!("user \"{name}\" gives no password, and shows no certificate"));
         }
+
         let named = Self::find_user(session, [name].into_iter()).map(drop);
         named.ok_or_else(|| format!("the certificate is not for the user \"{name}\""))
     }
 
-    /// The place of the first of these users whom the client certificate names.
+    /// The position of the first of these users whom the client certificate names.
     pub(crate) fn find_user<'a>(
         session: &Session,
         mut names: impl Iterator<Item = &'a str>,
@@ -289,9 +293,10 @@ impl Credentials {
             let own = common_name::of(shown)?;
             return names.position(|name| name.as_bytes() == own);
         }
+
         let shown = ParsedCertificate::try_from(shown).ok()?;
         names.position(|name| {
-            ServerName::try_from(name).is_ok_and(|it| verify_server_name(&shown, &it).is_ok())
+            ServerName::try_from(name).is_ok_and(|host| verify_server_name(&shown, &host).is_ok())
         })
     }
 
@@ -357,17 +362,20 @@ impl Loaded {
         let provider = provider();
         let (authorities, own) = source.certificates()?;
         let (authority_path, own_path) = source.paths();
+
         let mut roots = RootCertStore::empty();
         for certificate in &authorities {
             let added = roots.add(certificate.clone());
             added.map_err(|error| unusable(authority_path, &explain(&error)))?;
         }
         let roots = Arc::new(roots);
+
         let trust = Trust::new(&roots, &provider, own.as_ref().map(|(chain, _)| &chain[..]));
         let trust = Arc::new(trust?.with_issuers(authorities, &provider));
         if let Some(path) = own_path {
             trust.check_own(path)?;
         }
+
         let refused = |error: Error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 "the private key does not belong to the certificate".to_string()
@@ -379,6 +387,7 @@ impl Loaded {
         let client = client(&provider, &trust, own.as_ref()).map_err(refused)?;
         let server = own.map(|own| server(&provider, &roots, own, asks_clients, min_version));
         let server = server.transpose().map_err(refused)?;
+
         Ok(Self {
             alpn_servers: server.clone().map(alpn::enable),
             expiry: trust.expiry(),
@@ -412,6 +421,7 @@ fn client(
     // `Trust` delegates to the standard verifier; see there for its one exception.
     let config = config.dangerous();
     let config = config.with_custom_certificate_verifier(trust.clone());
+
     let mut config = match own {
         Some((chain, key)) => config.with_client_auth_cert(chain.clone(), key.clone_key())?,
         None => config.with_no_client_auth(),
@@ -430,6 +440,7 @@ pub(super) fn server(
     let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let callers = if asks_clients { callers } else { callers.allow_unauthenticated() };
     let callers = callers.build().map_err(|error| Error::General(error.to_string()))?;
+
     let config = ServerConfig::builder_with_provider(provider.clone());
     let config = match min_version {
         MinVersion::Tls12 => config.with_protocol_versions(&[&TLS13, &TLS12])?,
@@ -437,6 +448,7 @@ pub(super) fn server(
     };
     let config = config.with_client_cert_verifier(callers);
     let mut config = config.with_single_cert(chain, key)?;
+
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -459,6 +471,7 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String>
         let why = "the key is encrypted: decrypt it with openssl pkey -in KEY -out NEW";
         return Err(unusable(path, &why));
     }
+
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
     let key = key.map_err(|error| unusable(path, &error))?;
     if provider().key_provider.load_private_key(key.clone_key()).is_err() {

@@ -1,9 +1,9 @@
 //! TLS towards the Redis and etcd servers that `kvcli import` reads.
 //!
 //! Unlike nodes, these may speak only TLS 1.2, and may have one CA for themselves and another for
-//! their clients. Many have a certificate that cannot pass the usual checks: it is its own CA, names
-//! no host, or has X.509 version 1. The operator pins such a certificate by putting it into the CA
-//! file. The server must then show exactly that certificate, and prove that it has the key.
+//! their clients. Many have a certificate that cannot pass the usual checks: it is its own CA,
+//! names no host, or has X.509 version 1. The operator pins such a certificate by putting it into
+//! the CA file. The server must then show exactly that certificate, and prove that it has the key.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,18 +40,21 @@ pub(crate) fn call(
     // In TLS 1.2, a server can use a P-384 certificate only if the client offers that group.
     provider.kx_groups.push(SECP384R1);
     let provider = Arc::new(provider);
+
     let own = settings.own.as_ref().map(|(chain, key)| certified_key(chain, key, &provider));
     let own = own.transpose()?;
     let pinned = certificates(&settings.authority)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(pinned.iter().cloned());
-    let chain = own.as_ref().map(|it| &it.cert[..]);
+
+    let chain = own.as_ref().map(|key| &key.cert[..]);
     let trust = Trust::new(&Arc::new(roots), &provider, chain);
     let verifier = Verifier {
         trust: trust.map_err(|why| unusable(&settings.authority, &why))?,
         pinned,
         algorithms: provider.signature_verification_algorithms,
     };
+
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(|error| explain(&error))?
@@ -61,8 +64,9 @@ pub(crate) fn call(
         Some(own) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
         None => config.with_no_client_auth(),
     };
+
     config.resumption = Resumption::disabled();
-    config.alpn_protocols = protocols.iter().map(|it| it.as_bytes().to_vec()).collect();
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
     Ok(Session::call(Arc::new(config), name_of(address)?)?.explaining(advise))
 }
 
@@ -75,7 +79,8 @@ fn certified_key(
     let signer = provider.key_provider.load_private_key(private_key(key)?);
     let signer = signer.map_err(|error| unusable(key, &error))?;
     let own = CertifiedKey::new(certificates(chain)?, signer);
-    let certified = own.cert.first().and_then(|it| Contents::of(it));
+
+    let certified = own.cert.first().and_then(|certificate| Contents::of(certificate));
     let matches = match (certified, own.key.public_key()) {
         (Some(certified), Some(actual)) => certified.public_key[..] == actual[..],
         _ => true,
@@ -130,14 +135,16 @@ impl Contents {
 
 /// A DER element without its tag and length.
 fn value(der: &[u8]) -> Option<Vec<u8>> {
-    let element = yasna::parse_der(der, |it| it.read_tagged_der()).ok()?;
+    let element = yasna::parse_der(der, |reader| reader.read_tagged_der()).ok()?;
     Some(element.value().to_vec())
 }
 
 /// Parses either of the two forms of a certificate's time.
 pub(super) fn time(der: &[u8]) -> Option<UnixTime> {
-    let time = yasna::parse_der(der, |it| Ok(*it.read_utctime()?.datetime()))
-        .or_else(|_| yasna::parse_der(der, |it| Ok(*it.read_generalized_time()?.datetime())));
+    let time =
+        yasna::parse_der(der, |reader| Ok(*reader.read_utctime()?.datetime())).or_else(|_| {
+            yasna::parse_der(der, |reader| Ok(*reader.read_generalized_time()?.datetime()))
+        });
     let seconds = u64::try_from(time.ok()?.unix_timestamp()).unwrap_or(0);
     Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
 }
@@ -152,7 +159,7 @@ struct Verifier {
 
 impl Verifier {
     fn pin(&self, shown: &[u8]) -> Option<Contents> {
-        let pinned = self.pinned.iter().find(|it| it[..] == *shown)?;
+        let pinned = self.pinned.iter().find(|certificate| certificate[..] == *shown)?;
         Contents::of(pinned)
     }
 
@@ -163,9 +170,11 @@ impl Verifier {
         let bits = value(parts.get(1)?)?;
         // A bit string begins with the number of its unused bits.
         let key = bits.strip_prefix(b"\0")?;
+
         let mut schemes = self.algorithms.mapping.iter();
-        let mut candidates = schemes.find(|it| it.0 == signed.scheme)?.1.iter();
-        let algorithm = candidates.find(|it| it.public_key_alg_id()[..] == kind[..])?;
+        let mut candidates = schemes.find(|mapping| mapping.0 == signed.scheme)?.1.iter();
+        let algorithm =
+            candidates.find(|algorithm| algorithm.public_key_alg_id()[..] == kind[..])?;
         algorithm.verify_signature(key, message, signed.signature()).ok()
     }
 }

@@ -50,18 +50,24 @@ pub(crate) fn renew(authority: &Authority, path: &Path) -> Result<String, String
     if is_signed_by(authority, certificate) != Some(true) {
         return Err("another CA has signed it".into());
     }
+
     let der = signed_again(authority, certificate).ok_or("it cannot be signed again")?;
-    let lines = Vec::from_iter(der.chunks(48).map(|it| BASE64_STANDARD.encode(it)));
+    let lines = Vec::from_iter(der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)));
     let body = lines.join("\n");
     Ok(format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n"))
 }
 
 fn is_signed_by(authority: &Authority, certificate: &[u8]) -> Option<bool> {
     let parts = elements(certificate)?;
-    let (signature, _) = yasna::parse_der(parts.get(2)?, |it| it.read_bitvec_bytes()).ok()?;
+    let (signature, _) =
+        yasna::parse_der(parts.get(2)?, |reader| reader.read_bitvec_bytes()).ok()?;
     let key = authority.key().public_key_raw();
     let algorithms = provider().signature_verification_algorithms.all;
-    Some(algorithms.iter().any(|it| it.verify_signature(key, &parts[0], &signature).is_ok()))
+    Some(
+        algorithms
+            .iter()
+            .any(|algorithm| algorithm.verify_signature(key, &parts[0], &signature).is_ok()),
+    )
 }
 
 fn signed_again(authority: &Authority, certificate: &[u8]) -> Option<Vec<u8>> {
@@ -70,24 +76,28 @@ fn signed_again(authority: &Authority, certificate: &[u8]) -> Option<Vec<u8>> {
     // Newly issued certificates supply the dates and a random serial number.
     let issued = fields_of(&authority.client("template").ok()?.certificate)?;
     let own = fields_of(&authority.pair().ok()?.certificate)?;
+
     let mut fields = signed_fields(certificate)?;
     let is_authority = *fields.get(PUBLIC_KEY)? == own[PUBLIC_KEY];
     let dated = if is_authority { &own } else { &issued };
     fields[SERIAL].clone_from(&issued[SERIAL]);
     fields[ALGORITHM].clone_from(&issued[ALGORITHM]);
     fields[VALIDITY].clone_from(&dated[VALIDITY]);
+
     // The optional version precedes these fields.
     let mut all = elements(elements(certificate)?.first()?)?;
     all.truncate(all.len() - fields.len());
     all.extend(fields);
+
     let signed = sequence(&all);
     let signature = authority.key().sign(&signed).ok()?;
-    let bits = yasna::construct_der(|it| it.write_bitvec_bytes(&signature, 8 * signature.len()));
+    let bits =
+        yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, 8 * signature.len()));
     Some(sequence(&[signed, issued[ALGORITHM].clone(), bits]))
 }
 
 fn sequence(parts: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
-        writer.write_sequence(|it| parts.iter().for_each(|part| it.next().write_der(part)));
+        writer.write_sequence(|items| parts.iter().for_each(|part| items.next().write_der(part)));
     })
 }

@@ -58,26 +58,29 @@ impl ClusterSecret {
         let text = text_of(&self.path)?;
         let lines = text.lines().map(str::trim);
         let secrets: Vec<_> = lines.filter(|line| !unmarked(line).is_empty()).collect();
-        if secrets.iter().any(|it| it.chars().count() < SHORTEST) {
+        if secrets.iter().any(|secret| secret.chars().count() < SHORTEST) {
             return Err(failed(format!(
                 "a secret in it has less than {SHORTEST} characters: {HOW_TO_MAKE}"
             )));
         }
+
         // In 0.2.0 a byte-order mark is part of the secret. So a node presents the form that its
         // file has, and trusts both.
         let other_forms = secrets.iter().map(|secret| match secret.starts_with(BOM) {
             true => unmarked(secret).to_string(),
             false => format!("{BOM}{secret}"),
         });
-        let forms = secrets.iter().map(|it| it.to_string()).chain(other_forms);
+        let forms = secrets.iter().map(|secret| secret.to_string()).chain(other_forms);
         let authorities = forms.map(|secret| self.authority(&secret));
         let authorities: Vec<_> = authorities.collect::<Result<_, _>>().map_err(failed)?;
+
         let Some(first) = authorities.first() else {
             return Err(failed(format!("there is no secret in it: {HOW_TO_MAKE}")));
         };
         let own = first.lasting_node(NAME).and_then(decoded).map_err(failed)?;
-        let trusted = authorities.iter().map(|it| {
-            let (chain, _) = it.pair().and_then(decoded)?;
+
+        let trusted = authorities.iter().map(|authority| {
+            let (chain, _) = authority.pair().and_then(decoded)?;
             Ok(chain)
         });
         let trusted: Vec<_> = trusted.collect::<Result<_, _>>().map_err(failed)?;
@@ -120,6 +123,7 @@ fn text_of(path: &Path) -> Result<String, String> {
         let why = format!("every user of this machine can open it: chmod o= {shown}");
         return Err(unusable(path, &why));
     }
+
     let mut bytes = Vec::new();
     let len = file.take(LONGEST + 1).read_to_end(&mut bytes);
     if len.map_err(failed)? as u64 > LONGEST {

@@ -87,6 +87,7 @@ impl Session {
             // Without a limit it takes everything.
             let _ = self.connection.writer().write_all(&self.plain[self.sealed..end]);
             self.sealed = end;
+
             // So each byte is moved at most once, on average.
             if self.sealed >= self.plain.len() / 2 {
                 self.plain.drain(..self.sealed);
@@ -95,11 +96,13 @@ impl Session {
             if self.plain.is_empty() && self.plain.capacity() > KEEP {
                 self.plain = Vec::new();
             }
+
             if is_last && self.plain.is_empty() && !self.has_ended {
                 self.has_ended = true;
                 self.connection.send_close_notify();
             }
         }
+
         while self.connection.wants_write() {
             // Writing to memory does not fail.
             let _ = self.connection.write_tls(out);
@@ -119,6 +122,7 @@ impl Session {
             let state = state.map_err(|error| (self.explains)(&error))?;
             self.unanswered = None;
             is_end = state.peer_has_closed();
+
             let mut reader = self.connection.reader();
             while let Ok(bytes) = reader.fill_buf()
                 && !bytes.is_empty()

@@ -77,10 +77,12 @@ impl Read for &Stream {
         let Some(tls) = &self.tls else {
             return (&self.socket).read(buffer);
         };
-        let given = tls.lock().give(buffer);
-        if given > 0 {
-            return Ok(given);
+
+        let copied = tls.lock().read_into(buffer);
+        if copied > 0 {
+            return Ok(copied);
         }
+
         let mut received = [0; READ];
         let count = (&self.socket).read(&mut received)?;
         let mut locked = tls.lock();
@@ -88,6 +90,7 @@ impl Read for &Stream {
         if count == 0 && session.is_opening() {
             return Err(io::Error::other(HUNG_UP));
         }
+
         let was_opening = session.is_opening();
         let opened = session.open(&received[..count], read);
         if was_opening {
@@ -96,18 +99,19 @@ impl Read for &Stream {
             let _ = self.say(&[]);
             locked = tls.lock();
         }
+
         let is_end = opened.map_err(io::Error::other)?;
-        match locked.give(buffer) {
+        match locked.read_into(buffer) {
             0 if count == 0 || is_end => Ok(0),
             0 => Err(ErrorKind::Interrupted.into()),
-            given => Ok(given),
+            copied => Ok(copied),
         }
     }
 }
 
 impl TlsState {
     /// Moves decrypted bytes into the buffer, as many as fit.
-    fn give(&mut self, buffer: &mut [u8]) -> usize {
+    fn read_into(&mut self, buffer: &mut [u8]) -> usize {
         let len = buffer.len().min(self.read.len());
         buffer[..len].copy_from_slice(&self.read[..len]);
         self.read.drain(..len);

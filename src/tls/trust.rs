@@ -89,12 +89,13 @@ impl Trust {
             Err(other) => return Err(other),
             Ok(_) => {}
         }
+
         self.clients.verify_client_cert(own, intermediates, now).map(drop)
     }
 
     /// Whether this program's certificate is for `name`.
     pub fn names(&self, name: &ServerName<'_>) -> bool {
-        let own = self.own.first().and_then(|it| ParsedCertificate::try_from(it).ok());
+        let own = self.own.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
         own.is_some_and(|own| verify_server_name(&own, name).is_ok())
     }
 
@@ -103,12 +104,12 @@ impl Trust {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(at));
         // rustls has no call that reads a certificate's dates. Verifying a CA certificate as a
         // server's always fails, but reports expiry before any other error.
-        let has_ended = |issuer| {
+        let is_expired = |issuer| {
             use CertificateError::{Expired, ExpiredContext};
             let verified = self.verifier.verify_server_cert(issuer, &[], &NO_HOST, &[], time);
             matches!(verified, Err(Error::InvalidCertificate(Expired | ExpiredContext { .. })))
         };
-        self.fault(at).is_some() || !self.issuers.is_empty() && self.issuers.iter().all(has_ended)
+        self.fault(at).is_some() || !self.issuers.is_empty() && self.issuers.iter().all(is_expired)
     }
 
     /// Checks that peers with the same CA accept this program's certificate. Warns if it expires
@@ -117,6 +118,7 @@ impl Trust {
         if self.own.is_empty() {
             return Err(unusable(path, &"there is no certificate in it"));
         }
+
         let now = UnixTime::now().as_secs();
         if let Some(error) = self.fault(now) {
             return Err(unusable(path, &explain(&error)));
@@ -151,20 +153,22 @@ impl Trust {
         if self.own.is_empty() {
             return None;
         }
+
         // rustls only reports validity at a given time, so bisect.
         let now = UnixTime::now().as_secs();
-        let (mut valid, mut over) = (now, now + FAR);
-        if !self.has_expired(over) {
+        let (mut valid, mut expired) = (now, now + FAR);
+        if !self.has_expired(expired) {
             return None;
         }
-        while valid + 1 < over {
-            let middle = valid + (over - valid) / 2;
+
+        while valid + 1 < expired {
+            let middle = valid + (expired - valid) / 2;
             match self.has_expired(middle) {
                 false => valid = middle,
-                true => over = middle,
+                true => expired = middle,
             }
         }
-        Some(over)
+        Some(expired)
     }
 }
 
