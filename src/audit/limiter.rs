@@ -50,6 +50,7 @@ impl Limiter {
             return true;
         }
         self.since.get_or_insert(now);
+
         let address = record.address.as_ref();
         let address = address.and_then(|address| address.parse::<SocketAddr>().ok());
         let source = Source {
@@ -67,6 +68,7 @@ impl Limiter {
         if self.since.take_if(is_over).is_none() {
             return Vec::new();
         }
+
         let mut summaries = Vec::new();
         for ((event, _), window) in mem::take(&mut self.windows) {
             for (source, count) in window.suppressed {
@@ -82,12 +84,14 @@ impl Limiter {
 
 impl Window {
     fn admits(&mut self, mut source: Source) -> bool {
-        let of_source = self.written.iter().filter(|it| **it == source).count();
-        let of_address = self.written.iter().filter(|it| it.ip == source.ip).count();
+        let of_source = self.written.iter().filter(|written| **written == source).count();
+        let of_address = self.written.iter().filter(|written| written.ip == source.ip).count();
         if of_source < PER_SOURCE && of_address < PER_ADDRESS && self.written.len() < PER_CLASS {
             self.written.push(source);
             return true;
         }
+
+        // Merge the sources that have no written record, so that `suppressed` stays bounded.
         if of_source == 0 {
             source = Source {
                 ip: source.ip.filter(|_| of_address > 0),

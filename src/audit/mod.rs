@@ -231,6 +231,7 @@ impl Record {
         let is_admitted = state.limiter.admits(&self, now);
         state.totals.count(&self, is_admitted);
         drop(state);
+
         summaries.iter().for_each(Self::log);
         if is_admitted {
             self.log();
@@ -259,10 +260,11 @@ impl Display for Record {
         if let Some(protocol) = self.protocol {
             write_field(f, "protocol", protocol.as_bytes())?;
         }
+
         // The reason is the only sentence, so it comes last.
         let (reasons, others): (Vec<_>, Vec<_>) =
             self.details.iter().partition(|(name, _)| *name == "reason");
-        others.into_iter().chain(reasons).try_for_each(|(name, it)| write_field(f, name, it))
+        others.into_iter().chain(reasons).try_for_each(|(name, value)| write_field(f, name, value))
     }
 }
 

@@ -36,12 +36,15 @@ pub(crate) struct Unfinished(VecDeque<Deletion>);
 impl Unfinished {
     /// Takes the step in this log entry. Returns the index for its record; `None` if it needs none.
     pub fn follow(&mut self, step: Step, index: u64, time_ms: u64) -> Option<u64> {
-        let is_same =
-            |it: &Deletion| it.step.session == step.session && it.step.ranges == step.ranges;
-        let place = self.0.iter().position(is_same);
-        let earlier = place.and_then(|place| self.0.remove(place));
-        let earlier = earlier.filter(|it| time_ms.saturating_sub(it.last_ms) <= MAX_PAUSE_MS);
-        let first_index = earlier.as_ref().map_or(index, |it| it.first_index);
+        let is_same = |deletion: &Deletion| {
+            deletion.step.session == step.session && deletion.step.ranges == step.ranges
+        };
+        let position = self.0.iter().position(is_same);
+        let earlier = position.and_then(|position| self.0.remove(position));
+        let earlier =
+            earlier.filter(|deletion| time_ms.saturating_sub(deletion.last_ms) <= MAX_PAUSE_MS);
+
+        let first_index = earlier.as_ref().map_or(index, |deletion| deletion.first_index);
         if step.has_more {
             self.0.truncate(MAX_UNFINISHED - 1);
             self.0.push_front(Deletion { step, first_index, last_ms: time_ms });

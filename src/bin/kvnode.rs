@@ -30,6 +30,7 @@ fn save_address_space() {
     if missing.is_empty() || is_unlimited(Resource::As) && is_unlimited(Resource::Data) {
         return;
     }
+
     let mut args = env::args_os();
     let name = args.next().unwrap_or_default();
     let error = match env::current_exe() {
